@@ -111,6 +111,7 @@ HOT = (
     "trimaran_etcd/metrics/calls.py",
     "trimaran_etcd/wire.py",
     "trimaran_memory/state.py",
+    "trimaran_memory/table.py",
     "trimaran_segments/format.py",
     "trimaran_segments/log.py",
     "trimaran_segments/tail.py",

@@ -20,6 +20,7 @@ VARIABLE = "TRIMARAN_COMPILE"
 TESTS = (
     *("tests/mvcc", "tests/raft", "tests/state", "tests/member", "tests/h2", "tests/frontend", "tests/runtime"),
     *("tests/storage/test_segments.py", "tests/storage/test_fuzz.py"),
+    *("tests/storage/test_memory.py", "tests/storage/test_states.py"),
     *("tests/sim/test_run.py", "tests/sim/test_shrink.py", "tests/client/test_embedded.py"),
 )
 
