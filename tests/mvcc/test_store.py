@@ -384,3 +384,12 @@ def test_long_random_life_with_compactions_and_restarts_reads_as_the_model(seed:
     assert len(store.pending) == 0
     assert sorted(view.records) == model.kept(model.compact_revision)
     assert resume(new_store(view)) is None
+
+
+def test_new_keys_are_in_order_for_the_next_read_however_many_were_written() -> None:
+    store, chance, written = new_store(), random.Random(1), []
+    for count in (1, 5_000, 30):
+        for _ in range(count):
+            written.append(chance.randbytes(8))
+            apply(store, ("put", written[-1], b"v", 0))
+        assert [decode_kv(wire).key for wire in store.range(*ALL).kvs] == sorted(written)

@@ -29,21 +29,39 @@ Position = tuple[int, int]
 #: Above this number of deleted keys, they are removed from the sorted keys as one slice instead of one by one.
 _BULK_KEYS: Final = 32
 _SORT_SLICE_KEYS: Final = 20_000
+#: New keys that may wait for their place among the sorted keys. Adding them takes a few milliseconds.
+_NEW_KEYS: Final = 2_048
 
 
 class KeyIndex:
     """Live keys, their current records, and the positions of older records."""
 
-    __slots__ = ("ghosts", "key_counts", "keys", "live", "older", "subs")
+    __slots__ = ("_keys", "_new_keys", "ghosts", "key_counts", "live", "older", "subs")
 
     def __init__(self) -> None:
         self.live: dict[bytes, bytes] = {}
-        self.keys: SortedList[bytes] = SortedList()
+        self._keys: SortedList[bytes] = SortedList()
+        self._new_keys: list[bytes] = []
         # The sub of current records where it is not 0: a KeyValue contains only the record's main.
         self.subs: dict[bytes, int] = {}
         self.older: dict[bytes, bytearray] = {}
         self.ghosts: SortedList[bytes] = SortedList()
         self.key_counts = KeyCounts()
+
+    @property
+    def keys(self) -> SortedList[bytes]:
+        """The live keys in order."""
+        if self._new_keys:
+            self._sort_in()
+        return self._keys
+
+    def _sort_in(self) -> None:
+        """A search among many keys mostly waits for memory. In order, each finds much of its way in the processor's cache."""
+        self._new_keys.sort()
+        add = self._keys.add
+        for key in self._new_keys:
+            add(key)
+        self._new_keys.clear()
 
     # -- writing
 
@@ -53,7 +71,9 @@ class KeyIndex:
             self.key_counts.record(main, key, birth=True)
             if key in self.older:
                 self.ghosts.remove(key)
-            self.keys.add(key)
+            self._new_keys.append(key)
+            if len(self._new_keys) >= _NEW_KEYS:
+                self._sort_in()
         else:
             self._retire(key, prev_main)
         self.live[key] = wire
@@ -229,7 +249,7 @@ class KeyIndex:
         """Build the sorted keys of the loaded records up to `revision`. Steps take at most 0.1 s for a million keys."""
         self.key_counts = KeyCounts(revision)
         keys = yield from _sorted_steps(list(self.live))
-        self.keys = SortedList(keys)
+        self._keys = SortedList(keys)
         yield
         self.ghosts = SortedList((yield from _sorted_steps([key for key in self.older if key not in self.live])))
 
