@@ -16,8 +16,10 @@ import trustme
 from tests.servers import require_tool, running, trimaran
 from tests.transport.certificates import write_authority, write_pair
 from trimaran.hooks.frontend import TlsFiles
+from trimaran.hooks.transport import PeerTlsFiles
 from trimaran.tls import TlsFileError, TlsPipe
 from trimaran_etcd.client_tls import ClientPipe, ClientTls, TlsRules, in_words
+from trimaran_tcp.certificates import Certificates
 
 
 class Log:
@@ -198,3 +200,18 @@ def test_an_intermediate_authority_is_trusted_by_itself(authority: trustme.CA, f
     intermediate = authority.create_child_ca()
     intermediate.cert_pem.write_to_path(tmp_path / "ca.pem")
     shake_hands(port(files).layer(), client(authority, intermediate.issue_cert("ann.example")))
+
+
+@pytest.mark.parametrize(
+    ("years", "logged"),
+    [((2001, 2002), ["certificate_expired"]), ((2901, 2902), ["certificate_not_yet_valid"]), ((2001, 2902), [])],
+)
+def test_a_certificate_outside_its_dates_is_logged_before_any_connection(
+    tmp_path: Path, authority: trustme.CA, years: tuple[int, int], logged: list[str]
+) -> None:
+    first, last = (datetime(year, 1, 1, tzinfo=UTC) for year in years)
+    pair = write_pair(authority.issue_cert("server.example", not_before=first, not_after=last), tmp_path / "dated")
+    clients, peers = Log(), Log()
+    port(TlsFiles(*pair), clients)
+    Certificates(PeerTlsFiles(*pair), listens=True, log=peers)
+    assert clients.events == peers.events == logged

@@ -11,6 +11,7 @@ import os
 import re
 import ssl
 from collections.abc import Callable, Container, Mapping, Sequence
+from datetime import UTC, datetime
 from typing import Any, Generic, TypeVar
 
 from trimaran.hooks.frontend import Logger
@@ -69,6 +70,28 @@ def _stamp(path: str) -> tuple[int, int, int] | None:
 def load_pair(context: ssl.SSLContext, prefix: str, cert_file: str, key_file: str) -> None:
     """Load `--<prefix>cert-file` and its key. Raises TlsFileError."""
     load_certificate(context, (f"--{prefix}cert-file", f"--{prefix}key-file"), cert_file, key_file)
+
+
+def warn_of_dates(flag: str, path: str, log: Logger) -> None:
+    """Log if the first certificate of a PEM file has expired, or is not valid yet. Raises TlsFileError."""
+    if not path:
+        return
+    from cryptography import x509
+
+    file = f"{flag} {path}"
+    content = read_file(file, path)
+    try:
+        certificate = x509.load_pem_x509_certificate(content)
+    except (ValueError, x509.InvalidVersion) as error:  # OpenSSL, which uses the file, accepts more
+        log.info("certificate_dates_unknown", file=file, reason=str(error))
+        return
+    first, last, now = certificate.not_valid_before_utc, certificate.not_valid_after_utc, datetime.now(UTC)
+    if now > last:
+        advice = "replace it; no restart is needed"
+        log.warning("certificate_expired", file=file, valid_until=last.isoformat(), next_step=advice)
+    elif now < first:
+        advice = "check the clocks of this machine and of the issuer"
+        log.warning("certificate_not_yet_valid", file=file, valid_from=first.isoformat(), next_step=advice)
 
 
 def read_revoked(flag: str, path: str) -> frozenset[int]:

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final
 
 from trimaran.hooks.frontend import Logger, TlsFiles
-from trimaran.hooks.tls import Renewed, read_revoked, refusal
+from trimaran.hooks.tls import Renewed, read_revoked, refusal, warn_of_dates
 from trimaran.tls import TlsFileError, TlsPipe, make_context
 
 VERSIONS: Final = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
@@ -73,14 +73,14 @@ class ClientTls:
     def __init__(self, files: TlsFiles, rules: TlsRules, protocols: list[str], log: Logger) -> None:
         self._rules = rules
         paths = (files.cert_file, files.key_file, files.trusted_ca_file, rules.client_crl_file)
-        self._made = Renewed("client_tls_files", paths, partial(_make, files, rules, protocols), log)
+        self._made = Renewed("client_tls_files", paths, partial(_make, files, rules, protocols, log), log)
 
     def layer(self) -> ClientPipe:
         context, revoked = self._made.get()
         return ClientPipe(context, self._rules, revoked)
 
 
-def _make(files: TlsFiles, rules: TlsRules, protocols: list[str]) -> tuple[ssl.SSLContext, frozenset[int]]:
+def _make(files: TlsFiles, rules: TlsRules, protocols: list[str], log: Logger) -> tuple[ssl.SSLContext, frozenset[int]]:
     """The context, and the serial numbers of revoked certificates."""
     revoked = read_revoked("--client-crl-file", rules.client_crl_file)
     context = make_context(ssl.PROTOCOL_TLS_SERVER, _FILES, (files.cert_file, files.key_file, files.trusted_ca_file))
@@ -99,6 +99,7 @@ def _make(files: TlsFiles, rules: TlsRules, protocols: list[str]) -> tuple[ssl.S
         raise TlsFileError(
             "--client-crl-file, --client-cert-allowed-hostname and --client-cert-allowed-cn need --trusted-ca-file"
         )
+    warn_of_dates("--cert-file", files.cert_file, log)
     return context, revoked
 
 

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from trimaran.hooks.frontend import Logger
-from trimaran.hooks.tls import Renewed, read_revoked, refusal
+from trimaran.hooks.tls import Renewed, read_revoked, refusal, warn_of_dates
 from trimaran.hooks.transport import PeerTlsFiles, TransportError
 from trimaran.tls import TlsFileError, make_context
 
@@ -28,6 +28,7 @@ class Certificates:
         """Raises TransportError for files that are missing, invalid or do not fit together."""
         _check(files, listens=listens)
         self.files = files
+        self._log = log
         self.demands = files.client_cert_auth or bool(files.trusted_ca_file)
         pair, dialing_pair = _pairs(files)
         paths = (*pair[1:], *dialing_pair[1:], files.trusted_ca_file, files.crl_file)
@@ -57,6 +58,8 @@ class Certificates:
         if self.files.self_signed:
             dialing.check_hostname = False
             dialing.verify_mode = ssl.CERT_NONE
+        warn_of_dates("--peer-cert-file", self.files.cert_file, self._log)
+        warn_of_dates("--peer-client-cert-file", self.files.client_cert_file, self._log)
         return serving, dialing, read_revoked("--peer-crl-file", self.files.crl_file)
 
 
