@@ -12,18 +12,20 @@ import trio
 from trimaran.hooks.frontend import Logger, QuietLog
 from trimaran.runtime.config import EXISTING, NEW, NodeConfig
 from trimaran.runtime.node import Node, NodeRemovedError, open_node
+from trimaran_client.embedded.opening import EmbeddedNode, client_of
 from trimaran_testing.local import LocalNet
 
 
 class LocalCluster:
-    """Members by name; create it with `open_cluster`. `nodes` has those that are open.
+    """Members by name; create it with `open_cluster`. `nodes` has those that are open, `clients` a client of each.
 
-    A member that was stopped starts again with its old data, if its storage is persistent.
+    A member that was stopped starts again with its old data, if its storage is persistent, and has a new client.
     """
 
     def __init__(self, nursery: trio.Nursery, net: LocalNet, log: Logger) -> None:
         self.net = net
         self.nodes: dict[str, Node] = {}
+        self.clients: dict[str, EmbeddedNode] = {}
         self.configs: dict[str, NodeConfig] = {}
         self._nursery = nursery
         self._log = log
@@ -93,12 +95,14 @@ class LocalCluster:
     async def _open(self, config: NodeConfig, stop: trio.Event, scope: trio.CancelScope) -> None:
         try:
             async with open_node(config, log=self._log) as node:
-                self.nodes[config.name] = node
-                await stop.wait()
+                with client_of(node) as client:
+                    self.nodes[config.name], self.clients[config.name] = node, client
+                    await stop.wait()
         except NodeRemovedError:
             pass  # it was removed, and has stopped itself
         finally:
             self.nodes.pop(config.name, None)
+            self.clients.pop(config.name, None)
             scope.cancel()
 
 

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from tests.durability.nodes import call, put
-from trimaran.api.errors import LearnerNotReady
+from trimaran.api.errors import LearnerNotReady, Stopped
 from trimaran.api.messages import (
     HashKVRequest,
     MemberAddRequest,
@@ -230,5 +230,20 @@ def test_a_removed_member_hears_of_it_before_it_is_cut_off(which: str, tmp_path:
             assert reasons == ["it has applied its own removal"]
             await cluster.until(lambda: cluster.leader is not None)
             assert await put(asked, b"k", b"v")
+
+    trio.run(main)
+
+
+def test_each_open_member_has_a_client(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with open_cluster(3, tmp_path, storage="sqlite", **QUICK) as cluster:
+            old = cluster.clients["m1"]
+            await old.put("k", b"v")
+            await cluster.stop("m1")
+            assert sorted(cluster.clients) == ["m2", "m3"]
+            with pytest.raises(Stopped):
+                await old.get("k")
+            await cluster.start("m1")
+            assert (await cluster.clients["m1"].get("k")).value == b"v"
 
     trio.run(main)

@@ -7,8 +7,8 @@ Differences from runtime.node: listeners only if configured, log events go to th
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any, TypedDict, Unpack
 
@@ -148,8 +148,15 @@ async def _run_node(plugins: Plugins | None, log: Logger | None, settings: NodeS
     config = make_config(settings)
     logger = log if log is not None else LibraryLog(logging.getLogger("trimaran"), config.name)
     async with assemble(config, plugins=plugins, log=logger) as node:
-        backend = EmbeddedBackend.of(node)
-        try:
-            yield EmbeddedNode(node, backend)
-        finally:
-            backend.close(errors.Stopped())
+        with client_of(node) as client:
+            yield client
+
+
+@contextmanager
+def client_of(node: Node) -> Iterator[EmbeddedNode]:
+    """A client of a running node. The end of the block ends its calls with Stopped."""
+    backend = EmbeddedBackend.of(node)
+    try:
+        yield EmbeddedNode(node, backend)
+    finally:
+        backend.close(errors.Stopped())
