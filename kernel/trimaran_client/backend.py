@@ -15,7 +15,7 @@ from typing import Any, Final, Protocol, Self, TypeAlias, TypeVar, cast
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran_client import wire
-from trimaran_client.requests import Delete, Get, Op, Put, Txn, WatchFrom
+from trimaran_client.requests import Delete, Get, Op, Put, Txn, WatchFrom, checked_lease
 from trimaran_client.values import (
     DeleteResult,
     KeyValue,
@@ -177,25 +177,27 @@ class Backend(Protocol):
     # -- leases
 
     async def lease_grant(self, ttl_s: int, lease_id: int) -> LeaseGrant:
-        request = pb.LeaseGrantRequest(TTL=ttl_s, ID=lease_id)
+        request = pb.LeaseGrantRequest(TTL=ttl_s, ID=checked_lease(lease_id))
         answer = pb.LeaseGrantResponse.FromString(await self.call(_LEASE + "LeaseGrant", request.SerializeToString()))
         if answer.error:
             raise errors.from_status(int(errors.StatusCode.UNKNOWN), answer.error)
         return LeaseGrant(answer.ID, answer.TTL)
 
     async def lease_revoke(self, lease_id: int) -> None:
-        await self.call(_LEASE + "LeaseRevoke", pb.LeaseRevokeRequest(ID=lease_id).SerializeToString())
+        await self.call(_LEASE + "LeaseRevoke", pb.LeaseRevokeRequest(ID=checked_lease(lease_id)).SerializeToString())
 
     async def lease_renew(self, lease_id: int) -> int:
         """Renew the lease once; returns its remaining seconds. Raises LeaseNotFound."""
-        answer = await self.call(LEASE_KEEP_ALIVE, pb.LeaseKeepAliveRequest(ID=lease_id).SerializeToString())
+        answer = await self.call(
+            LEASE_KEEP_ALIVE, pb.LeaseKeepAliveRequest(ID=checked_lease(lease_id)).SerializeToString()
+        )
         ttl_s = pb.LeaseKeepAliveResponse.FromString(answer).TTL
         if ttl_s <= 0:
             raise errors.LeaseNotFound
         return ttl_s
 
     async def lease_time_to_live(self, lease_id: int, *, keys: bool) -> LeaseInfo:
-        request = pb.LeaseTimeToLiveRequest(ID=lease_id, keys=keys)
+        request = pb.LeaseTimeToLiveRequest(ID=checked_lease(lease_id), keys=keys)
         data = await self.call(_LEASE + "LeaseTimeToLive", request.SerializeToString())
         return wire.lease_info(pb.LeaseTimeToLiveResponse.FromString(data))
 

@@ -28,6 +28,14 @@ def encode_key(key: KeyLike) -> bytes:
     raise TypeError(f"a key must be text or bytes, not {type(key).__name__}")
 
 
+def checked_lease(lease_id: int) -> int:
+    """Raises TypeError for a lease or a session in the place of its id."""
+    for name in ("id", "lease_id"):
+        if hasattr(lease_id, name):
+            raise TypeError(f"a lease must be given by its id, not as a {type(lease_id).__name__}: pass its .{name}")
+    return lease_id
+
+
 def prefix_bounds(prefix: KeyLike) -> KeyRange:
     """The range of all keys that start with `prefix`. An empty prefix means all keys."""
     return prefix_range(encode_key(prefix))

@@ -24,6 +24,7 @@ from trimaran_client.requests import (
     Target,
     Txn,
     WatchFrom,
+    checked_lease,
     encode_key,
     no_operation,
 )
@@ -117,7 +118,7 @@ def put_request(put: Put) -> pb.PutRequest:
     return pb.PutRequest(
         key=encode_key(put.key),
         value=put.value,
-        lease=put.lease,
+        lease=checked_lease(put.lease),
         prev_kv=put.prev_kv,
         ignore_value=put.keep_value,
         ignore_lease=put.keep_lease,

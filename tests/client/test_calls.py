@@ -59,6 +59,16 @@ async def test_a_call_that_fails_raises_the_class_of_the_error_table(end: End) -
             await client.backend.call(RANGE, range_request(""))
 
 
+async def test_a_lease_in_the_place_of_its_id_is_refused(end: End) -> None:
+    async with end.connect() as client, client.lease(60) as lease, client.session() as session:
+        for given, name in ((lease, "id"), (session, "lease_id")):
+            with pytest.raises(TypeError, match=rf"pass its \.{name}$"):
+                await client.put(end.key("k"), b"v", lease=given)
+            for call in (client.lease_renew, client.lease_revoke, client.lease_time_to_live):
+                with pytest.raises(TypeError, match=rf"pass its \.{name}$"):
+                    await call(given)
+
+
 async def test_a_value_of_a_wrong_type_is_refused_where_it_is_passed(end: End) -> None:
     """And not in a task of the client, which would end all its watches."""
     wrong: Any = None

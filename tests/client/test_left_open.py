@@ -101,3 +101,14 @@ def test_a_client_that_is_not_open_says_what_to_write() -> None:
         trimaran.connect(NOWHERE).put("k", b"v")  # type: ignore[misc]
     with pytest.raises(TypeError, match="_blocking"), trimaran.connect(NOWHERE):
         pass
+
+
+def test_a_lock_that_is_not_entered_says_what_to_write() -> None:
+    async def main() -> None:
+        async with trimaran.connect(NOWHERE) as client:
+            with pytest.raises(AttributeError, match="has no 'acquire': write `async with"):
+                client.lock("jobs").acquire()
+
+    asyncio.run(main())
+    with trimaran.connect_blocking(NOWHERE) as client, pytest.raises(AttributeError, match="'acquire': write `with"):
+        client.lock("jobs").acquire()

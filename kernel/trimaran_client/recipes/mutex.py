@@ -175,3 +175,9 @@ class OwnSessionMutex:
             await self._mutex.__aexit__(kind, error, trace)
         finally:
             await self._session.__aexit__(kind, error, trace)
+
+    if not TYPE_CHECKING:  # a type checker would accept any name
+
+        def __getattr__(self, name: str) -> object:
+            hint = "write `async with client.lock(...) as lock:`; `session.lock(...)` has acquire and release"
+            raise AttributeError(f"this only begins a block, and has no {name!r}: {hint}", name=name, obj=self)
