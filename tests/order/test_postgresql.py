@@ -20,7 +20,7 @@ from tests.order.server import Postgres, postgres_pair
 from tests.servers import child_environment, free_port, require_tool
 from trimaran.hooks.loader import PluginError, Plugins, make_options
 from trimaran.hooks.order import AskableLog, AwayError, Position, SharedLog, SharedLogError, SharedLogOptions
-from trimaran_postgresql import PostgresqlOptions, open_log, schema
+from trimaran_postgresql import PostgresqlOptions, open_log, schema, throttle
 from trimaran_postgresql.session import explained
 from trimaran_testing.order import _answer
 from trimaran_testing.recording import KeptLog
@@ -82,6 +82,8 @@ def test_a_dsn_that_is_none() -> None:
         ({}, "dsn is missing: write dsn=postgresql://"),
         ({"dsn": "host=x", "schema": ""}, "schema must have 1 to 63 bytes"),
         ({"dsn": "host=x", "schema": "x" * 64}, "schema must have 1 to 63 bytes"),
+        ({"dsn": "host=x", "schema": "a$$b"}, "schema must not contain"),
+        ({"dsn": "host=x", "schema": "100%"}, "schema must not contain"),
     ],
 )
 def test_options_that_cannot_be(options: dict[str, str], told: str) -> None:
@@ -121,18 +123,19 @@ def test_an_older_schema_is_migrated_and_keeps_its_data(postgres: Postgres, monk
     assert again.cluster_id == log.cluster_id
     assert [batch.data for batch in again.read(0).batches] == [b"data"]
     again.close()
-    assert postgres.sql("SELECT format, new FROM older.head") == [(3, None)]
+    assert postgres.sql("SELECT format, new FROM older.head") == [(4, None)]
 
 
+@pytest.mark.parametrize("older", [1, 2])
 def test_a_member_of_an_older_build_goes_on_after_the_migration(
-    postgres: Postgres, monkeypatch: pytest.MonkeyPatch
+    postgres: Postgres, monkeypatch: pytest.MonkeyPatch, older: int
 ) -> None:
     with monkeypatch.context() as earlier:
-        earlier.setattr(schema, "SCRIPTS", schema.SCRIPTS[:1])
-        old = opened(postgres.dsn(), "first")
+        earlier.setattr(schema, "SCRIPTS", schema.SCRIPTS[:older])
+        old = opened(postgres.dsn(), f"format{older}")
     old.append(0, 7, 1, b"before")
-    new = opened(postgres.dsn(), "first")
-    assert postgres.sql("SELECT format FROM first.head") == [(2,)]
+    new = opened(postgres.dsn(), f"format{older}")
+    assert postgres.sql(f"SELECT format FROM format{older}.head") == [(3,)]
     old.append(0, 8, 1, b"after")
     assert [batch.data for batch in new.read(0).batches] == [b"before", b"after"]
     old.close()
@@ -198,6 +201,62 @@ def test_the_log_is_never_searched_row_by_row(postgres: Postgres) -> None:
     log.trim(20)
     log.close()
     assert scans() == before
+
+
+def test_the_log_is_searched_by_its_index_in_a_session_of_a_pooler_too(postgres: Postgres) -> None:
+    """Such a session has none of a member's settings."""
+    log = opened(postgres.dsn(), "unset")
+    log.append(0, 1, 1, b"x")
+    log.close()
+    postgres.sql("VACUUM ANALYZE unset.batches")
+    with psycopg.connect(postgres.dsn()) as session:
+        for mark in range(2, 30):
+            session.execute("SELECT unset.append(%s, %s, 1, 'x', '')", [mark - 1, mark])
+            session.execute("SELECT unset.read(%s, -1)", [mark - 1])
+        scans = "SELECT seq_scan, idx_scan > 0 FROM pg_stat_xact_user_tables WHERE relid = 'unset.batches'::regclass"
+        assert session.execute(scans).fetchall() == [(0, True)]
+
+
+def test_an_append_is_committed_synchronously_even_if_the_session_would_not(postgres: Postgres) -> None:
+    opened(postgres.dsn(), "hasty").close()
+    with psycopg.connect(postgres.dsn(options="-c synchronous_commit=off")) as session:
+        session.execute("SELECT hasty.append(0, 1, 1, 'x', '')")
+        assert session.execute("SHOW synchronous_commit").fetchone() == ("on",)
+
+
+def test_snapshots_and_trimming_are_spread_out_while_clients_write(
+    postgres: Postgres, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(throttle, "IDLE_S", 3600.0)
+    monkeypatch.setattr(throttle, "BYTES_A_SECOND", 1000)
+    log, pauses = opened(postgres.dsn(), "spread"), []
+    monkeypatch.setattr(log._closed, "wait", pauses.append)
+    log.save(Position(0, 0, 0), iter([bytes(3000)]))
+    assert pauses == [0]  # a restore
+
+    def parts() -> Iterator[bytes]:
+        yield bytes(1000)
+        log.append(2, 3, 1, bytes(500))
+        yield bytes(1000)  # the log grows fast enough for this one
+        yield bytes(2000)
+
+    log.append(0, 1, 1, bytes(5000))
+    log.append(1, 2, 1, b"x")
+    log.save(Position(2, 0, 2), parts())
+    log.trim(2)
+    log.close()
+    assert pauses[1:] == [1, 0, 2, 3, 5]  # the new parts, the old part, the first batch
+    assert postgres.sql("SELECT index, count(*) FROM spread.snapshot_parts GROUP BY index") == [(2, 3)]
+
+
+@pytest.mark.parametrize("name", ['a"; b', "it's", "{s}", "$1", "größer", "a.b\\"])
+def test_the_name_of_a_schema_is_only_text(postgres: Postgres, name: str) -> None:
+    log = opened(postgres.dsn(), name)
+    assert log.append(0, 1, 1, b"x").last == 1
+    assert log.save(Position(1, 0, 1), iter([b"state"]))
+    assert log.attend(1) == [1]
+    log.close()
+    assert (name,) in postgres.sql("SELECT nspname FROM pg_namespace")
 
 
 def test_a_connection_that_breaks_before_the_answer(postgres: Postgres) -> None:

@@ -181,9 +181,13 @@ class StoreWork:
         """A snapshot for another member, in trimaran's own format."""
         self._spool(_write_dump, done)
 
+    def open_snapshot(self, done: Callable[[StateSnapshot | Exception], None]) -> None:
+        """A view of the state with everything applied so far. `done` is called between turns, and must close it."""
+        self._turns.flush_state()
+        self._stores.state_worker.submit(self._stores.state.snapshot, done)
+
     def _spool(self, write: _Write, done: Callable[[SpooledSnapshot | Exception], None]) -> None:
         stores, turns = self._stores, self._turns
-        turns.flush_state()
         began = turns.stopwatch()
 
         def finished(result: SpooledSnapshot | Exception) -> None:
@@ -200,7 +204,7 @@ class StoreWork:
                     partial(SpooledSnapshot, stores, result, write, self._spool_dir, turns.in_turn), finished
                 )
 
-        stores.state_worker.submit(stores.state.snapshot, taken)
+        self.open_snapshot(taken)
 
 
 #: Writes a snapshot to a file, a bounded part per step.

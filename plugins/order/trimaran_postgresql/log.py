@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
+from threading import Event
 from typing import Any, Final
 
 import psycopg
@@ -20,6 +21,7 @@ from trimaran.hooks.frontend import Logger
 from trimaran.hooks.order import Asked, Batch, Position, SharedLog, SharedLogError, SharedLogOptions, TrimmedError, View
 from trimaran_postgresql.schema import ALIVE_S, prepare
 from trimaran_postgresql.session import Session, conninfo
+from trimaran_postgresql.throttle import Throttle
 
 #: Without notifications, the tables are read this often, in seconds.
 _POLL_S: Final = 0.05
@@ -47,6 +49,9 @@ class PostgresqlOptions:
             raise ValueError("dsn is missing: write dsn=postgresql://user@host/database")
         if not 0 < len(self.schema.encode()) < 64:
             raise ValueError(f"schema must have 1 to 63 bytes, and {self.schema!r} has {len(self.schema.encode())}")
+        # Even within quotes, the first would end the text of a function, and psycopg takes the second for a value.
+        if "$$" in self.schema or "%" in self.schema:
+            raise ValueError(f"schema must not contain $$ or %, and is {self.schema!r}: choose another name")
 
 
 def open_log(options: SharedLogOptions) -> SharedLog:
@@ -78,6 +83,8 @@ class PostgresqlLog:
         self._letters_deleted = 0
         # This member has deleted the batches up to here.
         self._deleted = 0
+        self._throttle = Throttle()
+        self._closed = Event()
 
         def query(text: str) -> sql.Composed:
             return sql.SQL(text).format(s=sql.Identifier(schema))
@@ -96,13 +103,16 @@ class PostgresqlLog:
         )
         self._new_snapshot_query = query("INSERT INTO {s}.snapshots VALUES (%s, %s, %s)")
         self._new_part_query = query("INSERT INTO {s}.snapshot_parts VALUES (%s, %s, %s)")
+        self._old_parts_query = query("SELECT index, part, length(data) FROM {s}.snapshot_parts WHERE index < %s")
+        self._delete_part_query = query("DELETE FROM {s}.snapshot_parts WHERE index = %s AND part = %s")
         self._old_snapshots_query = query("DELETE FROM {s}.snapshots WHERE index < %s")
         # After a crash, a primary shows commits that its synchronous standby may not have. A write waits for all of them.
         self._settle_query = query("UPDATE {s}.head SET trimmed = trimmed")
         self._trimmed_query = query("UPDATE {s}.head SET trimmed = greatest(trimmed, %s)")
         self._trim_query = query(
             "DELETE FROM {s}.batches WHERE last IN "
-            "(SELECT last FROM {s}.batches WHERE last > %s AND last < %s ORDER BY last LIMIT 1000) RETURNING last"
+            "(SELECT last FROM {s}.batches WHERE last > %s AND last < %s ORDER BY last LIMIT 200) "
+            "RETURNING last, length(data)"
         )
 
         # For Session.rows, which needs no connection to make its text.
@@ -125,24 +135,24 @@ class PostgresqlLog:
     # Appending.
 
     def append(self, after: int, mark: int, count: int, data: bytes) -> View:
-        return self._view(after, self._appending.rows(self._append_text, after, mark, count, data, self._sender))
+        rows = self._appending.rows(self._append_text, after, mark, count, data, self._sender)
+        return self._view(after, len(data), rows)
 
     def ask_append(self, after: int, mark: int, count: int, data: bytes) -> Asked | None:
-        return self._asked(self._appending, after, self._append_text, after, mark, count, data, self._sender)
+        socket = self._appending.ask(self._append_text, after, mark, count, data, self._sender)
+        return None if socket is None else _Asked(socket, self._appending, partial(self._view, after, len(data)))
 
     # Reading.
 
     def read(self, after: int) -> View:
-        return self._view(after, self._reading.rows(self._read_text, after))
+        return self._view(after, 0, self._reading.rows(self._read_text, after))
 
     def ask_read(self, after: int) -> Asked | None:
-        return self._asked(self._reading, after, self._read_text, after)
+        socket = self._reading.ask(self._read_text, after)
+        return None if socket is None else _Asked(socket, self._reading, partial(self._view, after, 0))
 
-    def _asked(self, session: Session, after: int, query: bytes, *values: int | bytes) -> Asked | None:
-        socket = session.ask(query, *values)
-        return None if socket is None else _Asked(socket, session, partial(self._view, after))
-
-    def _view(self, after: int, rows: list[list[bytes]]) -> View:
+    def _view(self, after: int, own_bytes: int, rows: list[list[bytes]]) -> View:
+        """The rows lack the data that this call has added: `own_bytes`."""
         if not rows:
             raise SharedLogError("the table head has no row: restore a backup of the schema")
         number = int.from_bytes
@@ -153,6 +163,8 @@ class PostgresqlLog:
         self._viewed_at = time.monotonic()
         if any(batch.count >= _CROWD for batch in batches if batch.last > after):
             self._crowded_at = self._viewed_at
+        if grown := own_bytes + sum([len(batch.data) for batch in batches]):
+            self._throttle.grown(grown, self._viewed_at)
         return View(last, term, leader, trimmed, batches)
 
     # What members tell each other.
@@ -260,8 +272,13 @@ class PostgresqlLog:
                 if position.index and not connection.execute(self._position_query, where).rowcount:
                     raise TrimmedError(f"the log has no entry {position.index} of term {position.term} any more")
                 connection.execute(self._new_snapshot_query, position)
+                self._throttle.begin()
                 for number, data in enumerate(parts):
                     connection.execute(self._new_part_query, [position.index, number, data])
+                    self._pause(len(data))
+                for index, number, size_bytes in connection.execute(self._old_parts_query, [position.index]).fetchall():
+                    connection.execute(self._delete_part_query, [index, number])
+                    self._pause(size_bytes)
                 connection.execute(self._old_snapshots_query, [position.index])
             return True
 
@@ -273,11 +290,16 @@ class PostgresqlLog:
             # In slices, so that no transaction is long. Each begins after the last one: while a long transaction runs in the
             # database, deleted rows stay, and finding what is left among them would take longer each time.
             while deleted := connection.execute(self._trim_query, [self._deleted, index]).fetchall():
-                self._deleted = max(last for (last,) in deleted)
+                self._deleted = max(last for last, _ in deleted)
+                self._pause(sum(size_bytes for _, size_bytes in deleted))
 
         self._copying.run(work)
 
+    def _pause(self, size_bytes: int) -> None:
+        self._closed.wait(self._throttle.pause_s(size_bytes, time.monotonic()))
+
     def close(self) -> None:
+        self._closed.set()
         for session in (self._appending, self._reading, self._telling, self._waiting, self._copying):
             session.close()
 

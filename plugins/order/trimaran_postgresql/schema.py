@@ -189,6 +189,13 @@ BEGIN
 END $$;
 """
 
+#: The functions keep their plans, and one that was made while the log was short would read all of it. Behind a pooler,
+#: members cannot prevent that for their sessions (session.py).
+_THIRD: Final = """
+ALTER FUNCTION {s}.append SET enable_seqscan = off SET jit = off;
+ALTER FUNCTION {s}.read SET enable_seqscan = off SET jit = off;
+"""
+
 #: The last part that `pg_dump` restores. Before it, a member would find a log without its snapshot.
 _WHOLE: Final = (
     "SELECT FROM pg_constraint "
@@ -197,7 +204,7 @@ _WHOLE: Final = (
 
 #: The scripts that lead from one format to the next. A new log runs all of them, an older one those that it lacks. They
 #: share no text, so that a later change cannot alter a script that was released.
-SCRIPTS: Final = (_FIRST, _SECOND)
+SCRIPTS: Final = (_FIRST, _SECOND, _THIRD)
 
 
 def prepare(connection: Connection[Any], schema: str, new_cluster: int) -> int:

@@ -15,11 +15,12 @@ from trimaran.api.errors import HistoryLost
 from trimaran.api.messages import MemberRemoveRequest
 from trimaran.hooks.frontend import Logger
 from trimaran.hooks.order import AwayError, Position
+from trimaran.hooks.storage import StateSnapshot
 from trimaran.member.member import Member
 from trimaran.member.peer_rpc import PeerRpc, decode_peer_message
 from trimaran.order import Message, SnapshotMeta
 from trimaran.runtime.shared.order import LoadedSnapshot, SharedOrder
-from trimaran.runtime.stores import SpooledSnapshot, StoreWork
+from trimaran.runtime.stores import StoreWork
 from trimaran.state.entry import Kind
 from trimaran.state.machine import Outcome
 from trimaran.state.membership import Membership
@@ -115,15 +116,17 @@ class SharedExchange:
         self._owner.in_turn(self._take_snapshot)
 
     def _take_snapshot(self) -> None:
-        self._store_work.peer_snapshot(partial(self._taken, self._order.applied))
+        self._store_work.open_snapshot(partial(self._taken, self._order.applied))
 
-    def _taken(self, position: Position, snapshot: SpooledSnapshot | Exception) -> None:
+    def _taken(self, position: Position, snapshot: StateSnapshot | Exception) -> None:
         if isinstance(snapshot, Exception):
             self._owner.log.warning("snapshot_failed", error=str(snapshot))
             self._order.snapshot_failed()
         else:
-            self._owner.log.info("snapshot_saved", index=position.index, bytes=snapshot.size)
             self._order.save(position, snapshot)
+
+    def snapshot_saved(self, position: Position, size_bytes: int) -> None:
+        self._owner.log.info("snapshot_saved", index=position.index, bytes=size_bytes)
 
     def history_lost(self, position: Position) -> None:
         self._owner.log.error(

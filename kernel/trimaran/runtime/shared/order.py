@@ -20,6 +20,7 @@ from tempfile import TemporaryFile
 from typing import BinaryIO, Final, NamedTuple, Protocol
 
 from trimaran.hooks.order import AwayError, Position, SharedLog, SharedLogError, TrimmedError, View
+from trimaran.hooks.storage import StateSnapshot
 from trimaran.member.config import MemberConfig
 from trimaran.order import (
     UNKNOWN,
@@ -41,13 +42,14 @@ from trimaran.runtime.shared.appender import CROWD, Appender, MarkRandomness
 from trimaran.runtime.shared.batch import decode_batch
 from trimaran.runtime.shared.calls import Answers, Calls
 from trimaran.runtime.shared.pause import Pause
+from trimaran.state.dump import dump
 
 #: The log is read at least this often, in seconds: its notifications may be lost.
 READ_S: Final = 0.5
 #: How often the member says that it is alive, in seconds.
 ATTEND_S: Final = 1.0
-#: Bytes in one part of a saved snapshot.
-_PART_BYTES: Final = 1024 * 1024
+#: A part of a saved snapshot ends when it has this many bytes.
+_PART_BYTES: Final = 512 * 1024
 
 
 class SnapshotPace(NamedTuple):
@@ -82,15 +84,6 @@ class LoadedSnapshot(NamedTuple):
         self.file.close()
 
 
-class StateFile(Protocol):
-    """A snapshot of the state that this member has taken."""
-
-    size: int
-
-    def read_blocking(self, size: int) -> bytes: ...
-    def close(self) -> None: ...
-
-
 class SharedOwner(Protocol):
     """The member's surroundings, as the order sees them."""
 
@@ -108,6 +101,10 @@ class SharedOwner(Protocol):
 
     def save_snapshot(self) -> None:
         """Take a snapshot of the state in the next turn, and call `SharedOrder.save` with it."""
+        ...
+
+    def snapshot_saved(self, position: Position, size_bytes: int) -> None:
+        """The log has the snapshot."""
         ...
 
     def history_lost(self, position: Position) -> None:
@@ -502,21 +499,30 @@ class SharedOrder:
             and self._bytes_since > max(self._pace.bytes, self._pace.share * self._snapshot_bytes)
         )
 
-    def save(self, position: Position, snapshot: StateFile) -> None:
+    def save(self, position: Position, snapshot: StateSnapshot) -> None:
         """Save a snapshot of the state at `position`, and close it. Then trim the log up to the one before."""
         before = self._saved
+        sizes: list[int] = []
 
-        def job() -> None:
+        def counted(part: bytes) -> bytes:
+            sizes.append(len(part))
+            return part
+
+        def job() -> bool:
             try:
-                self._log.save(position, iter(partial(snapshot.read_blocking, _PART_BYTES), b""))
+                replaced = self._log.save(position, map(counted, dump(snapshot, _PART_BYTES)))
             finally:
                 snapshot.close()
             self._log.trim(before)
+            return replaced
 
-        def done(result: Exception | None) -> None:
+        def done(result: bool | Exception) -> None:
             self._saving = False
-            if result is None:
-                self._saved, self._snapshot_bytes = position.index, snapshot.size
+            if not isinstance(result, Exception):
+                self._saved = position.index
+                if result:
+                    self._snapshot_bytes = sum(sizes)
+                    self._owner.snapshot_saved(position, self._snapshot_bytes)
             elif not isinstance(result, TrimmedError):  # that one: another member has saved a newer one
                 self.call_failed(result)
 
