@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import Enum
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Any, Literal, NamedTuple, TypeAlias
 
 from trimaran.api.keyrange import END_OF_KEYS, KeyRange, prefix_range
 
@@ -28,7 +28,7 @@ def encode_key(key: KeyLike) -> bytes:
     raise TypeError(f"a key must be text or bytes, not {type(key).__name__}")
 
 
-def checked_lease(lease_id: int) -> int:
+def checked_lease(lease_id: Any) -> Any:
     """Raises TypeError for a lease or a session in the place of its id."""
     for name in ("id", "lease_id"):
         if hasattr(lease_id, name):

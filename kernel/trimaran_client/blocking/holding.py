@@ -115,4 +115,4 @@ class Entering(Generic[B]):
 
         def __getattr__(self, name: str) -> object:
             hint = "write `with ... as entered:`, and use `entered`"
-            raise AttributeError(f"this only begins a block, and has no {name!r}: {hint}", name=name, obj=self)
+            raise AttributeError(f"this is a context manager, and has no {name!r}: {hint}", name=name, obj=self)

@@ -180,4 +180,4 @@ class OwnSessionMutex:
 
         def __getattr__(self, name: str) -> object:
             hint = "write `async with client.lock(...) as lock:`; `session.lock(...)` has acquire and release"
-            raise AttributeError(f"this only begins a block, and has no {name!r}: {hint}", name=name, obj=self)
+            raise AttributeError(f"this is a context manager, and has no {name!r}: {hint}", name=name, obj=self)
