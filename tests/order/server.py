@@ -87,7 +87,7 @@ class Postgres:
     def sql(self, statement: str, **more: str) -> list[tuple[object, ...]]:
         with psycopg.connect(self.dsn(connect_timeout="5", **more), autocommit=True) as connection:
             found = connection.execute(statement)
-            return found.fetchall() if found.description else []
+            return [] if found.description is None else found.fetchall()
 
 
 @contextmanager

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 import pytest
@@ -13,6 +14,8 @@ from trimaran.api import errors
 from trimaran.failures import failures_of
 from trimaran.hooks.order import AwayError
 from trimaran.runtime.node import NodeError
+from trimaran.runtime.shared import start
+from trimaran.runtime.shared.order import SnapshotPace
 from trimaran_client import EmbeddedNode, open_node
 from trimaran_testing.recording import KeptLog
 
@@ -94,6 +97,37 @@ def test_without_the_log_old_data_is_served_and_the_rest_follows_when_it_is_back
         found = await other.get("k")
         assert found is not None
         assert found.value == b"2"
+
+    with_two(shared, body, said)
+
+
+def test_an_interrupted_snapshot_is_soon_tried_again_and_a_late_member_starts_from_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """At this pace, one that was saved is followed by no other."""
+    monkeypatch.setattr(start, "SharedOrder", partial(start.SharedOrder, pace=SnapshotPace(1000, 2000.0)))
+    shared, said, value = ThreadedLog(), KeptLog(), bytes(range(256)) * 5000
+
+    async def logged(event: str) -> None:
+        while event not in dict(said.lines):
+            await trio.sleep(0.01)
+
+    def broken(*_: object) -> bool:
+        raise AwayError("the cable is out")
+
+    async def body(one: EmbeddedNode, _: EmbeddedNode) -> None:
+        with monkeypatch.context() as outage:
+            outage.setattr(shared.log, "save", broken)
+            await one.put("large", value)
+            await logged("snapshot_failed")
+        assert "snapshot_saved" not in dict(said.lines)
+        await one.put("small", bytes(2000))
+        await logged("snapshot_saved")
+        parts: list[bytes] = []
+        shared.log.load(parts.append)
+        assert (len(parts), sum(map(len, parts))) == (3, dict(said.lines)["snapshot_saved"]["bytes"])
+        async with open_node(name="late", order=plugin_over(shared)) as late:
+            assert (await late.get("large")).value == value
 
     with_two(shared, body, said)
 

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from random import Random
 
 import psycopg
@@ -247,6 +248,28 @@ def test_snapshots_and_trimming_are_spread_out_while_clients_write(
     log.close()
     assert pauses[1:] == [1, 0, 2, 3, 5]  # the new parts, the old part, the first batch
     assert postgres.sql("SELECT index, count(*) FROM spread.snapshot_parts GROUP BY index") == [(2, 3)]
+
+
+def test_large_batches_are_deleted_a_few_at_a_time(postgres: Postgres, monkeypatch: pytest.MonkeyPatch) -> None:
+    log, sizes = opened(postgres.dsn(), "large"), []
+    for mark, size in enumerate([2_000_000, 600_000, 600_000, 5, 5, 1], 1):
+        log.append(mark - 1, mark, 1, bytes(size))
+    log.save(Position(6, 0, 6), iter([b"state"]))
+    monkeypatch.setattr(log, "_pause", sizes.append)
+    log.trim(6)
+    log.close()
+    assert sizes == [2_000_000, 1_200_000, 10]
+
+
+def test_a_snapshot_waits_for_that_of_the_old_leader_whatever_the_timeouts(postgres: Postgres) -> None:
+    log = opened(postgres.dsn(options="-c lock_timeout=200ms"), "patient")
+    waits = "SELECT FROM pg_stat_activity WHERE wait_event = 'advisory' AND query_start < now() - interval '400ms'"
+    with ThreadPoolExecutor() as threads, psycopg.connect(postgres.dsn()) as old:
+        old.execute("SELECT pg_advisory_xact_lock(%s)", [log.cluster_id + 2])
+        saved = threads.submit(log.save, Position(0, 0, 0), iter([b"state"]))
+        wait_for("it has waited beyond the timeout", lambda: saved.done() or postgres.sql(waits))
+    assert saved.result()
+    log.close()
 
 
 @pytest.mark.parametrize("name", ['a"; b', "it's", "{s}", "$1", "größer", "a.b\\"])

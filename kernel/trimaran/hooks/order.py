@@ -155,6 +155,7 @@ class SharedLog(Protocol):
     def save(self, position: Position, parts: Iterator[bytes]) -> bool:
         """Replace the snapshot, atomically, unless the saved one is as new. Returns whether it was replaced.
 
+        The parts are made as they are read, so a log may take them slowly.
         Raises TrimmedError, with nothing changed, if the log has no such position, or not any more.
         """
         ...

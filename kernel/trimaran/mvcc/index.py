@@ -56,7 +56,7 @@ class KeyIndex:
         return self._keys
 
     def _sort_in(self) -> None:
-        """A search among many keys mostly waits for memory. In order, each finds much of its way in the processor's cache."""
+        """Insert the waiting keys in ascending order, so that successive searches hit the processor's cache."""
         self._new_keys.sort()
         add = self._keys.add
         for key in self._new_keys:

@@ -43,8 +43,8 @@ class DumpError(Exception):
     """Not a complete snapshot. The text names the offset and the value found."""
 
 
-def dump(source: DumpSource, frame_bytes: int = _FRAME_BYTES) -> Iterator[bytes]:
-    """The snapshot in chunks of about `frame_bytes`. A larger record makes a larger chunk."""
+def dump(source: DumpSource) -> Iterator[bytes]:
+    """The snapshot in chunks of about 64 KiB. A larger record makes a larger chunk."""
     written = len(MAGIC)
     yield MAGIC
     pairs = records = 0
@@ -52,13 +52,14 @@ def dump(source: DumpSource, frame_bytes: int = _FRAME_BYTES) -> Iterator[bytes]
         head = _frame(_BUCKET, bucket.encode())
         written += len(head)
         yield head
-        encoded = (_PAIR.pack(len(key), len(value)) + key + value for key, value in source.scan(bucket))
-        for payload, count in _pack(encoded, frame_bytes):
+        for payload, count in _pack(
+            _PAIR.pack(len(key), len(value)) + key + value for key, value in source.scan(bucket)
+        ):
             frame = _frame(_PAIRS, payload)
             pairs += count
             written += len(frame)
             yield frame
-    for payload, count in _pack(map(encode_record, source.revisions()), frame_bytes):
+    for payload, count in _pack(map(encode_record, source.revisions())):
         frame = _frame(_RECORDS, payload)
         records += count
         written += len(frame)
@@ -67,14 +68,14 @@ def dump(source: DumpSource, frame_bytes: int = _FRAME_BYTES) -> Iterator[bytes]
     yield end + bytes(-(written + len(end)) % _ALIGNMENT)
 
 
-def _pack(items: Iterator[bytes], frame_bytes: int) -> Iterator[tuple[bytes, int]]:
-    """Join items to payloads of about `frame_bytes`, each with its number of items."""
+def _pack(items: Iterator[bytes]) -> Iterator[tuple[bytes, int]]:
+    """Join items to payloads of about _FRAME_BYTES, each with its number of items."""
     parts: list[bytes] = []
     size = 0
     for item in items:
         parts.append(item)
         size += len(item)
-        if size >= frame_bytes:
+        if size >= _FRAME_BYTES:
             yield b"".join(parts), len(parts)
             parts, size = [], 0
     if parts:

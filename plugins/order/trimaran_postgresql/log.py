@@ -32,6 +32,16 @@ _CROWDED_S: Final = 0.1
 _PAUSE_S: Final = 0.02
 #: Letters older than this are deleted, in seconds.
 _LETTERS_S: Final = 60.0
+#: One statement deletes batches up to about this size.
+_TRIM_BYTES: Final = 1024 * 1024
+#: Saving or loading a snapshot takes long, and a new leader may wait for the old one's. But a member that stops in the middle
+#: must not keep the database from cleaning up. `transaction_timeout` is known from version 17 on.
+_SNAPSHOT_TIMEOUTS: Final = """
+SELECT set_config(name, wanted, true) FROM pg_settings JOIN (
+  VALUES ('transaction_timeout', '0'), ('statement_timeout', '0'), ('lock_timeout', '0'),
+    ('idle_in_transaction_session_timeout', '60s')
+) ours (name, wanted) USING (name)
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,9 +120,10 @@ class PostgresqlLog:
         self._settle_query = query("UPDATE {s}.head SET trimmed = trimmed")
         self._trimmed_query = query("UPDATE {s}.head SET trimmed = greatest(trimmed, %s)")
         self._trim_query = query(
-            "DELETE FROM {s}.batches WHERE last IN "
-            "(SELECT last FROM {s}.batches WHERE last > %s AND last < %s ORDER BY last LIMIT 200) "
-            "RETURNING last, length(data)"
+            "DELETE FROM {s}.batches WHERE last = ANY (ARRAY(SELECT last FROM ("
+            "SELECT last, sum(length(data)) OVER (ORDER BY last) - length(data) AS bytes_before "
+            "FROM {s}.batches WHERE last > %s AND last < %s ORDER BY last LIMIT 1000"
+            ") b WHERE bytes_before < %s)) RETURNING last, length(data)"
         )
 
         # For Session.rows, which needs no connection to make its text.
@@ -248,7 +259,7 @@ class PostgresqlLog:
         def work(connection: psycopg.Connection[Any]) -> Position | None:
             with connection.transaction():
                 connection.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
-                connection.execute("SET LOCAL idle_in_transaction_session_timeout = '60s'")
+                connection.execute(_SNAPSHOT_TIMEOUTS)
                 found = connection.execute(self._snapshot_query).fetchone()
                 if found is None:
                     return None
@@ -263,8 +274,7 @@ class PostgresqlLog:
     def save(self, position: Position, parts: Iterator[bytes]) -> bool:
         def work(connection: psycopg.Connection[Any]) -> bool:
             with connection.transaction():
-                # A member that stops in the middle must not keep the database from cleaning up.
-                connection.execute("SET LOCAL idle_in_transaction_session_timeout = '60s'")
+                connection.execute(_SNAPSHOT_TIMEOUTS)
                 connection.execute("SELECT pg_advisory_xact_lock(%s)", [self.cluster_id + 2])
                 if connection.execute(self._newer_query, [position.index]).rowcount:
                     return False
@@ -276,10 +286,6 @@ class PostgresqlLog:
                 for number, data in enumerate(parts):
                     connection.execute(self._new_part_query, [position.index, number, data])
                     self._pause(len(data))
-                for index, number, size_bytes in connection.execute(self._old_parts_query, [position.index]).fetchall():
-                    connection.execute(self._delete_part_query, [index, number])
-                    self._pause(size_bytes)
-                connection.execute(self._old_snapshots_query, [position.index])
             return True
 
         return self._copying.run(work)
@@ -287,13 +293,23 @@ class PostgresqlLog:
     def trim(self, index: int) -> None:
         def work(connection: psycopg.Connection[Any]) -> None:
             connection.execute(self._trimmed_query, [index])
+            self._delete_old_snapshots(connection)
             # In slices, so that no transaction is long. Each begins after the last one: while a long transaction runs in the
             # database, deleted rows stay, and finding what is left among them would take longer each time.
-            while deleted := connection.execute(self._trim_query, [self._deleted, index]).fetchall():
+            while deleted := connection.execute(self._trim_query, [self._deleted, index, _TRIM_BYTES]).fetchall():
                 self._deleted = max(last for last, _ in deleted)
                 self._pause(sum(size_bytes for _, size_bytes in deleted))
 
         self._copying.run(work)
+
+    def _delete_old_snapshots(self, connection: psycopg.Connection[Any]) -> None:
+        """Part by part. `load` reads only the newest snapshot, as it was when it began."""
+        newest = connection.execute(self._snapshot_query).fetchone()
+        if newest is not None:
+            for index, number, size_bytes in connection.execute(self._old_parts_query, [newest[0]]).fetchall():
+                connection.execute(self._delete_part_query, [index, number])
+                self._pause(size_bytes)
+            connection.execute(self._old_snapshots_query, [newest[0]])
 
     def _pause(self, size_bytes: int) -> None:
         self._closed.wait(self._throttle.pause_s(size_bytes, time.monotonic()))

@@ -11,8 +11,8 @@ from typing import Final
 
 #: The speed while the log grows slowly, in bytes a second.
 BYTES_A_SECOND: Final = 12 * 1024 * 1024
-#: Bytes of work without a pause for each byte by which the log grows. Between two snapshots it grows by the size of the
-#: first. The next may be twice as large, and the first and as many entries are deleted: with less, work would pile up.
+#: Bytes of work without a pause for each byte by which the log grows. While it grows by a snapshot's size, up to twice that
+#: is saved, and twice that is deleted. With a lower number, work would pile up.
 BYTES_A_BYTE: Final = 4
 #: If the log has not grown for this long, no client is delayed. In seconds.
 IDLE_S: Final = 1.0

@@ -19,7 +19,8 @@ from trimaran.hooks.storage import StateSnapshot
 from trimaran.member.member import Member
 from trimaran.member.peer_rpc import PeerRpc, decode_peer_message
 from trimaran.order import Message, SnapshotMeta
-from trimaran.runtime.shared.order import LoadedSnapshot, SharedOrder
+from trimaran.runtime.shared.order import SharedOrder
+from trimaran.runtime.shared.snapshot import LoadedSnapshot
 from trimaran.runtime.stores import StoreWork
 from trimaran.state.entry import Kind
 from trimaran.state.machine import Outcome
@@ -53,6 +54,7 @@ class SharedExchange:
         self._absent: dict[int, int] = {}
         self._away = self._leaving = False
         self._said: dict[str, float] = {}
+        self._snapshot_began = 0.0
         self.wake = owner.wake
         self.order_failed = owner.order_failed
         self.after = owner.after
@@ -120,13 +122,19 @@ class SharedExchange:
 
     def _taken(self, position: Position, snapshot: StateSnapshot | Exception) -> None:
         if isinstance(snapshot, Exception):
-            self._owner.log.warning("snapshot_failed", error=str(snapshot))
+            self.snapshot_failed(snapshot)
             self._order.snapshot_failed()
         else:
+            self._owner.log.info("snapshot_begun", index=position.index)
+            self._snapshot_began = self._member.stopwatch()
             self._order.save(position, snapshot)
 
     def snapshot_saved(self, position: Position, size_bytes: int) -> None:
+        self._member.metrics.backend_snapshot_s.observe(self._member.stopwatch() - self._snapshot_began)
         self._owner.log.info("snapshot_saved", index=position.index, bytes=size_bytes)
+
+    def snapshot_failed(self, error: Exception) -> None:
+        self._owner.log.warning("snapshot_failed", error=str(error))
 
     def history_lost(self, position: Position) -> None:
         self._owner.log.error(

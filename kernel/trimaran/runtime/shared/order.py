@@ -16,8 +16,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from tempfile import TemporaryFile
-from typing import BinaryIO, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from trimaran.hooks.order import AwayError, Position, SharedLog, SharedLogError, TrimmedError, View
 from trimaran.hooks.storage import StateSnapshot
@@ -42,14 +41,12 @@ from trimaran.runtime.shared.appender import CROWD, Appender, MarkRandomness
 from trimaran.runtime.shared.batch import decode_batch
 from trimaran.runtime.shared.calls import Answers, Calls
 from trimaran.runtime.shared.pause import Pause
-from trimaran.state.dump import dump
+from trimaran.runtime.shared.snapshot import LoadedSnapshot, load_snapshot, save_snapshot
 
 #: The log is read at least this often, in seconds: its notifications may be lost.
 READ_S: Final = 0.5
 #: How often the member says that it is alive, in seconds.
 ATTEND_S: Final = 1.0
-#: A part of a saved snapshot ends when it has this many bytes.
-_PART_BYTES: Final = 512 * 1024
 
 
 class SnapshotPace(NamedTuple):
@@ -71,17 +68,6 @@ class SharedJobs(NamedTuple):
     read: Jobs
     wait: Jobs
     snapshot: Jobs
-
-
-class LoadedSnapshot(NamedTuple):
-    """A snapshot in a temporary file without a name."""
-
-    position: Position
-    file: BinaryIO
-    size_bytes: int
-
-    def close(self) -> None:
-        self.file.close()
 
 
 class SharedOwner(Protocol):
@@ -107,6 +93,10 @@ class SharedOwner(Protocol):
         """The log has the snapshot."""
         ...
 
+    def snapshot_failed(self, error: Exception) -> None:
+        """The snapshot was not saved. Another one follows after more entries."""
+        ...
+
     def history_lost(self, position: Position) -> None:
         """The log does not have this position any more, although entries after it were not trimmed."""
         ...
@@ -122,22 +112,6 @@ class SharedOwner(Protocol):
     def after(self, seconds: float, work: Callable[[], None]) -> None:
         """Run `work` on the member's thread, between its turns."""
         ...
-
-
-def load_snapshot(log: SharedLog) -> LoadedSnapshot | None:
-    """Blocks. Raises the errors of `SharedLog.load`."""
-    file = TemporaryFile()  # noqa: SIM115 - closed by LoadedSnapshot.close
-    try:
-        position = log.load(file.write)
-        if position is None:
-            file.close()
-            return None
-        size = file.tell()
-        file.seek(0)
-    except BaseException:
-        file.close()
-        raise
-    return LoadedSnapshot(position, file, size)
 
 
 class SharedOrder:
@@ -501,33 +475,31 @@ class SharedOrder:
 
     def save(self, position: Position, snapshot: StateSnapshot) -> None:
         """Save a snapshot of the state at `position`, and close it. Then trim the log up to the one before."""
-        before = self._saved
-        sizes: list[int] = []
-
-        def counted(part: bytes) -> bytes:
-            sizes.append(len(part))
-            return part
-
-        def job() -> bool:
-            try:
-                replaced = self._log.save(position, map(counted, dump(snapshot, _PART_BYTES)))
-            finally:
-                snapshot.close()
-            self._log.trim(before)
-            return replaced
-
-        def done(result: bool | Exception) -> None:
-            self._saving = False
-            if not isinstance(result, Exception):
-                self._saved = position.index
-                if result:
-                    self._snapshot_bytes = sum(sizes)
-                    self._owner.snapshot_saved(position, self._snapshot_bytes)
-            elif not isinstance(result, TrimmedError):  # that one: another member has saved a newer one
-                self.call_failed(result)
-
         self._bytes_since = 0
-        self._jobs.snapshot.submit(job, done)
+        job = partial(save_snapshot, self._log, position, snapshot)
+        self._jobs.snapshot.submit(job, partial(self._have_saved, position))
+
+    def _have_saved(self, position: Position, size_bytes: int | Exception) -> None:
+        if isinstance(size_bytes, Exception):
+            if isinstance(size_bytes, AwayError):
+                self._snapshot_bytes = 0  # try again after `SnapshotPace.bytes` alone
+            if not self.ended:
+                self._owner.snapshot_failed(size_bytes)
+            self._saving_ended(size_bytes)
+            return
+        if size_bytes:
+            self._snapshot_bytes = size_bytes
+            self._owner.snapshot_saved(position, size_bytes)
+        if self._loading:  # the log may be another one now
+            self._saving_ended(None)
+            return
+        before, self._saved = self._saved, position.index
+        self._jobs.snapshot.submit(partial(self._log.trim, before), self._saving_ended)
+
+    def _saving_ended(self, result: Exception | None) -> None:
+        self._saving = False
+        if not isinstance(result, TrimmedError):  # that one: another member has saved a newer snapshot
+            self._have_done(result)
 
     def snapshot_failed(self) -> None:
         """No snapshot could be taken. The next one is due after as many entries."""

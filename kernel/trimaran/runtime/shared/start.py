@@ -22,7 +22,8 @@ from trimaran.runtime.install import replace_state
 from trimaran.runtime.jobs import StoreJobs
 from trimaran.runtime.shared.answers import LogAnswers
 from trimaran.runtime.shared.first import FirstState
-from trimaran.runtime.shared.order import LoadedSnapshot, SharedJobs, SharedOrder, load_snapshot
+from trimaran.runtime.shared.order import SharedJobs, SharedOrder
+from trimaran.runtime.shared.snapshot import LoadedSnapshot, load_snapshot
 from trimaran.runtime.start import load_machine, settled
 from trimaran.runtime.stores import Stores
 from trimaran.runtime.worker import Worker

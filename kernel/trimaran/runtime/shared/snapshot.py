@@ -1,0 +1,61 @@
+"""Copies snapshots to and from a shared log. Both ways block; order.py decides when."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from tempfile import TemporaryFile
+from typing import BinaryIO, Final, NamedTuple
+
+from trimaran.hooks.order import Position, SharedLog
+from trimaran.hooks.storage import StateSnapshot
+from trimaran.state.dump import dump
+
+#: Bytes in one part of a saved snapshot.
+_PART_BYTES: Final = 512 * 1024
+
+
+class LoadedSnapshot(NamedTuple):
+    """A snapshot in a temporary file without a name."""
+
+    position: Position
+    file: BinaryIO
+    size_bytes: int
+
+    def close(self) -> None:
+        self.file.close()
+
+
+def load_snapshot(log: SharedLog) -> LoadedSnapshot | None:
+    """Blocks. Raises the errors of `SharedLog.load`."""
+    file = TemporaryFile()  # noqa: SIM115 - closed by LoadedSnapshot.close
+    try:
+        position = log.load(file.write)
+        if position is None:
+            file.close()
+            return None
+        size = file.tell()
+        file.seek(0)
+    except BaseException:
+        file.close()
+        raise
+    return LoadedSnapshot(position, file, size)
+
+
+def save_snapshot(log: SharedLog, position: Position, snapshot: StateSnapshot) -> int:
+    """Save `snapshot`, and close it. Returns its size, or 0 if the log has one as new. Raises what `SharedLog.save` does."""
+    size_bytes = 0
+
+    def parts() -> Iterator[bytes]:
+        nonlocal size_bytes
+        waiting = bytearray()
+        for chunk in dump(snapshot):
+            size_bytes += len(chunk)
+            waiting += chunk
+            while len(waiting) > _PART_BYTES:
+                yield bytes(waiting[:_PART_BYTES])
+                del waiting[:_PART_BYTES]
+        yield bytes(waiting)
+
+    with closing(snapshot):
+        return size_bytes if log.save(position, parts()) else 0
