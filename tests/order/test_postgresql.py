@@ -232,7 +232,7 @@ def test_snapshots_and_trimming_are_spread_out_while_clients_write(
     monkeypatch.setattr(throttle, "BYTES_A_SECOND", 1000)
     log, pauses = opened(postgres.dsn(), "spread"), []
     monkeypatch.setattr(log._closed, "wait", pauses.append)
-    log.save(Position(0, 0, 0), iter([bytes(3000)]))
+    log.save(Position(0, 0, 0), iter([Random(0).randbytes(3000)]))
     assert pauses == [0]  # a restore
 
     def parts() -> Iterator[bytes]:
@@ -248,6 +248,26 @@ def test_snapshots_and_trimming_are_spread_out_while_clients_write(
     log.close()
     assert pauses[1:] == [1, 0, 2, 3, 5]  # the new parts, the old part, the first batch
     assert postgres.sql("SELECT index, count(*) FROM spread.snapshot_parts GROUP BY index") == [(2, 3)]
+
+
+def test_a_snapshot_is_compressed_and_one_of_an_older_format_is_still_loaded(
+    postgres: Postgres, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    state, loaded = b"state" * 20_000, []
+    with monkeypatch.context() as earlier:
+        earlier.setattr(schema, "SCRIPTS", schema.SCRIPTS[:2])
+        old = opened(postgres.dsn(), "packed")
+    old.save(Position(0, 0, 0), iter([state]))
+    old.close()
+    log = opened(postgres.dsn(), "packed")
+    log.load(loaded.append)
+    log.append(0, 1, 1, b"x")
+    log.save(Position(1, 0, 1), iter([state + b"x"]))
+    log.load(loaded.append)
+    log.close()
+    assert loaded == [state, state + b"x"]
+    methods = "SELECT pg_column_compression(data) FROM packed.snapshot_parts ORDER BY index"
+    assert postgres.sql(methods) == [(None,), ("lz4",)]
 
 
 def test_large_batches_are_deleted_a_few_at_a_time(postgres: Postgres, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -35,12 +35,13 @@ _LETTERS_S: Final = 60.0
 #: One statement deletes batches up to about this size.
 _TRIM_BYTES: Final = 1024 * 1024
 #: Saving or loading a snapshot takes long, and a new leader may wait for the old one's. But a member that stops in the middle
-#: must not keep the database from cleaning up. `transaction_timeout` is known from version 17 on.
-_SNAPSHOT_TIMEOUTS: Final = """
+#: must not keep the database from cleaning up. LZ4 is chosen here and not for the column, so that any server can restore a
+#: dump. Settings that the server does not have are left out.
+_SNAPSHOT_SETTINGS: Final = """
 SELECT set_config(name, wanted, true) FROM pg_settings JOIN (
   VALUES ('transaction_timeout', '0'), ('statement_timeout', '0'), ('lock_timeout', '0'),
-    ('idle_in_transaction_session_timeout', '60s')
-) ours (name, wanted) USING (name)
+    ('idle_in_transaction_session_timeout', '60s'), ('default_toast_compression', 'lz4')
+) ours (name, wanted) USING (name) WHERE enumvals IS NULL OR wanted = ANY (enumvals)
 """
 
 
@@ -113,7 +114,9 @@ class PostgresqlLog:
         )
         self._new_snapshot_query = query("INSERT INTO {s}.snapshots VALUES (%s, %s, %s)")
         self._new_part_query = query("INSERT INTO {s}.snapshot_parts VALUES (%s, %s, %s)")
-        self._old_parts_query = query("SELECT index, part, length(data) FROM {s}.snapshot_parts WHERE index < %s")
+        self._old_parts_query = query(
+            "SELECT index, part, pg_column_size(data) FROM {s}.snapshot_parts WHERE index < %s"
+        )
         self._delete_part_query = query("DELETE FROM {s}.snapshot_parts WHERE index = %s AND part = %s")
         self._old_snapshots_query = query("DELETE FROM {s}.snapshots WHERE index < %s")
         # After a crash, a primary shows commits that its synchronous standby may not have. A write waits for all of them.
@@ -259,7 +262,7 @@ class PostgresqlLog:
         def work(connection: psycopg.Connection[Any]) -> Position | None:
             with connection.transaction():
                 connection.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
-                connection.execute(_SNAPSHOT_TIMEOUTS)
+                connection.execute(_SNAPSHOT_SETTINGS)
                 found = connection.execute(self._snapshot_query).fetchone()
                 if found is None:
                     return None
@@ -274,7 +277,7 @@ class PostgresqlLog:
     def save(self, position: Position, parts: Iterator[bytes]) -> bool:
         def work(connection: psycopg.Connection[Any]) -> bool:
             with connection.transaction():
-                connection.execute(_SNAPSHOT_TIMEOUTS)
+                connection.execute(_SNAPSHOT_SETTINGS)
                 connection.execute("SELECT pg_advisory_xact_lock(%s)", [self.cluster_id + 2])
                 if connection.execute(self._newer_query, [position.index]).rowcount:
                     return False

@@ -190,10 +190,16 @@ END $$;
 """
 
 #: The functions keep their plans, and one that was made while the log was short would read all of it. Behind a pooler,
-#: members cannot prevent that for their sessions (session.py).
+#: members cannot prevent that for their sessions (session.py). Snapshots are compressed if the server has LZ4; its other
+#: method is too slow.
 _THIRD: Final = """
 ALTER FUNCTION {s}.append SET enable_seqscan = off SET jit = off;
 ALTER FUNCTION {s}.read SET enable_seqscan = off SET jit = off;
+DO $$ BEGIN
+  IF EXISTS (SELECT FROM pg_settings WHERE name = 'default_toast_compression' AND 'lz4' = ANY (enumvals)) THEN
+    ALTER TABLE {s}.snapshot_parts ALTER data SET STORAGE EXTENDED;
+  END IF;
+END $$;
 """
 
 #: The last part that `pg_dump` restores. Before it, a member would find a log without its snapshot.
