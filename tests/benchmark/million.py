@@ -1,0 +1,124 @@
+"""`python -m tests.benchmark.million`: writes over PostgreSQL with a million keys, beside those of a small cluster.
+
+The speed of a shared machine changes by more than what is looked for. So the clusters take turns twice a second: one runs,
+and the other is paused with its PostgreSQL and its load. Each pays for its own snapshots that way. Each round has a new
+small cluster; the large one goes on. The defaults take it through the writes between two of its snapshots.
+Needs Go and PostgreSQL. TRIMARAN_SITE chooses another build than this checkout.
+"""
+
+from __future__ import annotations
+
+import signal
+import statistics
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import click
+
+from tests.benchmark.orders import WORKS, over_postgresql, running
+from tests.cluster.client import Client
+from tests.order.server import Postgres, one_postgres
+from tests.servers import Server, go_program
+
+TURN_S = 0.5
+CLIENTS = 64
+
+
+@dataclass
+class Side:
+    """Three members and their PostgreSQL."""
+
+    postgres: Postgres
+    servers: list[Server]
+    client: Client
+    load: subprocess.Popen[bytes] | None = None
+
+    @contextmanager
+    def loaded(self, program: Path, work: str) -> Iterator[None]:
+        endpoints = ",".join(server.address for server in self.servers)
+        with subprocess.Popen([program, endpoints, str(CLIENTS), "86400", work]) as self.load:
+            try:
+                yield
+            finally:
+                self.load.kill()
+
+    def revision(self) -> int:
+        if self.load.poll() is not None:
+            raise click.ClickException("a write has failed")
+        return self.client.range(b"none", timeout_s=30).header.revision
+
+    def pause(self) -> None:
+        self._signal(signal.SIGSTOP)
+        self.postgres.pause()
+
+    def resume(self) -> None:
+        self.postgres.resume()
+        self._signal(signal.SIGCONT)
+
+    def _signal(self, number: signal.Signals) -> None:
+        for process in (self.load, *(server.process for server in self.servers)):
+            process.send_signal(number)
+
+    def turn(self) -> tuple[int, float]:
+        """Run for one turn. Returns the revision at its end, and its length in seconds."""
+        began = time.monotonic()
+        self.resume()
+        time.sleep(TURN_S)
+        revision = self.revision()
+        self.pause()
+        return revision, time.monotonic() - began
+
+
+@contextmanager
+def paused_side(folder: Path, program: Path, keys: int) -> Iterator[Side]:
+    with (
+        one_postgres(fsync="on") as postgres,
+        running(over_postgresql(folder, postgres)) as servers,
+        Client(servers[0].address) as client,
+    ):
+        side = Side(postgres, servers, client)
+        with side.loaded(program, "create"):
+            while side.revision() < keys:
+                time.sleep(TURN_S)
+            side.pause()
+        yield side
+
+
+def rates(large: Side, small: Side, writes: int) -> list[float]:
+    """Writes a second of both, until the small one has made `writes`. The first turn only warms up."""
+    turns = []
+    while len(turns) < 2 or turns[-1][1][0] - turns[0][1][0] < writes:
+        turns.append((large.turn(), small.turn()))
+    return [(own[-1][0] - own[0][0]) / sum(took for _, took in own[1:]) for own in zip(*turns, strict=True)]
+
+
+@click.command()
+@click.option("--work", type=click.Choice(WORKS), default="create", show_default=True)
+@click.option("--keys", type=int, default=1_000_000, show_default=True, help="Keys that the large cluster begins with.")
+@click.option("--beside", type=int, default=0, show_default=True, help="Keys that each small cluster begins with.")
+@click.option("--writes", type=int, default=200_000, show_default=True, help="Writes of a cluster in a round.")
+@click.option("--rounds", type=int, default=6, show_default=True)
+def main(work: str, keys: int, beside: int, writes: int, rounds: int) -> None:
+    ratios = []
+    with tempfile.TemporaryDirectory() as made, ExitStack() as stack:
+        program = go_program(Path(__file__).parent / "go_writers", Path(made) / "writers")
+        *others, large = [
+            stack.enter_context(paused_side(Path(made) / f"c{number}", program, size))
+            for number, size in enumerate([beside] * rounds + [keys])
+        ]
+        for small in others:
+            # Both get a new load: Go collects its garbage less often in an old one.
+            with large.loaded(program, work), small.loaded(program, work):
+                full, new = rates(large, small, writes)
+            ratios.append(full / new)
+            click.echo(f"large: {full:,.0f} a second, small: {new:,.0f} ({full / new:.3f})")
+    click.echo(f"{work}: {statistics.mean(ratios):.3f} ({min(ratios):.3f} to {max(ratios):.3f})")
+
+
+if __name__ == "__main__":
+    main()
