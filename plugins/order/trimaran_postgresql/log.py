@@ -20,7 +20,7 @@ from psycopg import sql
 from trimaran.hooks.frontend import Logger
 from trimaran.hooks.order import Asked, Batch, Position, SharedLog, SharedLogError, SharedLogOptions, TrimmedError, View
 from trimaran_postgresql.schema import ALIVE_S, prepare
-from trimaran_postgresql.session import Session, conninfo
+from trimaran_postgresql.session import Session, conninfo, execute
 from trimaran_postgresql.throttle import Throttle
 
 #: Without notifications, the tables are read this often, in seconds.
@@ -113,7 +113,6 @@ class PostgresqlLog:
             "WHERE last - entries < %s AND term = %s AND mark = %s"
         )
         self._new_snapshot_query = query("INSERT INTO {s}.snapshots VALUES (%s, %s, %s)")
-        self._new_part_query = query("INSERT INTO {s}.snapshot_parts VALUES (%s, %s, %s)")
         self._old_parts_query = query(
             "SELECT index, part, pg_column_size(data) FROM {s}.snapshot_parts WHERE index < %s"
         )
@@ -134,6 +133,7 @@ class PostgresqlLog:
         self._letters_text = query(
             "SELECT id, data FROM {s}.letters WHERE id > $1 AND receiver = $2 ORDER BY id"
         ).as_bytes()
+        self._new_part_text = query("INSERT INTO {s}.snapshot_parts VALUES ($1, $2::bigint, $3)").as_bytes()
         self._read_text = query("SELECT * FROM {s}.read($1, -1)").as_bytes()
 
         self._lock_text = b"SELECT pg_try_advisory_lock_shared($1)"
@@ -287,7 +287,7 @@ class PostgresqlLog:
                 connection.execute(self._new_snapshot_query, position)
                 self._throttle.begin()
                 for number, data in enumerate(parts):
-                    connection.execute(self._new_part_query, [position.index, number, data])
+                    execute(connection, self._new_part_text, position.index, number, data)
                     self._pause(len(data))
             return True
 

@@ -121,16 +121,15 @@ class Session:
 
         For calls that are made hundreds of times a second: libpq alone takes a third of a cursor's time.
         """
-        given, binary = _packed(values)
 
         def work(connection: psycopg.Connection[Any]) -> list[list[bytes]]:
             if self.pooled:
-                return _rows(connection.pgconn.exec_params(query, given, None, binary, 1))
+                return execute(connection, query, *values)
             if query not in self._prepared:
                 name = b"trimaran_%d" % len(self._prepared)
                 _rows(connection.pgconn.prepare(name, query))
                 self._prepared[query] = name
-            return _rows(connection.pgconn.exec_prepared(self._prepared[query], given, binary, 1))
+            return _rows(connection.pgconn.exec_prepared(self._prepared[query], *_packed(values), 1))
 
         return self.run(work)
 
@@ -218,6 +217,12 @@ class Session:
                 line.shutdown(socket.SHUT_RDWR)
         with self._in_use:
             self._drop()
+
+
+def execute(connection: psycopg.Connection[Any], query: bytes, *values: int | bytes) -> list[list[bytes]]:
+    """Like `Session.rows`, without preparing the query. Other threads run while the values are copied and sent."""
+    given, binary = _packed(values)
+    return _rows(connection.pgconn.exec_params(query, given, None, binary, 1))
 
 
 def _noticed(line: PGconn) -> list[tuple[bytes, bytes]]:
