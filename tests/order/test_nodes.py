@@ -132,6 +132,31 @@ def test_an_interrupted_snapshot_is_soon_tried_again_and_a_late_member_starts_fr
     with_two(shared, body, said)
 
 
+def test_deleted_data_leaves_the_log_long_before_as_much_is_written_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(start, "SharedOrder", partial(start.SharedOrder, pace=SnapshotPace(1000)))
+    shared, said, value = ThreadedLog(), KeptLog(), b"unwanted" * 150_000
+
+    def stored() -> bytes:
+        parts = [batch.data for batch in shared.read(0).batches]
+        shared.load(parts.append)
+        return b"".join(parts)
+
+    async def body(one: EmbeddedNode, _: EmbeddedNode) -> None:
+        await one.put("k", value)
+        while "snapshot_saved" not in dict(said.lines):
+            await trio.sleep(0.01)
+        assert value in stored()
+        written = 0
+        while b"unwanted" in stored():
+            assert written < len(value) // 4
+            put = await one.put("k", bytes(200))
+            await one.compact(put.revision)
+            written += 200
+            await trio.sleep(0.01)
+
+    with_two(shared, body, said)
+
+
 def test_an_error_of_the_plugin_itself_ends_the_node() -> None:
     shared = ThreadedLog()
 

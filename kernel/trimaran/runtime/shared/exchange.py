@@ -114,6 +114,9 @@ class SharedExchange:
     def _depart(self, member: int, done: Callable[[Outcome], None]) -> None:
         self._member.propose(Kind.DEPART, MemberRemoveRequest(ID=member).SerializeToString(), done)
 
+    def state_bytes(self) -> int:
+        return self._member.used_bytes
+
     def save_snapshot(self) -> None:
         self._owner.in_turn(self._take_snapshot)
 

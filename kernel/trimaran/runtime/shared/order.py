@@ -51,7 +51,8 @@ ATTEND_S: Final = 1.0
 
 class SnapshotPace(NamedTuple):
     """When the leader saves the next snapshot: after `bytes` of entries, or `share` of the last snapshot's size if that is
-    more. So snapshots cost in all no more than the entries, and a new member reads about three times the state's size.
+    more. So snapshots cost about as much as the entries, and a new member reads about three times the state's size.
+    If the state has become smaller than the last snapshot, the state's size is used instead.
     """
 
     bytes: int = 32 * 1024 * 1024
@@ -83,6 +84,10 @@ class SharedOwner(Protocol):
 
     def alive(self, members: Sequence[int]) -> None:
         """These members run, as the log knows it."""
+        ...
+
+    def state_bytes(self) -> int:
+        """The size of the member's state."""
         ...
 
     def save_snapshot(self) -> None:
@@ -470,7 +475,8 @@ class SharedOrder:
             self.role is Role.LEADER
             and not self._saving
             and not self._loading
-            and self._bytes_since > max(self._pace.bytes, self._pace.share * self._snapshot_bytes)
+            and self._bytes_since > self._pace.bytes
+            and self._bytes_since > self._pace.share * min(self._snapshot_bytes, self._owner.state_bytes())
         )
 
     def save(self, position: Position, snapshot: StateSnapshot) -> None:
