@@ -3,6 +3,8 @@
 The speed of a shared machine changes by more than what is looked for. So the clusters take turns twice a second: one runs,
 and the other is paused with its PostgreSQL and its load. Each pays for its own snapshots that way. Each round has a new
 small cluster; the large one goes on. The defaults take it through the writes between two of its snapshots.
+With `--same-postgres`, vacuum and checkpoints of the large one also run in the turns of the small one.
+`--keys 0 --rounds 1` compares two equal clusters, which shows the noise.
 Needs Go and PostgreSQL. TRIMARAN_SITE chooses another build than this checkout.
 """
 
@@ -16,6 +18,7 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from itertools import cycle
 from pathlib import Path
 
 import click
@@ -37,6 +40,7 @@ class Side:
     servers: list[Server]
     client: Client
     load: subprocess.Popen[bytes] | None = None
+    compacted: int = 0
 
     @contextmanager
     def loaded(self, program: Path, work: str) -> Iterator[None]:
@@ -64,36 +68,37 @@ class Side:
         for process in (self.load, *(server.process for server in self.servers)):
             process.send_signal(number)
 
-    def turn(self) -> tuple[int, float]:
+    def turn(self, compact: int) -> tuple[int, float]:
         """Run for one turn. Returns the revision at its end, and its length in seconds."""
         began = time.monotonic()
         self.resume()
         time.sleep(TURN_S)
         revision = self.revision()
+        if 0 < compact <= revision - self.compacted:
+            self.client.compact(revision)
+            self.compacted = revision
         self.pause()
         return revision, time.monotonic() - began
 
 
 @contextmanager
-def paused_side(folder: Path, program: Path, keys: int) -> Iterator[Side]:
-    with (
-        one_postgres(fsync="on") as postgres,
-        running(over_postgresql(folder, postgres)) as servers,
-        Client(servers[0].address) as client,
-    ):
+def paused_side(folder: Path, postgres: Postgres, program: Path, keys: int) -> Iterator[Side]:
+    postgres.resume()
+    with running(over_postgresql(folder, postgres)) as servers, Client(servers[0].address) as client:
         side = Side(postgres, servers, client)
         with side.loaded(program, "create"):
             while side.revision() < keys:
                 time.sleep(TURN_S)
+            side.compacted = side.revision()
             side.pause()
         yield side
 
 
-def rates(large: Side, small: Side, writes: int) -> list[float]:
+def rates(large: Side, small: Side, writes: int, compact: int) -> list[float]:
     """Writes a second of both, until the small one has made `writes`. The first turn only warms up."""
     turns = []
     while len(turns) < 2 or turns[-1][1][0] - turns[0][1][0] < writes:
-        turns.append((large.turn(), small.turn()))
+        turns.append((large.turn(compact), small.turn(compact)))
     return [(own[-1][0] - own[0][0]) / sum(took for _, took in own[1:]) for own in zip(*turns, strict=True)]
 
 
@@ -103,18 +108,26 @@ def rates(large: Side, small: Side, writes: int) -> list[float]:
 @click.option("--beside", type=int, default=0, show_default=True, help="Keys that each small cluster begins with.")
 @click.option("--writes", type=int, default=200_000, show_default=True, help="Writes of a cluster in a round.")
 @click.option("--rounds", type=int, default=6, show_default=True)
-def main(work: str, keys: int, beside: int, writes: int, rounds: int) -> None:
+@click.option(
+    "--compact", type=int, default=0, help="Compact after this many writes; 0 for never. Use with --rounds 1."
+)
+@click.option("--same-postgres", is_flag=True, help="Put all clusters on one server, whose upkeep they then share.")
+def main(work: str, keys: int, beside: int, writes: int, rounds: int, compact: int, same_postgres: bool) -> None:
     ratios = []
     with tempfile.TemporaryDirectory() as made, ExitStack() as stack:
         program = go_program(Path(__file__).parent / "go_writers", Path(made) / "writers")
+        databases = cycle(
+            stack.enter_context(one_postgres(fsync="on", max_connections=str(20 * (rounds + 1))))
+            for _ in range(1 if same_postgres else rounds + 1)
+        )
         *others, large = [
-            stack.enter_context(paused_side(Path(made) / f"c{number}", program, size))
+            stack.enter_context(paused_side(Path(made) / f"c{number}", next(databases), program, size))
             for number, size in enumerate([beside] * rounds + [keys])
         ]
         for small in others:
             # Both get a new load: Go collects its garbage less often in an old one.
             with large.loaded(program, work), small.loaded(program, work):
-                full, new = rates(large, small, writes)
+                full, new = rates(large, small, writes, compact)
             ratios.append(full / new)
             click.echo(f"large: {full:,.0f} a second, small: {new:,.0f} ({full / new:.3f})")
     click.echo(f"{work}: {statistics.mean(ratios):.3f} ({min(ratios):.3f} to {max(ratios):.3f})")
