@@ -58,7 +58,8 @@ def test_a_call_leaves_nothing_to_the_garbage_collector(lane: Lane, path: str) -
     call(lane, path)  # the first one makes what is kept
     gc.disable()
     try:
-        gc.collect()
+        while gc.collect():  # garbage of earlier tests may take several passes, if it has finalizers
+            pass
         call(lane, path)
         assert gc.collect() == 0
     finally:
