@@ -35,6 +35,11 @@ def with_two(shared: ThreadedLog, body: Body, log: KeptLog | None = None, **sett
     trio.run(main)
 
 
+async def logged(log: KeptLog, event: str) -> None:
+    while event not in dict(log.lines):
+        await trio.sleep(0.01)
+
+
 def test_what_one_writes_the_other_watches_and_reads() -> None:
     async def body(one: EmbeddedNode, other: EmbeddedNode) -> None:
         async with other.watch_prefix("k") as events:
@@ -91,8 +96,7 @@ def test_without_the_log_old_data_is_served_and_the_rest_follows_when_it_is_back
             found = await other.get("k", serializable=True)
             assert found is not None
             assert found.value == b"1"
-            while not any(event == "order_not_reached" for event, _ in said.lines):
-                await trio.sleep(0.01)
+            await logged(said, "order_not_reached")
             shared.failing = lambda: None
         found = await other.get("k")
         assert found is not None
@@ -108,10 +112,6 @@ def test_an_interrupted_snapshot_is_soon_tried_again_and_a_late_member_starts_fr
     monkeypatch.setattr(start, "SharedOrder", partial(start.SharedOrder, pace=SnapshotPace(1000, 2000.0)))
     shared, said, value = ThreadedLog(), KeptLog(), bytes(range(256)) * 5000
 
-    async def logged(event: str) -> None:
-        while event not in dict(said.lines):
-            await trio.sleep(0.01)
-
     def broken(*_: object) -> bool:
         raise AwayError("the cable is out")
 
@@ -119,10 +119,10 @@ def test_an_interrupted_snapshot_is_soon_tried_again_and_a_late_member_starts_fr
         with monkeypatch.context() as outage:
             outage.setattr(shared.log, "save", broken)
             await one.put("large", value)
-            await logged("snapshot_failed")
+            await logged(said, "snapshot_failed")
         assert "snapshot_saved" not in dict(said.lines)
         await one.put("small", bytes(2000))
-        await logged("snapshot_saved")
+        await logged(said, "snapshot_saved")
         parts: list[bytes] = []
         shared.log.load(parts.append)
         assert (len(parts), sum(map(len, parts))) == (3, dict(said.lines)["snapshot_saved"]["bytes"])
@@ -143,8 +143,7 @@ def test_deleted_data_leaves_the_log_long_before_as_much_is_written_again(monkey
 
     async def body(one: EmbeddedNode, _: EmbeddedNode) -> None:
         await one.put("k", value)
-        while "snapshot_saved" not in dict(said.lines):
-            await trio.sleep(0.01)
+        await logged(said, "snapshot_saved")
         assert value in stored()
         written = 0
         while b"unwanted" in stored():
