@@ -68,27 +68,32 @@ class Side:
         for process in (self.load, *(server.process for server in self.servers)):
             process.send_signal(number)
 
-    def turn(self, compact: int) -> tuple[int, float]:
-        """Run for one turn. Returns the revision at its end, and its length in seconds."""
-        began = time.monotonic()
-        self.resume()
+    def run(self, compact: int) -> int:
+        """Let the load write for a turn, and compact if that is due. Returns the revision."""
         time.sleep(TURN_S)
         revision = self.revision()
         if 0 < compact <= revision - self.compacted:
             self.client.compact(revision)
             self.compacted = revision
+        return revision
+
+    def turn(self, compact: int) -> tuple[int, float]:
+        """Run for one turn. Returns the revision at its end, and its length in seconds."""
+        began = time.monotonic()
+        self.resume()
+        revision = self.run(compact)
         self.pause()
         return revision, time.monotonic() - began
 
 
 @contextmanager
-def paused_side(folder: Path, postgres: Postgres, program: Path, keys: int) -> Iterator[Side]:
+def paused_side(folder: Path, postgres: Postgres, program: Path, keys: int, compact: int) -> Iterator[Side]:
     postgres.resume()
     with running(over_postgresql(folder, postgres)) as servers, Client(servers[0].address) as client:
         side = Side(postgres, servers, client)
         with side.loaded(program, "create"):
             while side.revision() < keys:
-                time.sleep(TURN_S)
+                side.run(compact)
             side.compacted = side.revision()
             side.pause()
         yield side
@@ -121,7 +126,7 @@ def main(work: str, keys: int, beside: int, writes: int, rounds: int, compact: i
             for _ in range(1 if same_postgres else rounds + 1)
         )
         *others, large = [
-            stack.enter_context(paused_side(Path(made) / f"c{number}", next(databases), program, size))
+            stack.enter_context(paused_side(Path(made) / f"c{number}", next(databases), program, size, compact))
             for number, size in enumerate([beside] * rounds + [keys])
         ]
         for small in others:

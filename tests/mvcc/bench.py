@@ -128,6 +128,10 @@ def main(keys: int) -> None:
     work = HashKV(store)
     steps("hash", stepping(work.step, 2_000))
     steps("compaction, hashed", stepping(Compaction(store, store.revision - 10).step, 2_000))
+    for changed in (1, 1, 100, 1_000, 10_000, 100_000):
+        for _ in range(changed):
+            put(key(rng.randrange(keys)))
+        steps(f"compaction after {changed:,} random puts", stepping(Compaction(store, store.revision).step, 2_000))
     put(b"x")
     steps("compaction of nothing, not hashed", stepping(Compaction(store, store.revision, hashed=False).step, 2_000))
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Container
 
 import google_crc32c
 import pytest
@@ -173,7 +174,7 @@ def stored(model: Model) -> list[Position]:
 
 
 def oracle(
-    model: Model, positions: list[Position], compact_revision: int, revision: int, *, for_compaction: bool = False
+    model: Model, positions: Container[Position], compact_revision: int, revision: int, *, for_compaction: bool = False
 ) -> int:
     """hash.go kvHasher over all stored records; the revisions to keep are from key_index.go keep, or compact."""
     newest: dict[bytes, Record] = {}

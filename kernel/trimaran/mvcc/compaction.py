@@ -12,9 +12,10 @@ from __future__ import annotations
 
 from bisect import insort
 
-from trimaran.mvcc.hash import HASHES_MAX, RecordHash
+from trimaran.mvcc.hash import HASHES_MAX
+from trimaran.mvcc.hash_blocks import CompactionHash
 from trimaran.mvcc.index import Position
-from trimaran.mvcc.store import KeyValueHash, Store
+from trimaran.mvcc.store import Store
 
 
 class Compaction:
@@ -26,24 +27,24 @@ class Compaction:
     """
 
     def __init__(self, store: Store, revision: int, *, hashed: bool = True) -> None:
-        """`hashed`: read and hash the whole history before removing anything. HashKV then returns this hash for the
+        """`hashed`: hash the whole history before removing anything. HashKV then returns this hash for the
         compaction revision, as in etcd.
 
-        It costs a scan of all records up to the revision; without it, the cost is proportional to the changes.
+        That reads all records up to the revision, except for unchanged blocks of the previous compaction.
         """
-        previous = store.compact_revision
+        previous, blocks = store.compact_revision, store.hash_blocks
         complete = store.finished_compact_revision == previous
         store.schedule_compaction(revision)
         # A hash that does not include everything since the previous compaction would be wrong (etcd issue 15919).
         covers = hashed and complete
-        self._set_up(store, revision, RecordHash(store, previous, revision, counts_tombstone=True) if covers else None)
+        self._set_up(store, revision, CompactionHash(store, previous, revision, blocks) if covers else None)
 
-    def _set_up(self, store: Store, revision: int, work: RecordHash | None) -> None:
+    def _set_up(self, store: Store, revision: int, work: CompactionHash | None) -> None:
         self.revision = revision
         self.done = False
         self._store = store
         self._hash = work
-        self._hashed: KeyValueHash | None = None
+        self._hashed: CompactionHash | None = None
         self._keys: list[bytes] | None = None
 
     @classmethod
@@ -62,12 +63,12 @@ class Compaction:
             self._step_drop(records_max)
         return self.done
 
-    def _step_hash(self, work: RecordHash, records_max: int) -> None:
-        if self._store.dropping_revision > work.compact_revision:
+    def _step_hash(self, work: CompactionHash, records_max: int) -> None:
+        if self._store.dropping_revision > work.previous:
             self._hash = None  # a later compaction ran first and is removing the records
         elif work.step(records_max):
             self._hash = None
-            self._hashed = KeyValueHash(work.value, work.compact_revision, work.revision)
+            self._hashed = work
 
     def _step_drop(self, records_max: int) -> None:
         store = self._store
@@ -92,8 +93,10 @@ class Compaction:
         self._keys = None
         self._store.finish_compaction(self.revision)
         if self._hashed is not None:
-            insort(self._store.hashes, self._hashed, key=lambda kept: kept.revision)
+            insort(self._store.hashes, self._hashed.result, key=lambda kept: kept.revision)
             del self._store.hashes[:-HASHES_MAX]
+            if self._store.compact_revision == self.revision:
+                self._store.hash_blocks = self._hashed.blocks
 
 
 def resume(store: Store) -> Compaction | None:

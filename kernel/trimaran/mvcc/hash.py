@@ -23,7 +23,7 @@ from trimaran.mvcc.store import SLICE_RECORDS, KeyValueHash, Store
 #: How many hashes of compactions a store keeps.
 HASHES_MAX: Final = 10
 
-_SEED: Final[int] = google_crc32c.value(b"key")
+SEED: Final[int] = google_crc32c.value(b"key")
 
 
 class RecordHash:
@@ -38,14 +38,18 @@ class RecordHash:
         self._store = store
         self._counts_tombstone = counts_tombstone
         self._next = (0, 0)
-        self._seen = _SEED
+        self._seen = SEED
         # The hash in case no key is visible at r; updated until a visible one is found.
-        self._unseen = _SEED
+        self._unseen = SEED
         self._sees = False
 
     @property
     def value(self) -> int:
         return self._seen if self._sees else self._unseen
+
+    def skip_to(self, position: tuple[int, int], value: int) -> None:
+        """The records before `position` have the hash `value`, and at least one of them is visible at r."""
+        self._next, self._seen, self._sees = position, value, True
 
     def step(self, records_max: int) -> bool:
         """Read up to `records_max` records. Returns True at the end."""
@@ -71,18 +75,20 @@ class RecordHash:
             return
         visible = False
         if compacted or not self._sees:
-            visible = self._is_newest(record, self.revision)
+            visible = is_newest(self._store, record, self.revision)
             if visible and (not tombstone or (self._counts_tombstone and main == self.revision)):
                 self._sees = True
         data = (revision_key(main, sub, tombstone), record.wire)
         if not compacted or visible:
             seen += data
-        if not self._sees and (not compacted or self._is_newest(record, self.compact_revision)):
+        if not self._sees and (not compacted or is_newest(self._store, record, self.compact_revision)):
             unseen += data
 
-    def _is_newest(self, record: Revision, revision: int) -> bool:
-        newest = self._store.index.newest(record.key, revision)
-        return newest is not None and newest[0] == record.main and newest[1] == record.sub
+
+def is_newest(store: Store, record: Revision, revision: int) -> bool:
+    """Whether this is the newest record of its key up to `revision`."""
+    newest = store.index.newest(record.key, revision)
+    return newest is not None and newest[0] == record.main and newest[1] == record.sub
 
 
 class HashKV:

@@ -61,6 +61,10 @@ class KeyValueHash(NamedTuple):
     revision: int
 
 
+#: The position before which a block of records ends, and their `crc.summary`.
+HashBlock = tuple[Position, tuple[int, int]]
+
+
 class Store:
     """Call `load` (or run `load_slices` to its end) before anything else.
 
@@ -71,6 +75,7 @@ class Store:
         dropping_revision: up to here, a compaction has begun to remove records; -1 for none.
         batch: the recorded changes. Replace it only between transactions.
         hashes: those of finished compactions, newest last (see compaction.py).
+        hash_blocks: those of the latest compaction, if it has finished with a hash (see hash_blocks.py).
         leased: lease by key after `load`; the owner takes it and sets it to an empty dict.
     """
 
@@ -84,6 +89,7 @@ class Store:
         self.finished_compact_revision = -1
         self.dropping_revision = -1
         self.hashes: list[KeyValueHash] = []
+        self.hash_blocks: list[HashBlock] = []
         self.leased: dict[bytes, int] = {}
         self._has_records = False
         #: Counts the store's operations.
@@ -286,6 +292,7 @@ class Store:
         if revision > self.revision:
             raise FutureRevision(revision, self.revision)
         self.compact_revision = revision
+        self.hash_blocks = []
         self.batch.put(META_BUCKET, SCHEDULED_COMPACT_KEY, revision_key(revision, 0, False))
 
     def drop(self, positions: list[Position]) -> None:
