@@ -355,8 +355,11 @@ def test_a_full_disk_is_reported_and_over_when_there_is_room(postgres: Postgres)
         [said] = wait_for("the reason is logged", lambda: events(cluster, "m1", "order_not_reached"))
         assert said["reason"].startswith("could not extend file: No space left on device")
         assert "give the server more room" in said["reason"]
+        assert not events(cluster, "m1", "order_accepts_writes")
         postgres.sql('DROP TRIGGER room ON "full".batches')
         wait_for("writes go on", lambda: client.put(b"a", b"3"))
+        client.put(b"a", b"4")
+        assert len(wait_for("that is logged", lambda: events(cluster, "m1", "order_accepts_writes"))) == 1
 
 
 def test_the_command_says_why_it_ends(postgres: Postgres) -> None:

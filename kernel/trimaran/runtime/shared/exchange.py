@@ -52,7 +52,7 @@ class SharedExchange:
         self._order = order
         self._store_work = store_work
         self._absent: dict[int, int] = {}
-        self._away = self._leaving = False
+        self._away = self._refused = self._leaving = False
         self._said: dict[str, float] = {}
         self._snapshot_began = 0.0
         self.wake = owner.wake
@@ -160,6 +160,13 @@ class SharedExchange:
         if now - self._said.get(text, -_QUIET_S) >= _QUIET_S:
             self._said = {known: at for known, at in self._said.items() if now - at < _QUIET_S} | {text: now}
             self._owner.log.warning("order_not_reached", reason=text)
+            self._refused = self._refused or not isinstance(error, AwayError)
+
+    def written(self) -> None:
+        """Reads go on while writes are refused, so only a write shows that this is over."""
+        if self._refused:
+            self._refused = False
+            self._owner.log.info("order_accepts_writes")
 
 
 def _refuse(data: bytes) -> Message:

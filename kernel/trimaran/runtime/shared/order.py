@@ -110,6 +110,10 @@ class SharedOwner(Protocol):
         """The log was reached again, or the reason why it was not. Called for every failed call."""
         ...
 
+    def written(self) -> None:
+        """The log has accepted a batch of this member."""
+        ...
+
     def order_failed(self, error: Exception) -> None:
         """The member must stop."""
         ...
@@ -298,6 +302,7 @@ class SharedOrder:
     # Adding (appender.AppenderOwner).
 
     def added(self, end: Position, mark: int, payloads: Sequence[bytes], view: View) -> None:
+        self._owner.written()
         self._have_view(end, view, mark, payloads)
         self._wait()
 
