@@ -9,13 +9,13 @@ import google_crc32c
 import pytest
 
 from tests.mvcc.model import FakeView, Model, Op
-from tests.mvcc.test_hash import compact, oracle
+from tests.mvcc.test_hash import compact, oracle, seven_model, seven_revisions
 from tests.mvcc.test_store import Committer, apply, delete, flush, new_store, put
 from trimaran.mvcc import crc
 from trimaran.mvcc.compaction import Compaction
-from trimaran.mvcc.hash_blocks import BLOCK_RECORDS
-from trimaran.mvcc.revision import Revision
-from trimaran.mvcc.store import Store
+from trimaran.mvcc.hash_blocks import BLOCK_RECORDS, CompactionHash
+from trimaran.mvcc.revision import Revision, revision_key
+from trimaran.mvcc.store import FINISHED_COMPACT_KEY, META_BUCKET, Store
 
 
 def key(number: int) -> bytes:
@@ -28,6 +28,7 @@ def test_a_summary_continues_a_crc_as_its_data_does(size: int) -> None:
     data = rng.randbytes(size)
     for before in (b"", b"key", rng.randbytes(100)):
         assert crc.extend(google_crc32c.value(before), crc.summary(data)) == google_crc32c.value(before + data)
+        assert crc.join(crc.summary(before), crc.summary(data)) == crc.summary(before + data)
 
 
 def random_txn(rng: random.Random) -> list[Op]:
@@ -82,13 +83,18 @@ def write_and_compact(store: Store, *ops: Op) -> None:
     compact(store, store.revision)
 
 
+def store_with_blocks(blocks: int, view: FakeView | None = None) -> Store:
+    store = new_store(view)
+    apply(store, *(put(key(number)) for number in range(blocks * BLOCK_RECORDS)))
+    for _ in range(2):
+        write_and_compact(store, put(b"other"))
+    return store
+
+
 def test_a_compaction_reads_no_more_records_in_a_larger_store() -> None:
     def records_read(blocks: int) -> int:
         view = CountingView()
-        store = new_store(view)
-        apply(store, *(put(key(number)) for number in range(blocks * BLOCK_RECORDS)))
-        for _ in range(2):
-            write_and_compact(store, put(b"other"))
+        store = store_with_blocks(blocks, view)
         view.read = 0
         write_and_compact(store, put(key(BLOCK_RECORDS + 5)))
         return view.read
@@ -114,3 +120,30 @@ def test_old_records_are_read_in_slices() -> None:
     view.read = 0
     assert not Compaction(store, store.revision).step(2 * BLOCK_RECORDS)
     assert view.read == 2 * BLOCK_RECORDS
+
+
+def test_changed_keys_and_reused_blocks_count_towards_a_slice() -> None:
+    view = CountingView()
+    store = store_with_blocks(10, view)
+    apply(store, put(b"other"))
+    view.read = 0
+    work = CompactionHash(store, store.compact_revision, store.revision, store.hash_blocks)
+    assert not work.step(5)
+    assert (len(work.blocks), view.read) == (4, 0)
+
+
+def test_blocks_that_have_lost_most_of_their_records_are_joined() -> None:
+    store = store_with_blocks(10)
+    firsts = range(0, 10 * BLOCK_RECORDS, BLOCK_RECORDS)
+    write_and_compact(store, *(delete(key(first + 1), key(first + BLOCK_RECORDS)) for first in firsts))
+    assert [block.records for block in store.hash_blocks] == [10]
+
+
+def test_a_stored_tombstone_below_the_last_compaction_is_left_out() -> None:
+    store, model = seven_revisions(), seven_model()
+    compact(store, 5)
+    store.batch.put(META_BUCKET, FINISHED_COMPACT_KEY, revision_key(6, 0, False))
+    flush(store)
+    loaded = new_store(store.view)
+    compact(loaded, 7)
+    assert loaded.hashes == [(oracle(model, model.kept(6), 6, 7, for_compaction=True), 6, 7)]

@@ -1,4 +1,4 @@
-"""Continues a CRC-32C with data that is known only by two numbers.
+"""Extends a CRC-32C from a summary of the data, without the data.
 
 A CRC is the remainder of a polynomial, so crc(a + b) = crc(a) * x^(8 * len(b)) + crc(b). The highest bit stands for x^0.
 """
@@ -28,3 +28,8 @@ def extend(value: int, summarized: tuple[int, int]) -> int:
             result ^= factor
         factor = (factor >> 1) ^ (_POLYNOMIAL if factor & 1 else 0)
     return result
+
+
+def join(first: tuple[int, int], second: tuple[int, int]) -> tuple[int, int]:
+    """The summary of the first data followed by the second."""
+    return extend(first[0], second), extend(first[1], (0, second[1]))

@@ -61,8 +61,12 @@ class KeyValueHash(NamedTuple):
     revision: int
 
 
-#: The position before which a block of records ends, and their `crc.summary`.
-HashBlock = tuple[Position, tuple[int, int]]
+class HashBlock(NamedTuple):
+    """Consecutive records: their exclusive end position, their number, and their `crc.summary`."""
+
+    end: Position
+    records: int
+    summary: tuple[int, int]
 
 
 class Store:
