@@ -35,8 +35,12 @@ def with_two(shared: ThreadedLog, body: Body, log: KeptLog | None = None, **sett
     trio.run(main)
 
 
-async def logged(log: KeptLog, event: str) -> None:
-    while event not in dict(log.lines):
+def count(log: KeptLog, event: str) -> int:
+    return [name for name, _ in log.lines].count(event)
+
+
+async def logged(log: KeptLog, event: str, times: int = 1) -> None:
+    while count(log, event) < times:
         await trio.sleep(0.01)
 
 
@@ -145,13 +149,15 @@ def test_deleted_data_leaves_the_log_long_before_as_much_is_written_again(monkey
         await one.put("k", value)
         await logged(said, "snapshot_saved")
         assert value in stored()
-        written = 0
+        put = await one.put("k", bytes(200))
+        await one.compact(put.revision)
+        written = 200
         while b"unwanted" in stored():
             assert written < len(value) // 4
-            put = await one.put("k", bytes(200))
-            await one.compact(put.revision)
-            written += 200
-            await trio.sleep(0.01)
+            saved = count(said, "snapshot_saved")
+            await one.delete("x" * 10_000)  # adds to the log, but not to the state
+            written += 10_000
+            await logged(said, "snapshot_saved", saved + 1)
 
     with_two(shared, body, said)
 
@@ -186,8 +192,7 @@ def test_after_entries_were_lost_everything_goes_on() -> None:
         async with other.watch("lost", start_revision=kept.revision + 1) as events:
             assert (await anext(aiter(events))).kv.value == b"0"
             shared.lose(shared.log.last - last)
-            while [event for event, _ in said.lines].count("snapshot_installed") < 2:
-                await trio.sleep(0.01)
+            await logged(said, "snapshot_installed", 2)
         for node in (one, other):
             assert await node.get("lost") is None
             assert (await node.get("kept")).value == b"1"  # type: ignore[union-attr]
@@ -204,8 +209,7 @@ def test_after_all_entries_were_lost_the_members_are_known_again() -> None:
 
     async def body(one: EmbeddedNode, other: EmbeddedNode) -> None:
         shared.lose(shared.log.last)
-        while [event for event, _ in said.lines].count("snapshot_installed") < 2:
-            await trio.sleep(0.01)
+        await logged(said, "snapshot_installed", 2)
         for node in (one, other):
             while len(await node.cluster.members()) < 2:
                 await trio.sleep(0.01)
