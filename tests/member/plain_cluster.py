@@ -43,6 +43,7 @@ class PlainPeer:
             random=cluster.random,
         )
         self.member = Member(config, raft, machine, random=cluster.random, now=cluster.now)
+        self.member.clock = lambda: cluster.now
         self.methods = all_methods(self.member, NoPort())
         self.corruption = CorruptionCheck(self.member)
         self.corruption.start()

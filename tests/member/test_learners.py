@@ -91,6 +91,14 @@ def test_a_standby_takes_part_once_a_voter_is_gone_for_its_time() -> None:
     cluster.call(learner, PUT, PutRequest(key=b"k"))
 
 
+def test_a_leader_does_not_take_its_own_pause_for_the_silence_of_a_voter() -> None:
+    cluster, learner = with_learner(LearnerPolicy(LearnerMode.STANDBY, 5, 10_000))
+    cluster.run(5.0)
+    cluster.now += 60.0
+    cluster.run(5.0)
+    assert is_learner(cluster, learner)
+
+
 def test_a_leader_that_is_cut_off_promotes_nobody() -> None:
     cluster, learner = with_learner(LearnerPolicy(LearnerMode.STANDBY, 5, 2_000))
     cut = cluster.leader

@@ -309,6 +309,18 @@ def test_a_snapshot_holds_everything_and_ends_with_its_checksum(storage: str, tm
     trio.run(main)
 
 
+def test_a_write_after_a_long_computation_of_the_program_does_not_time_out(tmp_path: Path) -> None:
+    clock = MockClock(rate=1.0)
+
+    async def main() -> None:
+        async with open_node(config(tmp_path), log=QUIET) as node:
+            for _ in range(20):  # trio chooses at random whether the tick or the turn runs first
+                clock.jump(60.0)
+                assert (await call(node, PUT, PutRequest(key=b"k"))).status == (0, "")
+
+    trio.run(main, clock=clock)
+
+
 @pytest.mark.parametrize("orderly", [True, False])
 def test_what_is_left_of_a_lease_survives_a_restart(orderly: bool, tmp_path: Path) -> None:
     """A lease without renewal gets a checkpoint at half its TTL; at a normal stop, every lease gets one."""

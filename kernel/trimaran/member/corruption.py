@@ -154,7 +154,7 @@ class CorruptionCheck:
 def answer_hash(member: Member, body: bytes) -> Generator[Wait, Any, bytes]:
     """Answer the peer RPC HASH_KV. A member that lags waits until it has the revision, up to the request timeout."""
     (revision,) = _REVISION.unpack(body)
-    deadline = member.timers.now + member.config.request_timeout_s
+    deadline = member.deadline()
     while member.store.revision < revision and member.timers.now < deadline:
         yield partial(_later, member)
     hashed = yield from hash_kv(member, revision, fresh=True)

@@ -89,9 +89,11 @@ class Promoter:
     def __init__(self, member: Member) -> None:
         self._member = member
         self._near_since: dict[int, float] = {}
+        self._looked_at = member.timers.now
         self._asked = False
 
     def start(self) -> None:
+        self._looked_at = self._member.timers.now
         self._member.timers.call_after(LOOK_S, self._look)
 
     def _look(self) -> None:
@@ -129,7 +131,9 @@ class Promoter:
         now, wait_s = self._member.timers.now, learner.policy.wait_ms / 1000
         if learner.policy.mode is LearnerMode.AUTO_PROMOTE:
             return now - near_since >= wait_s
-        return any(now - self._heard_at(voter) >= wait_s for voter in self._member.machine.members.voters())
+        # Silence counts up to the previous check: since then, this member itself may have been paused.
+        voters = self._member.machine.members.voters()
+        return any(self._looked_at - self._heard_at(voter) >= wait_s for voter in voters)
 
     def _heard_at(self, voter: MemberInfo) -> float:
         """When the voter last sent something; for one that never did, when this member became the leader."""

@@ -105,6 +105,9 @@ class Member:
         self.authorizer = Authorizer(self)
         self.random = random
         self.timers = Timers(now)
+        #: The current time; the owner sets it. `timers.now` is that of the last tick, which is long ago after a pause.
+        self.clock: Callable[[], float] = lambda: self.timers.now
+        self._timeout_s = config.request_timeout_s
         self.wake: Callable[[], None] = lambda: None
         #: Time of day in seconds, used to make ids unique, never to order events.
         self.unix_time_s: Callable[[], int] = lambda: int(self.timers.now)
@@ -156,6 +159,10 @@ class Member:
         self._look_at_self()
 
     # Called by services.
+
+    def deadline(self) -> float:
+        """When a request that begins now times out."""
+        return self.clock() + self._timeout_s
 
     def header(self, revision: int) -> bytes:
         """The response header (field 1 of every answer) as of `revision`, encoded."""
@@ -486,7 +493,7 @@ class Member:
     # Leadership and leases.
 
     def _role_changed(self, role: Role, leader: int) -> None:
-        now = self.timers.now
+        now = self.clock()
         if role is not Role.LEADER:
             self.machine.lessor.demote()
         if leader != self._leader_before:

@@ -56,7 +56,7 @@ class PeerRpcs:
             done(errors.RequestTooManyRequests())
             return
         self._number += 1
-        self._calls[self._number] = _Call(to, member.timers.now + member.config.request_timeout_s, done)
+        self._calls[self._number] = _Call(to, member.deadline(), done)
         self._send(PeerRpc(to, member.id, method, self._number, body))
 
     def call_leader(self, method: PeerMethod, body: bytes, done: Done) -> None:
@@ -101,7 +101,7 @@ class PeerRpcs:
             return
         held = self._held.setdefault(rpc.to, deque())
         if len(held) < HELD_MAX:
-            held.append((member.timers.now + member.config.request_timeout_s, rpc))
+            held.append((member.deadline(), rpc))
 
     def link_up(self, peer: int) -> None:
         """Send the messages kept for this member, except requests whose callers have timed out."""

@@ -35,7 +35,6 @@ Done = Callable[[Outcome], None]
 class Proposals:
     def __init__(self, member: Member, first_serial: int) -> None:
         self._member = member
-        self._timeout_s = member.config.request_timeout_s
         self._serial = first_serial
         #: Entries not yet given to the order, by request id, in order of arrival.
         self.entries: dict[int, bytes] = {}
@@ -97,7 +96,7 @@ class Proposals:
     def expect(self, size_bytes: int, done: Done) -> int:
         """A new request id. Calls `done` with the outcome once an entry with this id is applied, or with a Timeout."""
         self._serial += 1
-        self.pending[self._serial] = (self._member.timers.now + self._timeout_s, size_bytes, done)
+        self.pending[self._serial] = (self._member.deadline(), size_bytes, done)
         self.pending_bytes += size_bytes
         return self._serial
 
@@ -135,7 +134,7 @@ class Proposals:
             member.metrics.proposals_failed += 1
             if member.traces is not None:
                 member.traces.forget(request_id)
-            done(Outcome(member.store.revision, b"", self._timeout(deadline - self._timeout_s)))
+            done(Outcome(member.store.revision, b"", self._timeout(deadline - member.config.request_timeout_s)))
 
     def _timeout(self, began: float) -> ApiError:
         """The most likely reason why a request that began at this time got no answer."""

@@ -58,7 +58,7 @@ class Reads:
             context = b""  # key for reads that wait for a leader
         reads, self.new = self.new, []
         now = self._member.timers.now
-        deadline = now + self._member.config.request_timeout_s
+        deadline = self._member.deadline()
         _, earlier_deadline, earlier = self._asked.get(context, (now, deadline, []))
         self._asked[context] = (now, earlier_deadline, earlier + reads)
 

@@ -89,6 +89,7 @@ class Node:
         self.now: Callable[[], float] = trio.lowlevel.current_clock().current_time
         self.slowness = Slowness(log, config.heartbeat_interval_s, config.election_timeout_s)
         member.wake = self._signal.set
+        member.clock = self.now
         member.stopwatch = time.perf_counter
         member.unix_time_s = lambda: int(time.time())
         member.on_role = self._role_changed

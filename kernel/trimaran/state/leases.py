@@ -113,7 +113,7 @@ class Lessor:
         self._lease_of: dict[bytes, int] = {}
         self._expiries: list[tuple[float, int]] = []
         self._checkpoints: list[tuple[float, int]] = []
-        #: Leases granted or renewed since the last tick.
+        #: Leases granted, renewed or taken over since the last tick.
         self._fresh: dict[int, Lease] = {}
 
     def __len__(self) -> int:
@@ -197,7 +197,7 @@ class Lessor:
     # -- local to the primary
 
     def promote(self, extend_s: float) -> None:
-        """Start keeping time: every lease gets its remaining TTL from now, plus `extend_s`.
+        """Start keeping time: every lease gets its remaining TTL from the next tick, plus `extend_s`.
 
         The extension replaces the time without a leader, in which clients could not renew. O(n) in leases.
         """
@@ -212,6 +212,7 @@ class Lessor:
             self._checkpoints.append((lease.checkpoint_at, lease.id))
         heapify(self._expiries)
         heapify(self._checkpoints)
+        self._fresh = dict(self._leases)
 
     def demote(self) -> None:
         """Stop keeping time. Nothing expires until the next promotion."""
@@ -221,7 +222,7 @@ class Lessor:
         self._fresh = {}
 
     def tick(self, now: float) -> None:
-        """Advance the time. The TTL of leases granted or renewed since the last tick starts at this tick.
+        """Advance the time. The TTL of leases granted, renewed or taken over since the last tick starts at this tick.
 
         `now` does not change between ticks. If the TTL started at the previous tick, the lease would expire too early.
         """

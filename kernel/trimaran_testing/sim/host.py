@@ -223,6 +223,7 @@ class Host:
     def _surround(self) -> None:
         member, observer = self.member, self.world.observer
         member.wake = self.wake
+        member.clock = self.now
         member.unix_time_s = lambda: 1_700_000_000 + self.world.loop.now_us // SECOND_US + self.wall_offset_s
         member.on_role = lambda role, _leader: observer.role(self, role)
         self._persistence = Persistence(member, self._stores, self)

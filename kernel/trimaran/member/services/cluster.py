@@ -157,7 +157,7 @@ class ClusterService:
         the members that run. For example, a second member is added before it starts.
         """
         member = self._member
-        deadline = member.timers.now + member.config.request_timeout_s
+        deadline = member.deadline()
         while member.machine.applied_index < index:
             if member.timers.now >= deadline:
                 raise errors.Timeout
@@ -189,7 +189,7 @@ class Reconfiguration:
 
     def _carry_out(self, change: MemberChange) -> Generator[Wait, Any, bytes]:
         member = self._member
-        deadline = member.timers.now + member.config.request_timeout_s
+        deadline = member.deadline()
         while True:
             self._judge(change)
             proposed = self._propose(change)

@@ -276,7 +276,7 @@ class MaintenanceService:
 
     def _move_leader(self, call: Call, consensus: Consensus, target: int) -> Steps:
         member = self._member
-        deadline = member.timers.now + member.config.request_timeout_s
+        deadline = member.deadline()
         consensus.transfer_leader(target)
         member.wake()
         while consensus.leader != target:
