@@ -413,6 +413,7 @@ class Member:
         if self.log_tail is not None:
             self.log_tail.measure()
         self._look_at_self()
+        self.reads.restored(machine.applied_index)
 
     def end_streams(self, error: ApiError) -> None:
         """End all calls that stay open. Their clients begin again."""

@@ -94,6 +94,12 @@ class Reads:
         while confirmed and confirmed[0][0] <= index:
             self._finish(heappop(confirmed)[2])
 
+    def restored(self, index: int) -> None:
+        """A snapshot at `index` has replaced the state. Reads above it ask again: the log may have lost their entries."""
+        self.applied(index)
+        while self._confirmed:
+            self.new.extend(heappop(self._confirmed)[2])
+
     def _finish(self, reads: list[Done], error: ApiError | None = None) -> None:
         self.waiting -= len(reads)
         for done in reads:
