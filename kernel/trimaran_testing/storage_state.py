@@ -9,8 +9,11 @@ import random
 import shutil
 import threading
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Iterator
-from itertools import islice
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from functools import partial
+from itertools import islice, product
 from pathlib import Path
 
 from trimaran.hooks import storage as seam
@@ -20,6 +23,11 @@ from trimaran.mvcc.revision import Revision
 from trimaran_testing.power import PowerCut
 from trimaran_testing.promises import equal, fail, promised
 from trimaran_testing.storage_log import files_below, files_open_below, on_another_thread
+
+#: The methods of a state store that write.
+_WRITES = ("commit", "install", "sync", "defragment")
+#: The most snapshots taken during one write, so that they cannot starve it.
+_SNAPSHOTS_MAX = 100
 
 
 def record(main: int, sub: int = 0, key: bytes | None = None, *, size: int = 40, lease: int = 0) -> Revision:
@@ -373,6 +381,31 @@ class StateStoreTests(ABC):
         equal(len(records) // 5, int(pairs["b"][0][1]) if pairs else 0, "batches of records and of pairs in a snapshot")
         return max(newest, len(records) // 5)
 
+    @promised(StateStore.snapshot, "May be called during a write on another thread.")
+    def test_a_snapshot_can_be_taken_during_the_first_write(self, tmp_path: Path) -> None:
+        """A store may create or reopen its files on the first write, and on the first snapshot too."""
+        old: _Content = ({"b": [(b"k", b"old")]}, [record(2)])
+        new: _Content = ({"b": [(b"k", b"new")]}, [record(2), record(3)])
+        for attempt, (existing, method) in enumerate(3 * [*product((False, True), _WRITES)]):
+            path = tmp_path / str(attempt)
+            path.mkdir()
+            if existing:
+                with closing(self._open_state(path)) as store:
+                    store.install(*old)
+            before = old if existing else ({}, [])
+            with closing(self._open_state(path)) as store:
+                writes: dict[str, tuple[Callable[[], None], _Content]] = {
+                    "commit": (partial(store.commit, batch_of(new[1][len(before[1]) :], {"b": {b"k": b"new"}})), new),
+                    "install": (partial(store.install, *new), new),
+                    "sync": (store.sync, before),
+                    "defragment": (store.defragment, before),
+                }
+                write, after = writes[method]
+                for seen in _snapshots_during(write, store):
+                    if seen not in (before, after):
+                        fail(f"a snapshot during the first {method} has neither the old nor the new content: {seen}")
+                equal(content_of(store.snapshot()), after, f"content after a snapshot during the first {method}")
+
     @promised(StateStore.sync, "Make every committed batch durable, and the store ready for writes.")
     def test_sync_may_be_called_at_any_time(self, tmp_path: Path) -> None:
         store = self._open_state(tmp_path)
@@ -497,6 +530,24 @@ class StateStoreTests(ABC):
             expected = (rows, [revisions[position] for position in sorted(revisions)])
             equal(content_of(store.snapshot()), expected, "content after a batch")
         store.close()
+
+
+def _snapshots_during(write: Callable[[], None], store: StateStore) -> list[_Content]:
+    """Start `write` on another thread, and take snapshots until it returns. Raises the error of either."""
+    start = threading.Barrier(2)
+
+    def run() -> None:
+        start.wait()
+        write()
+
+    with ThreadPoolExecutor(1) as thread:
+        writing = thread.submit(run)
+        start.wait()
+        seen = [content_of(store.snapshot())]
+        while not writing.done() and len(seen) < _SNAPSHOTS_MAX:
+            seen.append(content_of(store.snapshot()))
+        writing.result()
+    return seen
 
 
 class _StreamBrokenError(OSError):

@@ -17,6 +17,7 @@ from trimaran.hooks.loader import PluginError, Plugins, make_options
 from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError
 from trimaran.mvcc.revision import Revision
 from trimaran_lmdb import LmdbLog, LmdbState
+from trimaran_lmdb.file import LmdbFile
 from trimaran_lmdb.records import KEY_BYTES_MAX, pair_key, prefix_of, sealed, unsealed
 from trimaran_testing.forked import forked
 from trimaran_testing.storage import batch_of, content_of, entry, record, run_of
@@ -289,6 +290,25 @@ def test_defragmentation_puts_one_file_in_the_place_of_another(tmp_path: Path) -
     state.defragment()
     assert names(tmp_path) == ["state-2.mdb", "state-2.mdb-lock"]
     assert (tmp_path / "state-2.mdb").stat().st_mode & 0o777 == 0o600
+    state.close()
+
+
+@pytest.mark.parametrize(("step", "value"), [("writable", b"new"), ("hold", b"old")])
+def test_the_file_may_be_replaced_after_any_step_of_taking_a_snapshot(
+    step: str, value: bytes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    state = LmdbState(tmp_path)
+    state.install({"b": [(b"k", b"old")]}, [])
+    original = getattr(LmdbFile, step)
+
+    def replaced_meanwhile(file: LmdbFile) -> Any:
+        opened = original(file)
+        monkeypatch.undo()
+        state.install({"b": [(b"k", b"new")]}, [])
+        return opened
+
+    monkeypatch.setattr(LmdbFile, step, replaced_meanwhile)
+    assert content_of(state.snapshot()) == ({"b": [(b"k", value)]}, [])
     state.close()
 
 

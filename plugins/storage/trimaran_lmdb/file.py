@@ -63,8 +63,8 @@ class Opened:
 
 
 class LmdbFile:
-    """The file of a store, including its replacements. Call writing methods on one thread at a time; `reading` and
-    `release` on any.
+    """The file of a store, including its replacements. Call writing methods on one thread at a time; `reading`,
+    `hold` and `release` on any.
 
     Attributes:
         lock: held during each short read, and while a file replaces another.
@@ -161,8 +161,11 @@ class LmdbFile:
 
     def hold(self) -> Opened:
         """The current file. It stays open until `release`, even if it is replaced."""
-        opened = self.writable()
+        self.writable()
         with self.lock:
+            # Read it under the lock: another thread may have replaced and closed the file that `writable` returned.
+            opened = self.opened
+            assert opened is not None
             opened.readers += 1
         return opened
 
@@ -219,6 +222,10 @@ class LmdbFile:
 
         After an error, in the source of `fill` or on disk, the current file stays in use.
         """
+        with self._turning:  # the first snapshot creates or reopens the file, and removes all others
+            return self._replace(fill)
+
+    def _replace(self, fill: Callable[[lmdb.Environment, dict[str, Any]], None]) -> Opened:
         self.check()
         number = max(self._found(), default=0) + 1
         path = self._path(number)

@@ -175,9 +175,10 @@ class LmdbSnapshot:
         self._ended = ""
         self._opened = opened = file.hold()
         try:
-            with file.errors(opened.path, "taking a snapshot"):
+            with file.errors(opened.path, "taking a snapshot"), file.lock:
                 self._txn = opened.env.begin()
-                size = _size(opened, self._txn)
+                # A replaced file may already be deleted, and does not grow any more.
+                size = StoreSize(0, 0) if opened.replaced else _size(opened, self._txn)
         except StorageError:
             file.release(opened)
             raise

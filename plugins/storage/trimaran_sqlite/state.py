@@ -60,6 +60,8 @@ class SqliteState:
         if self._writer is not None:
             return self._writer
         with self._lock:
+            if self._writer is not None:  # a snapshot and the first write may get here together
+                return self._writer
             if self._untouched is None:
                 raise StorageError(f"{self._path} could not be opened for writing (earlier; restart the member)")
             # Otherwise SQLite would share the read-only index of the WAL with the writer.
