@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import importlib
 import re
 from collections import defaultdict
 from collections.abc import Iterator
@@ -141,6 +142,19 @@ def test_an_error_name_is_of_one_type_in_a_function(path: Path) -> None:
             assert not mixed, f"{path.name}:{function.lineno} {function.name} gives {mixed} errors of two types"
 
 
+@pytest.mark.parametrize("path", MODULES, ids=lambda path: path.relative_to(ROOT).as_posix())
+def test_no_final_constant_is_a_fixed_length_tuple_of_floats(path: Path) -> None:
+    """Compiled code raises NameError when it reads one. `Final[tuple[float, ...]]` works."""
+    folder = next(folder for folder in PACKAGE_DIRS if path.is_relative_to(folder))
+    module = importlib.import_module(".".join(path.relative_to(folder).with_suffix("").parts))
+    for owner, constant in _final_constants(module, ast.parse(path.read_text())):
+        name, annotation = ast.unparse(constant.target), ast.unparse(constant.annotation)
+        # A call has a declared return type, which may have a variable length.
+        if "..." not in annotation and not (annotation == "Final" and isinstance(constant.value, ast.Call)):
+            value = getattr(owner, name, None)
+            assert not (isinstance(value, tuple) and _only_floats(value)), f"{name} needs Final[tuple[float, ...]]"
+
+
 @pytest.mark.parametrize("modules", [DEFAULT, MODULES], ids=["default", "all"])
 def test_no_interpreted_class_inherits_from_a_compiled_one(modules: list[Path]) -> None:
     """mypyc forbids such a class. Protocols, errors and named tuples stay Python classes; they all have a base."""
@@ -165,6 +179,18 @@ def test_no_interpreted_class_inherits_from_a_compiled_one(modules: list[Path]) 
             if isinstance(node, ast.ClassDef):
                 bases = {imported.get(ast.unparse(base)) for base in node.bases}
                 assert not bases & plain, f"{path.relative_to(ROOT)}: {node.name} inherits from {bases & plain}"
+
+
+def _final_constants(owner: object, scope: ast.Module | ast.ClassDef) -> Iterator[tuple[object, ast.AnnAssign]]:
+    for node in scope.body:
+        if isinstance(node, ast.ClassDef):
+            yield from _final_constants(getattr(owner, node.name), node)
+        elif isinstance(node, ast.AnnAssign) and ast.unparse(node.annotation).startswith("Final"):
+            yield owner, node
+
+
+def _only_floats(value: object) -> bool:
+    return bool(value) and all(map(_only_floats, value)) if isinstance(value, tuple) else isinstance(value, float)
 
 
 def _handlers(function: ast.AST) -> Iterator[tuple[str, str]]:

@@ -18,8 +18,9 @@ from trimaran.metrics.histogram import Histogram
 
 #: Names of gRPC's status codes as in grpc-go, by number.
 CODES: Final = tuple([code.go_name for code in StatusCode])
-#: Prometheus's default bounds, which go-grpc-prometheus uses too; seconds.
-HANDLING_S: Final = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+#: Prometheus's default bounds, which go-grpc-prometheus uses too; seconds. Annotated because mypyc cannot read a
+#: Final tuple of floats with a fixed length.
+HANDLING_S: Final[tuple[float, ...]] = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 #: How many client versions are counted separately; all others are "other", because a client may send any text.
 VERSIONS_MAX: Final = 16
 _LABELS: Final = ("grpc_type", "grpc_service", "grpc_method")
