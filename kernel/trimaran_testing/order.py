@@ -17,24 +17,27 @@ Source: the docstrings in hooks/order.py are the contract. Nothing here imports 
 
 from __future__ import annotations
 
+import itertools
 import random
 import threading
 import time
 from abc import abstractmethod
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import wait as wait_for_all
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from select import select
 from typing import Any, ClassVar
+from unittest import SkipTest
 
 from trimaran import order as consensus_seam
 from trimaran.hooks import order as seam
 from trimaran.hooks.order import AskableLog, Asked, AwayError, Batch, Position, SharedLog, TrimmedError, View
 from trimaran_testing.forked import forked
 from trimaran_testing.power import PowerCut
-from trimaran_testing.promises import equal, fail, promised
+from trimaran_testing.promises import equal, fail, promised, short
 from trimaran_testing.sim.plan import RunSettings
 from trimaran_testing.sim.run import run
 
@@ -42,19 +45,41 @@ from trimaran_testing.sim.run import run
 _SOON_S = 30.0
 #: The highest id of a member, and the highest mark.
 _ID_MAX = (1 << 63) - 1
+#: Ten years: longer than any plausible expiry.
+_LONG_S = 10 * 365 * 24 * 3600.0
+#: The test for consistent views makes at least this many appends and reads.
+_RACING_CALLS = 200
+#: These calls may return normally during an outage: they are best effort, or a log may know that they change nothing.
+_BEST_EFFORT = ("leave", "post", "wait", "save", "trim")
 
 
 class SharedLogContract:
-    """Subclass it with `open`.
+    """Subclass it with `open`. Override `later`, `unreachable` and `unresponsive` too, or their tests are skipped.
 
     Attributes:
         kills: the number of processes that are killed while they append; 0 for a log that only one process can reach.
+        retained_batches: the number of batches that are appended to find a limit on the log's length.
+        call_deadline_s: how long a call may take to fail during an outage.
     """
 
     kills: ClassVar[int] = 4
+    retained_batches: ClassVar[int] = 2500
+    call_deadline_s: ClassVar[float] = 60.0
 
     @abstractmethod
     def open(self, path: Path) -> SharedLog: ...
+
+    def later(self, path: Path, seconds: float) -> AbstractContextManager[object]:  # noqa: ARG002
+        """Inside the block, the backend's clock is `seconds` ahead: whatever would expire in that time has expired."""
+        raise SkipTest("override later() to test that nothing expires")
+
+    def unreachable(self, path: Path) -> AbstractContextManager[object]:  # noqa: ARG002
+        """Inside the block, open connections are broken and new ones are refused. The data is kept."""
+        raise SkipTest("override unreachable() to test broken connections")
+
+    def unresponsive(self, path: Path) -> AbstractContextManager[object]:  # noqa: ARG002
+        """Inside the block, connections stay open but the server does not respond, as after SIGSTOP."""
+        raise SkipTest("override unresponsive() to test the deadlines of calls")
 
     @contextmanager
     def _members(self, path: Path, count: int) -> Iterator[list[SharedLog]]:
@@ -208,6 +233,86 @@ class SharedLogContract:
             # As after a backup was restored: the member then finds out that its history is lost.
             equal(log.append(20, 4, 1, b"4").last, 7, "the last index after a batch of a member that has seen entry 20")
 
+    @promised(seam.View, "All fields come from one atomic read")
+    def test_a_view_is_consistent_while_the_log_changes(self, tmp_path: Path) -> None:
+        with self._members(tmp_path, 2) as (writer, reader), ThreadPoolExecutor(1) as thread:
+            writer.attend(1)
+            enough = threading.Event()
+            writing = thread.submit(_keep_changing, writer, enough)
+            after = reads = 0
+            try:
+                while (reads < _RACING_CALLS or after < _RACING_CALLS) and not writing.done():
+                    view = reader.read(after)
+                    _check_view(view, after)
+                    after, reads = view.last, reads + 1
+            finally:
+                enough.set()
+            writing.result()
+
+    # --- retention
+
+    @promised(seam.SharedLog, "nothing is evicted to limit the log's length or memory")
+    def test_a_long_log_keeps_its_oldest_batches(self, tmp_path: Path) -> None:
+        count = self.retained_batches
+        with self._members(tmp_path, 1) as (log,):
+            log.attend(1)
+            for mark in range(1, count + 1):
+                log.append(mark - 1, mark, 1, b"x" * 100)
+            equal(log.read(0).trimmed, 0, "the trimmed index of a log that was never trimmed")
+            equal([batch.mark for batch in _all(log)], list(range(1, count + 1)), "the marks of all batches")
+            equal(log.append(0, 1, 1, b"x" * 100).last, count, "the last index after the oldest batch was repeated")
+
+    @promised(seam.SharedLog, "Only `trim` removes batches and their marks")
+    def test_batches_and_their_marks_do_not_expire(self, tmp_path: Path) -> None:
+        with self._members(tmp_path, 1) as (log,):
+            log.attend(1)
+            log.append(0, 7, 2, b"old")
+            with self.later(tmp_path, _LONG_S):
+                # A log may clean up in any of these calls.
+                log.attend(1)
+                log.append(2, 8, 1, b"new")
+                equal([batch.data for batch in _all(log)], [b"old", b"new"], "the batches after ten years")
+                equal(log.append(0, 7, 2, b"old").last, 3, "the last index after a ten-year-old batch was repeated")
+
+    @promised(seam.SharedLog, "only `save` replaces the snapshot. Nothing expires")
+    def test_the_snapshot_does_not_expire(self, tmp_path: Path) -> None:
+        with self._members(tmp_path, 1) as (log,):
+            self._trimmed(log)
+            with self.later(tmp_path, _LONG_S):
+                log.attend(1)
+                equal(_loaded(log), (Position(4, 1, 4), b"state"), "the snapshot after ten years")
+
+    # --- outages
+
+    @promised(seam.SharedLog, "A refused, broken or timed-out connection is an AwayError")
+    def test_a_broken_connection_raises_away_error_and_is_reopened(self, tmp_path: Path) -> None:
+        self._check_outage(tmp_path, self.unreachable)
+
+    @promised(seam.SharedLog, "Every call, including an asked one, must end within a bounded time")
+    def test_every_call_has_a_deadline(self, tmp_path: Path) -> None:
+        self._check_outage(tmp_path, self.unresponsive)
+
+    def _check_outage(self, path: Path, outage: Callable[[Path], AbstractContextManager[object]]) -> None:
+        """Each kind of call has a member of its own, so that they all wait for their deadlines concurrently."""
+        with self._members(path, 1) as (log,):
+            self._trimmed(log)
+            kinds = _calls(askable=isinstance(log, AskableLog))
+            with self._members(path, len(kinds)) as members:
+                calls = {
+                    name: partial(call, member) for (name, call), member in zip(kinds.items(), members, strict=True)
+                }
+                for call in calls.values():
+                    call(100)  # opens the connection
+                with outage(path):
+                    outcomes = {name: _in_background(partial(call, 101)) for name, call in calls.items()}
+                    wait_for_all(outcomes.values(), self.call_deadline_s)
+                    for name, outcome in outcomes.items():
+                        _check_outcome(name, outcome, self.call_deadline_s)
+                for name, call in calls.items():
+                    _until(partial(_succeeds, partial(call, 101)), f"{name} still raises AwayError")
+                _until(partial(_succeeds, partial(log.read, 5)), "read still raises AwayError")
+                equal(log.read(5).last, 7, "the last index after a batch was repeated following an outage")
+
     # --- without a thread
 
     @promised(seam.Asked.view, "Raises what the call raises")
@@ -266,6 +371,23 @@ class SharedLogContract:
             equal(_letters(two, 2, 3), [b"a", b"\0c", b"d"], "letters to member 2")
             equal(_letters(three, 3, 1), [b"b"], "letters to member 3")
             equal(list(two.wait(2, 0.1)), [], "letters to member 2 after they were taken")
+
+    @promised(seam.SharedLog.wait, "Another member's `append` ends the wait.")
+    def test_an_append_wakes_a_waiting_member(self, tmp_path: Path) -> None:
+        """Appends are repeated, since one may precede the wait. So are waits, since the first ones may end for no reason."""
+        with self._members(tmp_path, 2) as (waiter, writer):
+            writer.attend(1)
+            marks = itertools.count(1)
+
+            def woken(waiting: Future[object]) -> bool:
+                mark = next(marks)
+                writer.append(mark - 1, mark, 1, b"")
+                return bool(wait_for_all([waiting], 0.05).done)
+
+            for _ in range(10):
+                waiting = _in_background(partial(waiter.wait, 2, 10 * _SOON_S))
+                _until(partial(woken, waiting), "a member still waits while another one appends")
+                waiting.result()
 
     @promised(seam.SharedLog.close, "End the calls in progress on other threads")
     def test_closing_ends_a_wait(self, tmp_path: Path) -> None:
@@ -336,8 +458,102 @@ def _all(log: SharedLog) -> Sequence[Batch]:
         after = found[-1].last if found else 0
         view = log.read(after)
         found += [batch for batch in view.batches if batch.last > after]
-        if view.last == (found[-1].last if found else 0):
+        reached = found[-1].last if found else 0
+        if view.last == reached:
             return found
+        if reached == after:
+            fail(f"a read after entry {after} has no new batch, although the last index is {view.last}")
+
+
+def _keep_changing(log: SharedLog, enough: threading.Event) -> None:
+    """Append, trim, and change the leader so that member N leads in term N."""
+    term, last = 1, 0
+    while not enough.is_set():
+        _check_view(log.append(last, last + 1, 1, b"x"), last)
+        last += 1
+        if last % 10 == 0:
+            log.save(Position(last, term, last), iter([b"state"]))
+            log.trim(last)
+        if last % 4 == 0:
+            log.leave(term)
+            term += 1
+            log.attend(term)
+
+
+def _check_view(view: View, after: int) -> None:
+    """For a log that `_keep_changing` writes, where each batch has one entry."""
+    indices = [batch.last for batch in view.batches]
+    what = f"a view after entry {after} with last={view.last}, trimmed={view.trimmed} and the batches {short(indices)}"
+    if max([view.trimmed, *indices]) > view.last:
+        fail(f"{what} extends beyond its last index")
+    if any(batch.term > view.term for batch in view.batches) or view.leader not in (0, view.term):
+        fail(f"{what} has term {view.term} and leader {view.leader}, which contradict its batches or each other")
+    if view.trimmed <= after:
+        first = max(after, 1)
+        if indices != list(range(first, first + len(indices))) or max(indices, default=0) < min(after + 1, view.last):
+            fail(f"{what} lacks a batch")
+
+
+def _calls(*, askable: bool) -> dict[str, Callable[[Any, int], object]]:
+    """One of each call, for a log that `_trimmed` has filled. Each takes a log, and the mark to use if it appends."""
+    calls: dict[str, Callable[[Any, int], object]] = {
+        "append": lambda log, mark: log.append(5, mark, 1, b"x"),
+        "read": lambda log, _: log.read(5),
+        "attend": lambda log, _: log.attend(1),
+        "leave": lambda log, _: log.leave(2),
+        "post": lambda log, _: log.post([(3, b"message")]),
+        "wait": lambda log, _: log.wait(4, 0.1),
+        "load": lambda log, _: _loaded(log),
+        "save": lambda log, _: log.save(Position(5, 1, 5), iter([b"state"])),
+        "trim": lambda log, _: log.trim(4),
+    }
+    if askable:
+        calls["ask_append"] = lambda log, mark: _ask(log.ask_append, log.append, 5, mark, 1, b"x")
+        calls["ask_read"] = lambda log, _: _ask(log.ask_read, log.read, 5)
+    return calls
+
+
+def _ask(ask: Callable[..., Asked | None], blocking: Callable[..., View], *arguments: object) -> View:
+    """Make a call as the kernel does: with no timeout of its own."""
+    asked = ask(*arguments)
+    if asked is None:
+        return blocking(*arguments)
+    while True:
+        select([asked], [], [])
+        if (view := asked.view()) is not None:
+            return view
+
+
+def _in_background(call: Callable[[], object]) -> Future[object]:
+    """Run the call on a daemon thread: unlike with an executor, a call that never returns does not block the exit."""
+    outcome: Future[object] = Future()
+
+    def call_and_report() -> None:
+        try:
+            outcome.set_result(call())
+        except Exception as error:
+            outcome.set_exception(error)
+
+    threading.Thread(target=call_and_report, daemon=True).start()
+    return outcome
+
+
+def _check_outcome(name: str, outcome: Future[object], deadline_s: float) -> None:
+    if not outcome.done():
+        fail(f"{name} did not end within {deadline_s:g} s during an outage")
+    error = outcome.exception()
+    if error is None and name not in _BEST_EFFORT:
+        fail(f"{name} returned {short(outcome.result())} during an outage")
+    if error is not None and not isinstance(error, AwayError):
+        raise AssertionError(f"{name} raised {error!r} during an outage, instead of AwayError") from error
+
+
+def _succeeds(call: Callable[[], object]) -> bool:
+    try:
+        call()
+    except AwayError:
+        return False
+    return True
 
 
 def _answer(asked: Asked) -> View:

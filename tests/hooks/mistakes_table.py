@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import click
 
+from tests.hooks.broken_logs import OUTAGE_MISTAKES
 from tests.hooks.test_mistakes import MISTAKES, ON_A_SERVER
 from tests.hooks.test_promises import BROKEN, BROKEN_AUTH
 
@@ -19,6 +20,8 @@ def table() -> str:
 def _rows() -> Iterator[tuple[str, str, str]]:
     for mistake, (kind, _, test) in MISTAKES.items():
         yield kind, mistake, test
+    for mistake, (_, test, _) in OUTAGE_MISTAKES.items():
+        yield "order", mistake, test
     for mistake, test in ON_A_SERVER.items():
         yield "storage", mistake, test
     for mistake, (_, test) in BROKEN.items():

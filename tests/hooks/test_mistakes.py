@@ -12,7 +12,9 @@ import trio
 
 import trimaran_testing.frontend
 import trimaran_testing.loop
+import trimaran_testing.order
 import trimaran_testing.transport_tests
+from tests.hooks.broken_logs import OUTAGE_MISTAKES, OutageContract
 from tests.hooks.generated import generated
 from tests.hooks.late_log import LateLog, LateServer
 from trimaran.hooks.storage import StorageError
@@ -27,6 +29,10 @@ def links(name: str) -> dict[str, str]:
 
 
 NOT_SYNCED = {"            fsync_data(fd)\n": ""}
+# Lines of the template for a shared log, before which mistakes are inserted.
+MEMBERS_EXPIRE = '            database.execute("REPLACE INTO members VALUES (?, ?)", [member, now])\n'
+APPENDED = "            return self._view(database, after)\n\n    def read"
+READ = '            database.execute("BEGIN")  #'
 
 #: By mistake: the kind of plugin, what is changed in the one that `trimaran plugin new` writes, and the test.
 MISTAKES: dict[str, tuple[str, dict[str, str], str]] = {
@@ -132,6 +138,63 @@ MISTAKES: dict[str, tuple[str, dict[str, str], str]] = {
         {"if trimmed > after:": "if trimmed > after + 1000:"},
         "test_a_late_attempt_is_refused",
     ),
+    "deduplication marks that expire": (
+        "order",
+        {
+            "mark UNIQUE, data);": "mark, data);\nCREATE TABLE IF NOT EXISTS marks (mark, at);",
+            '"SELECT 1 FROM batches WHERE mark = ?", [mark]).fetchone():\n': (
+                '"SELECT 1 FROM marks WHERE mark = ? AND at > ?", [mark, time.time() - 3600]).fetchone():\n'
+                '                database.execute("INSERT INTO marks VALUES (?, ?)", [mark, time.time()])\n'
+            ),
+        },
+        "test_batches_and_their_marks_do_not_expire",
+    ),
+    "batches that are deleted by age": (
+        "order",
+        {
+            MEMBERS_EXPIRE: '            if database.execute("SELECT 1 FROM members WHERE seen < ?", [now - 86400]).fetchall():\n'
+            '                database.execute("DELETE FROM batches WHERE last < 3")\n' + MEMBERS_EXPIRE
+        },
+        "test_batches_and_their_marks_do_not_expire",
+    ),
+    "a log that drops old batches to limit its length": (
+        "order",
+        {APPENDED: '            database.execute("DELETE FROM batches WHERE last < ?", [after - 1000])\n' + APPENDED},
+        "test_a_long_log_keeps_its_oldest_batches",
+    ),
+    "a snapshot that expires": (
+        "order",
+        {
+            'term, mark, data);\n"""': 'term, mark, data);\nCREATE TABLE IF NOT EXISTS saved (at);\n"""',
+            '            database.execute("DELETE FROM snapshot")\n': (
+                '            database.execute("DELETE FROM snapshot")\n'
+                '            database.execute("INSERT INTO saved VALUES (?)", [time.time()])\n'
+            ),
+            'snapshot ORDER BY part")': 'snapshot WHERE (SELECT max(at) FROM saved) > ?", [time.time() - 86400])',
+        },
+        "test_the_snapshot_does_not_expire",
+    ),
+    "a read that gets the last index and the batches in two round trips": (
+        "order",
+        {
+            READ: "            view = self._view(database, after)\n            time.sleep(0.002)\n"
+            "            return view._replace(batches=self._view(database, after).batches)\n" + READ
+        },
+        "test_a_view_is_consistent_while_the_log_changes",
+    ),
+    "a read that gets the batches and the last index in two round trips": (
+        "order",
+        {
+            READ: "            batches = self._view(database, after).batches\n            time.sleep(0.002)\n"
+            "            return self._view(database, after)._replace(batches=batches)\n" + READ
+        },
+        "test_a_view_is_consistent_while_the_log_changes",
+    ),
+    "an append that wakes no waiter": (
+        "order",
+        {'"PRAGMA data_version"': '"SELECT max(id) FROM letters"'},
+        "test_an_append_wakes_a_waiting_member",
+    ),
     "a frontend that tells no member of clients that go": (
         "frontend",
         {"self.on_cancel()\n": "pass\n"},
@@ -208,6 +271,7 @@ def test_a_mistake_is_found(mistake: str, tmp_path: Path, monkeypatch: pytest.Mo
     monkeypatch.setattr(trimaran_testing.loop, "_CLOSING_S", 0.5)
     for suites in (trimaran_testing.frontend, trimaran_testing.transport_tests):
         monkeypatch.setattr(suites, "_DEADLINE_S", 4.0)
+    monkeypatch.setattr(trimaran_testing.order, "_SOON_S", 2.0)
     kind, changes, test = MISTAKES[mistake]
     (tmp_path / "package").mkdir()
     (tmp_path / "data").mkdir()
@@ -227,6 +291,25 @@ def test_the_plugin_without_mistakes_passes_the_same_tests(kind: str, tmp_path: 
     for number, test in enumerate(sorted({test for each, _, test in MISTAKES.values() if each == kind})):
         (tmp_path / str(number)).mkdir()
         run(suite, test, tmp_path / str(number))
+
+
+@pytest.mark.parametrize("mistake", OUTAGE_MISTAKES)
+def test_a_mistake_of_a_shared_log_during_an_outage_is_found(
+    mistake: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    connection, test, message = OUTAGE_MISTAKES[mistake]
+    # Short where the suite waits in vain.
+    monkeypatch.setattr(trimaran_testing.order, "_SOON_S", 0.5)
+    if "did not end" in message:
+        monkeypatch.setattr(OutageContract, "call_deadline_s", 0.5)
+    with pytest.raises(AssertionError, match=message) as raised:
+        run(OutageContract(connection), test, tmp_path)
+    assert "The promise: " in raised.value.__notes__[-1]
+
+
+@pytest.mark.parametrize("test", sorted({test for _, test, _ in OUTAGE_MISTAKES.values()}))
+def test_a_shared_log_without_these_mistakes_passes(test: str, tmp_path: Path) -> None:
+    run(OutageContract(), test, tmp_path)
 
 
 #: These take a server of their own.
@@ -256,9 +339,11 @@ def test_a_mistake_of_a_storage_on_a_server_is_found(mistake: str, tmp_path: Pat
         threading.Thread(target=server.serve_forever, daemon=True).start()
         suite = _OnAServer(tmp_path / "server")
         (tmp_path / "data").mkdir()
-        with pytest.raises(AssertionError) as raised:
-            getattr(suite, ON_A_SERVER[mistake])(tmp_path / "data")
-        for log in suite.logs:
-            log.close()  # a failed test leaves its own open
-        server.shutdown()
+        try:
+            with pytest.raises(AssertionError) as raised:
+                getattr(suite, ON_A_SERVER[mistake])(tmp_path / "data")
+        finally:
+            for log in suite.logs:
+                log.close()  # a failed test leaves its own open
+            server.shutdown()
     assert "The promise: " in raised.value.__notes__[-1]

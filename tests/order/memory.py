@@ -14,8 +14,8 @@ from trimaran_testing.sim.shared_log import MemoryLog
 class ThreadedLog:
     """A MemoryLog for several threads. `wait` polls. `failing` raises before a call, if it is set."""
 
-    def __init__(self) -> None:
-        self.log = MemoryLog(5, time.monotonic)
+    def __init__(self, cluster_id: int = 5, now: Callable[[], float] = time.monotonic) -> None:
+        self.log = MemoryLog(cluster_id, now)
         self.cluster_id = self.log.cluster_id
         self.failing: Callable[[], None] = lambda: None
         self._lock = threading.Lock()

@@ -3,24 +3,30 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, contextmanager
 from hashlib import sha256
 from pathlib import Path
 from typing import ClassVar
+from unittest import mock
 
 import pytest
 
 from tests.hooks.generated import generated
+from tests.order.memory import ThreadedLog
 from tests.order.server import Postgres
 from trimaran.hooks.order import SharedLog, SharedLogOptions
 from trimaran_postgresql import PostgresqlOptions, open_log
 from trimaran_testing import ConsensusContract, SharedLogContract
 from trimaran_testing.recording import KeptLog
-from trimaran_testing.sim.shared_log import MemoryLog
 
 
 class NewsContract(SharedLogContract):
-    """More than the contract asks: without it, the kernel would hear of some entries half a second late."""
+    """More than the contract asks: a batch added just before a wait ends it too.
+
+    Without that, the kernel would hear of some entries half a second late.
+    """
 
     def test_a_wait_ends_when_another_member_adds_something(self, tmp_path: Path) -> None:
         with self._members(tmp_path, 2) as (one, other), ThreadPoolExecutor(1) as thread:
@@ -41,10 +47,15 @@ class TestMemoryLog(SharedLogContract):
     """The simulator's log promises what a real one does, so what it shows holds over both."""
 
     kills = 0
+    ahead_s = 0.0
 
     def open(self, path: Path) -> SharedLog:
+        """Behind a lock, because the suite uses threads and the simulator does not."""
         logs = self.__dict__.setdefault("logs", {})
-        return logs.setdefault(path, MemoryLog(len(logs) + 1, time.monotonic))
+        return logs.setdefault(path, ThreadedLog(len(logs) + 1, lambda: time.monotonic() + self.ahead_s))
+
+    def later(self, path: Path, seconds: float) -> AbstractContextManager[object]:
+        return mock.patch.object(self, "ahead_s", seconds)
 
 
 @pytest.mark.long
@@ -64,3 +75,11 @@ class TestPostgresql(NewsContract):
     def open(self, path: Path) -> SharedLog:
         schema = f"log {sha256(str(path).encode()).hexdigest()[:10]}"
         return open_log(SharedLogOptions(KeptLog(), PostgresqlOptions(self.server.dsn(), schema)))
+
+    @contextmanager
+    def unreachable(self, path: Path) -> Iterator[None]:
+        self.server.kill()
+        try:
+            yield
+        finally:
+            self.server.start()

@@ -5,8 +5,9 @@ A plugin provides one of two kinds:
 * a **consensus**: the members agree among themselves, over the kernel's links, and each stores the log. `raft` is built
   in.
 * a **shared log**: the entries are in one place that all members reach, such as a database. Members need no links, no
-  storage of their own, and no configuration of each other. The kernel does the rest (runtime/shared): it gathers
-  proposals, answers linearizable reads, and loads and saves snapshots.
+  storage of their own, and no configuration of each other. The log also elects a leader, relays messages between members
+  and stores their snapshot. The kernel does the rest (runtime/shared): it batches proposals, serves linearizable reads,
+  and decides when to save a snapshot and trim the log.
 
 Source: docs/plugins/order.md.
 """
@@ -84,6 +85,8 @@ class Batch(NamedTuple):
 class View(NamedTuple):
     """The log at one moment.
 
+    All fields come from one atomic read: a view must not combine the results of two round trips.
+
     `last` is the index of the newest entry, `trimmed` that up to which entries may be missing. `leader` has led since
     `term` began; 0 before the first one.
     """
@@ -98,9 +101,23 @@ class View(NamedTuple):
 class SharedLog(Protocol):
     """One member's access to a shared log.
 
-    Every method may block, and all but `close` raise AwayError or SharedLogError; then the next call tries to reach the
-    log again. `append` has its own thread. So have `read`, `attend` and `post` together, `wait`, and `load`, `save` and
-    `trim` together.
+    Threads. Every method may block. The kernel uses four threads: one for `append`; one for `read`, `attend` and `post`;
+    one for `wait`; and one for `load`, `save` and `trim`.
+
+    Errors. All methods but `close` may raise AwayError or SharedLogError. A refused, broken or timed-out connection is an
+    AwayError, never an exception of the client library, and the next call tries to reach the log again. A write that
+    raised AwayError may have been applied, or may be applied later.
+
+    Deadlines. Every call, including an asked one, must end within a bounded time: if the server does not respond, the call
+    raises AwayError after a deadline. The kernel cannot interrupt a call. For `wait`, the deadline comes on top of
+    `timeout_s`; for `load`, `save` and `trim`, it may apply to each step instead of the whole call.
+
+    Durability. No call may return a batch, an index, a term or a snapshot before it is as durable as the log promises.
+    This includes what other members wrote, and a batch that a repeated `append` finds by its mark: members serve it to
+    clients immediately. If the log promises replication, a write that only the primary has must stay invisible.
+
+    Retention. Only `trim` removes batches and their marks, and only `save` replaces the snapshot. Nothing expires, and
+    nothing is evicted to limit the log's length or memory. A full log refuses the write instead.
     """
 
     #: The same for all members that share this log, and different for every log. 64 bits, unsigned, not 0.
@@ -138,12 +155,17 @@ class SharedLog(Protocol):
         ...
 
     def post(self, letters: Sequence[tuple[int, bytes]]) -> None:
-        """Send messages to other members: (member, message). They may be lost."""
+        """Send messages to other members: (member, message).
+
+        Messages may be lost, for example when a connection breaks or the receiver does not wait for them; they need not be
+        durable. A healthy log delivers them in order.
+        """
         ...
 
     def wait(self, member: int, timeout_s: float) -> Sequence[bytes]:
         """Wait until the log may have new entries or messages for `member` have come, at most for `timeout_s`.
 
+        Another member's `append` ends the wait. It may also end early for no reason, so a log may poll.
         Returns the messages, each only once.
         """
         ...
@@ -173,7 +195,11 @@ class Asked(Protocol):
     """A call that has been sent to the log's server."""
 
     def fileno(self) -> int:
-        """The socket that becomes readable with the answer."""
+        """The socket that becomes readable with the answer.
+
+        The kernel calls `view` only then, so the socket must also become readable when the call's deadline passes: shut it
+        down from a timer, for example.
+        """
         ...
 
     def view(self) -> View | None:
