@@ -1,7 +1,6 @@
-"""`python -m tests.compiled`: build the compiled wheel, as `pip install` does, and run its modules' tests with it.
+"""`python -m tests.compiled [PYTEST ARGUMENTS]`: build the compiled wheel, as `pip install` does, and test it.
 
-With `--all`, the simulator's and the client's modules are compiled too. `--wheel PATH` uses an existing one. Arguments
-go to pytest, and replace the tests listed here.
+Without arguments, it runs the tests that are not marked `long`.
 """
 
 from __future__ import annotations
@@ -14,46 +13,25 @@ from pathlib import Path
 
 import click
 
-from tests.servers import REPOSITORY
+from tests.build import EXPECTED_VARIABLE, REPOSITORY, SITE_VARIABLE, is_compiled
 
 VARIABLE = "TRIMARAN_COMPILE"
-TESTS = (
-    *("tests/mvcc", "tests/raft", "tests/state", "tests/member", "tests/h2", "tests/frontend", "tests/runtime"),
-    *("tests/storage/test_segments.py", "tests/storage/test_fuzz.py"),
-    *("tests/storage/test_memory.py", "tests/storage/test_states.py"),
-    *("tests/sim/test_run.py", "tests/sim/test_shrink.py", "tests/client/test_embedded.py"),
-)
+QUICK = ("-n", "4", "--dist", "loadfile", "-m", "not long")
 
 
 @click.command(context_settings={"ignore_unknown_options": True})
-@click.option("--wheel", type=click.Path(exists=True, path_type=Path), help="A compiled wheel; built where left out.")
+@click.option("--wheel", type=click.Path(exists=True, path_type=Path), help="Use this wheel instead of building one.")
 @click.option("--all", "everything", is_flag=True, help="Compile the simulator's and the client's modules too.")
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def main(wheel: Path | None, everything: bool, arguments: tuple[str, ...]) -> None:
     with tempfile.TemporaryDirectory() as folder:
         site = Path(folder, "site")
-        _pip(
-            "install",
-            "--no-deps",
-            "--target",
-            str(site),
-            str(wheel or build(Path(folder), "all" if everything else "1")),
-        )
-        environment = os.environ | {"PYTHONPATH": str(site)}
-        compiled = [sys.executable, "-c", "import trimaran.mvcc.store as store; print(store.__file__)"]
-        found = subprocess.run(compiled, env=environment, capture_output=True, text=True, check=True).stdout.strip()
-        if not found.startswith(str(site)) or found.endswith(".py"):
-            raise click.ClickException(f"the store that would be tested is {found}")
-        # pyproject.toml puts the checkout's packages first; here the wheel's must be used.
-        command = [
-            sys.executable,
-            "-m",
-            "pytest",
-            "-q",
-            "-o",
-            "pythonpath=.",
-            *(arguments or (*TESTS, "-m", "not long")),
-        ]
+        wheel = wheel or build(Path(folder), "all" if everything else "1")
+        _pip("install", "--no-deps", "--target", str(site), str(wheel))
+        if not is_compiled(site):
+            raise click.ClickException(f"{wheel} is not a compiled wheel")
+        environment = os.environ | {SITE_VARIABLE: str(site), EXPECTED_VARIABLE: "compiled"}
+        command = [sys.executable, "-m", "pytest", "-q", *(arguments or QUICK)]
         sys.exit(subprocess.run(command, cwd=REPOSITORY, env=environment, check=False).returncode)
 
 

@@ -1,6 +1,7 @@
-"""Adds the running servers' logs to a failed test's report; skips files with only long tests in a quick run.
+"""Activates the build under test, and adds the running servers' logs to a failed test's report.
 
-With `--no-loadscope-reorder`, files begin in an order that leaves no worker alone at the end.
+Tests marked `source` are deselected on the compiled build. A quick run does not import files that have only
+long tests. With `--no-loadscope-reorder`, files start in an order that leaves no worker alone at the end.
 """
 
 from __future__ import annotations
@@ -11,7 +12,11 @@ from pathlib import Path
 
 import pytest
 
+from tests import build
 from tests.servers import running_server_logs
+
+# At import, because pytest may load the conftest.py of a subdirectory, which imports trimaran, before it calls any hook.
+build.activate()
 
 #: Files with so few tests begin first: some take minutes. Then come those with most tests.
 _FEW_TESTS = 5
@@ -19,6 +24,9 @@ _FEW_TESTS = 5
 
 @pytest.hookimpl(trylast=True)  # after tests were left out
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if build.is_compiled():
+        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("source")])
+        items[:] = [item for item in items if not item.get_closest_marker("source")]
     if config.getoption("loadscopereorder", True):
         return
     tests = Counter(item.path for item in items)

@@ -26,11 +26,12 @@ from pathlib import Path
 
 import pytest
 
-REPOSITORY = Path(__file__).resolve().parent.parent
-SITE_VARIABLE = "TRIMARAN_SITE"
+from tests.build import IMPORT_DIRS as IMPORT_DIRS
+from tests.build import REPOSITORY as REPOSITORY
+from tests.build import python_path
+
 #: If this is set to the DSN of a PostgreSQL, each trimaran keeps its entries there, in a schema of its own.
 DSN_VARIABLE = "TEST_ORDER_DSN"
-IMPORT_DIRS = ("kernel", "plugins/order", "plugins/storage", "plugins/transport", "plugins/auth", "plugins/pages")
 HEALTHY_WITHIN_S = 30.0
 STOPPED_WITHIN_S = 10.0
 LOG_BYTES_SHOWN = 6000
@@ -227,7 +228,7 @@ def etcd(directory: Path, *flags: str, program: str | None = None) -> Server:
 
 
 def trimaran(directory: Path, *flags: str, tls: ssl.SSLContext | None = None) -> Server:
-    """Describe a trimaran member (not started), run from this checkout by the interpreter that runs the tests."""
+    """Describe a trimaran member (not started), run from the build under test by the interpreter that runs the tests."""
     url = f"{'http' if tls is None else 'https'}://127.0.0.1:{free_port()}"
     command = [sys.executable, "-m", "trimaran", "serve", *_common(directory, url)]
     command += ["--listen-peer-urls", "http://127.0.0.1:0"]
@@ -250,14 +251,9 @@ def _common(directory: Path, url: str) -> list[str]:
 
 
 def child_environment() -> dict[str, str]:
-    """Return the environment without variables that would configure a server, plus this checkout's packages.
-
-    SITE_VARIABLE can name a directory with another installed trimaran, such as a compiled wheel, to run instead.
-    """
-    site = os.environ.get(SITE_VARIABLE)
+    """Return the environment without variables that would configure a server, set to import the build under test."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith(("ETCD", "TRIMARAN_"))}
-    paths = [site] if site else [str(REPOSITORY / part) for part in IMPORT_DIRS]
-    kept["PYTHONPATH"] = os.pathsep.join([*paths, *filter(None, [os.environ.get("PYTHONPATH")])])
+    kept["PYTHONPATH"] = python_path()
     # A server's stdout is a file here, and after a crash its last lines are the most important.
     kept["PYTHONUNBUFFERED"] = "1"
     # Without Python's bytecode cache, each start of a server would compile the whole source.

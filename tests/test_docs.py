@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import subprocess
 import sys
@@ -13,7 +12,8 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.servers import IMPORT_DIRS, Server, etcd, free_port, require_tool, running, trimaran
+from tests.build import PYTHONPATH
+from tests.servers import Server, etcd, free_port, require_tool, running, trimaran
 
 pytestmark = pytest.mark.long
 
@@ -112,7 +112,7 @@ def _run_block(block: str, ports: dict[str, str], folder: Path) -> int:
     environment = {
         "ETCDCTL_API": "3",
         "PATH": f"{folder / 'bin'}:/usr/local/bin:/usr/bin:/bin",
-        "PYTHONPATH": os.pathsep.join(str(ROOT / path) for path in IMPORT_DIRS),
+        "PYTHONPATH": PYTHONPATH,
         "LC_ALL": "C.UTF-8",
     }
     (folder / "bin").mkdir(exist_ok=True)

@@ -5,13 +5,11 @@ from __future__ import annotations
 import pytest
 
 from tests.benchmark import counts
-from trimaran.mvcc import store
 
 
+@pytest.mark.source  # compiled modules have no bytecode to count
 @pytest.mark.parametrize("name", counts.WORKS)
 def test_a_hot_path_costs_what_is_recorded(name: str) -> None:
-    if not str(store.__file__).endswith(".py"):
-        pytest.skip("compiled modules have no instructions of Python's to count")
     kept = counts.recorded().get(counts.VERSION)
     if kept is None:
         pytest.skip(f"no counts of Python {counts.VERSION}: python -m tests.benchmark.counts --record")

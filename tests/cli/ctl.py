@@ -13,7 +13,8 @@ from typing import NamedTuple
 
 from click.testing import CliRunner
 
-from tests.servers import IMPORT_DIRS, REPOSITORY, Server, require_tool
+from tests.build import PYTHONPATH
+from tests.servers import Server, require_tool
 from trimaran_cli import main
 
 WITHIN_S = 90
@@ -71,7 +72,7 @@ def process(server: Server, *words: str, stdin: int = subprocess.DEVNULL) -> Ite
 
 def _environment() -> dict[str, str]:
     kept = {name: value for name, value in os.environ.items() if not name.startswith(("ETCD", "TRIMARAN_"))}
-    return kept | {"PYTHONPATH": os.pathsep.join([str(REPOSITORY / part) for part in IMPORT_DIRS])}
+    return kept | {"PYTHONPATH": PYTHONPATH}
 
 
 def _hear_interrupts() -> None:

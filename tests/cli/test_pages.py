@@ -12,8 +12,9 @@ from pathlib import Path
 import click
 import pytest
 
+from tests.build import PYTHONPATH
 from tests.cli.ctl import WITHIN_S
-from tests.servers import IMPORT_DIRS, REPOSITORY, Server, etcd, running
+from tests.servers import REPOSITORY, Server, etcd, running
 from tests.servers import trimaran as trimaran_server
 from trimaran_cli import main
 
@@ -44,7 +45,7 @@ def environment(**variables: str) -> dict[str, str]:
     return {
         **kept,
         "PATH": path,
-        "PYTHONPATH": os.pathsep.join(str(REPOSITORY / part) for part in IMPORT_DIRS),
+        "PYTHONPATH": PYTHONPATH,
         **variables,
     }
 

@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.servers import IMPORT_DIRS, REPOSITORY
+from tests.build import PYTHONPATH
+from tests.servers import REPOSITORY
 
 pytestmark = pytest.mark.long
 
@@ -39,8 +40,7 @@ EXAMPLES = {
 
 
 def run(command: list[str], folder: Path) -> str:
-    paths = [str(REPOSITORY / part) for part in IMPORT_DIRS]
-    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}
+    environment = {**os.environ, "PYTHONPATH": PYTHONPATH}
     done = subprocess.run(
         [sys.executable, *command],
         cwd=folder,

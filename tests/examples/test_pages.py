@@ -18,7 +18,8 @@ from pathlib import Path
 import pytest
 import trustme
 
-from tests.servers import IMPORT_DIRS, REPOSITORY, Server, etcd, require_tool, running, trimaran
+from tests.build import PYTHONPATH
+from tests.servers import REPOSITORY, Server, etcd, require_tool, running, trimaran
 from trimaran_client import Auth, Cluster, Maintenance, RemoteClient
 
 pytestmark = pytest.mark.long
@@ -97,11 +98,10 @@ def test_every_method_that_is_named_is_there() -> None:
 
 
 def _run(command: list[str], folder: Path) -> str:
-    paths = [str(REPOSITORY / part) for part in IMPORT_DIRS]
     done = subprocess.run(
         [sys.executable, *command],
         cwd=folder,
-        env={**os.environ, "PYTHONPATH": os.pathsep.join(paths)},
+        env={**os.environ, "PYTHONPATH": PYTHONPATH},
         capture_output=True,
         text=True,
         timeout=_DEADLINE_S,

@@ -44,6 +44,7 @@ def promises() -> Iterator[tuple[str, Promise]]:
 PROMISES = dict(promises())
 
 
+@pytest.mark.source  # mypyc drops docstrings
 @pytest.mark.parametrize("test", PROMISES)
 def test_a_promise_is_quoted_word_for_word(test: str) -> None:
     promise = PROMISES[test]
@@ -166,6 +167,7 @@ BROKEN: dict[str, tuple[dict[str, Any], str]] = {
 }
 
 
+@pytest.mark.source  # subclasses MemoryState
 @pytest.mark.parametrize("defect", BROKEN)
 def test_a_broken_store_is_found(defect: str, tmp_path: Path) -> None:
     changed, test = BROKEN[defect]

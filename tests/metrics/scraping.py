@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import ssl
 import urllib.request
 from dataclasses import dataclass, field
 
@@ -69,7 +70,7 @@ def _family_of(name: str, families: dict[str, Scraped]) -> str:
     return name.removesuffix(part)
 
 
-def scrape(url: str) -> dict[str, Scraped]:
-    with urllib.request.urlopen(f"{url}/metrics", timeout=DEADLINE_S) as answer:
+def scrape(url: str, tls: ssl.SSLContext | None = None) -> dict[str, Scraped]:
+    with urllib.request.urlopen(f"{url}/metrics", timeout=DEADLINE_S, context=tls) as answer:
         assert answer.headers["content-type"].startswith("text/plain; version=0.0.4"), answer.headers
         return read(answer.read().decode())

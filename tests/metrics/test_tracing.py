@@ -5,7 +5,6 @@ from __future__ import annotations
 import sys
 import urllib.request
 from collections.abc import Callable, Mapping, Sequence
-from concurrent import futures
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -16,14 +15,11 @@ import trio
 
 pytest.importorskip("opentelemetry.sdk", reason="OpenTelemetry is not installed (pip install 'trimaran[otel]')")
 
-from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import (
-    ExportTraceServiceRequest,
-    ExportTraceServiceResponse,
-)
 from opentelemetry.sdk.trace import ReadableSpan
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind
 
+from tests.metrics.collector import Collector
 from tests.metrics.scraping import DEADLINE_S
 from trimaran.api.messages import (
     DeleteRangeRequest,
@@ -204,32 +200,6 @@ def test_in_a_cluster_a_forwarded_write_and_a_read_are_followed_where_they_came(
     put, read = calls(spans)
     assert stages(spans, put) == WRITE
     assert stages(spans, read) == ["read_index"]
-
-
-class Collector:
-    """Accepts OTLP over gRPC, like an OpenTelemetry collector."""
-
-    def __init__(self) -> None:
-        self.requests: list[ExportTraceServiceRequest] = []
-        self._server = grpc.server(futures.ThreadPoolExecutor(1))
-        export = grpc.unary_unary_rpc_method_handler(
-            self._export, ExportTraceServiceRequest.FromString, ExportTraceServiceResponse.SerializeToString
-        )
-        service = "opentelemetry.proto.collector.trace.v1.TraceService"
-        self._server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(service, {"Export": export}),))
-        self.port = self._server.add_insecure_port("127.0.0.1:0")
-
-    def _export(self, request: ExportTraceServiceRequest, context: object) -> ExportTraceServiceResponse:
-        del context
-        self.requests.append(request)
-        return ExportTraceServiceResponse()
-
-    def __enter__(self) -> Collector:
-        self._server.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._server.stop(None).wait()
 
 
 def test_spans_arrive_at_a_collector(tmp_path: Path) -> None:

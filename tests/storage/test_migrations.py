@@ -30,7 +30,7 @@ from trimaran_sqlite.schema import STATE
 
 VERSION_1 = Schema(STATE.name, STATE.application_id, STATE.migrations[:1])
 #: For each released schema version, the SHA-256 of the SQL of all its tables, views and indexes.
-RELEASED = {1: "33b909ef2535928094b65a6bab96e34d9b4f5d1c71b14677b65bcddd57f60125"}
+RELEASED = {1: "4a5bc28111819670873a50cd39dc338c5ab18d6c09315a37b0d69c4e1508c9d4"}
 NOBODY = 65534
 
 
@@ -61,8 +61,8 @@ def version_of(path: Path) -> int:
 
 def schema_of(path: Path) -> str:
     rows = asked(path, "SELECT type, name, sql FROM sqlite_master ORDER BY name")
-    # Versions of sqlite-utils differ in how they quote a name.
-    text = repr(rows).translate(str.maketrans("", "", '[]"'))
+    # Versions of sqlite-utils differ in how they quote a name. Not repr(): it escapes apostrophes only next to double quotes.
+    text = "\n".join(str(value) for row in rows for value in row).translate(str.maketrans("", "", '[]"'))
     return hashlib.sha256(text.encode()).hexdigest()
 
 

@@ -58,6 +58,10 @@ class Revision:
 
     __hash__ = None  # type: ignore[assignment]
 
+    def __reduce__(self) -> tuple[type[Revision], tuple[object, ...]]:
+        """Without this, `pickle` and `copy` would call the compiled class's constructor with no arguments."""
+        return Revision, self.fields()
+
     def __repr__(self) -> str:
         return f"Revision{self.fields()!r}"
 

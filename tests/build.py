@@ -1,0 +1,43 @@
+"""Selects the build under test: this checkout's source, or an installed wheel.
+
+The test process and every process that it starts import trimaran from IMPORT_PATHS. This module must not import trimaran.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+
+REPOSITORY = Path(__file__).resolve().parent.parent
+#: The directories of a checkout that contain packages.
+IMPORT_DIRS = ("kernel", "plugins/order", "plugins/storage", "plugins/transport", "plugins/auth", "plugins/pages")
+#: Names a directory made by `pip install --no-deps --target DIRECTORY WHEEL`, to test instead of the checkout.
+SITE_VARIABLE = "TRIMARAN_SITE"
+#: "compiled" or "pure Python". If it is set, tests/test_build.py fails on the other build.
+EXPECTED_VARIABLE = "TEST_EXPECTED_BUILD"
+
+SITE = Path(os.environ[SITE_VARIABLE]).resolve() if os.environ.get(SITE_VARIABLE) else None
+IMPORT_PATHS = [str(SITE)] if SITE else [str(REPOSITORY / part) for part in IMPORT_DIRS]
+#: For a child process that gets an environment of its own.
+PYTHONPATH = os.pathsep.join(IMPORT_PATHS)
+
+
+def activate() -> None:
+    """Make this process, and children that inherit its environment, import the build under test."""
+    if SITE is not None:
+        if not (SITE / "trimaran").is_dir():
+            raise RuntimeError(f"{SITE_VARIABLE} is {SITE}, but trimaran is not installed there")
+        checkout = {str(REPOSITORY / part) for part in IMPORT_DIRS}
+        sys.path[:] = [str(SITE), *(path for path in sys.path if path not in checkout)]
+    os.environ["PYTHONPATH"] = python_path()
+
+
+def is_compiled(site: Path | None = SITE) -> bool:
+    return site is not None and any(site.glob("trimaran/mvcc/store.*.so"))
+
+
+def python_path() -> str:
+    """PYTHONPATH for a child process: the build under test, followed by the inherited entries."""
+    inherited = filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))
+    return os.pathsep.join(dict.fromkeys([*IMPORT_PATHS, *inherited]))
