@@ -5,16 +5,22 @@ from __future__ import annotations
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import tempfile
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from select import select
 
 import psycopg
 
-from tests.gateway.postgres import USER, postgres_programs, require_postgres, unprivileged, wait_for
-from tests.servers import free_port
+from tests.gateway.postgres import USER, WITHIN_S, postgres_programs, require_postgres, unprivileged, wait_for
+from tests.servers import free_port, require_tool
+from trimaran.hooks.order import Asked, SharedLog, SharedLogOptions, View
+from trimaran_postgresql import PostgresqlOptions, open_log
+from trimaran_testing.recording import KeptLog
 
 
 class Postgres:
@@ -36,20 +42,34 @@ class Postgres:
 
     def copy(self, primary: Postgres) -> None:
         """Make this server a standby, which streams from `primary`."""
-        self._run("pg_basebackup", "-D", self.data, "-d", primary.dsn(application_name=self.data.name), "-R", "-N")
+        self._run(
+            "pg_basebackup",
+            "-D",
+            self.data,
+            "-d",
+            primary.dsn(application_name=self.data.name),
+            "-R",
+            "-N",
+            "-c",
+            "fast",
+        )
 
     def _run(self, program: str, *arguments: object) -> None:
         command = [*unprivileged(), str(postgres_programs() / program), *map(str, arguments)]
         subprocess.run(command, check=True, capture_output=True, cwd=self.folder)
 
     def start(self, **settings: str) -> None:
+        self.launch(**settings)
+        wait_for(f"{self.data.name} answers", self._answers)
+
+    def launch(self, **settings: str) -> None:
+        """Start the server without waiting for it."""
         given = {"port": str(self.port), "unix_socket_directories": str(self.folder), "fsync": "off", **settings}
         command = [*unprivileged(), str(postgres_programs() / "postgres"), "-D", str(self.data)]
         for name, value in given.items():
             command += ["-c", f"{name}={value}"]
         with self._log.open("ab") as log:
             self._process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.folder)
-        wait_for(f"{self.data.name} answers", self._answers)
 
     def _answers(self) -> bool:
         try:
@@ -66,6 +86,13 @@ class Postgres:
         self._process.wait()
         self._process = None
         (self.data / "postmaster.pid").unlink(missing_ok=True)
+
+    def stop(self) -> None:
+        """A fast shutdown, after which the standbys have everything."""
+        assert self._process is not None
+        self._process.send_signal(signal.SIGINT)
+        self._process.wait()
+        self._process = None
 
     def pause(self) -> None:
         self._signal(signal.SIGSTOP)
@@ -141,3 +168,57 @@ def dsn_of(*servers: Postgres) -> str:
     """One DSN for several servers: members use the primary among them."""
     hosts, ports = ",".join("127.0.0.1" for _ in servers), ",".join(str(server.port) for server in servers)
     return f"host={hosts} port={ports} user={USER} dbname=postgres"
+
+
+@contextmanager
+def pgbouncer(server: Postgres, **settings: str) -> Iterator[int]:
+    """A PgBouncer in front of `server`. Yields its port."""
+    program, port = require_tool("pgbouncer"), free_port()
+    given = {"listen_addr": "127.0.0.1", "listen_port": port, "unix_socket_dir": "", "auth_type": "any", **settings}
+    path = server.folder / f"pgbouncer-{port}.ini"
+    path.write_text(
+        f"[databases]\npostgres = host=127.0.0.1 port={server.port} user={USER}\n[pgbouncer]\n"
+        + "".join(f"{name} = {value}\n" for name, value in given.items())
+    )
+    path.chmod(0o644)
+    process = subprocess.Popen([*unprivileged(), program, str(path)], stderr=subprocess.DEVNULL)
+    try:
+        wait_for("the pooler listens", lambda: _listens(port))
+        yield port
+    finally:
+        process.kill()
+        process.wait()
+
+
+def _listens(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+def opened(dsn: str, schema: str = "trimaran") -> SharedLog:
+    return open_log(SharedLogOptions(KeptLog(), PostgresqlOptions(dsn, schema)))
+
+
+def answer(asked: Asked) -> View:
+    """Wait for the result of a call as the kernel does."""
+    while (view := asked.view()) is None:
+        assert select([asked], [], [], WITHIN_S)[0], "the call's socket does not become readable"
+    return view
+
+
+def _set_standby(server: Postgres, name: str) -> None:
+    server.sql(f"ALTER SYSTEM SET synchronous_standby_names = '{name}'")
+    server.sql("SELECT pg_reload_conf()")
+    wait_for("the setting is loaded", lambda: server.sql("SHOW synchronous_standby_names") == [(name,)])
+    server.sql("CHECKPOINT")  # the checkpointer tells the other processes whether to wait
+
+
+@contextmanager
+def absent_standby(server: Postgres) -> Iterator[ThreadPoolExecutor]:
+    """Commits wait until the end of the block. Yields threads for the calls that do."""
+    with ThreadPoolExecutor(16) as threads:
+        _set_standby(server, "absent")
+        try:
+            yield threads
+        finally:
+            _set_standby(server, "")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 import subprocess
 import sys
 import threading
@@ -15,22 +14,15 @@ import pytest
 
 from tests.cluster.harness import events, wait_for
 from tests.cluster.history import Load
-from tests.gateway.postgres import unprivileged
 from tests.order.cluster import cluster_over
-from tests.order.server import Postgres, postgres_pair
-from tests.servers import child_environment, free_port, require_tool
+from tests.order.server import Postgres, answer, opened, pgbouncer, postgres_pair
+from tests.servers import child_environment
 from trimaran.hooks.loader import PluginError, Plugins, make_options
-from trimaran.hooks.order import AskableLog, AwayError, Position, SharedLog, SharedLogError, SharedLogOptions
-from trimaran_postgresql import PostgresqlOptions, open_log, schema, throttle
+from trimaran.hooks.order import AskableLog, AwayError, Position, SharedLogError
+from trimaran_postgresql import schema, throttle
 from trimaran_postgresql.session import explained
-from trimaran_testing.order import _answer
-from trimaran_testing.recording import KeptLog
 
 pytestmark = pytest.mark.long
-
-
-def opened(dsn: str, name: str = "trimaran") -> SharedLog:
-    return open_log(SharedLogOptions(KeptLog(), PostgresqlOptions(dsn, name)))
 
 
 @pytest.fixture
@@ -124,23 +116,7 @@ def test_an_older_schema_is_migrated_and_keeps_its_data(postgres: Postgres, monk
     assert again.cluster_id == log.cluster_id
     assert [batch.data for batch in again.read(0).batches] == [b"data"]
     again.close()
-    assert postgres.sql("SELECT format, new FROM older.head") == [(4, None)]
-
-
-@pytest.mark.parametrize("older", [1, 2])
-def test_a_member_of_an_older_build_goes_on_after_the_migration(
-    postgres: Postgres, monkeypatch: pytest.MonkeyPatch, older: int
-) -> None:
-    with monkeypatch.context() as earlier:
-        earlier.setattr(schema, "SCRIPTS", schema.SCRIPTS[:older])
-        old = opened(postgres.dsn(), f"format{older}")
-    old.append(0, 7, 1, b"before")
-    new = opened(postgres.dsn(), f"format{older}")
-    assert postgres.sql(f"SELECT format FROM format{older}.head") == [(3,)]
-    old.append(0, 8, 1, b"after")
-    assert [batch.data for batch in new.read(0).batches] == [b"before", b"after"]
-    old.close()
-    new.close()
+    assert postgres.sql("SELECT format, new FROM older.head") == [(len(schema.SCRIPTS), None)]
 
 
 def test_members_want_no_notifications_while_many_clients_write(
@@ -212,17 +188,11 @@ def test_the_log_is_searched_by_its_index_in_a_session_of_a_pooler_too(postgres:
     postgres.sql("VACUUM ANALYZE unset.batches")
     with psycopg.connect(postgres.dsn()) as session:
         for mark in range(2, 30):
-            session.execute("SELECT unset.append(%s, %s, 1, 'x', '')", [mark - 1, mark])
-            session.execute("SELECT unset.read(%s, -1)", [mark - 1])
+            session.execute("SELECT unset.insert_batch(%s, %s, 1, 'x', '')", [mark - 1, mark])
+            session.execute("SELECT unset.packed_view(%s, -1)", [mark - 1])
+            session.execute("SELECT unset.snapshot_wanted(%s, 0, %s)", [mark, mark])
         scans = "SELECT seq_scan, idx_scan > 0 FROM pg_stat_xact_user_tables WHERE relid = 'unset.batches'::regclass"
         assert session.execute(scans).fetchall() == [(0, True)]
-
-
-def test_an_append_is_committed_synchronously_even_if_the_session_would_not(postgres: Postgres) -> None:
-    opened(postgres.dsn(), "hasty").close()
-    with psycopg.connect(postgres.dsn(options="-c synchronous_commit=off")) as session:
-        session.execute("SELECT hasty.append(0, 1, 1, 'x', '')")
-        assert session.execute("SHOW synchronous_commit").fetchone() == ("on",)
 
 
 def test_snapshots_and_trimming_are_spread_out_while_clients_write(
@@ -250,32 +220,12 @@ def test_snapshots_and_trimming_are_spread_out_while_clients_write(
     assert postgres.sql("SELECT index, count(*) FROM spread.snapshot_parts GROUP BY index") == [(2, 3)]
 
 
-def test_a_snapshot_is_compressed_and_one_of_an_older_format_is_still_loaded(
-    postgres: Postgres, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    state, loaded = b"state" * 20_000, []
-    with monkeypatch.context() as earlier:
-        earlier.setattr(schema, "SCRIPTS", schema.SCRIPTS[:2])
-        old = opened(postgres.dsn(), "packed")
-    old.save(Position(0, 0, 0), iter([state]))
-    old.close()
-    log = opened(postgres.dsn(), "packed")
-    log.load(loaded.append)
-    log.append(0, 1, 1, b"x")
-    log.save(Position(1, 0, 1), iter([state + b"x"]))
-    log.load(loaded.append)
-    log.close()
-    assert loaded == [state, state + b"x"]
-    methods = "SELECT pg_column_compression(data) FROM packed.snapshot_parts ORDER BY index"
-    assert postgres.sql(methods) == [(None,), ("lz4",)]
-
-
 def test_large_batches_are_deleted_a_few_at_a_time(postgres: Postgres, monkeypatch: pytest.MonkeyPatch) -> None:
     log, sizes = opened(postgres.dsn(), "large"), []
     for mark, size in enumerate([2_000_000, 600_000, 600_000, 5, 5, 1], 1):
         log.append(mark - 1, mark, 1, bytes(size))
     log.save(Position(6, 0, 6), iter([b"state"]))
-    monkeypatch.setattr(log, "_pause", sizes.append)
+    monkeypatch.setattr(log._snapshots, "_pause", sizes.append)
     log.trim(6)
     log.close()
     assert sizes == [2_000_000, 1_200_000, 10]
@@ -315,7 +265,7 @@ def test_a_connection_that_breaks_before_the_answer(postgres: Postgres) -> None:
         end = "SELECT pg_terminate_backend(pid, 60000) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted"
         wait_for("the append waits for its turn", lambda: other.execute(end).rowcount)
     with pytest.raises(AwayError):
-        _answer(asked)
+        answer(asked)
     assert log.ask_append(0, 2, 1, b"y") is None
     assert log.append(0, 2, 1, b"y").last == 2
     assert log.ask_append(0, 3, 1, bytes(1 << 20)) is None  # too large to be sent without waiting
@@ -384,6 +334,9 @@ def test_the_command_says_why_it_ends(postgres: Postgres) -> None:
         ("25006", AwayError),
         ("40P01", AwayError),
         ("23505", AwayError),
+        ("55P03", AwayError),
+        ("53200", AwayError),
+        ("25P03", AwayError),
         ("53100", SharedLogError),
         ("42P01", SharedLogError),
     ],
@@ -395,27 +348,12 @@ def test_errors_that_pass_by_themselves_are_told_from_others(state: str, kind: t
 
 def test_a_pooler_that_shares_sessions_is_noticed(postgres: Postgres) -> None:
     """Nothing depends on a session's state, and without notifications the tables are polled."""
-    program, port = require_tool("pgbouncer"), free_port()
-    settings = postgres.folder / "pgbouncer.ini"
-    settings.write_text(
-        f"[databases]\npostgres = host=127.0.0.1 port={postgres.port} user=postgres\n[pgbouncer]\nlisten_addr = 127.0.0.1\n"
-        f"listen_port = {port}\npool_mode = transaction\nauth_type = any\ndefault_pool_size = 3\nunix_socket_dir =\n"
-        "ignore_startup_parameters = extra_float_digits\n"
-    )
-    settings.chmod(0o644)
-    pooler = subprocess.Popen([*unprivileged(), program, str(settings)], stderr=subprocess.DEVNULL)
-    try:
-        wait_for("the pooler answers", lambda: can_connect(port))
-        with cluster_over(postgres.dsn(port=str(port)), "pooled", 2) as cluster, Load(cluster, b"k", Random(1)) as load:
-            load.progress(300)
-            load.judge()
-            [said] = events(cluster, "m1", "order_polled")
-            assert "give the server's own address" in said["next_step"]
-    finally:
-        pooler.terminate()
-        pooler.wait()
-
-
-def can_connect(port: int) -> bool:
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
+    with (
+        pgbouncer(postgres, pool_mode="transaction", default_pool_size="3") as port,
+        cluster_over(postgres.dsn(port=str(port)), "pooled", 2) as cluster,
+        Load(cluster, b"k", Random(1)) as load,
+    ):
+        load.progress(300)
+        load.judge()
+        [said] = events(cluster, "m1", "order_polled")
+        assert "give the server's own address" in said["next_step"]

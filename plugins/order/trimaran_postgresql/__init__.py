@@ -1,8 +1,13 @@
-"""trimaran_postgresql: the entries of a cluster in a PostgreSQL, and no state in the processes.
+"""trimaran_postgresql: a cluster's log in a PostgreSQL database, with no state in the processes.
 
-schema.py    the tables, and their versions
-session.py   a connection that is opened again after it broke, and what its errors mean
-log.py       the shared log (trimaran.hooks.order.SharedLog)
+log.py        the shared log (trimaran.hooks.order.SharedLog)
+snapshots.py  its snapshots and trimming, paced by throttle.py
+view.py       the result of a read or an append
+schema.py     the tables and their migrations; format4.py has the procedures that members call
+session.py    a connection that is reopened after it broke, with a deadline.py for each call
+servers.py    finds the primary; dial.py connects to one address
+dsn.py        validates the DSN
+errors.py     tells temporary errors from permanent ones
 """
 
 from __future__ import annotations

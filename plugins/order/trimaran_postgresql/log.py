@@ -1,4 +1,8 @@
-"""The shared log in a PostgreSQL. schema.py has the tables.
+"""The shared log in a PostgreSQL database. schema.py has the tables, and format4.py the procedures.
+
+A commit becomes visible before a synchronous standby has it if its wait is cancelled or the server crashes. So a view is
+returned only after a later commit has waited for the standby: the append itself, or one that the read makes if the view is
+new to this member.
 
 Notifications only save waiting: what they announce is read from the tables, and also without them. While many clients write,
 each commit would wake every member. So then members want none, and read when they have not seen the log for a moment.
@@ -9,8 +13,10 @@ from __future__ import annotations
 import secrets
 import time
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import partial
+from math import inf
 from threading import Event
 from typing import Any, Final
 
@@ -18,10 +24,14 @@ import psycopg
 from psycopg import sql
 
 from trimaran.hooks.frontend import Logger
-from trimaran.hooks.order import Asked, Batch, Position, SharedLog, SharedLogError, SharedLogOptions, TrimmedError, View
+from trimaran.hooks.order import Asked, Position, SharedLog, SharedLogOptions, View
+from trimaran_postgresql.dsn import conninfo
 from trimaran_postgresql.schema import ALIVE_S, prepare
-from trimaran_postgresql.session import Session, conninfo, execute
+from trimaran_postgresql.servers import Servers
+from trimaran_postgresql.session import Session
+from trimaran_postgresql.snapshots import Snapshots
 from trimaran_postgresql.throttle import Throttle
+from trimaran_postgresql.view import HEADER, decode_view
 
 #: Without notifications, the tables are read this often, in seconds.
 _POLL_S: Final = 0.05
@@ -32,17 +42,10 @@ _CROWDED_S: Final = 0.1
 _PAUSE_S: Final = 0.02
 #: Letters older than this are deleted, in seconds.
 _LETTERS_S: Final = 60.0
-#: One statement deletes batches up to about this size.
-_TRIM_BYTES: Final = 1024 * 1024
-#: Saving or loading a snapshot takes long, and a new leader may wait for the old one's. But a member that stops in the middle
-#: must not keep the database from cleaning up. LZ4 is chosen here and not for the column, so that any server can restore a
-#: dump. Settings that the server does not have are left out.
-_SNAPSHOT_SETTINGS: Final = """
-SELECT set_config(name, wanted, true) FROM pg_settings JOIN (
-  VALUES ('transaction_timeout', '0'), ('statement_timeout', '0'), ('lock_timeout', '0'),
-    ('idle_in_transaction_session_timeout', '60s'), ('default_toast_compression', 'lz4')
-) ours (name, wanted) USING (name) WHERE enumvals IS NULL OR wanted = ANY (enumvals)
-"""
+#: Letters are read at least this often, in seconds: their notification may be lost.
+_LETTERS_POLL_S: Final = 0.5
+#: No letter has a higher ID.
+_ID_MAX: Final = (1 << 63) - 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +55,7 @@ class PostgresqlOptions:
     Clusters in one database have different schemas.
     """
 
-    dsn: str = ""
+    dsn: str = field(default="", repr=False)
     schema: str = "trimaran"
 
     def __post_init__(self) -> None:
@@ -69,16 +72,17 @@ def open_log(options: SharedLogOptions) -> SharedLog:
     """Create or migrate the tables. Raises AwayError, SharedLogError."""
     own: PostgresqlOptions = options.options
     info = conninfo(own.dsn)
-    session = Session(info)
+    servers = Servers(info)
+    session = Session(info, servers=servers)
     try:
         cluster = session.run(lambda connection: prepare(connection, own.schema, secrets.randbits(62) | 1))
     finally:
         session.close()
-    return PostgresqlLog(info, own.schema, cluster, options.log)
+    return PostgresqlLog(info, own.schema, cluster, options.log, servers)
 
 
 class PostgresqlLog:
-    def __init__(self, info: str, schema: str, cluster: int, log: Logger) -> None:
+    def __init__(self, info: str, schema: str, cluster: int, log: Logger, servers: Servers | None = None) -> None:
         self.cluster_id = cluster
         self._sender = secrets.token_hex(8).encode()
         self._log = log
@@ -88,106 +92,87 @@ class PostgresqlLog:
         self._notified = False
         # When the log was last seen, and when it last had a batch from many clients.
         self._viewed_at = self._crowded_at = 0.0
-        self._letters_seen = 0
+        # The headers of the last views of `append` and `read`. The standby has these states of the log.
+        self._appended_header = self._read_header = b""
+        # The first read lowers this to the newest letter: earlier ones were not for this process.
+        self._letters_seen = _ID_MAX
+        self._letters_read_at = -inf
         # The newest letter at some time, and those deleted before.
         self._letters_at = (time.monotonic(), 0)
         self._letters_deleted = 0
-        # This member has deleted the batches up to here.
-        self._deleted = 0
         self._throttle = Throttle()
         self._closed = Event()
 
         def query(text: str) -> sql.Composed:
             return sql.SQL(text).format(s=sql.Identifier(schema))
 
-        self._attend_query = query("SELECT {s}.attend(%s, make_interval(secs => %s))")
-        self._leave_query = query("DELETE FROM {s}.members WHERE id = %s")
-        self._post_query = query("SELECT {s}.post(%s, %s)")
-        self._newest_letter_query = query("SELECT coalesce(max(id), 0) FROM {s}.letters")
-        self._delete_letters_query = query("DELETE FROM {s}.letters WHERE id > %s AND id <= %s")
-        self._snapshot_query = query("SELECT index, term, mark FROM {s}.snapshots ORDER BY index DESC LIMIT 1")
-        self._parts_query = query("SELECT data FROM {s}.snapshot_parts WHERE index = %s ORDER BY part")
-        self._newer_query = query("SELECT FROM {s}.snapshots WHERE index >= %s")
-        self._position_query = query(
-            "SELECT FROM (SELECT * FROM {s}.batches WHERE last >= %s ORDER BY last LIMIT 1) b "
-            "WHERE last - entries < %s AND term = %s AND mark = %s"
-        )
-        self._new_snapshot_query = query("INSERT INTO {s}.snapshots VALUES (%s, %s, %s)")
-        self._old_parts_query = query(
-            "SELECT index, part, pg_column_size(data) FROM {s}.snapshot_parts WHERE index < %s"
-        )
-        self._delete_part_query = query("DELETE FROM {s}.snapshot_parts WHERE index = %s AND part = %s")
-        self._old_snapshots_query = query("DELETE FROM {s}.snapshots WHERE index < %s")
-        # After a crash, a primary shows commits that its synchronous standby may not have. A write waits for all of them.
-        self._settle_query = query("UPDATE {s}.head SET trimmed = trimmed")
-        self._trimmed_query = query("UPDATE {s}.head SET trimmed = greatest(trimmed, %s)")
-        self._trim_query = query(
-            "DELETE FROM {s}.batches WHERE last = ANY (ARRAY(SELECT last FROM ("
-            "SELECT last, sum(length(data)) OVER (ORDER BY last) - length(data) AS bytes_before "
-            "FROM {s}.batches WHERE last > %s AND last < %s ORDER BY last LIMIT 1000"
-            ") b WHERE bytes_before < %s)) RETURNING last, length(data)"
-        )
+        self._attend_query = query("CALL {s}.heartbeat(%s, make_interval(secs => %s), NULL)")
+        self._leave_query = query("CALL {s}.remove_member(%s)")
+        self._post_query = query("CALL {s}.send_letters(%s, %s)")
+        self._delete_letters_query = query("CALL {s}.delete_letters(%s, %s, NULL)")
 
         # For Session.rows, which needs no connection to make its text.
-        self._append_text = query("SELECT * FROM {s}.append($1, $2, $3::bigint::integer, $4, $5)").as_bytes()
-        self._letters_text = query(
-            "SELECT id, data FROM {s}.letters WHERE id > $1 AND receiver = $2 ORDER BY id"
-        ).as_bytes()
-        self._new_part_text = query("INSERT INTO {s}.snapshot_parts VALUES ($1, $2::bigint, $3)").as_bytes()
-        self._read_text = query("SELECT * FROM {s}.read($1, -1)").as_bytes()
+        self._append_text = query("CALL {s}.append_batch($1, $2, $3, $4, $5, NULL)").as_bytes()
+        self._read_text = query("CALL {s}.read_log($1, $2, NULL)").as_bytes()
+        self._letters_text = query("SELECT * FROM {s}.letters_after($1, $2)").as_bytes()
 
         self._lock_text = b"SELECT pg_try_advisory_lock_shared($1)"
         self._unlock_text = b"SELECT pg_advisory_unlock_shared($1)"
         self._notified_lock = cluster + 3
 
-        self._appending = Session(info)
-        self._reading = Session(info, lambda connection: connection.execute(self._settle_query))
-        self._telling = Session(info)
-        self._waiting = Session(info, self._listen)
-        self._copying = Session(info)
+        servers = servers or Servers(info)
+        self._appending = Session(info, servers=servers)
+        self._reading = Session(info, servers=servers)
+        self._telling = Session(info, servers=servers)
+        self._waiting = Session(info, self._listen, servers)
+        self._snapshots = Snapshots(info, servers, schema, self._pause)
 
     # Appending.
 
     def append(self, after: int, mark: int, count: int, data: bytes) -> View:
         rows = self._appending.rows(self._append_text, after, mark, count, data, self._sender)
-        return self._view(after, len(data), rows)
+        return self._append_view(after, len(data), rows)
 
     def ask_append(self, after: int, mark: int, count: int, data: bytes) -> Asked | None:
         socket = self._appending.ask(self._append_text, after, mark, count, data, self._sender)
-        return None if socket is None else _Asked(socket, self._appending, partial(self._view, after, len(data)))
+        return None if socket is None else _Asked(socket, self._appending, partial(self._append_view, after, len(data)))
+
+    def _append_view(self, after: int, own_bytes: int, rows: list[list[bytes]]) -> View:
+        self._appended_header = rows[0][0][: HEADER.size]
+        return self._view(after, own_bytes, rows[0][0])
 
     # Reading.
 
     def read(self, after: int) -> View:
-        return self._view(after, 0, self._reading.rows(self._read_text, after))
+        rows = self._reading.rows(self._read_text, after, self._appended_header + self._read_header)
+        return self._read_view(after, rows)
 
     def ask_read(self, after: int) -> Asked | None:
-        socket = self._reading.ask(self._read_text, after)
-        return None if socket is None else _Asked(socket, self._reading, partial(self._view, after, 0))
+        socket = self._reading.ask(self._read_text, after, self._appended_header + self._read_header)
+        return None if socket is None else _Asked(socket, self._reading, partial(self._read_view, after))
 
-    def _view(self, after: int, own_bytes: int, rows: list[list[bytes]]) -> View:
-        """The rows lack the data that this call has added: `own_bytes`."""
-        if not rows:
-            raise SharedLogError("the table head has no row: restore a backup of the schema")
-        number = int.from_bytes
-        term, leader, trimmed, last = map(number, rows[0][:4])
-        batches = [
-            Batch(number(row[4]), number(row[5]), number(row[6]), number(row[7]), row[8]) for row in rows if row[4]
-        ]
+    def _read_view(self, after: int, rows: list[list[bytes]]) -> View:
+        self._read_header = rows[0][0][: HEADER.size]
+        return self._view(after, 0, rows[0][0])
+
+    def _view(self, after: int, own_bytes: int, packed: bytes) -> View:
+        """The view lacks the data that this call has added: `own_bytes`."""
+        view = decode_view(packed)
+        batches = view.batches
         self._viewed_at = time.monotonic()
         if any(batch.count >= _CROWD for batch in batches if batch.last > after):
             self._crowded_at = self._viewed_at
         if grown := own_bytes + sum([len(batch.data) for batch in batches]):
             self._throttle.grown(grown, self._viewed_at)
-        return View(last, term, leader, trimmed, batches)
+        return view
 
     # What members tell each other.
 
     def attend(self, member: int) -> Sequence[int]:
         def work(connection: psycopg.Connection[Any]) -> Sequence[int]:
-            alive = [row[0] for row in connection.execute(self._attend_query, [member, ALIVE_S])]
+            [(alive,)] = connection.execute(self._attend_query, [member, ALIVE_S]).fetchall()
             self._delete_letters(connection)
-            return alive
+            return list(alive)
 
         return self._telling.run(work)
 
@@ -195,16 +180,22 @@ class PostgresqlLog:
         at, newest = self._letters_at
         if time.monotonic() - at < _LETTERS_S:
             return
-        connection.execute(self._delete_letters_query, [self._letters_deleted, newest])
-        self._letters_deleted = newest
-        self._letters_at = time.monotonic(), _one(connection.execute(self._newest_letter_query).fetchone())[0]
+        [(newer,)] = connection.execute(self._delete_letters_query, [self._letters_deleted, newest]).fetchall()
+        self._letters_deleted = newest if newer >= newest else 0  # IDs may go back in a crash or a failover
+        self._letters_at = time.monotonic(), newer
 
     def leave(self, member: int) -> None:
         self._telling.run(lambda connection: connection.execute(self._leave_query, [member]))
 
     def post(self, letters: Sequence[tuple[int, bytes]]) -> None:
         receivers, messages = [receiver for receiver, _ in letters], [message for _, message in letters]
-        self._telling.run(lambda connection: connection.execute(self._post_query, [receivers, messages]))
+
+        def work(connection: psycopg.Connection[Any]) -> None:
+            # Only the notification fails with this error. The letters are committed, and their receivers poll for them.
+            with suppress(psycopg.errors.LockNotAvailable):
+                connection.execute(self._post_query, [receivers, messages])
+
+        self._telling.run(work)
 
     # Waiting.
 
@@ -213,12 +204,16 @@ class PostgresqlLog:
         self._waiting.connect()
         if self._polls:
             time.sleep(min(timeout_s, _POLL_S))
-        elif not self._letters_due(timeout_s):
+        elif not self._letters_due(timeout_s) and time.monotonic() < self._letters_read_at + _LETTERS_POLL_S:
             return ()
-        seen = self._waiting.rows(self._letters_text, self._letters_seen, member)
-        if seen:
-            self._letters_seen = int.from_bytes(seen[-1][0])
-        return [data for _, data in seen]
+        return self._new_letters(member)
+
+    def _new_letters(self, member: int) -> list[bytes]:
+        rows = self._waiting.rows(self._letters_text, self._letters_seen, member)
+        self._letters_read_at = time.monotonic()
+        # The next read continues after the newest letter, also if IDs have gone back in a crash or a failover.
+        self._letters_seen = int.from_bytes(rows[0][0])
+        return [data for _, number, data in rows if number]
 
     def _letters_due(self, timeout_s: float) -> bool:
         """Wait until there may be letters, or until another member may have added something."""
@@ -244,83 +239,36 @@ class PostgresqlLog:
     def _listen(self, connection: psycopg.Connection[Any]) -> None:
         """Notifications need a session of the server's own."""
         if self._waiting.pooled and not self._polls:
-            self._polls = True
             self._log.warning(
                 "order_polled",
                 reason="there is a pooler before the server, which may keep its notifications back",
                 interval_s=_POLL_S,
                 next_step="give the server's own address for faster watches and less load",
             )
-        self._notified = False
-        for channel in (f"trimaran_{self.cluster_id}", self._mailbox):
-            connection.execute(sql.SQL("LISTEN {}").format(sql.Identifier(channel)))
-        self._letters_seen = _one(connection.execute(self._newest_letter_query).fetchone())[0]
+        self._polls, self._notified, self._letters_read_at = self._waiting.pooled, False, -inf
+        if not self._polls:
+            for channel in (f"trimaran_{self.cluster_id}", self._mailbox):
+                connection.execute(sql.SQL("LISTEN {}").format(sql.Identifier(channel)))
 
     # Snapshots.
 
     def load(self, write: Callable[[bytes], object]) -> Position | None:
-        def work(connection: psycopg.Connection[Any]) -> Position | None:
-            with connection.transaction():
-                connection.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
-                connection.execute(_SNAPSHOT_SETTINGS)
-                found = connection.execute(self._snapshot_query).fetchone()
-                if found is None:
-                    return None
-                with connection.cursor("parts", binary=True) as parts:
-                    parts.itersize = 8
-                    for (data,) in parts.execute(self._parts_query, [found[0]]):
-                        write(data)
-            return Position(*found)
-
-        return self._copying.run(work)
+        return self._snapshots.load(write)
 
     def save(self, position: Position, parts: Iterator[bytes]) -> bool:
-        def work(connection: psycopg.Connection[Any]) -> bool:
-            with connection.transaction():
-                connection.execute(_SNAPSHOT_SETTINGS)
-                connection.execute("SELECT pg_advisory_xact_lock(%s)", [self.cluster_id + 2])
-                if connection.execute(self._newer_query, [position.index]).rowcount:
-                    return False
-                where = [position.index, position.index, position.term, position.mark]
-                if position.index and not connection.execute(self._position_query, where).rowcount:
-                    raise TrimmedError(f"the log has no entry {position.index} of term {position.term} any more")
-                connection.execute(self._new_snapshot_query, position)
-                self._throttle.begin()
-                for number, data in enumerate(parts):
-                    execute(connection, self._new_part_text, position.index, number, data)
-                    self._pause(len(data))
-            return True
-
-        return self._copying.run(work)
+        self._throttle.begin()
+        return self._snapshots.save(position, parts)
 
     def trim(self, index: int) -> None:
-        def work(connection: psycopg.Connection[Any]) -> None:
-            connection.execute(self._trimmed_query, [index])
-            self._delete_old_snapshots(connection)
-            # In slices, so that no transaction is long. Each begins after the last one: while a long transaction runs in the
-            # database, deleted rows stay, and finding what is left among them would take longer each time.
-            while deleted := connection.execute(self._trim_query, [self._deleted, index, _TRIM_BYTES]).fetchall():
-                self._deleted = max(last for last, _ in deleted)
-                self._pause(sum(size_bytes for _, size_bytes in deleted))
-
-        self._copying.run(work)
-
-    def _delete_old_snapshots(self, connection: psycopg.Connection[Any]) -> None:
-        """Part by part. `load` reads only the newest snapshot, as it was when it began."""
-        newest = connection.execute(self._snapshot_query).fetchone()
-        if newest is not None:
-            for index, number, size_bytes in connection.execute(self._old_parts_query, [newest[0]]).fetchall():
-                connection.execute(self._delete_part_query, [index, number])
-                self._pause(size_bytes)
-            connection.execute(self._old_snapshots_query, [newest[0]])
+        self._snapshots.trim(index)
 
     def _pause(self, size_bytes: int) -> None:
         self._closed.wait(self._throttle.pause_s(size_bytes, time.monotonic()))
 
     def close(self) -> None:
         self._closed.set()
-        for session in (self._appending, self._reading, self._telling, self._waiting, self._copying):
-            session.close()
+        for part in (self._appending, self._reading, self._telling, self._waiting, self._snapshots):
+            part.close()
 
 
 class _Asked:
@@ -337,8 +285,3 @@ class _Asked:
     def view(self) -> View | None:
         rows = self._session.answer()
         return None if rows is None else self._view(rows)
-
-
-def _one(row: tuple[Any, ...] | None) -> tuple[Any, ...]:
-    assert row is not None, "the query always has a row"
-    return row

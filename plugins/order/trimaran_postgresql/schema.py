@@ -7,16 +7,17 @@ appends take turns by an advisory lock.
 Only notifications depend on the state of a session. So a pooler may give each transaction another one, and the log is polled.
 
 Invariants: `last` of the batches has no gap; batches become visible in the order of `last`, as the lock is held until
-the commit, including the wait for a synchronous standby; `term` never decreases along the batches.
+the commit; `term` never decreases along the batches. A visible batch may not be replicated yet (format4.py).
 """
 
 from __future__ import annotations
 
 from typing import Any, Final
 
-from psycopg import Connection, sql
+from psycopg import Connection, errors, sql
 
 from trimaran.hooks.order import AwayError, SharedLogError
+from trimaran_postgresql import format4
 
 #: Members that were seen within this time are alive.
 ALIVE_S: Final = 3
@@ -210,7 +211,32 @@ _WHOLE: Final = (
 
 #: The scripts that lead from one format to the next. A new log runs all of them, an older one those that it lacks. They
 #: share no text, so that a later change cannot alter a script that was released.
-SCRIPTS: Final = (_FIRST, _SECOND, _THIRD)
+SCRIPTS: Final = (_FIRST, _SECOND, _THIRD, format4.SCRIPT)
+
+_HEAD: Final = "SELECT FROM pg_tables WHERE schemaname = {name} AND tablename = 'head'"
+
+#: The start of a migration. It fails if another member has migrated the schema since this one looked at it.
+_MIGRATE: Final = """
+SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
+SET LOCAL lock_timeout = '3s';
+SET LOCAL synchronous_commit = on;
+SET LOCAL client_min_messages = warning;
+SELECT pg_advisory_xact_lock(hashtext('trimaran ' || {name}));
+DO $$
+DECLARE
+  _format integer := 0;
+BEGIN
+  IF EXISTS ({head}) THEN
+    SELECT format INTO _format FROM {s}.head;
+  END IF;
+  IF _format <> {found} THEN
+    RAISE serialization_failure;
+  END IF;
+  IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = {name}) THEN
+    CREATE SCHEMA {s};
+  END IF;
+END $$
+"""
 
 
 def prepare(connection: Connection[Any], schema: str, new_cluster: int) -> int:
@@ -218,30 +244,42 @@ def prepare(connection: Connection[Any], schema: str, new_cluster: int) -> int:
 
     Raises SharedLogError for a newer format, and AwayError while the schema is being restored.
     """
-    s = sql.Identifier(schema)
-    with connection.transaction():
-        connection.execute("SELECT pg_advisory_xact_lock(hashtext('trimaran ' || %s))", [schema])
-        if connection.execute("SELECT to_regnamespace(quote_ident(%s))", [schema]).fetchone() == (None,):
-            connection.execute(sql.SQL("CREATE SCHEMA {s}").format(s=s))
-        found = 0
-        if connection.execute("SELECT to_regclass(quote_ident(%s) || '.head')", [schema]).fetchone() != (None,):
-            if not connection.execute(_WHOLE, [schema]).rowcount:
-                raise AwayError(f'the schema "{schema}" lacks a part: it is being restored, or a restore has failed')
-            row = connection.execute(sql.SQL("SELECT format FROM {s}.head").format(s=s)).fetchone()
-            if row is None:
-                raise SharedLogError(f'the schema "{schema}" has no row in its table head: restore a backup of it')
-            found = row[0]
+    while True:
+        found, cluster = _inspect(connection, schema)
+        if found == len(SCRIPTS):
+            return cluster
         if found > len(SCRIPTS):
             raise SharedLogError(
                 f'the schema "{schema}" has format {found}, and this build knows {len(SCRIPTS)}: install a newer trimaran'
             )
-        for script in SCRIPTS[found:]:
-            connection.execute(sql.SQL(script).format(s=s))
-        if found == 0:
-            new = sql.SQL("INSERT INTO {s}.head (format, cluster) VALUES (%s, %s)").format(s=s)
-            connection.execute(new, [len(SCRIPTS), new_cluster])
-        elif found < len(SCRIPTS):
-            connection.execute(sql.SQL("UPDATE {s}.head SET format = %s").format(s=s), [len(SCRIPTS)])
-        cluster = connection.execute(sql.SQL("SELECT cluster FROM {s}.head").format(s=s)).fetchone()
-    assert cluster is not None
-    return int(cluster[0])
+        try:
+            connection.execute(_migration(schema, found, new_cluster), prepare=False)
+        except errors.SerializationFailure:
+            continue  # another member was faster
+
+
+def _inspect(connection: Connection[Any], schema: str) -> tuple[int, int]:
+    """The schema's format and cluster ID; both 0 if it has no tables."""
+    if not connection.execute(sql.SQL(_HEAD).format(name=schema)).rowcount:
+        return 0, 0
+    if not connection.execute(_WHOLE, [schema]).rowcount:
+        raise AwayError(f'the schema "{schema}" lacks a part: it is being restored, or a restore has failed')
+    query = sql.SQL("SET LOCAL lock_timeout = '3s'; SELECT format, cluster FROM {s}.head")
+    results = connection.execute(query.format(s=sql.Identifier(schema)), prepare=False)
+    results.nextset()
+    row = results.fetchone()
+    if row is None:
+        raise SharedLogError(f'the schema "{schema}" has no row in its table head: restore a backup of it')
+    return row[0], row[1]
+
+
+def _migration(schema: str, found: int, new_cluster: int) -> sql.Composed:
+    """One query, which the server runs as one transaction without waiting for the client while it holds locks."""
+    s = sql.Identifier(schema)
+    begin = sql.SQL(_MIGRATE).format(s=s, name=schema, found=found, head=sql.SQL(_HEAD).format(name=schema))
+    scripts = [sql.SQL(script).format(s=s) for script in SCRIPTS[found:]]
+    if found:
+        end = sql.SQL("UPDATE {s}.head SET format = {}").format(len(SCRIPTS), s=s)
+    else:
+        end = sql.SQL("INSERT INTO {s}.head (format, cluster) VALUES ({}, {})").format(len(SCRIPTS), new_cluster, s=s)
+    return sql.SQL(";\n").join([begin, *scripts, end])

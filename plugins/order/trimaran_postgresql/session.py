@@ -1,26 +1,28 @@
-"""A connection to the database that is opened when it is needed, and again after it broke.
+"""A connection to the primary that is opened when it is needed, and again after it broke.
 
-Owns what an error means: whether to try again or whether somebody has to act, and what to do.
+Every call has a deadline, and fails if a commit in it stopped waiting for the synchronous standby.
 """
 
 from __future__ import annotations
 
-import os
-import re
 import select
-import socket
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from struct import Struct
 from threading import Lock
 from typing import Any, Final, TypeVar
 
 import psycopg
-from psycopg.conninfo import conninfo_to_dict, make_conninfo
-from psycopg.pq import DiagnosticField, ExecStatus
+from psycopg.pq import DiagnosticField, ExecStatus, TransactionStatus
 from psycopg.pq.abc import PGconn, PGresult
 
-from trimaran.hooks.order import AwayError, SharedLogError, TrimmedError
+from trimaran.hooks.order import AwayError
+from trimaran_postgresql.deadline import Deadline
+from trimaran_postgresql.dsn import conninfo
+from trimaran_postgresql.errors import STALLED, STANDBY_ADVICE, explained
+from trimaran_postgresql.servers import Link, Servers
+
+__all__ = ["Session", "conninfo", "execute", "explained"]
 
 T = TypeVar("T")
 
@@ -29,16 +31,6 @@ _NUMBER: Final = Struct(">q")
 #: A query of this size fits into the buffer of an idle socket.
 _ASKED_BYTES: Final = 16 * 1024
 
-#: A server that has gone without a word is noticed after 10 seconds. The DSN may say otherwise.
-_DEFAULTS: Final[Mapping[str, str]] = {
-    "connect_timeout": "5",
-    "target_session_attrs": "read-write",
-    "keepalives_idle": "4",
-    "keepalives_interval": "2",
-    "keepalives_count": "3",
-    "tcp_user_timeout": "10000",
-    "application_name": "trimaran",
-}
 #: Each query finds its rows by an index. Without these settings the server plans some queries anew each time, or reads the
 #: whole log for each append, if it made the plan while the log was short. Versions before 12 know some of the settings.
 _PLANS: Final = """
@@ -46,43 +38,6 @@ SELECT set_config(name, wanted, false) FROM pg_settings JOIN (
   VALUES ('plan_cache_mode', 'force_generic_plan'), ('enable_seqscan', 'off'), ('jit', 'off')
 ) ours (name, wanted) USING (name)
 """
-#: Parts of a server's answer to a connection that it will accept later, or another server at once.
-_LATER: Final = (
-    "read-only",
-    "starting up",
-    "shutting down",
-    "recovery",
-    "not yet accepting",
-    "too many clients",
-    "remaining connection",
-)
-#: Errors that pass: a standby now, too many connections, and what another process has made at the same time.
-_PASSING: Final = ("25006", "53300", "23505", "42P06", "42P07", "42723")
-#: What libpq and psycopg write of attempts to connect.
-_ALL: Final = "All failures were:"
-_ATTEMPT: Final = re.compile(
-    r"connection to server (?:at|on) (.+?) failed: (.+?)"
-    r"(?: Is the server running[^?]*\?)?(?= (?:Multiple connection|connection to server)| - host: |$)"
-)
-#: Parts of an error's text, and what to do.
-_ADVICE: Final = (
-    ("password", "give the right one in the DSN, in PGPASSWORD or in ~/.pgpass"),
-    ("read-only", "this server is a standby: name the primary, or all servers (host=a,b,c)"),
-    ("does not exist", "create it, or correct the DSN"),
-    ("pg_hba", "allow this host in the server's pg_hba.conf"),
-)
-
-
-def conninfo(dsn: str) -> str:
-    """The DSN with the defaults above. Raises SharedLogError."""
-    try:
-        given = conninfo_to_dict(dsn)
-    except psycopg.ProgrammingError:
-        # The reason would have parts of the DSN, and so of the password.
-        raise SharedLogError("the option dsn cannot be read: write postgresql://user@host/database") from None
-    if any("@" in host for host in str(given.get("host", "")).split(",") if not host.startswith(("/", "@"))):
-        raise SharedLogError("the option dsn has an @ in its password: write %40 for it")
-    return make_conninfo("", **{**_DEFAULTS, **given})
 
 
 class Session:
@@ -92,29 +47,70 @@ class Session:
         pooled: whether there is a pooler before the server. It may give each transaction another session of the server.
     """
 
-    def __init__(self, conninfo: str, greet: Callable[[psycopg.Connection[Any]], object] = lambda _: None) -> None:
-        self._conninfo = conninfo
+    def __init__(
+        self,
+        conninfo: str,
+        greet: Callable[[psycopg.Connection[Any]], object] = lambda _: None,
+        servers: Servers | None = None,
+    ) -> None:
+        self._servers = servers or Servers(conninfo)
         self._greet = greet
-        self._connection: psycopg.Connection[Any] | None = None
+        self._link: Link | None = None
+        # Of the newest connection, which may not be set up yet.
+        self._deadline: Deadline | None = None
+        # The address at which the last call made no progress, if any.
+        self._stalled = ""
         self._in_use = Lock()
         self._closed = False
         self.pooled = False
         # By query: the name of its prepared statement.
         self._prepared: dict[bytes, bytes] = {}
         self._answer: list[list[bytes]] = []
+        self._unreplicated = False
 
     def connect(self) -> None:
         """Open the connection if there is none. Raises what `run` raises."""
         self.run(lambda _: None)
 
     def run(self, work: Callable[[psycopg.Connection[Any]], T]) -> T:
-        """Raises AwayError, SharedLogError, TrimmedError."""
+        """Raises AwayError, SharedLogError, TrimmedError. A transaction that `work` leaves open by raising is rolled back."""
         with self._in_use:
             try:
-                return work(self._connected())
+                link = self._connected()
+                with self.statement():
+                    result = work(link.connection)
             except psycopg.Error as error:
-                self._drop()
-                raise explained(error) from error
+                raise self._failed(error) from error
+            except BaseException:
+                if self._link is not None and self._link.connection.info.transaction_status != TransactionStatus.IDLE:
+                    self._drop()
+                raise
+            self._check_replicated()
+            return result
+
+    def allow(self, seconds: float = 0.0) -> None:
+        """Within `run`: restart the deadline, with at least this much time."""
+        self._open_link().deadline.start(seconds)
+
+    @contextmanager
+    def statement(self) -> Iterator[None]:
+        """Within `run`: the server has to respond before the deadline."""
+        deadline = self._open_link().deadline
+        deadline.start()
+        try:
+            yield
+        finally:
+            deadline.stop()
+
+    @contextmanager
+    def between_statements(self) -> Iterator[None]:
+        """Within `run`: the time that the client takes does not count, and the next statement gets a new deadline."""
+        deadline = self._open_link().deadline
+        deadline.stop()
+        try:
+            yield
+        finally:
+            deadline.start()
 
     def rows(self, query: bytes, *values: int | bytes) -> list[list[bytes]]:
         """Run a query with $1 and so on for the values; numbers are 64 bits. Returns the rows in PostgreSQL's binary format.
@@ -134,19 +130,19 @@ class Session:
         return self.run(work)
 
     def ask(self, query: bytes, *values: int | bytes) -> int | None:
-        """Send a query without waiting. Returns the socket that becomes readable with its answer.
+        """Send a query without waiting. Returns the socket that becomes readable with its answer, or at the deadline.
 
-        None if `rows` must be called: there is no connection yet, it has not run the query before, or the query may be
-        too large to be sent at once.
+        None if `rows` must be called: there is no connection to the primary yet, it has not run the query before, or the
+        query may be too large to be sent at once.
         """
         given, binary = _packed(values)
         if sum(map(len, given)) > _ASKED_BYTES:
             return None
         with self._in_use:
-            connection = self._connection
-            if connection is None or query not in self._prepared:
+            link = self._link
+            if link is None or link.address != self._servers.primary or query not in self._prepared:
                 return None
-            line = connection.pgconn
+            line = link.connection.pgconn
             try:
                 line.send_query_prepared(self._prepared[query], given, binary, 1)
                 sent = not line.flush()
@@ -155,66 +151,98 @@ class Session:
             if not sent:
                 self._drop()
                 return None
+            link.deadline.start()
             return line.socket
 
     def answer(self) -> list[list[bytes]] | None:
         """The rows for `ask`, or None as long as they are not complete. Raises what `rows` raises."""
-
-        def work(connection: psycopg.Connection[Any]) -> list[list[bytes]] | None:
-            line = connection.pgconn
-            line.consume_input()
-            while not line.is_busy():
-                result = line.get_result()
-                if result is None:  # only now has the server committed
-                    return self._answer
-                self._answer = _rows(result)
+        with self._in_use:
+            link = self._open_link()
+            line = link.connection.pgconn
+            try:
+                line.consume_input()
+                while not line.is_busy():
+                    result = line.get_result()
+                    if result is None:  # only now has the server committed
+                        link.deadline.stop()
+                        self._check_replicated()
+                        return self._answer
+                    self._answer = _rows(result)
+            except psycopg.Error as error:
+                raise self._failed(error) from error
             return None
-
-        return self.run(work)
 
     def notices(self, timeout_s: float) -> list[tuple[bytes, bytes]]:
         """Channel and payload of each notification that has come. Waits for the first; none after the timeout."""
 
         def work(connection: psycopg.Connection[Any]) -> list[tuple[bytes, bytes]]:
             line = connection.pgconn
-            found = _noticed(line)
-            if not found:
-                readable = select.poll()
-                readable.register(line.socket, select.POLLIN)
-                if readable.poll(timeout_s * 1000):
-                    found = _noticed(line)
-            return found
+            with self.between_statements():
+                return _noticed(line) or (_noticed(line) if _readable(line, timeout_s) else [])
 
         return self.run(work)
 
-    def _connected(self) -> psycopg.Connection[Any]:
-        if self._closed:
+    def _connected(self) -> Link:
+        link = self._link
+        if link is not None and (link.address != self._servers.primary or _disconnected(link.connection.pgconn)):
+            self._drop()
+        if self._link is None and not self._closed:
+            self._link = self._servers.connect(lambda: self._closed, self._watch, self._stalled)
+            self._stalled = ""
+            self._set_up(self._open_link())
+        return self._open_link()
+
+    def _watch(self, deadline: Deadline) -> None:
+        self._deadline = deadline
+        if self._closed:  # meanwhile, by another thread
+            deadline.interrupt()
+
+    def _open_link(self) -> Link:
+        if self._closed or self._link is None:
             raise AwayError("the log is closed")
-        if self._connection is None:
-            self._connection = psycopg.connect(self._conninfo, autocommit=True, prepare_threshold=None)
-            if self._closed:  # meanwhile, by another thread
-                raise AwayError("the log is closed")
-            self._prepared = {}
-            # A pooler has a process id of its own for each client.
-            row = self._connection.execute("SELECT pg_backend_pid()").fetchone()
-            self.pooled = row != (self._connection.info.backend_pid,)
+        return self._link
+
+    def _set_up(self, link: Link) -> None:
+        self._prepared, self.pooled = {}, link.pooled
+        link.connection.add_notice_handler(self._note_warning)
+        with self.statement():
             if not self.pooled:  # a pooler would give the session with its settings to others
-                self._connection.execute(_PLANS)
-            self._greet(self._connection)
-        return self._connection
+                link.connection.execute(_PLANS)
+            self._greet(link.connection)
+
+    def _note_warning(self, notice: psycopg.errors.Diagnostic) -> None:
+        """A cancelled wait for the standby has the SQLSTATE of any warning, and a translated text, but its own source file."""
+        if notice.severity_nonlocalized == "WARNING" and notice.source_file == "syncrep.c":
+            self._unreplicated = True
+
+    def _check_replicated(self) -> None:
+        if self._unreplicated:
+            self._unreplicated = False
+            raise AwayError(f"a commit was cancelled while it was waiting for a synchronous standby: {STANDBY_ADVICE}")
+
+    def _failed(self, error: psycopg.Error) -> Exception:
+        """Close the connection. Returns the error for the kernel."""
+        link = self._link
+        self._drop()
+        if link is not None and (link.deadline.missed_s or error.sqlstate in STALLED):
+            self._stalled = link.address
+        if link is None or not link.deadline.missed_s:
+            return explained(error)
+        return AwayError(
+            f"{link.address} did not respond within {link.deadline.missed_s:g} s: a commit is waiting for a synchronous "
+            "standby, or the server is frozen or overloaded" + (", or the pool is exhausted" if link.pooled else "")
+        )
 
     def _drop(self) -> None:
-        connection, self._connection = self._connection, None
-        if connection is not None:
-            connection.close()
+        link, self._link, self._unreplicated = self._link, None, False
+        if link is not None:
+            link.close()
 
     def close(self) -> None:
         """End the call in progress on another thread, if any, and close the connection."""
         self._closed = True
-        connection = self._connection
-        if connection is not None and self._in_use.locked():
-            with suppress(OSError, psycopg.Error), socket.socket(fileno=os.dup(connection.fileno())) as line:
-                line.shutdown(socket.SHUT_RDWR)
+        if self._deadline is not None and self._in_use.locked():
+            self._deadline.interrupt()
         with self._in_use:
             self._drop()
 
@@ -223,6 +251,24 @@ def execute(connection: psycopg.Connection[Any], query: bytes, *values: int | by
     """Like `Session.rows`, without preparing the query. Other threads run while the values are copied and sent."""
     given, binary = _packed(values)
     return _rows(connection.pgconn.exec_params(query, given, None, binary, 1))
+
+
+def _readable(line: PGconn, timeout_s: float) -> bool:
+    ready = select.poll()
+    ready.register(line.socket, select.POLLIN)
+    return bool(ready.poll(timeout_s * 1000))
+
+
+def _disconnected(line: PGconn) -> bool:
+    """Whether the other end has closed an idle connection. A call that finds out before it sends anything loses nothing."""
+    try:
+        for _ in range(2):  # the server's last message, then the end of the stream
+            if not _readable(line, 0):
+                break
+            line.consume_input()
+    except psycopg.OperationalError:
+        return True
+    return False
 
 
 def _noticed(line: PGconn) -> list[tuple[bytes, bytes]]:
@@ -244,34 +290,3 @@ def _rows(result: PGresult) -> list[list[bytes]]:
         raise error
     columns = range(result.nfields)
     return [[result.get_value(row, column) or b"" for column in columns] for row in range(result.ntuples)]
-
-
-def explained(error: psycopg.Error) -> AwayError | SharedLogError | TrimmedError:
-    """The error for the kernel, with advice."""
-    text, state = _line(error), error.sqlstate
-    if state == "TR001":
-        return TrimmedError(text)
-    if state is None:  # no connection, or a broken one
-        advice = next((advice for part, advice in _ADVICE if part in text), "")
-        refused = ("FATAL" in text or advice) and not any(part in text for part in _LATER)
-        return (SharedLogError if refused else AwayError)(f"{text}: {advice}" if advice else text)
-    if state[:2] in ("08", "57", "40") or state in _PASSING:
-        return AwayError(text)
-    if state == "42501":
-        advice = "let an administrator run CREATE SCHEMA ... AUTHORIZATION with this role, or GRANT it what is missing"
-    elif state == "TR002":
-        advice = "members need read committed: ALTER ROLE ... SET default_transaction_isolation = 'read committed'"
-    elif state[:2] == "53":
-        advice = "give the server more room; members go on by themselves"
-    elif state in ("42P01", "3F000", "42883"):
-        advice = "the log's tables are gone or changed: restore a backup of the schema"
-    else:
-        advice = f"SQLSTATE {state}"
-    return SharedLogError(f"{text}: {advice}")
-
-
-def _line(error: psycopg.Error) -> str:
-    """The text in one line. Of several servers, the reason of each."""
-    text = " ".join((error.diag.message_primary or str(error)).split())
-    reasons = dict.fromkeys(f"{server}: {reason}" for server, reason in _ATTEMPT.findall(text.rpartition(_ALL)[2]))
-    return "; ".join(reasons) or text or type(error).__name__
