@@ -12,7 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.servers import IMPORT_DIRS, REPOSITORY, require_tool
+from tests.build import PYTHONPATH
+from tests.servers import REPOSITORY, require_tool
 
 pytestmark = pytest.mark.long
 
@@ -33,10 +34,9 @@ def test_the_pages_cluster_runs_as_it_is_pasted(members: int, tmp_path: Path) ->
     command.parent.mkdir()
     command.write_text(f'#!/bin/sh\nexec {sys.executable} -m trimaran "$@"\n')
     command.chmod(0o755)
-    paths = os.pathsep.join(str(REPOSITORY / part) for part in IMPORT_DIRS)
     environment = {
         "PATH": f"{command.parent}:{os.environ['PATH']}",
-        "PYTHONPATH": paths,
+        "PYTHONPATH": PYTHONPATH,
         "ETCDCTL_API": "3",
         "HOME": str(tmp_path),
     }

@@ -19,7 +19,8 @@ import structlog
 import trio
 import trio.testing
 
-from tests.servers import IMPORT_DIRS, REPOSITORY, Server, free_port, require_tool, running, trimaran
+from tests.build import PYTHONPATH
+from tests.servers import REPOSITORY, Server, free_port, require_tool, running, trimaran
 from trimaran_cli.serve import serve
 from trimaran_cli.supervisor import Supervisor
 
@@ -164,7 +165,7 @@ def test_the_containers_member_runs_answers_its_health_check_and_stops(tmp_path:
         return text.replace("0.0.0.0:2379", f"127.0.0.1:{port}").replace("127.0.0.1:2379", f"127.0.0.1:{port}")
 
     given = dict(placed(rest).split("=", 1) for word, rest in instructions() if word == "ENV")
-    given["PYTHONPATH"] = os.pathsep.join(str(REPOSITORY / part) for part in IMPORT_DIRS)
+    given["PYTHONPATH"] = PYTHONPATH
     program = tmp_path / "bin" / "trimaran"
     program.parent.mkdir()
     program.write_text(f'#!/bin/sh\nexec {sys.executable} -m trimaran "$@"\n')
@@ -227,7 +228,7 @@ def test_the_page_of_operating_shows_settings_that_are_taken(tmp_path: Path) -> 
     (tmp_path / "trimaran.toml").write_text(block)
     done = subprocess.run(
         [sys.executable, "-m", "trimaran", "config", "show", "--config-file", str(tmp_path / "trimaran.toml")],
-        env=dict(os.environ, PYTHONPATH=os.pathsep.join(str(REPOSITORY / part) for part in IMPORT_DIRS)),
+        env=dict(os.environ, PYTHONPATH=PYTHONPATH),
         capture_output=True,
         text=True,
         timeout=WITHIN_S,

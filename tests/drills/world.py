@@ -15,9 +15,10 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
+from tests.build import IMPORT_DIRS, PYTHONPATH
 from tests.cluster.client import Client
 from tests.cluster.harness import wait_for
-from tests.servers import IMPORT_DIRS, REPOSITORY, free_port
+from tests.servers import REPOSITORY, free_port
 
 HOSTS = ("m1", "m2", "m3", "m4")
 #: A command that takes longer than this hangs, and fails.
@@ -50,8 +51,8 @@ case "$*" in *==*) cp {world}/older {root}/build;; *) cp {world}/newer {root}/bu
 
 
 def packages(root: Path) -> str:
-    """The PYTHONPATH of the build in this directory."""
-    return os.pathsep.join(str(root / part) for part in IMPORT_DIRS)
+    """The PYTHONPATH of the build in this directory; for the checkout, that of the build under test."""
+    return PYTHONPATH if root == REPOSITORY else os.pathsep.join(str(root / part) for part in IMPORT_DIRS)
 
 
 def drills(page: str) -> list[str]:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from tests.released.surface import as_text, surface
 
 RELEASED = Path(__file__).with_name("released.txt")
@@ -13,6 +15,7 @@ def parsed(text: str) -> dict[str, set[str]]:
     return {path: set(held.split()) for path, _, held in (line.partition(" |") for line in text.splitlines())}
 
 
+@pytest.mark.source  # compiled methods have other signatures
 def test_what_a_release_had_is_still_there() -> None:
     """New names and new optional arguments are allowed. `python -m tests.released.surface` prints a new list."""
     today, gone = parsed(as_text(surface())), []

@@ -9,7 +9,7 @@ import pytest
 from tests.sim.mutations import DOCS, MUTATIONS, UNFOUND, Found, Mutation, mutated, recorded, search, violation
 from trimaran.raft import quorum
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.source]  # mutations edit the source of compiled modules
 
 TABLE = recorded(DOCS.read_text())
 BY_NAME = {mutation.name: mutation for mutation in MUTATIONS}

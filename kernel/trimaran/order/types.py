@@ -41,6 +41,10 @@ class Entry:
 
     __hash__ = None  # type: ignore[assignment]
 
+    def __reduce__(self) -> tuple[type[Entry], tuple[object, ...]]:
+        """Without this, `pickle` and `copy` would call the compiled class's constructor with no arguments."""
+        return Entry, (self.term, self.index, self.kind, self.data)
+
     def __repr__(self) -> str:
         return f"Entry({self.term}/{self.index} {self.kind.name} {self.data!r})"
 
