@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from tests.raft.network import Cluster, Node, single
+from trimaran.order import LogDivergedError, LogLostError
 from trimaran.raft import (
     ConfChange,
     ConfChangeError,
@@ -831,3 +832,35 @@ def test_figure_8_of_the_paper() -> None:
     cluster.tick(3)
     assert all(entry.data != b"old" for node in cluster.nodes.values() for entry in node.applied)
     assert len({node.raft.commit for node in cluster.nodes.values()}) == 1
+
+
+def test_a_heartbeat_past_the_end_of_the_log_shows_that_entries_were_lost() -> None:
+    with pytest.raises(LogLostError):
+        member(1, 1).step(Message(K.HEARTBEAT, to=1, sender=2, term=1, commit=3))
+
+
+@pytest.mark.parametrize(("index", "log_term", "sent"), [(2, 2, []), (1, 1, entries(2, start=2))])
+def test_a_leader_that_contradicts_a_committed_entry_gets_no_acknowledgement(index, log_term, sent) -> None:
+    """The cluster has split. Acknowledging the commit index would hide that the two logs differ."""
+    raft = member(1, 1, 1, commit=3)
+    with pytest.raises(LogDivergedError):
+        raft.step(Message(K.APPEND, to=1, sender=2, term=2, index=index, log_term=log_term, entries=sent))
+    assert out(raft) == []
+
+
+def test_a_refused_vote_tells_a_candidate_that_the_voter_was_removed() -> None:
+    """An earlier release commits its own removal as the leader, and may be the only member that knows of it."""
+    removal = ConfChange(((ConfChangeKind.REMOVE, 2),))
+    raft = Raft(
+        Config(id=1),
+        hard_state=HardState(1, 2, 0),
+        log_start=(0, 0),
+        entries=[Entry(1, 1, EntryKind.CONFIG, removal.encode())],
+        conf=ConfState((1, 2)),
+        applied=0,
+        random=Random(0),
+    )
+    raft.campaign()
+    raft.step(Message(K.PRE_VOTE_RESPONSE, to=1, sender=2, term=1, commit=1, log_term=1, reject=True))
+    out(raft)
+    assert raft.commit == 1

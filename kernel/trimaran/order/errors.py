@@ -39,3 +39,11 @@ class ProtocolError(OrderError):
 
     Log, commit index, vote and configuration are unchanged; a higher term in the message may have been adopted.
     """
+
+
+class LogLostError(ProtocolError):
+    """This member no longer has entries that it acknowledged to the leader. It must stop, and never vote again."""
+
+
+class LogDivergedError(ProtocolError):
+    """This member has committed entries that the leader's log contradicts. It must stop; it may have the only copy."""

@@ -23,7 +23,8 @@ class Config:
         inflight_bytes_max: their payload bytes; 0 is no limit.
         uncommitted_bytes_max: payload bytes of a leader's uncommitted entries; 0 is no limit.
         apply_entries_max: committed entries per Ready, so that the owner can do other work between.
-        step_down_on_removal: a leader that is removed, or made a learner, steps down when it applies that change.
+        step_down_on_removal: a leader that is removed, or made a learner, transfers its leadership before that change
+            is committed. If it leaves by a joint configuration, it steps down when it applies the change.
     """
 
     id: int

@@ -609,9 +609,9 @@ class Raft:
             self._campaign(Role.CANDIDATE, force=True)
 
     def _step_vote(self, message: Message) -> None:
-        # A leader that removes itself steps down when it applies the removal, but the others may not know yet that this
-        # is committed. If its log is longer, it refuses its vote, which they still need, and they could never elect a
-        # leader. So a refusal includes what is committed, which is true for every sender.
+        # A member may have applied its own removal while the others do not know yet that it is committed. If its log is
+        # longer, it refuses its vote, which they still need, and they could never elect a leader. So a refusal includes
+        # what is committed, which is true for every sender.
         if message.reject and self._log.matches(message.commit, message.log_term):
             self._log.commit_to(message.commit)
         expected = MessageKind.PRE_VOTE_RESPONSE if self.role is Role.PRE_CANDIDATE else MessageKind.VOTE_RESPONSE
@@ -629,6 +629,7 @@ class Raft:
             # could make this member a quorum of its own.
             self._refuse_append(message, 0, 0, force=True)
         elif message.index < log.commit:
+            self._check_agreement(message)
             self._answer_append(message, log.commit)  # a late message: all its entries are committed
         elif log.matches(message.index, message.log_term):
             log.accept(entries)
@@ -641,6 +642,12 @@ class Raft:
         else:
             hint, term = log.find_conflict(min(message.index, log.last_index), message.log_term)
             self._refuse_append(message, hint, term, force=False)
+
+    def _check_agreement(self, message: Message) -> None:
+        """The leader has every committed entry, unless the cluster has split. Raises LogDivergedError."""
+        self._log.check_committed(message.index, message.log_term)
+        for entry in message.entries:
+            self._log.check_committed(entry.index, entry.term)
 
     def _commit_with_leader(self) -> None:
         """Commit entries that are on the leader's disk and on this one, if the two are a quorum (paper 5.4.2).

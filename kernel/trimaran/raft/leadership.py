@@ -4,7 +4,9 @@ Created when an election is won, and dropped at the end of the term. Owns what o
 member, waiting reads, and the target of a transfer. core.py changes term and role, this module never does. Appends and
 heartbeats are collected and sent by `flush`, so that one message has everything of a turn.
 Invariants: the leader's own progress counts only what is durable on its disk; only entries of its own term are
-committed by counting (paper 5.4.2); one configuration change is in progress at a time.
+committed by counting (paper 5.4.2); one configuration change is in progress at a time; a leader does not commit its
+own removal, but transfers leadership to a voter that does. Otherwise it could leave as the only member that knows of
+the commit, while the others still need its vote.
 Source: Raft paper 5.3, 5.4.2, 6, thesis 3.10, 4.1, 6.4; etcd-io/raft raft.go stepLeader (behaviour).
 """
 
@@ -13,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from trimaran.order.conf_change import ConfChange
+from trimaran.order.conf_change import ConfChange, ConfChangeKind
 from trimaran.order.errors import ConfChangeError, ConfChangePending, ProposalDropped, ProtocolError, TransferRefused
 from trimaran.order.ready import ProgressState, ProgressStatus
 from trimaran.order.types import Entry, EntryKind, ReadState
@@ -63,6 +65,8 @@ class LeaderState:
         # The log may still have a change from an earlier term, and this term has committed nothing yet. So no change is
         # allowed before the no-op is applied (RaftDev 2015, "bug in single-server membership changes").
         self._pending_conf_index = log.last_index + 1
+        #: The uncommitted entry that takes this member's vote away; 0 for none.
+        self._leaving_index = self._find_own_removal()
         log.entries.append(Entry(term, log.last_index + 1, _NORMAL, b""))
 
     # Proposals.
@@ -86,6 +90,8 @@ class LeaderState:
         self._check_open((data,))
         self._pending_conf_index = log.config = log.last_index + 1
         log.entries.append(Entry(self.term, log.last_index + 1, EntryKind.CONFIG, data))
+        if self._removes_self(change):
+            self._leaving_index = log.last_index
         self.dirty = True
 
     def propose_forwarded(self, entries: Sequence[Entry], sender: int) -> None:
@@ -132,6 +138,8 @@ class LeaderState:
         for progress in self._peers:
             progress.retry = True
         self.leave_joint()
+        if self._leaving_index:
+            self._advance()  # starts another transfer if the last one has failed
 
     def quorum_active(self) -> bool:
         """Whether a quorum has sent messages since the last call."""
@@ -180,9 +188,9 @@ class LeaderState:
             progress.become_replicate()
         if progress.next <= log.last_index or progress.owes_commit(log.commit):
             self.dirty = True
-        self._advance()
         if progress.id == self.transferee and progress.match == log.last_index:
             self._timeout_now()
+        self._advance()
 
     def heartbeat_response(self, message: Message) -> None:
         progress = self._progress.get(message.sender)
@@ -241,6 +249,9 @@ class LeaderState:
     def _advance(self) -> None:
         log = self._log
         index = conf_acked(self._membership.conf, self._match)
+        if 0 < self._leaving_index <= index:
+            index = self._leaving_index - 1
+            self._leave()
         if index > log.commit and log.term(index) == self.term:
             log.commit_to(index)
         if log.commit == self._committed:
@@ -320,10 +331,33 @@ class LeaderState:
 
     # Configuration.
 
+    def _find_own_removal(self) -> int:
+        log = self._log
+        for entry in log.entries[max(log.commit, log.owed) - log.start_index :]:
+            if entry.kind is EntryKind.CONFIG and self._removes_self(ConfChange.decode(entry.data)):
+                return entry.index
+        return 0
+
+    def _removes_self(self, change: ConfChange) -> bool:
+        if not self._config.step_down_on_removal or change.enters_joint:
+            return False
+        return any(member == self._id and kind is not ConfChangeKind.ADD_VOTER for kind, member in change.changes)
+
+    def _leave(self) -> None:
+        """A quorum has this member's removal: let the voter with the most entries commit it."""
+        votes = self._membership.conf.votes
+        voters = [(peer.active or peer.active_before, peer.match, peer.id) for peer in self._peers if votes(peer.id)]
+        if voters and not self.transferee:
+            self.transfer(max(voters)[2])
+
     def conf_changed(self) -> None:
         """The membership has a new configuration, and this member still leads."""
         # Probing a new member starts at the last entry, so that there is something to send immediately.
+        peers = self._peers
         self._follow_conf(max(self._log.last_index, 1), active=True)
+        for progress in peers:
+            if progress.id not in self._progress:
+                self._send_farewell(progress)
         self._witnesses = None
         if not self._membership.conf.votes(self.transferee):
             self.transferee = 0
@@ -447,6 +481,12 @@ class LeaderState:
         progress.vouched = index
         self._vouched = max(self._vouched, index)
         return index
+
+    def _send_farewell(self, progress: Progress) -> None:
+        """Tell a removed member of the commit, even if it has not answered a probe yet. No later message will."""
+        if progress.sent_commit < self._log.commit and progress.next > self._log.start_index and not progress.bare:
+            progress.paused, progress.forced = False, True
+            self._send_append(progress)
 
     def _send_snapshot(self, progress: Progress) -> bool:
         meta = self._membership.snapshot(self._log)

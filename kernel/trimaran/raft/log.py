@@ -1,7 +1,7 @@
 """The log's tail in memory: all entries since the last compaction, and how far they are written, committed and applied.
 
 Owns the entries and the positions in them. Knows nothing of elections, peers or disks: the owner reports finished
-writes by number. Raises ProtocolError if a peer's entries contradict what is committed here.
+writes by number. Raises LogDivergedError if a peer's entries contradict what is committed here.
 
 Invariants: start <= applied <= handed <= commit <= last; durable <= given <= last; handed <= durable, except while a
 snapshot is being installed. Terms never decrease along the log. A configuration change counts as committed only when
@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Final
 
-from trimaran.order.errors import ProtocolError
+from trimaran.order.errors import LogDivergedError, LogLostError
 from trimaran.order.types import Entry, EntryKind, HardState, SnapshotMeta
 
 _CONFIG: Final = EntryKind.CONFIG
@@ -202,26 +202,34 @@ class Log:
     def _cut(self, entry: Entry) -> None:
         """Drop everything from `entry`'s index on; `entry` replaces it."""
         index = entry.index
-        commit = max(self.commit, self.owed)
-        if index <= commit:
-            raise ProtocolError(
-                f"entry {entry.term}/{index} contradicts {self.term(index)}/{index}; committed up to {commit}"
-            )
+        if index <= max(self.commit, self.owed):
+            raise self._diverged(index, entry.term)
         del self.entries[index - self.start_index - 1 :]
         self.durable = min(self.durable, index - 1)
         self.given = min(self.given, index - 1)
         for write in self._writes:
             write.reach = min(write.reach, index - 1)
 
+    def check_committed(self, index: int, term: int) -> None:
+        """Raises LogDivergedError if a leader's entry (index, term) contradicts one that is committed here."""
+        if self.start_index <= index <= self.commit and self.term(index) != term:
+            raise self._diverged(index, term)
+
+    def _diverged(self, index: int, term: int) -> LogDivergedError:
+        commit = max(self.commit, self.owed)
+        return LogDivergedError(
+            f"entry {term}/{index} contradicts {self.term(index)}/{index}; committed up to {commit}"
+        )
+
     def commit_to(self, index: int) -> None:
         """Commit up to `index`, or as soon as the disk has it.
 
-        Lower indices are ignored. Raises ProtocolError past the end.
+        Lower indices are ignored. Raises LogLostError past the end.
         """
         if index <= self.commit:
             return
         if index > self.last_index:
-            raise ProtocolError(
+            raise LogLostError(
                 f"entry {index} is committed but the log ends at {self.last_index}: this member has lost log entries"
             )
         if self.commit < self.config <= index:
