@@ -13,10 +13,7 @@ from tests.drills.world import HOSTS, World
 
 
 class Load:
-    """Puts keys that no other client writes. Each put is tried at one member after the other until it is acknowledged.
-
-    Keys begin with `load/` and `mark/` in turn.
-    """
+    """Puts keys that no other client writes. Each put is tried at one member after the other until it is acknowledged."""
 
     def __init__(self, world: World) -> None:
         self.acknowledged: dict[bytes, bytes] = {}
@@ -36,7 +33,7 @@ class Load:
         clients = [Client(address) for address in self._addresses]
         turn = itertools.cycle(clients)
         for number in itertools.count():
-            key, value = b"%s/%06d" % ((b"load", b"mark")[number % 2], number), b"%d" % number
+            key, value = b"load/%06d" % number, b"%d" % number
             while not self._ending.is_set():
                 try:
                     next(turn).put(key, value)
@@ -57,13 +54,13 @@ class Load:
         wait_for(f"{count} more writes", lambda: len(self.acknowledged) >= until)
 
 
-def judge(world: World, acknowledged: dict[bytes, bytes], word: bytes) -> None:
+def judge(world: World, acknowledged: dict[bytes, bytes]) -> None:
     """Check that every acknowledged write is there on every member, and that all members store the same."""
     revision = 0
     for host in HOSTS[:3]:
         answer = world.client(host).range(b"\0", b"\0", timeout_s=30)
         revision = revision or answer.header.revision
-        found = {kv.key: kv.value.removeprefix(word) for kv in answer.kvs}
+        found = {kv.key: kv.value for kv in answer.kvs}
         lost = {key: value for key, value in acknowledged.items() if found.get(key) != value}
         assert not lost, f"{host} has lost {sorted(lost)[:3]}"
     assert len({world.client(host).hash_kv(revision) for host in HOSTS[:3]}) == 1

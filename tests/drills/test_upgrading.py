@@ -1,4 +1,4 @@
-"""docs/upgrading.md, under load: three members go from one build to the next and back; and the steps that fail."""
+"""docs/upgrading.md, under load: three members go from the last release to this build and back; and the steps that fail."""
 
 from __future__ import annotations
 
@@ -10,20 +10,22 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.harness import real_disk, wait_for
+from tests.cluster.history import eventually
 from tests.drills.load import Load, judge
-from tests.drills.newer_build import NEWER, OLDER, WORD, newer_build
+from tests.drills.released_build import released_build
 from tests.drills.world import HOSTS, World
 
 pytestmark = pytest.mark.long
 
 PAGE = "docs/upgrading.md"
 THREE = HOSTS[:3]
+OLDER, NEWER = "3.7.0", "3.7.1"
 
 
 @pytest.fixture
 def world(tmp_path: Path) -> Iterator[World]:
     with real_disk("drill-") as directory:
-        world = World(directory, newer=newer_build(tmp_path / "newer"))
+        world = World(directory, older=released_build(tmp_path / "older"))
         try:
             yield world
         finally:
@@ -41,10 +43,12 @@ def cluster_versions(world: World) -> set[str]:
     return {told(world, host)["etcdcluster"] for host in THREE}
 
 
-def marked(world: World, load: Load) -> bool:
-    """Whether one of the newest writes was logged in the newer build's format."""
-    key = max(key for key in list(load.acknowledged) if key.startswith(b"mark/"))
-    return bool(world.client("m1").range(key).kvs[0].value.startswith(WORD))
+def a_lease_expires(world: World) -> None:
+    """The leader logs that in the form of the cluster's version, and every member has to apply it."""
+    client = world.client("m1")
+    eventually("a response", lambda: client.put(b"leased", b"", client.grant(3).ID))
+    for host in THREE:
+        wait_for(f"the expiry at {host}", lambda host=host: not world.client(host).range(b"leased").kvs)
 
 
 def test_three_members_go_up_and_down_again_under_load_and_nothing_is_lost(world: World) -> None:
@@ -54,20 +58,23 @@ def test_three_members_go_up_and_down_again_under_load_and_nothing_is_lost(world
         _one_goes_up_and_back(world, load)
 
         world.run(PAGE, "upgrade")
-        wait_for("the newer version", lambda: cluster_versions(world) == {str(NEWER)})
+        wait_for("the newer version", lambda: cluster_versions(world) == {NEWER})
         load.progress()
-        assert marked(world, load)
+        a_lease_expires(world)
+        for host in THREE:
+            wait_for(f"the incarnation of {host}", lambda host=host: "incarnation_recorded" in world.journal(host))
 
         _the_older_build_is_refused(world)
         _the_older_build_does_not_join(world)
 
         world.run(PAGE, "downgrade")
-        assert cluster_versions(world) == {str(OLDER)}
-        assert {told(world, host)["etcdserver"] for host in THREE} == {str(OLDER)}
+        assert cluster_versions(world) == {OLDER}
+        assert {told(world, host)["etcdserver"] for host in THREE} == {OLDER}
         wait_for("the end of the downgrade", lambda: not world.client("m1").status().downgradeInfo.enabled)
         load.progress()
-        assert not marked(world, load)
-    judge(world, load.acknowledged, WORD)
+        a_lease_expires(world)
+    judge(world, load.acknowledged)
+    world.shell("trimaran snapshot save after.db --endpoints http://10.0.0.1:2379")  # it refuses unknown state
     # The log of m1 still has entries of the newer build, but the older build knows that they are already applied.
     world.shell("ssh m1 systemctl stop trimaran; ssh m1 trimaran check /var/lib/trimaran/data")
     assert "Traceback" not in world.journals()
@@ -80,9 +87,9 @@ def _one_goes_up_and_back(world: World, load: Load) -> None:
         world.client("m1").status().header.member_id
     ) if world.leader() != "m1" else None
     assert world.leader() == "m1"
-    assert told(world, "m1") | {"storage": ""} == {"etcdserver": str(NEWER), "etcdcluster": str(OLDER), "storage": ""}
+    assert told(world, "m1") | {"storage": ""} == {"etcdserver": NEWER, "etcdcluster": OLDER, "storage": ""}
     load.progress()
-    assert not marked(world, load)
+    a_lease_expires(world)
     world.shell(
         "ssh m1 /opt/trimaran/bin/pip install trimaran==0.1.0 && ssh m1 systemctl restart trimaran; " + world.healthy
     )

@@ -13,10 +13,13 @@ from pathlib import Path
 
 import google_crc32c
 import pytest
+import trio
 from click.testing import CliRunner, Result
 
-from tests.durability.nodes import digests, filled, read_back, settings
+from tests.durability.nodes import QUIET, digests, filled, read_back, save_snapshot, settings
 from trimaran.hooks.datadir import open_data_dir
+from trimaran.runtime.node import open_node
+from trimaran.runtime.restore import run_restore
 from trimaran_cli import main
 from trimaran_segments.format import HEADER_BYTES
 
@@ -172,6 +175,29 @@ def test_a_part_without_the_other_is_refused_and_not_made(missing: str, told: st
     assert digests(data_dir) == before
     (data_dir.parent / missing).rename(data_dir / missing)
     assert len(read_back(settings(data_dir))) == 8
+
+
+@pytest.mark.parametrize("origin", ["founded", "restored", "restored by an earlier release"])
+def test_a_member_whose_state_and_log_are_gone_does_not_start_empty(origin: str, data_dir: Path) -> None:
+    if origin != "founded":
+        saved = data_dir.parent / "snapshot.db"
+
+        async def save() -> None:
+            async with open_node(settings(data_dir), log=QUIET) as node:
+                await save_snapshot(node, saved)
+
+        trio.run(save)
+        shutil.rmtree(data_dir)
+        run_restore(saved, settings(data_dir))
+    if origin == "restored by an earlier release":
+        (data_dir / "member").unlink()
+        assert len(read_back(settings(data_dir))) == 8
+    shutil.rmtree(data_dir / "log")
+    for part in data_dir.glob("state.db*"):
+        part.unlink()
+    result = serve(data_dir)
+    assert result.exit_code == 1
+    assert "whose data is not there" in result.output
 
 
 @pytest.mark.parametrize(

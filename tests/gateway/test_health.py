@@ -13,6 +13,8 @@ from tests.gateway.bench import Bench
 from tests.servers import Server, require_tool, running, trimaran
 from trimaran.api.call import Call, Method
 from trimaran.api.messages import RangeRequest
+from trimaran.hooks.frontend import Condition
+from trimaran_etcd.gateway.health import RANGE
 from trimaran_etcd.gateway.site import command_line
 
 MEMBER = "10276657743932975437"
@@ -181,3 +183,29 @@ def test_a_probe_that_goes_away_takes_its_read_with_it() -> None:
     bench.connection.lose()
     assert member.range.waiting[0].cancelled
     assert not bench.wheel
+
+
+class Stalled(EchoMember):
+    def __init__(self) -> None:
+        super().__init__()
+        self.methods = {RANGE: Method(RANGE, False, False, lambda call, _: call.reply(b""))}
+
+    def condition(self) -> Condition:
+        return Condition(write_problem="no write has committed for 3 s")
+
+
+@pytest.mark.parametrize(
+    ("target", "status", "end"),
+    [
+        ("/health", 503, b'"reason":"WRITE ERROR:no write has committed for 3 s"}\n'),
+        ("/readyz", 503, b"[+]non_learner ok\n[-]writable failed: no write has committed for 3 s\n\n"),
+        ("/readyz?exclude=writable", 200, b"ok\n"),
+        ("/health?serializable=true", 200, b'"reason":""}'),
+        ("/livez", 200, b"ok\n"),
+    ],
+)
+def test_a_member_whose_writes_do_not_commit_is_alive_and_not_ready(target: str, status: int, end: bytes) -> None:
+    bench = Bench(Stalled())
+    bench.send(b"GET %s HTTP/1.1\r\nhost: x\r\n\r\n" % target.encode())
+    [(answered, body)] = bench.answers()
+    assert (answered, body[-len(end) :]) == (status, end)

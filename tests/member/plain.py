@@ -90,13 +90,17 @@ class NoPort:
 class PlainMember:
     """A cluster of one member. `settle` does all work that does not have to wait for the clock."""
 
-    def __init__(self, config: MemberConfig | None = None, *, seed: int = 1, elect: bool = True) -> None:
+    def __init__(
+        self, config: MemberConfig | None = None, *, seed: int = 1, elect: bool = True, newest: bool = True
+    ) -> None:
         self.store = MemoryState()
         self.machine = Machine(self.store)
         for _ in self.machine.load_slices():
             pass
         initial = initial_members({"default": ("http://localhost:2380",)}, "etcd-cluster")
         self.machine.bootstrap(initial, cluster_id(member.id for member in initial))
+        if newest:
+            self.machine.version.begin_at_own(self.machine.store.batch)
         rng = random.Random(seed)
         self.now = 100.0
         self.raft = Raft(

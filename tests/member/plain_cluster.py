@@ -72,7 +72,10 @@ class PlainPeer:
 class PlainCluster:
     """A message is lost if `lost(sender, to, message)` is True. Members in `down` do nothing at all."""
 
-    def __init__(self, count: int = 3, config: MemberConfig | None = None, *, seed: int = 1) -> None:
+    def __init__(
+        self, count: int = 3, config: MemberConfig | None = None, *, seed: int = 1, newest: bool = True
+    ) -> None:
+        """`newest`: the cluster is at this build's version, as if it had been running for a moment."""
         self.config = config or MemberConfig()
         self.random = random.Random(seed)
         self.now = 100.0
@@ -88,6 +91,8 @@ class PlainCluster:
             store = MemoryState()
             machine = _loaded(store)
             machine.bootstrap(initial, cluster_id(each.id for each in initial))
+            if newest:
+                machine.version.begin_at_own(machine.store.batch)
             self.peers[member.id] = PlainPeer(self, member.name, member.id, machine, store)
         self._connect()
         self.run(3.0)

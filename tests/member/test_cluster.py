@@ -180,6 +180,9 @@ def test_streams_that_asked_for_a_leader_end_when_it_is_lost(cluster: PlainClust
         if peer is not follower:
             cluster.stop(peer)
     cluster.run(3.0)
+    assert not follower.member.has_leader
+    assert asked.status is None, "as in etcd, only after three election timeouts without a leader"
+    cluster.run(2.0)
     assert asked.status == (int(errors.NoLeader.code), errors.NoLeader.text)
     assert patient.status is None
 

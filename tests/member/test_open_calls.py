@@ -25,10 +25,9 @@ from trimaran.api.messages import (
     WatchProgressRequest,
     WatchRequest,
 )
-from trimaran.member.member import PIECES_PER_TURN
+from trimaran.member.member import NO_LEADER_ELECTIONS, PIECES_PER_TURN
 from trimaran.member.services import watch as watch_module
 from trimaran.member.timers import Timers
-from trimaran.raft import Role
 
 PUT = "/etcdserverpb.KV/Put"
 RANGE = "/etcdserverpb.KV/Range"
@@ -47,8 +46,10 @@ def create(**fields: Any) -> bytes:
 
 
 def lose_leader(plain: PlainMember) -> None:
-    """Tell the member, as Raft does, that it has lost its leader."""
-    plain.member._role_changed(Role.FOLLOWER, 0)
+    """The member steps down, and cannot be elected again: its own vote never reaches the disk."""
+    plain.disk = False
+    plain.raft.step_down()
+    plain.run(NO_LEADER_ELECTIONS * plain.member.config.election_s)
 
 
 def lease(plain: PlainMember, ttl: int = 60) -> int:

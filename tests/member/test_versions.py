@@ -18,6 +18,7 @@ from trimaran.raft import Message
 from trimaran.state import entry
 from trimaran.state.cluster_version import ClusterVersion, Step, decode_step, encode_version
 from trimaran.state.entry import EntryError, Kind, encode_entry
+from trimaran.state.membership import MemberInfo
 from trimaran.state.version import VERSIONS, Version, parse_version
 
 OLD, NEW, NEWER = Version(3, 7, 0), Version(3, 7, 1), Version(3, 8, 0)
@@ -32,7 +33,7 @@ def run_build(peer: PlainPeer, *understood: Version) -> None:
 
 
 def cluster_of(*builds: Iterable[Version]) -> PlainCluster:
-    cluster = PlainCluster(len(builds))
+    cluster = PlainCluster(len(builds), newest=False)
     for peer, build in zip(cluster.peers.values(), builds, strict=True):
         run_build(peer, *build)
         VersionKeeper(peer.member).start()
@@ -108,15 +109,17 @@ def test_the_version_rises_once_every_member_runs_the_newer_build() -> None:
     assert versions(cluster) == {NEW}
 
 
-def test_the_version_stays_while_a_member_cannot_be_asked() -> None:
+@pytest.mark.parametrize("started", [True, False])
+def test_the_version_waits_for_an_unreachable_member_only_if_it_has_ever_started(started: bool) -> None:
     cluster = cluster_of((OLD,), (OLD,), (OLD,))
     gone = cluster.followers[0]
-    cluster.down.add(gone.id)
+    if started:
+        cluster.publish(gone, MemberInfo(gone.id, gone.name, ()))
+    cluster.stop(gone)
     for peer in cluster.alive:
-        peer.member.link_down(gone.id)
         run_build(peer, OLD, NEW)
     cluster.run(5.0)
-    assert versions(cluster) == {OLD}
+    assert versions(cluster) == {OLD if started else NEW}
 
 
 def test_a_step_that_the_cluster_has_overtaken_is_none() -> None:
@@ -133,7 +136,7 @@ def test_a_step_that_the_cluster_has_overtaken_is_none() -> None:
 
 def test_nothing_of_a_version_is_proposed_before_the_cluster_has_come_to_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(entry.SINCE, Kind.ALARM, NEW)
-    plain = PlainMember()
+    plain = PlainMember(newest=False)
     plain.member.machine.version.understood = (OLD, NEW)
     outcomes: list[errors.ApiError | None] = []
     plain.member.propose(Kind.ALARM, b"", lambda outcome: outcomes.append(outcome.error))
@@ -149,7 +152,7 @@ def test_nothing_of_a_version_is_proposed_before_the_cluster_has_come_to_it(monk
 
 
 def test_a_build_that_does_not_understand_a_step_stops_before_it_and_nothing_counts() -> None:
-    machine = PlainMember().member.machine
+    machine = PlainMember(newest=False).member.machine
     machine.version.understood = (OLD,)
     before = machine.applied_index
     payload = encode_entry(Kind.CLUSTER_VERSION, 0, Step(OLD, NEW).encode())
@@ -212,7 +215,7 @@ def test_a_downgrade_goes_one_version_down_and_no_further(version: str, error: t
 
 
 def test_where_there_is_no_version_below_there_is_no_downgrade() -> None:
-    plain = PlainMember()
+    plain = PlainMember(newest=False)
     for action in (VALIDATE, ENABLE):
         request = DowngradeRequest(action=action, version="3.6")
         assert plain.fails(DOWNGRADE, request) == refused(errors.InvalidDowngradeTargetVersion)

@@ -37,14 +37,15 @@ def members(*infos: MemberInfo) -> Membership:
 
 @pytest.mark.parametrize("purpose", Purpose)
 def test_a_greeting_survives_the_wire(purpose: Purpose) -> None:
-    greeting = Greeting(purpose, 2**64 - 1, 1, 2**63)
+    greeting = Greeting(purpose, 2**64 - 1, 1, 2**63, incarnation=2**64 - 1)
+    assert decode_greeting(greeting.encode()[:-8]) == greeting._replace(incarnation=0), "as an older build sends it"
     assert decode_greeting(greeting.encode()) == greeting
     assert decode_greeting(greeting.encode() + b"of a newer build") == greeting
 
 
 @pytest.mark.parametrize(
     "data",
-    [b"", b"\x02" + Greeting(Purpose.MESSAGES, 1, 2, 3).encode()[1:], b"\x01", Greeting(Purpose.MESSAGES, 1, 2, 3).encode()[:-1],
+    [b"", b"\x02" + Greeting(Purpose.MESSAGES, 1, 2, 3).encode()[1:], b"\x01", Greeting(Purpose.MESSAGES, 1, 2, 3).encode()[:-9],
      b"\x01\x09" + bytes(24)],
 )  # fmt: skip
 def test_what_is_no_greeting_is_refused(data: bytes) -> None:

@@ -896,6 +896,8 @@ class Member(Message):
         """Not in etcd, and with a number far from etcd's; other clients ignore it. Missing: a learner as in etcd."""
     published: bool
     """Not in etcd: the member has started before, and published its name and client URLs (it may have none)."""
+    incarnation: int
+    """Not in etcd, and not sent to clients: identifies the copy of the member's data. 0 until it is recorded."""
     def __init__(
         self,
         *,
@@ -906,6 +908,7 @@ class Member(Message):
         isLearner: bool = ...,
         learnerPolicy: LearnerPolicy | None = ...,
         published: bool = ...,
+        incarnation: int = ...,
     ) -> None: ...
     def HasField(self, field_name: Literal["learnerPolicy"]) -> bool: ...
     def WhichOneof(self, oneof_group: Never) -> None: ...

@@ -60,13 +60,15 @@ SECRET_OPTIONS = ("dsn", "password", "secret")
 class Condition(NamedTuple):
     """The member's condition, for probes.
 
-    `alarms` are unique names from the API; `stopped` is the reason, or "" if it runs.
+    `alarms` are unique names from the API; `stopped` is the reason, or "" if it runs. `write_problem` says why
+    its writes do not commit, or is "".
     """
 
     alarms: Sequence[str] = ()
     has_leader: bool = True
     is_learner: bool = False
     stopped: str = ""
+    write_problem: str = ""
 
 
 class Served(Protocol):

@@ -85,4 +85,4 @@ class Periodic:
 
 
 def _compact(member: Member, revision: int, done: Callable[[Outcome], None]) -> None:
-    member.propose(Kind.COMPACT, CompactionRequest(revision=revision).SerializeToString(), done)
+    member.leader_requests.propose(Kind.COMPACT, CompactionRequest(revision=revision).SerializeToString(), done)

@@ -1,5 +1,7 @@
 """The leader's regular work on leases: revoking expired ones, and saving the remaining time of long ones.
 
+Checkpoints are saved only where the cluster's version can reject a stale one (leader_requests.py). Without them, a
+lease gets its whole TTL again from a new leader.
 Source: etcd server/lease/lessor.go, server/etcdserver/server.go (revokeExpiredLeases; behaviour).
 """
 
@@ -21,28 +23,46 @@ EXPIRIES_PER_TICK: Final = 100
 CHECKPOINTS_PER_TICK: Final = 1_000
 
 
+def take_over_leases(member: Member) -> bool:
+    """Let a leader start keeping the time of leases as soon as that is safe. Returns whether it keeps it.
+
+    It is safe once no older checkpoint or expiry can still take effect: neither one of an earlier term, nor its own
+    from before it lost contact with a shared log.
+    """
+    machine = member.machine
+    if not machine.lessor.primary and machine.applied_term == member.order.term and member.leader_requests.settled:
+        # Each lease gets an extra election timeout: its client could not renew it during the election.
+        machine.lessor.promote(member.config.election_s)
+    return machine.lessor.primary
+
+
 def expire_leases(member: Member) -> None:
     """Revoke expired leases and save checkpoints. Call it at every tick of a leader."""
-    lessor = member.machine.lessor
+    lessor, requests = member.machine.lessor, member.leader_requests
+    if not take_over_leases(member):
+        requests.settle()
+        return
     expired = lessor.expired(EXPIRIES_PER_TICK)
     if expired:
         member.metrics.leases_expired += len(expired)
-        member.propose(Kind.LEASE_EXPIRE, encode_expiry(member.order.term, expired), _ignore_outcome)
-    checkpoints = lessor.due_checkpoints(CHECKPOINTS_PER_TICK)
+        requests.propose(Kind.LEASE_EXPIRE, encode_expiry(member.order.term, expired), _ignore_outcome)
+    checkpoints = lessor.due_checkpoints(CHECKPOINTS_PER_TICK, requests.next_sequence) if requests.fenced else []
     if checkpoints:
-        member.propose(Kind.LEASE_CHECKPOINT, checkpoint_request(checkpoints), _ignore_outcome)
+        requests.propose(Kind.LEASE_CHECKPOINT, checkpoint_request(checkpoints), _ignore_outcome)
 
 
 def checkpoint_leases(member: Member, done: Callable[[Outcome], None]) -> None:
     """Save the remaining time of every lease before a planned stop. Calls `done` with the outcome of the last entry."""
-    checkpoints = member.machine.lessor.checkpoint_all() if member.is_leader else []
+    requests = member.leader_requests
+    saves = member.is_leader and requests.fenced
+    checkpoints = member.machine.lessor.checkpoint_all(requests.next_sequence) if saves else []
     if not checkpoints:
         done(Outcome(member.store.revision, b"", None))
     # Split: one entry with a hundred thousand leases would exceed the request limit.
     for start in range(0, len(checkpoints), CHECKPOINTS_PER_TICK):
         part = checkpoints[start : start + CHECKPOINTS_PER_TICK]
         last = start + len(part) == len(checkpoints)
-        member.propose(Kind.LEASE_CHECKPOINT, checkpoint_request(part), done if last else _ignore_outcome)
+        requests.propose(Kind.LEASE_CHECKPOINT, checkpoint_request(part), done if last else _ignore_outcome)
 
 
 def _ignore_outcome(_: Outcome) -> None:

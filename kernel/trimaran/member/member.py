@@ -24,7 +24,8 @@ from trimaran.api.learner_policy import LearnerMode
 from trimaran.api.wire import varint
 from trimaran.member.auth import Authorizer
 from trimaran.member.config import MemberConfig
-from trimaran.member.lease_expiry import expire_leases
+from trimaran.member.leader_requests import LeaderRequests
+from trimaran.member.lease_expiry import expire_leases, take_over_leases
 from trimaran.member.log_tail import LogTail
 from trimaran.member.log_write import LogWrite
 from trimaran.member.peer_rpc import PeerRpc
@@ -57,6 +58,8 @@ CHANGE_BYTES: Final = 512
 LONG_READS_MAX: Final = 8
 #: Slices of long work per turn: a hundred large Ranges must not make the turn a hundred times as long.
 PIECES_PER_TURN: Final = 8
+#: Election timeouts without a leader after which streams that require one are ended; etcd's maxNoLeaderCnt.
+NO_LEADER_ELECTIONS: Final = 3
 
 
 class MemberRandomness(Protocol):
@@ -133,17 +136,20 @@ class Member:
 
         serial = random.getrandbits(31) << 32
         self.proposals = Proposals(self, serial)
+        self.leader_requests = LeaderRequests(self)
         self.reads = Reads(self, serial)
         self._write: LogWrite | None = None
         self._messages: list[Message] = []
         self._held: list[Entry] = []
         self._leader_before = 0
+        self._leader_term = 0
+        self._leaderless_ticks = 0
         self.peer_rpcs = PeerRpcs(self, serial)
         self._next_turn: deque[Callable[[None], None]] = deque()
         self.watches = FairQuota(WATCHES_MAX)
         self.renewals = FairQuota(RENEWALS_ALL_MAX)
         self.long_reads = Semaphore(LONG_READS_MAX)
-        # Whether the call ends when the cluster loses its leader.
+        # Whether the call ends when the cluster stays without a leader.
         self._open_calls: dict[OpenCall, bool] = {}
         self._header_revision = self._header_term = -1
         self._header = b""
@@ -180,6 +186,13 @@ class Member:
     @property
     def has_leader(self) -> bool:
         return self.order.leader != 0
+
+    @property
+    def expects_leader(self) -> bool:
+        """Whether there is a leader, or the last one has just been succeeded by an election, as in a handover."""
+        if self.has_leader:
+            return True
+        return 0 < self._leader_term < self.order.term and self._leaderless_ticks < self.config.election_ticks
 
     @property
     def is_leader(self) -> bool:
@@ -337,6 +350,8 @@ class Member:
         self.peer_rpcs.tick(now)
         if self.is_leader:
             expire_leases(self)
+        elif not self.has_leader:
+            self._tick_without_leader()
         self.reads.tick(now)
         self.wake()
 
@@ -453,15 +468,14 @@ class Member:
                 finished.append((waiting[2], outcome))
         last = entries[-1]
         self.order.applied_to(last.index)
-        if self.is_leader and last.term == self.order.term and not machine.lessor.primary:
-            # Only now is every entry of earlier terms applied, including checkpoints. Each lease gets an extra election
-            # timeout: its client could not renew it during the election.
-            machine.lessor.promote(self.config.election_ticks * self.config.heartbeat_s)
+        if not machine.lessor.primary and self.is_leader:
+            take_over_leases(self)
         self._publish()
         if self.stopwatch() - began > SLOW_APPLY_S:
             self.metrics.slow_applies += 1
         if self.traces is not None:
             self.traces.applied(entries)
+        proposals.applied += len(finished)
         for done, outcome in finished:
             done(outcome)
         self.reads.applied(last.index)
@@ -505,8 +519,13 @@ class Member:
             self.leader_since = now
             self.metrics.leader_changes += leader != 0
             self.reads.leader_changed()
+        if leader:
+            self._leader_term, self._leaderless_ticks = self.order.term, 0
         self.on_role(role, leader)
-        if leader == 0:
+
+    def _tick_without_leader(self) -> None:
+        self._leaderless_ticks += 1
+        if self._leaderless_ticks >= NO_LEADER_ELECTIONS * self.config.election_ticks:
             for call in [call for call, needs_leader in self._open_calls.items() if needs_leader]:
                 call.fail(errors.NoLeader())
 

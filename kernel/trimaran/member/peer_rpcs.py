@@ -2,7 +2,7 @@
 
 Owns call numbers, deadlines and limits. No I/O: messages come in by `receive` and go out by `take`. Messages for a
 member that cannot be reached are kept until the link is up, at most for the request timeout: after a start, links come
-up one by one.
+up one by one. A request that is safe to repeat is sent again while it has no answer: a lease cannot wait for a timeout.
 """
 
 from __future__ import annotations
@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from math import inf
+from typing import TYPE_CHECKING, Final
 
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
@@ -24,16 +25,27 @@ CALLS_MAX = 100_000
 #: Messages kept for one unreachable member; further ones are dropped.
 HELD_MAX: Final = 10_000
 
+#: Time until an unanswered request is sent again, in seconds. It doubles with each repetition.
+REPEAT_S: Final = 0.5
+#: Requests that are cheap, and harmless if they arrive twice.
+_REPEATABLE: Final = (PeerMethod.LEASE_RENEW, PeerMethod.LEASE_TIME_TO_LIVE, PeerMethod.STATUS, PeerMethod.VERSION)
+
 #: Called with the answer's body, or the error.
 Done = Callable[["bytes | ApiError"], None]
 #: Handles a request's body, and calls `done` once, immediately or later.
 Handler = Callable[[bytes, Done], None]
 
 
-class _Call(NamedTuple):
-    to: int
-    deadline: float
-    done: Done
+class _Call:
+    __slots__ = ("deadline", "done", "repeat_at", "repeat_s", "request", "to")
+
+    def __init__(self, request: PeerRpc, now: float, deadline: float, done: Done) -> None:
+        self.to = request.to
+        self.request = request
+        self.deadline = deadline
+        self.done = done
+        self.repeat_s = REPEAT_S
+        self.repeat_at = now + REPEAT_S if request.method in _REPEATABLE else inf
 
 
 class PeerRpcs:
@@ -56,8 +68,9 @@ class PeerRpcs:
             done(errors.RequestTooManyRequests())
             return
         self._number += 1
-        self._calls[self._number] = _Call(to, member.deadline(), done)
-        self._send(PeerRpc(to, member.id, method, self._number, body))
+        request = PeerRpc(to, member.id, method, self._number, body)
+        self._calls[self._number] = _Call(request, member.clock(), member.deadline(), done)
+        self._send(request)
 
     def call_leader(self, method: PeerMethod, body: bytes, done: Done) -> None:
         """Call the leader. If this member leads, its own handler is called."""
@@ -120,11 +133,16 @@ class PeerRpcs:
         return outgoing
 
     def tick(self, now: float) -> None:
-        """End calls that timed out, and drop kept messages past their deadline."""
+        """End calls that timed out, repeat unanswered requests, and drop kept messages past their deadline."""
         for held in self._held.values():
             while held and held[0][0] <= now:
                 held.popleft()
         self._end([number for number, call in self._calls.items() if call.deadline <= now], errors.Timeout)
+        for call in self._calls.values():
+            if call.repeat_at <= now and call.to in self._member.linked_since:
+                call.repeat_s *= 2
+                call.repeat_at = now + call.repeat_s
+                self._send(call.request)
 
     def leader_lost(self, leader: int) -> None:
         """End the calls to this leader now, without waiting for the timeout. They may have been carried out."""

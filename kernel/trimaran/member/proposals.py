@@ -41,6 +41,8 @@ class Proposals:
         #: Requests that wait for their outcome, by request id, in order of arrival: (deadline, bytes, callback).
         self.pending: dict[int, tuple[float, int, Done]] = {}
         self.pending_bytes = 0
+        #: How many of this member's proposals have been applied.
+        self.applied = 0
         self._alarm_asked = False
 
     def add(self, kind: Kind, body: bytes, done: Done, added_bytes: int, who: Who) -> None:
@@ -62,7 +64,7 @@ class Proposals:
         member = self._member
         if member.stopped is not None:
             return member.stopped
-        if kind in SINCE and SINCE[kind] > member.machine.version.current:
+        if kind in SINCE and not member.machine.version.allows(kind):
             return errors.not_before(kind.name, str(SINCE[kind]), str(member.machine.version.current))
         if len(self.pending) >= PROPOSALS_MAX or self.pending_bytes >= PROPOSAL_BYTES_MAX:
             return errors.RequestTooManyRequests()

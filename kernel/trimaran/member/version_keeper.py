@@ -1,8 +1,8 @@
 """The leader's control of the cluster version: up when all members support more, down when a client asked for it.
 
 Owns when a step is proposed; state/cluster_version.py defines what it means. Members are asked by peer RPC, so the
-running build counts. Nothing is decided while a member cannot be reached, and members are only asked if a decision is
-due.
+running build counts. Nothing is decided while a member that has ever started cannot be reached, and members are only
+asked if a decision is due.
 Source: etcd server/etcdserver/version/monitor.go (behaviour).
 """
 
@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING
 
 from trimaran.api.errors import ApiError
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
     from trimaran.member.member import Member
     from trimaran.state.machine import Outcome
 
-#: Interval of the leader's checks; etcd's monitorVersionInterval is 4 s.
+#: Interval between two rounds of asking; etcd's monitorVersionInterval is 4 s.
 LOOK_S = 1.0
 
 
@@ -34,13 +35,14 @@ class VersionKeeper:
         self._answers: dict[int, Version] = {}
         self._waiting: set[int] = set()
         self._proposed = False
+        self._asked_at = -inf
         self._seen = member.machine.version.current
         #: Called when the cluster's version has changed, for logs.
         self.on_change: Callable[[Version], None] = lambda _version: None
         member.peer_rpcs.serve(PeerMethod.VERSION, lambda _body, done: done(str(member.machine.version.own).encode()))
 
     def start(self) -> None:
-        self._member.timers.call_after(LOOK_S, self._look)
+        self._member.timers.call_after(0.0, self._look)  # at each tick: a new cluster must not wait
 
     def _look(self) -> None:
         member = self._member
@@ -57,15 +59,22 @@ class VersionKeeper:
     def _ask_all(self) -> None:
         """Ask all members; the last answer triggers the decision. Does nothing while earlier answers are missing."""
         member = self._member
-        others = {each.id for each in member.machine.members.all()} - {member.id}
-        if self._waiting or not others <= set(member.linked_since):
+        others, now = self._others(), member.timers.now
+        if self._waiting or now < self._asked_at + LOOK_S or not others <= set(member.linked_since):
             return
+        self._asked_at = now
         self._answers = {member.id: member.machine.version.own}
         self._waiting = others
         for other in sorted(others):
             member.peer_rpcs.call(other, PeerMethod.VERSION, b"", partial(self._answered, other))
         if not others:
             self._decide()
+
+    def _others(self) -> set[int]:
+        """The other members, except those that have never started: they may never do so."""
+        member = self._member
+        started = {each.id for each in member.machine.members.all() if each.published or each.id in member.linked_since}
+        return started - {member.id}
 
     def _answered(self, other: int, answer: bytes | ApiError) -> None:
         self._waiting = self._waiting - {other}
@@ -78,7 +87,7 @@ class VersionKeeper:
     def _decide(self) -> None:
         """Propose at most one step. A later check sees its result."""
         member = self._member
-        if not member.is_leader or any(each.id not in self._answers for each in member.machine.members.all()):
+        if not member.is_leader or not self._others() <= set(self._answers):
             return
         version = member.machine.version
         lowest, highest = min(self._answers.values()), max(self._answers.values())
@@ -92,7 +101,7 @@ class VersionKeeper:
 
     def _propose(self, kind: Kind, body: bytes) -> None:
         self._proposed = True
-        self._member.propose(kind, body, self._done)
+        self._member.leader_requests.propose(kind, body, self._done)
 
     def _done(self, _: Outcome) -> None:
         self._proposed = False

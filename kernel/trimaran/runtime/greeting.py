@@ -17,6 +17,8 @@ from trimaran.state.version import VERSIONS, Version
 PROTOCOL_VERSION = 1
 
 _HEAD = Struct(">BBQQQHHH")
+#: Follows the head since version 3.7.1.
+_INCARNATION = Struct(">Q")
 
 
 class Purpose(IntEnum):
@@ -29,7 +31,7 @@ class Purpose(IntEnum):
 
 class Greeting(NamedTuple):
     """`cluster` and `sender` are 0 if the sender does not know them yet; `to` is 0 for any member. `version` is that of
-    the sender's build.
+    the sender's build, `incarnation` that of its data (identity.py); 0 from an older build.
     """
 
     purpose: Purpose
@@ -37,9 +39,11 @@ class Greeting(NamedTuple):
     sender: int
     to: int
     version: Version = VERSIONS[-1]
+    incarnation: int = 0
 
     def encode(self) -> bytes:
-        return _HEAD.pack(PROTOCOL_VERSION, self.purpose, self.cluster, self.sender, self.to, *self.version)
+        head = _HEAD.pack(PROTOCOL_VERSION, self.purpose, self.cluster, self.sender, self.to, *self.version)
+        return head + _INCARNATION.pack(self.incarnation)
 
 
 class GreetingAnswer(IntEnum):
@@ -49,6 +53,7 @@ class GreetingAnswer(IntEnum):
     REFUSED = 1
     REMOVED = 2  # the sender was removed from the cluster, and must stop
     OUTDATED = 3  # the cluster's log has entries that the sender's build does not know, so it must stop
+    DATA_LOST = 4  # the sender has run with other data before, so it must stop
 
 
 def decode_greeting(data: bytes) -> Greeting:
@@ -61,7 +66,8 @@ def decode_greeting(data: bytes) -> Greeting:
         _, purpose, cluster, sender, to, *version = _HEAD.unpack_from(data)
     except error as exc:
         raise ValueError(f"a greeting of {len(data)} bytes: {exc}") from exc
-    return Greeting(Purpose(purpose), cluster, sender, to, Version(*version))
+    (incarnation,) = _INCARNATION.unpack_from(data, _HEAD.size) if len(data) >= _HEAD.size + _INCARNATION.size else (0,)
+    return Greeting(Purpose(purpose), cluster, sender, to, Version(*version), incarnation)
 
 
 def judge_greeting(
@@ -88,4 +94,6 @@ def judge_greeting(
             GreetingAnswer.OUTDATED,
             f"it is of version {greeting.version}, and the cluster at {version}: start the newer build",
         )
+    if members.is_other_incarnation(greeting.sender, greeting.incarnation):
+        return GreetingAnswer.DATA_LOST, f"member {own:x} knows that member {greeting.sender:x} has run with other data"
     return GreetingAnswer.WELCOME, ""

@@ -1,7 +1,11 @@
-"""The file `member` in a data directory: the member that the directory belongs to.
+"""The file `member` in a data directory: the member that the directory belongs to, and its incarnation.
 
 A member's id is computed from its first peer URLs. These may change later, so the id is stored. It is not in the state
 store, because a peer's snapshot replaces that.
+
+The incarnation is a random number, drawn at every start without data. Raft is only safe if a member remembers its votes
+and entries, and one that starts with an empty volume has the same id but remembers nothing. So the cluster records the
+first incarnation of each member (member/incarnation.py), and members refuse links from any other (greeting.py).
 Invariant: the file is replaced atomically. Without the file, the id follows from the settings.
 """
 
@@ -13,9 +17,17 @@ from typing import NamedTuple
 
 from trimaran.hooks.fsync import fsync_dir, fsync_file
 from trimaran.hooks.storage import StorageCorruptError
+from trimaran.member.member import MemberRandomness
 
 _FILE = "member"
 _NEW = "member.new"
+
+#: For a member that has lost its data.
+REPLACE_ADVICE = (
+    "a member that has lost its votes and entries must not return. If its data still exists, start it with that. "
+    "Otherwise remove it (`member remove`) if it is still listed, add it again (`member add`), and start it with a new "
+    "data directory and --initial-cluster-state existing"
+)
 
 
 class Identity(NamedTuple):
@@ -23,26 +35,42 @@ class Identity(NamedTuple):
     cluster: int
 
 
+def new_incarnation(random: MemberRandomness) -> int:
+    """Never 0, which stands for an unknown one."""
+    return random.getrandbits(64) | 1
+
+
 def read_identity(data_dir: Path) -> Identity | None:
     """None if the file does not exist. Raises StorageCorruptError if it cannot be read."""
+    return _read(data_dir)[0]
+
+
+def read_incarnation(data_dir: Path) -> int:
+    """0 if the file does not exist, or is from an earlier release. Raises StorageCorruptError."""
+    return _read(data_dir)[1]
+
+
+def _read(data_dir: Path) -> tuple[Identity | None, int]:
     path = data_dir / _FILE
     try:
         lines = dict(line.split(" ", 1) for line in path.read_text(encoding="ascii").splitlines())
-        return Identity(int(lines["member"], 16), int(lines["cluster"], 16))
+        return Identity(int(lines["member"], 16), int(lines["cluster"], 16)), int(lines.get("incarnation", "0"), 16)
     except FileNotFoundError:
-        return None
+        return None, 0
     except (ValueError, KeyError) as error:
         raise StorageCorruptError(
-            f"{path} cannot be read ({error}): it holds two lines, `member ID` and `cluster ID`, in hexadecimal as "
+            f"{path} cannot be read ({error}): it needs two lines, `member ID` and `cluster ID`, in hexadecimal as "
             "`etcdctl member list` prints them; write them again, or restore the directory"
         ) from error
 
 
-def write_identity(data_dir: Path, identity: Identity) -> None:
+def write_identity(data_dir: Path, identity: Identity, incarnation: int = 0) -> None:
     """Durable on return. Raises OSError."""
     fresh = data_dir / _NEW
     with os.fdopen(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600), "w") as file:
         file.write(f"member {identity.member:x}\ncluster {identity.cluster:x}\n")
+        if incarnation:
+            file.write(f"incarnation {incarnation:x}\n")
         file.flush()
         fsync_file(file.fileno())
     fresh.rename(data_dir / _FILE)

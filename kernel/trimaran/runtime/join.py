@@ -59,6 +59,21 @@ async def ask_members(peers: Peers, urls: Sequence[str], log: Logger) -> Roster 
     return None
 
 
+async def ask_each_member(peers: Peers, urls: Sequence[str], within_s: float, log: Logger) -> list[Roster]:
+    """The rosters that these peer URLs return in time. They are asked concurrently, so one that hangs hides no other."""
+    rosters: list[Roster] = []
+
+    async def ask(url: str) -> None:
+        if roster := await ask_members(peers, [url], log):
+            rosters.append(roster)
+
+    with trio.move_on_after(within_s):
+        async with trio.open_nursery() as nursery:
+            for url in urls:
+                nursery.start_soon(ask, url)
+    return rosters
+
+
 async def find_cluster(peers: Peers, urls: Sequence[str], log: Logger) -> Roster:
     """Like `ask_members`, with repeated attempts. Raises ConfigError if no member answers within ASK_FOR_S."""
     with trio.move_on_after(ASK_FOR_S):

@@ -28,12 +28,14 @@ from trimaran.hooks.loader import PluginError, Plugins, make_options
 from trimaran.hooks.pages import Pages, PagesOptions
 from trimaran.hooks.transport import Known
 from trimaran.member.corruption import Comparison, CorruptionCheck
+from trimaran.member.incarnation import record_incarnation
 from trimaran.member.lease_expiry import checkpoint_leases
 from trimaran.member.member import Member
 from trimaran.member.request_trace import RequestTraces
 from trimaran.member.steps import Steps
 from trimaran.member.steps import run as run_steps
 from trimaran.member.version_keeper import VersionKeeper
+from trimaran.member.write_monitor import WriteMonitor
 from trimaran.metrics.family import Family
 from trimaran.metrics.member import MemberMetrics
 from trimaran.order import Role, SnapshotMeta
@@ -41,6 +43,7 @@ from trimaran.runtime.auth import AuthProviders, ClosedProviders, OpenedPlugins,
 from trimaran.runtime.config import NEW, NodeConfig
 from trimaran.runtime.exchange import Exchange
 from trimaran.runtime.figures import node_figures
+from trimaran.runtime.identity import REPLACE_ADVICE, Identity, new_incarnation, write_identity
 from trimaran.runtime.own_certificates import with_own_certificates
 from trimaran.runtime.peers import Peers
 from trimaran.runtime.persistence import Persistence, SnapshotContent
@@ -57,6 +60,11 @@ from trimaran.state.membership import MemberInfo, Membership
 
 #: How long a stop waits until the last proposals (lease checkpoints) are written, in seconds.
 _STOP_S = 5.0
+#: For members whose histories differ. The majority is not always right: one member may have the only copy of a write.
+_SPLIT_ADVICE = (
+    "do not delete any data directory, because it may hold the only copy of acknowledged writes. Copy them, compare the "
+    "members, and see docs/disaster-recovery.md"
+)
 
 
 class NodeError(Exception):
@@ -115,6 +123,7 @@ class Node:
         self.corruption.on_round = self._compared
         self.versions = VersionKeeper(member)
         self.versions.on_change = lambda version: log.info("cluster_version", version=str(version))
+        self.writes = WriteMonitor(member, self._writes_changed)
 
     @property
     def metrics(self) -> MemberMetrics:
@@ -146,13 +155,14 @@ class Node:
             return False, "RAFT NO LEADER"
         if member.machine.alarms.no_space:
             return False, "ALARM NOSPACE"
-        return True, ""
+        return not self.writes.problem, self.writes.problem
 
     def condition(self) -> Condition:
         member = self.member
         active = sorted({alarm for alarm, _ in member.machine.alarms.active()})
         stopped = "" if member.stopped is None else member.stopped.text
-        return Condition([AlarmType.Name(alarm) for alarm in active], member.has_leader, member.is_learner, stopped)
+        alarms = [AlarmType.Name(alarm) for alarm in active]
+        return Condition(alarms, member.has_leader, member.is_learner, stopped, self.writes.problem)
 
     def figures(self) -> Sequence[Family]:
         return node_figures(self)
@@ -278,6 +288,26 @@ class Node:
         if self._publication is not None:
             self._publication.again()
 
+    def data_lost(self, reason: str) -> None:
+        """Stop at once: a vote of this member could elect a leader that lacks acknowledged writes."""
+        if self._fail(NodeError(f"member {self.member.id:x} has lost its data ({reason}): {REPLACE_ADVICE}")):
+            self.log.error("data_lost", reason=reason, next_step=REPLACE_ADVICE)
+            self._disown_data()
+
+    def _disown_data(self) -> None:
+        """An outdated copy of the data still has the right incarnation. With another, later starts are refused too."""
+        member, data_dir = self.member, self._stores.data_dir
+        if data_dir is None:
+            return
+        try:
+            write_identity(data_dir.path, Identity(member.id, member.cluster_id), new_incarnation(member.random))
+        except OSError as error:
+            self.log.error("data_dir_not_marked", error=str(error), next_step="do not start this member again")
+
+    def diverged(self, reason: str) -> None:
+        if self._fail(NodeError(f"member {self.member.id:x} and its leader have diverged ({reason}): {_SPLIT_ADVICE}")):
+            self.log.error("diverged", reason=reason, next_step=_SPLIT_ADVICE)
+
     def order_failed(self, error: Exception) -> None:
         if self._fail(NodeError(f"the order of entries failed, so this member stops: {error}"), error):
             self.log.error("order_failed", error=repr(error))
@@ -306,15 +336,15 @@ class Node:
         self._removal_said = True
         self.member.removed = True
         self.log.warning(
-            "removed", reason=why, next_step="remove the data directory; to return, add it again (`member add`)"
+            "removed", reason=why, next_step="move the data directory aside; to return, add it again (`member add`)"
         )
         self.member.timers.call_after(self.config.election_timeout_s, self._stop_removed)
 
     def _stop_removed(self) -> None:
         self._fail(
             NodeRemovedError(
-                f"member {self.member.id:x} has been permanently removed from the cluster, so it stops: remove its data "
-                f"directory {self.config.data_dir}; to return, it must be added again, with `member add`"
+                f"member {self.member.id:x} has been permanently removed from the cluster, so it stops: move its data "
+                f"directory {self.config.data_dir} aside; to return, it must be added again, with `member add`"
             )
         )
 
@@ -327,6 +357,17 @@ class Node:
         if role is not Role.LEADER:
             self.slowness.forget_all()
 
+    def _writes_changed(self, problem: str) -> None:
+        if problem:
+            where = (
+                "the disks and the links between members"
+                if self.member.consensus is not None
+                else "the shared log and its standbys"
+            )
+            self.log.error("writes_stalled", reason=problem, next_step=f"check {where}")
+        else:
+            self.log.info("writes_resumed")
+
     def _compared(self, comparison: Comparison) -> None:
         shown = {
             "revision": comparison.revision,
@@ -337,7 +378,7 @@ class Node:
             self.log.error(
                 "members_differ",
                 corrupt=corrupt,
-                next_step="stop them, remove their data, and let them join again",
+                next_step=_SPLIT_ADVICE,
                 **shown,
             )
         else:
@@ -374,7 +415,7 @@ class Node:
         if isinstance(comparison, Comparison) and self.member.id in comparison.corrupt:
             raise NodeError(
                 f"member {self.member.id:x} has other data than the others at revision {comparison.revision}: "
-                f"remove it from the cluster, remove {self.config.data_dir}, and add it again"
+                f"{_SPLIT_ADVICE}"
             )
 
     def use_auth(self, opened: OpenedPlugins | PluginError) -> None:
@@ -506,6 +547,9 @@ async def _running(
             fresh = member.machine.applied_index == 0 or member.consensus is None
             node = Node(config, stores, member, peers, log)
             begin_duties(member, node.corruption, node.versions)
+            node.writes.start()
+            if peers.incarnation:
+                record_incarnation(member, peers.incarnation, lambda: log.info("incarnation_recorded"))
             try:
                 node.use_auth(auth)
                 if config.listen_client_urls:

@@ -4,7 +4,7 @@ peers.
 Owns the transports, when and where to dial, which messages are dropped while a peer cannot be reached, and which links
 are accepted. Of a message it knows only sender and receiver.
 Invariants: a message reaches the member only over an accepted link of its sender; queues for peers are bounded; links
-of removed members are closed.
+of removed members and of other incarnations are closed.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from trimaran.hooks.transport import (
 )
 from trimaran.member.peer_rpc import PeerRpc
 from trimaran.metrics.peer import PeerMetrics
-from trimaran.order import Message, ProtocolError
+from trimaran.order import LogDivergedError, LogLostError, Message, ProtocolError
 from trimaran.runtime.config import ConfigError, NodeConfig
 from trimaran.runtime.greeting import Greeting, GreetingAnswer, Purpose, decode_greeting, judge_greeting
 from trimaran.runtime.signal import Signal
@@ -74,6 +74,10 @@ class OutdatedError(Exception):
     """The cluster's log has entries that this member's build does not understand."""
 
 
+class DataLostError(LinkError):
+    """The other members know this one with other data: it has lost its votes and entries."""
+
+
 class Inbox(Protocol):
     """The node, as its links see it. Nothing here is called before `Peers.attach`."""
 
@@ -105,6 +109,14 @@ class Inbox(Protocol):
 
     def not_understood(self, reason: str) -> None: ...
 
+    def data_lost(self, reason: str) -> None:
+        """This member lacks votes or entries that the others count on."""
+        ...
+
+    def diverged(self, reason: str) -> None:
+        """This member has committed entries that its leader lacks."""
+        ...
+
     def roster(self) -> bytes:
         """The answer to a member that wants to join: cluster and members (join.py)."""
         ...
@@ -124,6 +136,8 @@ class Peers:
         self._known: list[Known] = [Known(known.member, canonical(known.url)) for known in initial]
         self._inbox: Inbox | None = None
         self._own = self._cluster = 0
+        #: That of this member's data; the start sets it.
+        self.incarnation = 0
         #: A link without any answer for this long is closed and dialed again.
         self.patience_s = 2 * config.election_timeout_s
         self._peers: dict[int, _Peer] = {}
@@ -131,7 +145,7 @@ class Peers:
         self._not_urgent = Signal()
         #: By member id, for every member that was ever connected.
         self.metrics: dict[int, PeerMetrics] = {}
-        self._accepted: dict[int, list[trio.CancelScope]] = {}
+        self._accepted: dict[trio.CancelScope, Greeting] = {}
         self._nursery: trio.Nursery | None = None
         self._transports: dict[str, Transport] = {}
         self._refusals: dict[tuple[int, str], float] = {}
@@ -200,7 +214,10 @@ class Peers:
     # The members.
 
     def follow(self, members: Sequence[MemberInfo], removed: Callable[[int], bool]) -> None:
-        """Dial exactly these members from now on. Close incoming links of members for which `removed` is true."""
+        """Dial exactly these members from now on.
+
+        Close incoming links of members for which `removed` is true, and those of other incarnations.
+        """
         self._known = [Known(member.id, canonical(url)) for member in members for url in member.peer_urls]
         others = {member.id: member.peer_urls for member in members if member.id != self._own}
         for gone in [id for id in self._peers if id not in others]:
@@ -212,10 +229,10 @@ class Peers:
                 self._begin(peer)
             else:
                 peer.urls = urls
-        for id, scopes in self._accepted.items():
-            if removed(id):
-                for scope in scopes:
-                    scope.cancel()
+        incarnations = {member.id: member.incarnation for member in members}
+        for scope, greeting in self._accepted.items():
+            if removed(greeting.sender) or incarnations.get(greeting.sender, 0) not in (0, greeting.incarnation):
+                scope.cancel()
 
     def send(self, to: int, message: Message | PeerRpc, *, urgent: bool = True) -> None:
         """Queue a message for the next `flush`. It is dropped if the peer is not connected or its queue is full.
@@ -298,7 +315,7 @@ class Peers:
         raise failure
 
     def greeting(self, purpose: Purpose, to: int) -> Greeting:
-        return Greeting(purpose, self._cluster, self._own, to)
+        return Greeting(purpose, self._cluster, self._own, to, incarnation=self.incarnation)
 
     # Links that others dial.
 
@@ -322,14 +339,11 @@ class Peers:
         if greeting.sender in self._peers:
             self._peers[greeting.sender].nudge()
         with trio.CancelScope() as scope:
-            scopes = self._accepted.setdefault(greeting.sender, [])
-            scopes.append(scope)
+            self._accepted[scope] = greeting
             try:
                 await self._listen(link, greeting, inbox)
             finally:
-                scopes.remove(scope)
-                if not scopes:
-                    self._accepted.pop(greeting.sender, None)
+                del self._accepted[scope]
 
     async def _listen(self, link: Link, greeting: Greeting, inbox: Inbox) -> None:
         if greeting.purpose is Purpose.SNAPSHOT:
@@ -352,6 +366,10 @@ class Peers:
                 if message.sender != greeting.sender or message.to != self._own:
                     raise ProtocolError(f"this link received a message from {message.sender:x} to {message.to:x}")
                 inbox.deliver(message)
+        except LogLostError as error:
+            inbox.data_lost(str(error))
+        except LogDivergedError as error:
+            inbox.diverged(str(error))
         except (ValueError, ProtocolError) as error:
             self.meters_of(greeting.sender).receive_failures += 1
             self._log.warning("peer_misbehaved", remote=link.remote, peer=f"{greeting.sender:x}", reason=str(error))
@@ -384,6 +402,10 @@ class Peers:
     def removed(self, error: RemovedError) -> None:
         assert self._inbox is not None
         self._inbox.removed(str(error))
+
+    def data_lost(self, error: DataLostError) -> None:
+        assert self._inbox is not None
+        self._inbox.data_lost(str(error))
 
     def outdated(self, error: OutdatedError) -> None:
         assert self._inbox is not None
@@ -461,6 +483,8 @@ class _Peer:
                     link = await self._peers.dial(url, self._peers.greeting(Purpose.MESSAGES, self.id))
                     wait_s, told = REDIAL_S, ""
                     await self._keep(link, url)
+                except DataLostError as error:
+                    self._peers.data_lost(error)
                 except LinkError as error:
                     # Report each reason once: a peer that is down is dialed many times.
                     if str(error) != told:
@@ -542,6 +566,8 @@ async def _hear_verdict(link: Link) -> bytes:
         raise RemovedError(said.decode("utf-8", "replace"))
     if verdict == GreetingAnswer.OUTDATED:
         raise OutdatedError(said.decode("utf-8", "replace"))
+    if verdict == GreetingAnswer.DATA_LOST:
+        raise DataLostError(said.decode("utf-8", "replace"))
     if verdict != GreetingAnswer.WELCOME:
         raise LinkError(f"{link.remote} refuses this member: {said.decode('utf-8', 'replace')}")
     return said

@@ -22,6 +22,7 @@ from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision
 from trimaran.order import ConfState, HardState
 from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.identity import Identity, write_identity
 from trimaran.runtime.new_directory import NewDirectory, check_target
 from trimaran.runtime.revision_bump import compacted_at, read_bumped
 from trimaran.runtime.snapshot_file import Pairs, RestoreError, check_kind, read_snapshot, verify_hash
@@ -42,6 +43,7 @@ OWN_META = frozenset(
         membership.CLUSTER_ID_KEY,
         meta.APPLIED_KEY,
         meta.CONF_STATE_KEY,
+        meta.LEADER_SEQUENCE_KEY,
         cluster_version.VERSION_KEY,
         cluster_version.TARGET_KEY,
     }
@@ -120,7 +122,10 @@ async def _fill(source: Path, config: NodeConfig, plugins: Plugins, bump: int) -
                 f"there is data already ({stores.summary}): choose another place in the plugin's options"
             )
         with source.open("rb") as file:
-            return _install(stores, file, config, bump)
+            restored = _install(stores, file, config, bump)
+        # So that a start notices if this data is gone, or if the storage's options name another place.
+        write_identity(config.data_dir, Identity(restored.member_id, restored.cluster_id))
+        return restored
     finally:
         with trio.CancelScope(shield=True):
             await stores.close()

@@ -28,9 +28,16 @@ from trimaran.member.services import all_methods, served_paths
 from trimaran.member.version import api_version
 from trimaran.member.version_keeper import VersionKeeper
 from trimaran.runtime.config import EXISTING, ConfigError, NodeConfig
-from trimaran.runtime.identity import Identity, read_identity, write_identity
+from trimaran.runtime.identity import (
+    REPLACE_ADVICE,
+    Identity,
+    new_incarnation,
+    read_identity,
+    read_incarnation,
+    write_identity,
+)
 from trimaran.runtime.install import settle
-from trimaran.runtime.join import ask_members, find_cluster, place_in
+from trimaran.runtime.join import ask_each_member, find_cluster, place_in
 from trimaran.runtime.new_cluster import alone
 from trimaran.runtime.peers import Peers
 from trimaran.runtime.stores import Stores, StoreWork
@@ -60,11 +67,14 @@ async def start_member(
         raise StorageForeignError(f"{config.data_dir}: {reason}")
     if machine.members.cluster_id == 0:
         _check_empty(contents)
+        peers.incarnation = new_incarnation(random)
         own_id = await _begin(config, stores, peers, machine, log)
     else:
         own_id = _own_id(config, stores, machine)
         contents = await stores.log_worker.run(lambda: settle(stores, contents, machine))
     check_contents(contents, machine)
+    if not peers.incarnation:
+        peers.incarnation = _own_incarnation(config, stores, machine, own_id, random)
     if config.force_new_cluster:
         contents = await stores.log_worker.run(lambda: alone(stores.log, contents, machine, own_id))
         log.warning(
@@ -182,7 +192,7 @@ async def _begin(config: NodeConfig, stores: Stores, peers: Peers, machine: Mach
     if len(initial) > 1:
         await _check_not_here_before(peers, own, cluster, initial, log)
     await stores.state_worker.run(lambda: bootstrap(machine, stores.state, initial, cluster))
-    _remember(stores, Identity(own.id, cluster))
+    _remember(stores, Identity(own.id, cluster), peers.incarnation)
     log.info("bootstrapped", cluster_id=f"{cluster:x}", member_id=f"{own.id:x}", members=len(initial))
     return own.id
 
@@ -199,11 +209,8 @@ async def _join(
     roster = await find_cluster(peers, others, log)
     own = place_in(roster, wanted, config.name)
     if own.published:
-        raise ConfigError(
-            f"member {own.id:x} ({own.name}) was started before, and its data is gone: a member that has lost its "
-            "votes must not return. Remove it (`member remove`), add it again (`member add`), and start the new one"
-        )
-    _remember(stores, Identity(own.id, roster.cluster))
+        raise ConfigError(f"member {own.id:x} ({own.name}) was started before, and its data is gone: {REPLACE_ADVICE}")
+    _remember(stores, Identity(own.id, roster.cluster), peers.incarnation)
     # Not saved in a batch: the state comes with the leader's snapshot.
     machine.members.cluster_id = roster.cluster
     peers.attach_to(own.id, roster.cluster, roster.members)
@@ -216,26 +223,21 @@ async def _check_not_here_before(
 ) -> None:
     """Refuse to start a member of a new cluster if the others know it as started: it has lost its data and its votes.
 
-    At the very first start no other member may answer, so a missing answer is accepted. Raises ConfigError.
+    At the very first start no other member may answer, so a missing answer is accepted: the others check this member's
+    incarnation at every connection. This check also covers a cluster that has not recorded one. Raises ConfigError.
     Source: etcd server/etcdserver/cluster_util.go isMemberBootstrapped (behaviour).
     """
-    roster = None
-    with trio.move_on_after(_ASK_S):
-        roster = await ask_members(peers, [url for each in initial if each.id != own.id for url in each.peer_urls], log)
-    if roster is None or roster.cluster != cluster:
-        return
-    found = next((member for member in roster.members if member.id == own.id), None)
-    if found is None or found.published:
-        known = "has been removed from the cluster" if found is None else "was started before, and its data is gone"
-        raise ConfigError(
-            f"member {own.id:x} ({own.name}) {known}: to return, remove it (`member remove`) if it is still listed, "
-            "add it again (`member add`), and start it with --initial-cluster-state existing"
-        )
+    urls = [url for each in initial if each.id != own.id for url in each.peer_urls]
+    for roster in await ask_each_member(peers, urls, _ASK_S, log):
+        found = next((member for member in roster.members if member.id == own.id), None)
+        if roster.cluster == cluster and (found is None or found.published):
+            known = "has been removed from the cluster" if found is None else "was started before, and its data is gone"
+            raise ConfigError(f"member {own.id:x} ({own.name}) {known}: {REPLACE_ADVICE}")
 
 
-def _remember(stores: Stores, identity: Identity) -> None:
+def _remember(stores: Stores, identity: Identity, incarnation: int) -> None:
     if stores.data_dir is not None:
-        write_identity(stores.data_dir.path, identity)
+        write_identity(stores.data_dir.path, identity, incarnation)
 
 
 async def load_machine(stores: Stores, log: Logger) -> Machine:
@@ -266,6 +268,8 @@ async def _cut_applied(contents: LogContents, machine: Machine, stores: Stores) 
 def bootstrap(machine: Machine, state: StateStore, initial: Sequence[MemberInfo], cluster: int) -> None:
     """Write the first state of a new cluster, durably. Blocks."""
     machine.bootstrap(initial, cluster)
+    if len(initial) == 1:  # several founders may run different builds
+        machine.version.begin_at_own(machine.store.batch)
     batch = machine.take_batch()
     state.commit(batch)
     state.sync()
@@ -285,7 +289,7 @@ def _own_id(config: NodeConfig, stores: Stores, machine: Machine) -> int:
         own_id, cluster = next(m.id for m in initial if m.name == config.name), machine.members.cluster_id
     if machine.members.is_removed(own_id):
         raise StorageForeignError(
-            f"member {own_id:x} has been permanently removed from the cluster: remove {config.data_dir}; to return, it "
+            f"member {own_id:x} has been permanently removed from the cluster: move {config.data_dir} aside; to return, it "
             "must be added again, with `member add`"
         )
     if own_id not in machine.members or cluster != machine.members.cluster_id:
@@ -296,6 +300,21 @@ def _own_id(config: NodeConfig, stores: Stores, machine: Machine) -> int:
         )
     _check_not_another(config, machine, own_id)
     return own_id
+
+
+def _own_incarnation(
+    config: NodeConfig, stores: Stores, machine: Machine, own_id: int, random: MemberRandomness
+) -> int:
+    """A directory that was restored, or written by an earlier release, gets one now. Raises StorageForeignError."""
+    stored = read_incarnation(stores.data_dir.path) if stores.data_dir is not None else 0
+    own = machine.members.get(own_id)
+    recorded = own.incarnation if own is not None else 0
+    if stored and machine.members.is_other_incarnation(own_id, stored) and not config.force_new_cluster:
+        raise StorageForeignError(f"{config.data_dir} is not the current data of member {own_id:x}: {REPLACE_ADVICE}")
+    incarnation = recorded or stored or new_incarnation(random)
+    if incarnation != stored:
+        _remember(stores, Identity(own_id, machine.members.cluster_id), incarnation)
+    return incarnation
 
 
 def _check_not_another(config: NodeConfig, machine: Machine, own_id: int) -> None:

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from trimaran.api.errors import DowngradeInProcess, InvalidDowngradeTargetVersion
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.state import meta
-from trimaran.state.entry import EntryError
+from trimaran.state.entry import SINCE, EntryError, Kind
 from trimaran.state.version import VERSIONS, Version
 
 VERSION_KEY = b"cluster_version"
@@ -88,6 +88,15 @@ class ClusterVersion:
     def objection(self, version: Version) -> str:
         """Why this build cannot join a cluster at `version`; "" if it can."""
         return objection(version, self.understood)
+
+    def allows(self, kind: Kind) -> bool:
+        """Whether entries of this kind may be logged at the cluster's version."""
+        return kind not in SINCE or SINCE[kind] <= self.current
+
+    def begin_at_own(self, batch: WriteBatch) -> None:
+        """For the first state of a cluster that this member founds alone."""
+        self.current = self.own
+        batch.put(meta.BUCKET, VERSION_KEY, encode_version(self.own))
 
     def step(self, step: Step, batch: WriteBatch) -> None:
         """Apply a step. Every member decides the same; the caller has checked `objection`."""

@@ -22,6 +22,7 @@ _HEADER: Final = Struct(">BBQQH")  # version, kind, request id, auth revision, l
 _HEADER_BYTES: Final = _HEADER.size
 _EXPIRY: Final = Struct(">QI")  # term of the proposing leader, number of leases
 _LEASE_ID: Final = Struct(">q")
+_LEADER_ONLY: Final = Struct(">QQB")  # term of the proposing leader, sequence number, kind
 
 
 class EntryError(ValueError):
@@ -50,6 +51,8 @@ class Kind(IntEnum):
     DOWNGRADE = 13  # the target version, encoded; 0.0.0 cancels the downgrade
     ARRIVE = 14  # Member: ID, name, clientURLs; only in a shared log, which has had this kind from the start
     DEPART = 15  # MemberRemoveRequest; as ARRIVE
+    LEADER_ONLY = 16  # encode_leader_only
+    INCARNATION = 17  # Member: ID, incarnation
     AUTH_ENABLE = 64  # AuthEnableRequest
     AUTH_DISABLE = 65  # AuthDisableRequest
     USER_ADD = 66  # AuthUserAddRequest with the hash instead of the password
@@ -77,7 +80,10 @@ class LoggedRequest:
 
 
 #: The first version that has a kind, for kinds newer than the first of VERSIONS.
-SINCE: Final[dict[Kind, Version]] = {}
+SINCE: Final[dict[Kind, Version]] = {
+    Kind.LEADER_ONLY: Version(3, 7, 1),
+    Kind.INCARNATION: Version(3, 7, 1),
+}
 
 _KINDS: Final[dict[int, Kind]] = {int(kind): kind for kind in Kind}
 
@@ -108,6 +114,22 @@ def request_id_of(payload: bytes) -> int:
     if len(payload) < _HEADER_BYTES:
         raise EntryError(f"entry of {len(payload)} bytes, shorter than its header of {_HEADER_BYTES}")
     return int(_HEADER.unpack_from(payload)[2])
+
+
+def encode_leader_only(term: int, sequence: int, kind: Kind, body: bytes) -> bytes:
+    """Body of LEADER_ONLY: a request that takes effect only in `term`, and not after one with a higher `sequence`."""
+    return _LEADER_ONLY.pack(term, sequence, kind) + body
+
+
+def decode_leader_only(body: bytes) -> tuple[int, int, Kind, bytes]:
+    """(term, sequence, kind, body). Raises EntryError."""
+    if len(body) < _LEADER_ONLY.size:
+        raise EntryError(f"leader's request of {len(body)} bytes, shorter than its header of {_LEADER_ONLY.size}")
+    term, sequence, number = _LEADER_ONLY.unpack_from(body)
+    kind = _KINDS.get(number)
+    if kind is None:
+        raise UnknownKindError(f"entry of unknown kind {number}: upgrade this member")
+    return term, sequence, kind, body[_LEADER_ONLY.size :]
 
 
 def encode_expiry(term: int, leases: Sequence[int]) -> bytes:

@@ -39,7 +39,13 @@ _VERSION: Final[Sequence[_Pair]] = ((b"storageVersion", b"3.6.0"),)
 _EMPTY_BUCKETS: Final = (b"cluster", b"members", b"members_removed")
 _LEFT_BEHIND = frozenset({membership.MEMBERS_BUCKET, membership.REMOVED_BUCKET})
 _LEFT_BEHIND_META = frozenset(
-    {membership.CLUSTER_ID_KEY, meta.INSTALLED_KEY, cluster_version.VERSION_KEY, cluster_version.TARGET_KEY}
+    {
+        membership.CLUSTER_ID_KEY,
+        meta.INSTALLED_KEY,
+        meta.LEADER_SEQUENCE_KEY,
+        cluster_version.VERSION_KEY,
+        cluster_version.TARGET_KEY,
+    }
 )
 
 

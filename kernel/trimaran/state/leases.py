@@ -63,6 +63,7 @@ class Lease:
     __slots__ = (
         "checkpoint_at",
         "checkpoint_due",
+        "checkpoint_sequence",
         "checkpointing",
         "clearing",
         "expiry",
@@ -85,6 +86,8 @@ class Lease:
         self.checkpoint_due = math.inf
         #: A checkpoint was returned and is not applied yet. A renewal must come after it in the log.
         self.checkpointing = False
+        #: The sequence number of the entry with the newest checkpoint. Earlier entries do not end `checkpointing`.
+        self.checkpoint_sequence = 0
         #: A renewal waits until its checkpoint is cleared. No new checkpoint may be taken before that.
         self.clearing = False
 
@@ -125,6 +128,9 @@ class Lessor:
     def get(self, lease: int) -> Lease | None:
         return self._leases.get(lease)
 
+    def all(self) -> Iterable[Lease]:
+        return self._leases.values()
+
     def lease_of(self, key: bytes) -> int:
         """The lease of a key, 0 for none."""
         return self._lease_of.get(key, 0)
@@ -157,13 +163,14 @@ class Lessor:
         assert not dropped.keys, f"lease {lease:x} dropped while {len(dropped.keys or ())} keys are attached to it"
         batch.delete(BUCKET, _KEY.pack(lease & _ID_MASK))
 
-    def checkpoint(self, lease: int, remaining: int, batch: WriteBatch) -> None:
-        """Store a remaining TTL. Ignored if the lease does not exist any more."""
+    def checkpoint(self, lease: int, remaining: int, batch: WriteBatch, sequence: int = 0) -> None:
+        """Store a remaining TTL, from the entry with this sequence number, if any. Ignored for an unknown lease."""
         found = self._leases.get(lease)
         if found is None:
             return
         found.remaining = remaining
-        found.checkpointing = False
+        if not 0 < sequence < found.checkpoint_sequence:
+            found.checkpointing = False
         if remaining == 0:
             found.clearing = False
         _store(found, batch)
@@ -206,6 +213,7 @@ class Lessor:
         self._checkpoints = []
         for lease in self._leases.values():
             lease.checkpointing = lease.clearing = False
+            lease.checkpoint_sequence = 0
             lease.expiry = lease.expiry_due = self.now + extend_s + (lease.remaining or lease.ttl)
             lease.checkpoint_at = lease.checkpoint_due = self.now + _checkpoint_interval(lease)
             self._expiries.append((lease.expiry, lease.id))
@@ -272,8 +280,8 @@ class Lessor:
             heappush(self._expiries, (lease.expiry_due, lease_id))
         return found
 
-    def due_checkpoints(self, limit: int) -> list[Checkpoint]:
-        """Up to `limit` due checkpoints, to be proposed in one LEASE_CHECKPOINT. O(log n) each.
+    def due_checkpoints(self, limit: int, sequence: int = 0) -> list[Checkpoint]:
+        """Up to `limit` due checkpoints, to be proposed in one LEASE_CHECKPOINT with this sequence number. O(log n) each.
 
         Propose them before any proposal that results from a later call of `renew`.
         """
@@ -284,7 +292,7 @@ class Lessor:
             if lease is None or lease.checkpoint_due != due:
                 continue
             if lease.checkpoint_at <= self.now:
-                checkpoint = self._take_checkpoint(lease)
+                checkpoint = self._take_checkpoint(lease, sequence)
                 if checkpoint is not None:
                     found.append(checkpoint)
                 lease.checkpoint_at = self.now + _checkpoint_interval(lease)
@@ -292,11 +300,11 @@ class Lessor:
             heappush(self._checkpoints, (lease.checkpoint_due, lease_id))
         return found
 
-    def checkpoint_all(self) -> list[Checkpoint]:
+    def checkpoint_all(self, sequence: int = 0) -> list[Checkpoint]:
         """A checkpoint of every lease that has used some of its TTL: for a leader that is about to stop. O(n)."""
         if not self.primary:
             return []
-        taken = (self._take_checkpoint(lease) for lease in self._leases.values())
+        taken = (self._take_checkpoint(lease, sequence) for lease in self._leases.values())
         return [checkpoint for checkpoint in taken if checkpoint is not None]
 
     def next_due(self) -> float:
@@ -305,13 +313,14 @@ class Lessor:
         checkpoint = self._checkpoints[0][0] if self._checkpoints else math.inf
         return min(expiry, checkpoint)
 
-    def _take_checkpoint(self, lease: Lease) -> Checkpoint | None:
+    def _take_checkpoint(self, lease: Lease, sequence: int) -> Checkpoint | None:
         if lease.clearing or lease.expiry <= self.now:
             return None
         remaining = math.ceil(lease.expiry - self.now)
         if remaining >= (lease.remaining or lease.ttl):
             return None
         lease.checkpointing = True
+        lease.checkpoint_sequence = sequence
         return Checkpoint(lease.id, remaining)
 
     def _refresh(self, lease: Lease) -> None:

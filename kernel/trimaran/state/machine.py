@@ -4,7 +4,8 @@ Owns the order of effects within an entry, and their changes in the write batch.
 waiting requests; of the storage it knows only a read view.
 Invariants: entries are applied in index order without a gap; the state after entry n, and every outcome, depends only
 on the entries up to n (no clock, no randomness, no iteration over a set, no difference between members); a batch
-contains the applied index of the state that it completes; a refused request changes only that index.
+contains the applied index of the state that it completes; a refused request changes only that index, and for a
+leader's request the sequence number.
 Source: etcd server/etcdserver/apply/ (behaviour).
 """
 
@@ -17,7 +18,7 @@ from typing import Final, Protocol
 from google.protobuf.message import DecodeError
 
 from trimaran.api import messages as pb
-from trimaran.api.errors import ApiError, Compacted, FutureRev, LeaseNotFound
+from trimaran.api.errors import ApiError, Compacted, FutureRev, LeaderChanged, LeaseNotFound
 from trimaran.api.put import parse_put
 from trimaran.api.transaction import parse_transaction
 from trimaran.metrics.member import MemberMetrics
@@ -33,7 +34,7 @@ from trimaran.state.alarms import Alarms
 from trimaran.state.auth import AuthState, Who
 from trimaran.state.cluster_version import NO_VERSION, ClusterVersion, decode_step, decode_version
 from trimaran.state.cost import txn_cost
-from trimaran.state.entry import EntryError, Kind, LoggedRequest, decode_entry, decode_expiry
+from trimaran.state.entry import EntryError, Kind, LoggedRequest, decode_entry, decode_expiry, decode_leader_only
 from trimaran.state.leases import Lessor
 from trimaran.state.membership import ChangeKind, MemberChange, MemberInfo, Membership, decode_change, member_info
 
@@ -77,6 +78,8 @@ class Machine:
         self.conf_state = ConfState()
         self.applied_index = 0
         self.applied_term = 0
+        #: The sequence number of the last LEADER_ONLY entry that took effect.
+        self.leader_sequence = 0
         self._recorded_index = 0
         self._changes: list[WriteTxn] = []
         self._compactions: deque[Compaction] = deque()
@@ -96,6 +99,8 @@ class Machine:
             Kind.DOWNGRADE: self._downgrade,
             Kind.ARRIVE: self._arrive,
             Kind.DEPART: self._depart,
+            Kind.LEADER_ONLY: self._leader_only,
+            Kind.INCARNATION: self._incarnation,
         } | {kind: self._auth for kind in Kind if 64 <= kind < 128}
 
     @property
@@ -145,6 +150,9 @@ class Machine:
         conf = self._view.get(meta.BUCKET, meta.CONF_STATE_KEY)
         if conf is not None:
             self.conf_state = meta.decode_conf_state(conf)
+        sequence = self._view.get(meta.BUCKET, meta.LEADER_SEQUENCE_KEY)
+        if sequence is not None:
+            self.leader_sequence = meta.decode_sequence(sequence)
 
     def bootstrap(self, members: Iterable[MemberInfo], cluster_id: int) -> None:
         """Write the common first state of all initial members, before any entry. Then take and commit the batch."""
@@ -166,7 +174,7 @@ class Machine:
             self._step_to(index, term)
             return Outcome(self.store.revision, b"")
         request = decode_entry(payload)
-        self._check_understood(request)
+        self._check_understood(request, term)
         self._step_to(index, term)
         handler = self._handlers[request.kind]
         try:
@@ -178,15 +186,20 @@ class Machine:
             raise EntryError(text) from malformed
         return Outcome(self.store.revision, body, None, request.request_id)
 
-    def _check_understood(self, request: LoggedRequest) -> None:
+    def _check_understood(self, request: LoggedRequest, entry_term: int) -> None:
         """Called before the entry has any effect: a step to a version that this build does not support stops the
         member.
 
         Raises EntryError. Entries of that version come only after the step.
         """
-        if request.kind is not Kind.CLUSTER_VERSION:
+        kind, body = request.kind, request.body
+        if kind is Kind.LEADER_ONLY:
+            term, sequence, kind, body = decode_leader_only(body)
+            if self._is_stale(term, sequence, entry_term):
+                return
+        if kind is not Kind.CLUSTER_VERSION:
             return
-        step = decode_step(request.body)
+        step = decode_step(body)
         if step.before == self.version.current and (reason := self.version.objection(step.after)):
             raise EntryError(reason)
 
@@ -372,8 +385,21 @@ class Machine:
 
     def _lease_checkpoint(self, logged: LoggedRequest, _answered: bool) -> bytes:
         for checkpoint in pb.LeaseCheckpointRequest.FromString(logged.body).checkpoints:
-            self.lessor.checkpoint(checkpoint.ID, checkpoint.remaining_TTL, self.store.batch)
+            self.lessor.checkpoint(checkpoint.ID, checkpoint.remaining_TTL, self.store.batch, self.leader_sequence)
         return b""
+
+    def _leader_only(self, logged: LoggedRequest, answered: bool) -> bytes:
+        term, sequence, kind, body = decode_leader_only(logged.body)
+        if self._is_stale(term, sequence, self.applied_term):
+            raise LeaderChanged
+        self.leader_sequence = sequence
+        self.store.batch.put(meta.BUCKET, meta.LEADER_SEQUENCE_KEY, meta.encode_sequence(sequence))
+        inner = LoggedRequest(kind, logged.request_id, logged.user, logged.auth_revision, body)
+        return self._handlers[kind](inner, answered)
+
+    def _is_stale(self, term: int, sequence: int, entry_term: int) -> bool:
+        """Whether a leader's request reached the log after its term, a later request, or a downgrade."""
+        return term != entry_term or sequence <= self.leader_sequence or not self.version.allows(Kind.LEADER_ONLY)
 
     def _alarm(self, logged: LoggedRequest, _answered: bool) -> bytes:
         self.auth.check_root(_who(logged))
@@ -383,6 +409,12 @@ class Machine:
         error = self.members.publish(member_info(pb.Member.FromString(logged.body)), self.store.batch)
         if error is not None:
             raise error
+        return b""
+
+    def _incarnation(self, logged: LoggedRequest, _answered: bool) -> bytes:
+        member = pb.Member.FromString(logged.body)
+        if self.version.allows(Kind.INCARNATION):  # a downgrade may have overtaken it
+            self.members.record_incarnation(member.ID, member.incarnation, self.store.batch)
         return b""
 
     def _arrive(self, logged: LoggedRequest, _answered: bool) -> bytes:
@@ -403,6 +435,12 @@ class Machine:
 
     def _cluster_version(self, logged: LoggedRequest, _answered: bool) -> bytes:
         self.version.step(decode_step(logged.body), self.store.batch)
+        # After a downgrade, the state must have nothing that older builds do not know.
+        if not self.version.allows(Kind.INCARNATION):
+            self.members.forget_incarnations(self.store.batch)
+        if not self.version.allows(Kind.LEADER_ONLY):
+            self.leader_sequence = 0
+            self.store.batch.delete(meta.BUCKET, meta.LEADER_SEQUENCE_KEY)
         return b""
 
     def _downgrade(self, logged: LoggedRequest, _answered: bool) -> bytes:

@@ -2,8 +2,8 @@
 
 Owns the buckets "members" and "removed_members" and the keys of "meta" named below. Raft's own view (voters, learners,
 joint halves) is a ConfState, stored beside it. `judge` refuses changes that would make the two differ.
-Invariants: the id of a removed member is never used again; no two members share a peer URL. The apply loop is the only
-writer.
+Invariants: the id of a removed member is never used again; no two members share a peer URL; a member's first
+recorded incarnation is its only one. The apply loop is the only writer.
 Source: etcd server/etcdserver/api/membership/{member,cluster}.go (behaviour).
 """
 
@@ -41,7 +41,8 @@ _CHANGE_VERSION: Final = 1
 class MemberInfo(NamedTuple):
     """One member. It has no name until it has started and published itself.
 
-    `policy` applies while it is a learner; `published` is true once it has started.
+    `policy` applies while it is a learner; `published` is true once it has started. `incarnation` identifies the copy
+    of its data that has voted and acknowledged entries; 0 until it is recorded.
     """
 
     id: int
@@ -51,6 +52,7 @@ class MemberInfo(NamedTuple):
     is_learner: bool = False
     policy: LearnerPolicy = MANUAL
     published: bool = False
+    incarnation: int = 0
 
     def message(self) -> pb.Member:
         """The message for clients: etcd's fields; trimaran's own fields only if they are set."""
@@ -71,6 +73,7 @@ class MemberInfo(NamedTuple):
         """The complete message, for storage and other members."""
         made = self.message()
         made.published = self.published
+        made.incarnation = self.incarnation
         return made
 
 
@@ -83,6 +86,7 @@ def member_info(message: pb.Member) -> MemberInfo:
         message.isLearner,
         learner_policy(message),
         message.published,
+        message.incarnation,
     )
 
 
@@ -168,6 +172,11 @@ class Membership:
 
     def is_removed(self, member: int) -> bool:
         return member in self._removed
+
+    def is_other_incarnation(self, member: int, incarnation: int) -> bool:
+        """Whether the member is known to have run with other data than that of this incarnation."""
+        known = self._members.get(member)
+        return known is not None and known.incarnation not in (0, incarnation)
 
     def all(self) -> list[MemberInfo]:
         """Members by ascending id."""
@@ -260,6 +269,18 @@ class Membership:
         if told != known:
             self._put(told, batch)
         return None
+
+    def record_incarnation(self, member: int, incarnation: int, batch: WriteBatch) -> None:
+        """Ignored if the member is unknown, or already has one."""
+        known = self._members.get(member)
+        if known is not None and not known.incarnation:
+            self._put(known._replace(incarnation=incarnation), batch)
+
+    def forget_incarnations(self, batch: WriteBatch) -> None:
+        """For a downgrade: older builds would drop them on some members only."""
+        for member in self.all():
+            if member.incarnation:
+                self._put(member._replace(incarnation=0), batch)
 
     def judge_update(self, member: int, peer_urls: Iterable[str]) -> ApiError | None:
         if member not in self._members:

@@ -1,6 +1,6 @@
 """The state machine's position in the log: the last applied entry, and the configuration at that point.
 
-Owns three keys of bucket "meta" and their layout. They are written in the same batch as the data they describe.
+Owns the keys of bucket "meta" named below, and their layout. They are written in the same batch as the data they describe.
 """
 
 from __future__ import annotations
@@ -14,6 +14,8 @@ APPLIED_KEY = b"applied"
 CONF_STATE_KEY = b"conf_state"
 #: The log position of the last installed snapshot from a peer; same layout as APPLIED_KEY.
 INSTALLED_KEY = b"installed"
+#: The sequence number of the last LEADER_ONLY entry that took effect.
+LEADER_SEQUENCE_KEY = b"leader_sequence"
 
 _APPLIED = Struct(">QQ")  # index, term
 _CONF_HEAD = Struct(">BBHHHH")  # version, auto_leave, voters, learners, voters_outgoing, learners_next
@@ -28,6 +30,14 @@ def encode_applied(index: int, term: int) -> bytes:
 def decode_applied(value: bytes) -> tuple[int, int]:
     index, term = _APPLIED.unpack(value)
     return index, term
+
+
+def encode_sequence(sequence: int) -> bytes:
+    return _ID.pack(sequence)
+
+
+def decode_sequence(value: bytes) -> int:
+    return int(_ID.unpack(value)[0])
 
 
 def encode_conf_state(conf: ConfState) -> bytes:

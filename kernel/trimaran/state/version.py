@@ -31,8 +31,8 @@ class Version(NamedTuple):
         return str(self) if self.level else f"{self.major}.{self.minor}"
 
 
-#: The versions that this build supports, ascending. A new cluster is at the first one until it decides.
-VERSIONS: Final = (Version(3, 7, 0),)
+#: The versions that this build supports, ascending. Several founding members begin at the first one.
+VERSIONS: Final = (Version(3, 7, 0), Version(3, 7, 1))
 
 
 def parse_version(text: str) -> Version | None:

@@ -188,7 +188,7 @@ def wants_leader(call: Call) -> bool:
 
 
 def require_leader(member: Member, call: Call) -> None:
-    if not member.has_leader and wants_leader(call):
+    if not member.has_leader and wants_leader(call) and not member.expects_leader:
         raise errors.NoLeader()
 
 
@@ -251,6 +251,22 @@ def writable(call: Call) -> Wait:
 def called_at_leader(member: Member, method: PeerMethod, body: bytes) -> Wait:
     """Call the leader and wait for its answer: bytes, or an ApiError."""
     return lambda resume: member.peer_rpcs.call_leader(method, body, resume)
+
+
+def ask_any_leader(member: Member, method: PeerMethod, body: bytes) -> Generator[Wait, Any, bytes]:
+    """Call the leader, and its successor if leadership changes, until the request timeout. Raises ApiError.
+
+    Only for requests that may be repeated.
+    """
+    deadline = member.deadline()
+    while True:
+        result: bytes | ApiError = yield called_at_leader(member, method, body)
+        if not isinstance(result, ApiError):
+            return result
+        leader_gone = isinstance(result, (errors.NoLeader, errors.LeaderChanged, errors.Stopped))
+        if not leader_gone or member.stopped is not None or member.timers.now >= deadline:
+            raise result
+        yield later(member, 0.0)  # the next tick
 
 
 def serve_peers(member: Member, method: PeerMethod, steps: Callable[[bytes], Generator[Wait, Any, bytes]]) -> None:

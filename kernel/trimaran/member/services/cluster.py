@@ -143,22 +143,28 @@ class ClusterService:
     def _change(self, change: MemberChange, reply: Callable[[], None]) -> Steps:
         """Let the leader make the change, and answer once it has taken effect here too."""
         member = self._member
+        leader = member.order.leader
         result: bytes | ApiError = yield called_at_leader(member, PeerMethod.MEMBER_CHANGE, change.encode())
-        if isinstance(result, ApiError):
+        removal = change.kind is ChangeKind.REMOVE
+        if isinstance(result, errors.LeaderChanged) and removal and change.member.id == leader:
+            # A leader leaves its own removal for its successor to commit.
+            yield from self._until(lambda: member.machine.members.is_removed(leader))
+        elif isinstance(result, ApiError):
             raise result
-        if not (change.kind is ChangeKind.REMOVE and change.member.id == member.id):
-            yield from self._applied(*_APPLIED.unpack(result))
+        elif not (removal and change.member.id == member.id):
+            (index,) = _APPLIED.unpack(result)
+            yield from self._until(lambda: member.machine.applied_index >= index)
         reply()
 
-    def _applied(self, index: int) -> Steps:
-        """Wait until this member has applied `index`.
+    def _until(self, applied: Callable[[], bool]) -> Steps:
+        """Wait until this member has applied the change.
 
         A linearizable read does not work here: it needs a quorum, and the change may have made the quorum larger than
         the members that run. For example, a second member is added before it starts.
         """
         member = self._member
         deadline = member.deadline()
-        while member.machine.applied_index < index:
+        while not applied():
             if member.timers.now >= deadline:
                 raise errors.Timeout
             yield later(member, member.config.heartbeat_s)

@@ -30,11 +30,10 @@ from trimaran.member.peer_rpc import PeerMethod
 from trimaran.member.services.base import (
     Open,
     admit,
-    called_at_leader,
+    ask_any_leader,
     current,
     decode,
     later,
-    proposal,
     propose,
     run_for,
     serve_peers,
@@ -108,11 +107,7 @@ class LeaseService:
         member = self._member
 
         def steps() -> Steps:
-            body: bytes | ApiError = yield called_at_leader(
-                member, PeerMethod.LEASE_TIME_TO_LIVE, request.SerializeToString()
-            )
-            if isinstance(body, ApiError):
-                raise body
+            body = yield from ask_any_leader(member, PeerMethod.LEASE_TIME_TO_LIVE, request.SerializeToString())
             if request.keys and member.authorizer.closed:
                 # The keys as the leader knows them; this member may lag behind.
                 keys = LeaseTimeToLiveResponse.FromString(body).keys
@@ -190,9 +185,12 @@ class KeepAliveStream:
         self._confirming = False
         if self._open.ended:
             return
+        if error is not None:
+            self._open.fail(error if self._member.has_leader else errors.NoLeader())
+            return
         full = False
         try:
-            answer = None if error is not None else self._answer_at_once(self._asked[0], confirmed=True)
+            answer = self._answer_at_once(self._asked[0], confirmed=True)
         except ApiError as refused:
             self._open.fail(refused)
             return
@@ -233,11 +231,7 @@ class KeepAliveStream:
                 answer = self._answer_at_once(lease_id)
                 if answer is None:
                     header = member.header(member.store.revision)
-                    body: bytes | ApiError = yield called_at_leader(
-                        member, PeerMethod.LEASE_RENEW, _NUMBER.pack(lease_id)
-                    )
-                    if isinstance(body, ApiError):
-                        raise body
+                    body = yield from ask_any_leader(member, PeerMethod.LEASE_RENEW, _NUMBER.pack(lease_id))
                     answer = header + _renewed(lease_id, *_NUMBER.unpack(body))
                 if not call.send(answer):
                     yield writable(call)
@@ -299,9 +293,8 @@ class Primary:
                 continue
             if ttl is not None:
                 return _NUMBER.pack(ttl)
-            outcome: Outcome = yield proposal(
-                member, Kind.LEASE_CHECKPOINT, checkpoint_request([Checkpoint(lease_id, 0)])
-            )
+            clear = checkpoint_request([Checkpoint(lease_id, 0)])
+            outcome: Outcome = yield partial(member.leader_requests.propose, Kind.LEASE_CHECKPOINT, clear)
             if outcome.error is not None:
                 raise outcome.error
 

@@ -23,7 +23,6 @@ from trimaran.runtime.shared.order import SharedOrder
 from trimaran.runtime.shared.snapshot import LoadedSnapshot
 from trimaran.runtime.stores import StoreWork
 from trimaran.state.entry import Kind
-from trimaran.state.machine import Outcome
 from trimaran.state.membership import Membership
 
 #: A member leaves the list after this many calls of `attend` in a row did not name it.
@@ -84,7 +83,7 @@ class SharedExchange:
         """Leave the list of members, and let another one lead at once."""
         self._leaving = True
         left = trio.Event()
-        self._depart(self._member.id, lambda _: left.set())
+        self._member.propose(Kind.DEPART, _departure(self._member.id), lambda _: left.set())
         with trio.move_on_after(patience_s):
             await left.wait()
             gone = trio.Event()
@@ -109,10 +108,7 @@ class SharedExchange:
         if self._member.is_leader:
             for member, times in self._absent.items():
                 if times % _ABSENT_MAX == 0:
-                    self._depart(member, lambda _: None)
-
-    def _depart(self, member: int, done: Callable[[Outcome], None]) -> None:
-        self._member.propose(Kind.DEPART, MemberRemoveRequest(ID=member).SerializeToString(), done)
+                    self._member.leader_requests.propose(Kind.DEPART, _departure(member), lambda _: None)
 
     def state_bytes(self) -> int:
         return self._member.used_bytes
@@ -167,6 +163,10 @@ class SharedExchange:
         if self._refused:
             self._refused = False
             self._owner.log.info("order_accepts_writes")
+
+
+def _departure(member: int) -> bytes:
+    return MemberRemoveRequest(ID=member).SerializeToString()
 
 
 def _refuse(data: bytes) -> Message:

@@ -15,6 +15,7 @@ class FirstState:
     def __init__(self, cluster_id: int) -> None:
         machine = Machine(_Nothing())
         machine.bootstrap((), cluster_id)
+        machine.version.begin_at_own(machine.store.batch)
         pairs = machine.take_batch().pairs[meta.BUCKET]
         self.meta: Mapping[bytes, bytes] = {key: value for key, value in pairs.items() if value is not None}
 

@@ -151,6 +151,8 @@ class HealthPage(Exchange):
             self._answer_health(f"ALARM {alarm}")
         elif not serializable and not condition.has_leader:
             self._answer_health("RAFT NO LEADER")
+        elif not serializable and condition.write_problem:
+            self._answer_health(f"WRITE ERROR:{condition.write_problem}")
         else:  # a learner with a leader is healthy, although it serves no linearizable reads
             local = serializable or condition.is_learner
             self._read(local, lambda problem: self._answer_health(problem and f"RANGE ERROR:{problem}"))
@@ -178,6 +180,7 @@ class HealthPage(Exchange):
         if self.ended:
             return
         if len(self._lines) == len(self._checks):
+            self._check_writes()
             self._answer_checks()
             return
         name = self._checks[len(self._lines)]
@@ -188,6 +191,12 @@ class HealthPage(Exchange):
             self._note(name, "not supported for learner" if condition.is_learner else "")
         else:
             self._read(name == "serializable_read", lambda problem: self._note(name, problem))
+
+    def _check_writes(self) -> None:
+        """Etcd has no such check, so it is only listed when it fails."""
+        problem = self._condition().write_problem
+        if problem and self._path == "/readyz" and "writable" not in self._query.get("exclude", []):
+            self._lines.append(("writable", problem))
 
     def _note(self, name: str, problem: str) -> None:
         self._lines.append((name, problem))

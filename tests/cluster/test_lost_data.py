@@ -1,0 +1,90 @@
+"""A member that has lost its data, or has an outdated copy of it, stops and never votes."""
+
+import shutil
+
+import pytest
+
+from tests.cluster.harness import cluster_of, events, wait_for
+from tests.cluster.history import eventually
+
+pytestmark = pytest.mark.long
+
+REMEDY = "remove it (`member remove`) if it is still listed, add it again (`member add`)"
+
+
+@pytest.fixture
+def three():
+    with cluster_of(3) as cluster:
+        for name in cluster.names:
+            wait_for(f"{name} is recorded", lambda name=name: events(cluster, name, "incarnation_recorded"))
+        cluster.wait_applied(
+            eventually("a response", lambda: cluster.client("m1").put(b"k", b"before")).header.revision
+        )
+        yield cluster
+
+
+def assert_refused(cluster, name):
+    assert cluster.wait_exit(name, 60) == 1
+    assert REMEDY in cluster.members[name].log_text.splitlines()[-1]
+
+
+def test_an_empty_member_that_starts_while_all_others_are_down_cannot_help_a_lagging_one_to_lead(three):
+    leader = three.wait_leader()
+    wiped, lagging = (name for name in three.names if name != leader)
+    three.terminate(lagging)
+    eventually("a response", lambda: three.client(leader).put(b"k", b"acknowledged"))
+    three.kill(leader, wiped)
+    three.wipe(wiped)
+    three.launch(wiped)
+    wait_for("a start without any answer", lambda: len(events(three, wiped, "bootstrapped")) == 2)
+    three.launch(lagging)
+    assert_refused(three, wiped)
+    assert "has run with other data" in events(three, wiped, "data_lost")[0]["reason"]
+    three.launch(wiped)  # as a supervisor would
+    assert_refused(three, wiped)
+    three.launch(leader)
+    three.wait_healthy(lagging)
+    assert eventually("a response", lambda: three.client(lagging).range(b"k")).kvs[0].value == b"acknowledged"
+
+
+def test_a_copy_of_another_members_data_is_refused(three):
+    three.terminate("m1")
+    three.terminate("m2")
+    three.wipe("m2")
+    shutil.copytree(three.members["m1"].data_dir, three.members["m2"].data_dir)
+    (three.members["m2"].data_dir / "member").write_text(
+        (three.members["m1"].data_dir / "member")
+        .read_text()
+        .replace(f"{three.members['m1'].id:x}", f"{three.members['m2'].id:x}")
+    )
+    three.launch("m2")
+    assert_refused(three, "m2")
+
+
+def test_an_outdated_copy_is_refused_for_good_once_the_leader_has_noticed():
+    # The leader knows what a member has acknowledged only during its own term.
+    with cluster_of(3, "--election-timeout", "3000") as three:
+        for name in three.names:
+            wait_for(f"{name} is recorded", lambda name=name: events(three, name, "incarnation_recorded"))
+        leader = three.wait_leader()
+        name, other = (each for each in three.names if each != leader)
+        data, copy = three.members[name].data_dir, three.directory / "copy"
+        three.terminate(name)
+        shutil.copytree(data, copy)
+        three.start([name])
+        three.terminate(other)
+        three.client(leader).put(b"k", b"needs its acknowledgement")
+        three.start([other])
+        three.kill(name)
+        three.wipe(name)
+        copy.rename(data)
+        three.launch(name)
+        assert_refused(three, name)
+        assert "lost log entries" in events(three, name, "data_lost")[0]["reason"]
+        three.kill(leader, other)
+        three.launch(name)
+        assert_refused(three, name)
+        three.launch(name, "--force-new-cluster")  # the last resort remains
+        three.wait_healthy(name)
+        three.terminate(name)
+        three.start([name])
