@@ -22,6 +22,7 @@ from pathlib import Path
 from types import CodeType, FunctionType
 from typing import Any, Final
 
+from trimaran.member import lease_expiry
 from trimaran.member.member import Member
 from trimaran.member.reads import Reads
 from trimaran.mvcc.events import HistoryEvent
@@ -40,6 +41,7 @@ from trimaran.runtime.turn import Turn
 from trimaran.state import kv, txn
 from trimaran.state.leases import Lessor
 from trimaran.state.machine import Machine
+from trimaran.state.membership import Membership
 from trimaran_testing.sim.plan import SHARED_LOG, RunSettings
 from trimaran_testing.sim.run import run
 from trimaran_testing.sim.violation import Violation
@@ -312,7 +314,33 @@ MUTATIONS: Final = (
         "while len(self._history) > 1 and self._history[1][0] <= log.applied:\n        del self._history[0]",
         "pass",
     ),
+    Mutation(
+        "a member that has lost its volume votes again",
+        Membership.is_other_incarnation,
+        "known is not None and known.incarnation not in (0, incarnation)",
+        "False",
+    ),
+    Mutation(
+        "a leader commits its own removal",
+        LeaderState._removes_self,
+        "not self._config.step_down_on_removal or change.enters_joint",
+        "True",
+    ),
     # A shared log.
+    Mutation(
+        "a deposed leader's checkpoint shortens a lease",
+        Machine._is_stale,
+        "term != entry_term or sequence <= self.leader_sequence or ",
+        "",
+        SHARED_LOG,
+    ),
+    Mutation(
+        "after an outage of the log, leases wait for the next write",
+        lease_expiry.expire_leases,
+        "if not take_over_leases(member):",
+        "if not lessor.primary:",
+        SHARED_LOG,
+    ),
     Mutation(
         "a batch whose outcome is unknown is added again as another one",
         Appender._called,

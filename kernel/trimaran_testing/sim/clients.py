@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from dataclasses import replace
+from itertools import count
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
@@ -55,6 +56,7 @@ class SimulatedClient:
         self._home: Host | None = None
         self._operation = -1
         self._open = False
+        self._asked_us = 0
         self._call: SimCall | None = None
         self._script: Script = _ROLES[wanted.role](self)
 
@@ -85,6 +87,7 @@ class SimulatedClient:
             host = self._home = world.any_host(self.random)
         self._operation = operation = world.recorder.invoke(self.number, host.slot, request, world.loop.now_us)
         self._open = True
+        self._asked_us = world.loop.now_us
         call = self._call = SimCall(
             host,
             rpc.path(request),
@@ -94,7 +97,7 @@ class SimulatedClient:
         begin = call.open if isinstance(request, KeepAlive) else call.start
         delay_us = world.network.delay_us()
         world.loop.after(delay_us, self._arrive, host, operation, request, begin)
-        world.loop.after(world.weather.client_timeout_us, self._give_up, operation, world.loop.now_us)
+        world.loop.after(world.weather.client_timeout_us, self._give_up, operation)
 
     def _arrive(self, host: Host, operation: int, request: Request, begin: Callable[[bytes], None]) -> None:
         if host.alive:
@@ -132,26 +135,32 @@ class SimulatedClient:
         self._open = False
         world = self.world
         world.recorder.failed(operation, world.loop.now_us, error)
+        if isinstance(error, errors.Timeout):
+            self._timed_out(operation)
         if not error.retry_safe:
             self._home = None
         world.trace("fails", None, f"client {self.number}: {error!r}")
         self._go_on(None)
 
-    def _give_up(self, operation: int, asked_us: int) -> None:
+    def _give_up(self, operation: int) -> None:
         if not self._is_open(operation):
             return
         self._open = False
         world = self.world
         world.recorder.failed(operation, world.loop.now_us, errors.ContextDeadlineExceeded())
-        if world.calm_since_us is not None and asked_us > world.calm_since_us + GRACE_US:
-            waited_s = (world.loop.now_us - asked_us) / SECOND_US
-            raise Violation(
-                "liveness", f"operation {operation} got no answer in {waited_s:g} s of calm from {self._home}"
-            )
+        self._timed_out(operation)
         if self._call is not None:
             self._call.abandon()
         self._home = None
         self._go_on(None)
+
+    def _timed_out(self, operation: int) -> None:
+        world = self.world
+        if world.calm_since_us is not None and self._asked_us > world.calm_since_us + GRACE_US:
+            waited_s = (world.loop.now_us - self._asked_us) / SECOND_US
+            raise Violation(
+                "liveness", f"operation {operation} got no answer in {waited_s:g} s of calm from {self._home}"
+            )
 
     def _go_on(self, result: Result) -> None:
         self.world.loop.after(self.rest_us(), self._next, result)
@@ -195,9 +204,9 @@ def _transactions(client: SimulatedClient) -> Script:
                 found = yield Get(counter)
                 if isinstance(found, RangePage):
                     kv = found.kvs[0] if found.kvs else None
-                    count = int(kv.value) if kv else 0
+                    number = int(kv.value) if kv else 0
                     unchanged = Key(counter).mod_revision == (kv.mod_revision if kv else 0)
-                    yield Txn((unchanged,), (Put(counter, b"%d" % (count + 1)),), (Get(counter),))
+                    yield Txn((unchanged,), (Put(counter, b"%d" % (number + 1)),), (Get(counter),))
             case 1:
                 one, other = random.sample(_KEYS, 2)
                 value = client.value()
@@ -237,13 +246,41 @@ def _leases(client: SimulatedClient) -> Script:
             yield Get(key)
 
 
+def _holder(client: SimulatedClient) -> Script:
+    """Abandons one lease and keeps another alive, as the holder of a lock does. Renewals need no writes."""
+    leases = count(client.number * 1_000_000 + 2)
+    yield from _leased_key(client, next(leases), client.random.randint(5, 9))
+    while True:
+        lease, ttl_s = next(leases), client.random.choice((5, 8))
+        held = yield from _leased_key(client, lease, ttl_s)
+        while held:
+            renewed = yield KeepAlive(lease)
+            held = not isinstance(renewed, LeaseGrant) or renewed.ttl_s > 0
+            if renewed is not None:
+                yield ttl_s * SECOND_US // 4
+
+
+def _leased_key(client: SimulatedClient, lease: int, ttl_s: int) -> Generator[Request | int, Result, bool]:
+    """Returns whether the lease was granted."""
+    granted = yield Grant(ttl_s, lease)
+    if granted is not None:
+        yield Put(b"l%d" % lease, client.value(), lease)
+    return granted is not None
+
+
 def _no_requests(_client: SimulatedClient) -> Script:
     """For clients that only watch."""
     while True:
         yield 1_000 * SECOND_US
 
 
-_ROLES: Final = {"keys": _keys, "transactions": _transactions, "leases": _leases, "watches": _no_requests}
+_ROLES: Final = {
+    "keys": _keys,
+    "transactions": _transactions,
+    "leases": _leases,
+    "holder": _holder,
+    "watches": _no_requests,
+}
 
 
 class WatchingClient:

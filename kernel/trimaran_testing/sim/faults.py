@@ -15,6 +15,7 @@ from trimaran_testing.sim.clients import Administrator, WatchingClient
 from trimaran_testing.sim.leader_churn import LeaderChurn
 from trimaran_testing.sim.plan import Fault
 from trimaran_testing.sim.rpc import Compact
+from trimaran_testing.sim.volume_loss import VolumeLoss
 
 if TYPE_CHECKING:
     from trimaran_testing.sim.host import Host
@@ -48,6 +49,9 @@ class Faults:
             "snapshots break": self._snapshots_break,
             "impatience": self._impatience,
             "short reigns": self._short_reigns,
+            "lost volume": self._lost_volume,
+            "log restarts": self._log_restarts,
+            "log lags": self._log_lags,
         }
 
     def begin(self, fault: Fault) -> None:
@@ -101,13 +105,34 @@ class Faults:
     def _short_reigns(self, fault: Fault) -> None:
         LeaderChurn(self._world, fault.until_us, fault.value)
 
+    def _lost_volume(self, fault: Fault) -> None:
+        VolumeLoss(self._world, self._cut_both_ways, fault.at_us + fault.value, fault.until_us)
+
+    # The shared log.
+
+    def _log_restarts(self, fault: Fault) -> None:
+        server = self._world.log_server
+        server.crash(failover=fault.detail == "failover")
+        self._at_end(fault, setattr, server, "down", False)
+
+    def _log_lags(self, fault: Fault) -> None:
+        server = self._world.log_server
+        server.lags = True
+        self._at_end(fault, server.catch_up)
+
     # Links.
 
+    def _cut_both_ways(self, until_us: int, pairs: Iterable[tuple[Host, Host]]) -> None:
+        self._cut_until(until_us, _both_ways(pairs))
+
     def _cut_for(self, fault: Fault, pairs: Iterable[tuple[Host, Host]]) -> None:
+        self._cut_until(fault.until_us, pairs)
+
+    def _cut_until(self, until_us: int, pairs: Iterable[tuple[Host, Host]]) -> None:
         network, epoch = self._world.network, self._world.heals
         for one, other in list(pairs):
             network.cut(one.id, other.id)
-            self._at_end(fault, self._mend, one.id, other.id, epoch)
+            self._world.loop.at(until_us, self._mend, one.id, other.id, epoch)
 
     def _mend(self, sender: int, to: int, epoch: int) -> None:
         if self._world.heals == epoch:
@@ -193,9 +218,17 @@ class Faults:
             victims = [host for host in world.present if host.id in members]
             if len(victims) > max(1, world.plan.settings.members - 2):
                 victim = victims[fault.number % len(victims)]
+                if detail == "remove leader":
+                    victim = world.leader() or victim
+                    self._crash_a_follower_soon(victim, fault.value)
                 self._ask(fault, asked, _CLUSTER + "MemberRemove", pb.MemberRemoveRequest(ID=victim.id))
                 if detail == "replace":
                     world.loop.after(world.random.randint(100_000, 2_000_000), self._add, fault, asked, False)
+
+    def _crash_a_follower_soon(self, leader: Host, messages: int) -> None:
+        followers = [host for host in self._world.present if host.alive and host is not leader]
+        if followers and messages:
+            self._world.random.choice(followers).guard.arm("step", messages)
 
     def _add(self, fault: Fault, asked: Host, learner: bool) -> None:
         if len(self._world.present) < self._world.plan.settings.members + 2:

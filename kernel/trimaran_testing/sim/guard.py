@@ -71,15 +71,17 @@ class Guard:
 
 
 class DurableLog:
-    """The entries that are durable on a member's disk, for counting quorums."""
+    """The entries that are durable on a member's disk, for counting quorums, and the commit index stored with them."""
 
-    __slots__ = ("_start", "_terms")
+    __slots__ = ("_start", "_terms", "commit")
 
     def __init__(self) -> None:
+        self.commit = 0
         self._start = 0
         self._terms: list[int] = []
 
     def load(self, contents: LogContents) -> None:
+        self.commit = contents.hard_state.commit
         self._start = contents.start_index
         self._terms = [entry.term for entry in contents.entries]
 
@@ -137,6 +139,8 @@ class GuardedLog:
             raise StorageError(_FAILED[guard.failing])
         self._log.append(entries, hard_state)
         self._durable.append(entries)
+        if hard_state is not None:
+            self._durable.commit = hard_state.commit
         guard.passing("log.after")
 
     def compact(self, index: int, term: int) -> None:

@@ -19,10 +19,13 @@ from trimaran.api.call import Method
 from trimaran.hooks.order import ConsensusOptions
 from trimaran.hooks.storage import LogStore, StateStore
 from trimaran.member.corruption import CorruptionCheck
+from trimaran.member.incarnation import record_incarnation
 from trimaran.member.member import Member
 from trimaran.member.peer_rpc import PeerRpc, decode_peer_message
 from trimaran.member.version_keeper import VersionKeeper
-from trimaran.order import ConfState, Consensus, Message, SnapshotMeta
+from trimaran.member.write_monitor import WriteMonitor
+from trimaran.order import ConfState, Consensus, LogLostError, Message, SnapshotMeta
+from trimaran.runtime.identity import new_incarnation
 from trimaran.runtime.install import settle
 from trimaran.runtime.jobs import StoreJobs
 from trimaran.runtime.offers import Offers
@@ -117,6 +120,9 @@ class Host:
         self.random = random
         self.guard = Guard()
         self.durable = DurableLog()
+        self.lost_log: DurableLog | None = None
+        """What it had on a volume that is lost."""
+        self.incarnation = 0
         self.life = 0
         self.alive = False
         self.gone = False
@@ -137,6 +143,7 @@ class Host:
         self._local_at_us = world.loop.now_us
         self._woken = False
         self._more: Signal
+        self.writes: WriteMonitor
         self._turn: Turn
         self._publication: Publication
         self._persistence: Persistence
@@ -215,6 +222,7 @@ class Host:
     def _begin(self, machine: Machine, state: StateStore) -> None:
         """A first member starts with the first state. A later one starts empty, and receives the state."""
         initial, cluster = self.world.initial, self.world.cluster_id
+        self.incarnation = new_incarnation(self.random)
         if any(member.id == self.id for member in initial):
             bootstrap(machine, state, initial, cluster)
         else:
@@ -235,6 +243,8 @@ class Host:
         corruption = CorruptionCheck(member)
         corruption.on_round = observer.compared
         begin_duties(member, corruption, VersionKeeper(member))
+        self.writes = WriteMonitor(member, partial(self.world.trace, "write problem:", self))
+        self.writes.start()
         info = MemberInfo(member.id, self.name, (), (f"http://{self.name}:2379",))
         self._publication = Publication(member, info, lambda: None, lambda _error: None)
         self.seen_applied = member.machine.applied_index
@@ -246,6 +256,7 @@ class Host:
         self._offers = Offers(self.consensus, self.member.step)
         self.conf_before = self.consensus.conf
         self.world.observer.started(self)
+        record_incarnation(self.member, self.incarnation, partial(self.world.trace, "is recorded", self))
 
     def crash(self) -> None:
         """The process dies: connections of its clients are lost, and data that was not durable may be lost."""
@@ -291,9 +302,12 @@ class Host:
             return
         try:
             call(*args)
-            self._take_turns()
+            if self.alive:
+                self._take_turns()
         except Crash as crash:
             self.world.crashed(self, f"at {crash}")
+        except LogLostError as error:
+            self.data_lost(str(error))
         else:
             if self.failed:
                 self.world.crashed(self, "its disk has failed")
@@ -371,6 +385,13 @@ class Host:
             self.world.trace("is removed", self, why)
             self.gone = self.member.removed = True
             self.member.timers.call_after(_REMOVED_S, self._leave)
+
+    def data_lost(self, why: str) -> None:
+        """Stop at once, and permanently."""
+        if self.lost_log is None:
+            raise Violation("no member fails by itself", f"{self} has all its data, but stops: {why}")
+        self.world.trace("has lost its data", self, why)
+        self.world.leave(self, self.life)
 
     def _leave(self) -> None:
         self.world.loop.after(0, self.world.leave, self, self.life)

@@ -1,4 +1,4 @@
-"""Conditions that must always be true inside a cluster: Raft's five properties, and two of our own.
+"""Conditions that must always be true inside a cluster: Raft's five properties, and three of our own.
 
 Checks every turn of every member, and raises Violation for the first error. What clients saw is checked separately,
 from the history. Costs nothing if nothing was applied.
@@ -23,6 +23,9 @@ if TYPE_CHECKING:
     from trimaran_testing.sim.host import Host
     from trimaran_testing.sim.world import World
 
+#: For rounding errors, and a tick.
+_CHECKPOINT_SLACK_S = 0.2
+
 
 class InvariantObserver:
     """Observes all members.
@@ -31,12 +34,14 @@ class InvariantObserver:
         committed: all entries that any member has applied, by index from 1.
         leaders: the leader of each term.
         crowned: called with each new leader.
+        incarnations_index: an entry by which the incarnations of all members were recorded; 0 until then.
     """
 
     def __init__(self, world: World) -> None:
         self._world = world
         self.committed: list[Entry] = []
         self.leaders: dict[int, int] = {}
+        self.incarnations_index = 0
         self.crowned: list[Callable[[Host], None]] = []
         # For each committed entry: the highest term of a member that first applied it or an earlier entry.
         self._seen_in: list[int] = []
@@ -101,6 +106,24 @@ class InvariantObserver:
         if member.machine.applied_index != index and log.installing is None:
             raise Violation("state machine safety", f"{host}: state at {member.machine.applied_index}, log at {index}")
         host.seen_applied, host.conf_before = index, log.conf
+        members = member.machine.members
+        if not self.incarnations_index and len(members) and all(each.incarnation for each in members.all()):
+            self.incarnations_index = index
+        self.checkpoints(host)
+
+    def checkpoints(self, host: Host) -> None:
+        """A successor gives each lease its checkpointed time. That must not be less than this leader has promised."""
+        member = host.member
+        lessor = member.machine.lessor
+        if not lessor.primary or member.machine.applied_term != member.order.term:
+            return
+        for lease in lessor.all():
+            promised_s = lease.expiry - lessor.now
+            if 0 < lease.remaining < promised_s - member.config.election_s - _CHECKPOINT_SLACK_S:
+                raise Violation(
+                    "lease: checkpoint",
+                    f"{host} has promised lease {lease.id} another {promised_s:.1f} s, and the log has {lease.remaining} s",
+                )
 
     def _compare(self, host: Host, entries: Sequence[Entry]) -> None:
         committed = self.committed
@@ -131,7 +154,7 @@ class InvariantObserver:
 
         def won(conf: ConfState) -> bool:
             votes = {
-                member: member in hosts and hosts[member].durable.holds(entry.index, entry.term)
+                member: member in hosts and _has_written(hosts[member], entry)
                 for member in (*conf.voters, *conf.voters_outgoing)
             }
             return conf_vote(conf, votes) is VoteResult.WON
@@ -170,6 +193,11 @@ class InvariantObserver:
 
     # What a member stores.
 
+    @property
+    def stored(self) -> list[Revision]:
+        """All records that any member has saved."""
+        return list(self._records.values())
+
     def saved(self, host: Host, batch: WriteBatch) -> None:
         """Equal revisions have equal records. The first member that saves a revision defines it."""
         records = self._records
@@ -200,6 +228,12 @@ class InvariantObserver:
                         f"{host} and {first[0]} have applied entry {host.seen_applied} and differ in {name!r}: "
                         f"{_difference(content.get(name, []), first[1].get(name, []))}",
                     )
+
+
+def _has_written(host: Host, entry: Entry) -> bool:
+    """An acknowledgement stays valid if the volume is lost afterwards."""
+    lost = host.lost_log
+    return host.durable.holds(entry.index, entry.term) or (lost is not None and lost.holds(entry.index, entry.term))
 
 
 def _difference(one: Sequence[Any], other: Sequence[Any]) -> str:

@@ -2,14 +2,27 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
+from trimaran.mvcc.revision import Revision
 from trimaran_testing.sim import leases, linearizability, once, serializability, watches
+from trimaran_testing.sim.hindsight import narrowed
 from trimaran_testing.sim.history import History
 from trimaran_testing.sim.timeline import Timeline
 from trimaran_testing.sim.verdict import Verdict
 
 
-def judge(history: History, *, drift: float = leases.DRIFT, steps_max: int = linearizability.STEPS_MAX) -> Verdict:
-    """`drift`: the maximum relative error of members' clocks. `steps_max`: see linearizability.py."""
+def judge(
+    history: History,
+    *,
+    drift: float = leases.DRIFT,
+    steps_max: int = linearizability.STEPS_MAX,
+    stored: Sequence[Revision] = (),
+) -> Verdict:
+    """`drift`: the maximum relative error of members' clocks. `steps_max`: see linearizability.py.
+
+    `stored`: the records of all revisions, if they are known; see hindsight.py.
+    """
     timeline = Timeline(history)
     verdict = Verdict()
     verdict.extend(
@@ -22,5 +35,12 @@ def judge(history: History, *, drift: float = leases.DRIFT, steps_max: int = lin
     )
     # The slowest check, and not needed if another one has found something.
     if not verdict.violations:
-        verdict.extend([linearizability.check(history, steps_max=steps_max)])
+        ordered = linearizability.check(history, steps_max=steps_max)
+        if (
+            ordered.gave_up
+            and stored
+            and linearizability.check(narrowed(history, stored), steps_max=10 * steps_max) == Verdict()
+        ):
+            ordered.gave_up.clear()
+        verdict.extend([ordered])
     return verdict

@@ -109,15 +109,15 @@ class Network:
         if not self.disorder or random.randrange(1000) >= self.disorder:
             arrives_us = max(arrives_us, self._arrives_us.get((sender, to), 0))
             self._arrives_us[sender, to] = arrives_us
-        world.loop.at(arrives_us, self._arrive, host, to, batch)
+        world.loop.at(arrives_us, self._arrive, host, host.incarnation, to, batch)
         if self.twice and random.randrange(1000) < self.twice:
             again = [
                 each for each in batch if isinstance(each, raft.Message) and each.kind is not raft.MessageKind.PROPOSE
             ]
             if again:
-                world.loop.at(arrives_us + random.randrange(300_000), self._arrive, host, to, again)
+                world.loop.at(arrives_us + random.randrange(300_000), self._arrive, host, host.incarnation, to, again)
 
-    def _arrive(self, host: Host, to: int, batch: list[Message | PeerRpc]) -> None:
+    def _arrive(self, host: Host, incarnation: int, to: int, batch: list[Message | PeerRpc]) -> None:
         world = self._world
         other = world.hosts.get(to)
         if other is None or not other.alive or (self._cut and self._cut.get((host.id, to))):
@@ -126,6 +126,10 @@ class Network:
         self.digest = (self.digest * _DIGEST_FACTOR + carried) % _DIGEST_PRIME
         if other.member.machine.members.is_removed(host.id):
             world.loop.after(self.delay_us(), host.enter, host.life, host.removed, "the others say so")
+            return
+        if other.member.machine.members.is_other_incarnation(host.id, incarnation):
+            if incarnation == host.incarnation:
+                world.loop.after(self.delay_us(), host.enter, host.life, host.data_lost, f"{other} refuses it")
             return
         if world.tracing:
             for message in batch:

@@ -217,7 +217,11 @@ def _rounds(random: Random, settings: RunSettings) -> tuple[Round, ...]:
 
 
 def _clients(random: Random) -> tuple[PlannedClient, ...]:
-    roles = ["keys", "keys", *random.choices(("keys", "transactions", "leases", "watches"), k=random.randint(2, 5))]
+    if random.random() < 0.15:  # an idle cluster: no write gets it going again after a fault
+        roles = ["holder", *random.choices(("holder", "watches"), k=random.randint(1, 3))]
+    else:
+        others = ("keys", "transactions", "leases", "holder", "watches")
+        roles = ["keys", "keys", *random.choices(others, k=random.randint(2, 5))]
     think_us = random.choice((60_000, 250_000, 800_000))
     return tuple(PlannedClient(number, role, think_us) for number, role in enumerate(roles))
 
@@ -228,6 +232,7 @@ class _Faults:
     def __init__(self, random: Random, settings: RunSettings, weather: Weather, rounds: Sequence[Round]) -> None:
         self._random = random
         self._members = settings.members
+        self._is_shared = settings.order == SHARED_LOG
         self._weather = weather
         self._rounds = rounds
         self._made: list[Fault] = []
@@ -239,6 +244,12 @@ class _Faults:
             self._slow_disk, self._disk_fails, self._clock, self._transfer, self._membership, self._compact, self._care,
             self._snapshots_break, self._impatience, self._reigns,
         )  # fmt: skip
+        if self._is_shared:
+            known += (self._log_restarts, self._log_lags, self._long_pause)
+        elif random.random() < 0.25:  # a cluster that also shrinks could lose its quorum with one volume
+            known = (*(kind for kind in known if kind != self._membership), self._lost_volume, self._lost_volume)
+        elif random.random() < 0.25:
+            known += (self._leaders_leave, self._leaders_leave)
         kinds = [(kind, random.choice((1, 2, 5))) for kind in known if random.random() < 0.5]
         if not kinds:
             return ()
@@ -277,6 +288,33 @@ class _Faults:
         self._add(at_us, back_us, "isolate", (victim,))
         boundary = random.choice(("install.before", "install.state", "install.log", "log.torn", "state.synced"))
         self._add(back_us - 1, quiet_us, "crash", (victim,), 1, boundary)
+
+    def _lost_volume(self, at_us: int, quiet_us: int) -> None:
+        lag_us = self._random.randrange(500_000, 3 * SECOND_US)
+        if at_us + lag_us < quiet_us:
+            self._add(at_us, min(quiet_us, at_us + lag_us + 6 * SECOND_US), "lost volume", (), lag_us)
+
+    def _log_restarts(self, at_us: int, quiet_us: int) -> None:
+        detail = self._random.choice(("crash", "failover"))
+        self._add(at_us, self._until(at_us, quiet_us), "log restarts", (), 0, detail)
+
+    def _log_lags(self, at_us: int, quiet_us: int) -> None:
+        """Appends wait for the standby, which catches up, or takes over without them."""
+        until_us = self._until(at_us, quiet_us, 10 * SECOND_US)
+        self._add(at_us, until_us, "log lags")
+        if self._random.random() < 0.5:
+            self._log_restarts(until_us - 1, quiet_us)
+
+    def _long_pause(self, at_us: int, quiet_us: int) -> None:
+        """Long enough for a shared log to choose another leader, and for that one to renew leases."""
+        until_us = min(quiet_us, at_us + self._random.randint(5, 9) * SECOND_US)
+        self._add(at_us, until_us, "pause", (self._someone(),))
+
+    def _leaders_leave(self, at_us: int, quiet_us: int) -> None:
+        """One leader after another removes itself, while a follower may die after a few more messages."""
+        for each_us in range(at_us, quiet_us, 3 * SECOND_US):
+            messages = self._random.choice((0, 1, 2, 2, 3))
+            self._add(each_us, each_us, "membership", (self._someone(),), messages, "remove leader")
 
     def _impatience(self, at_us: int, quiet_us: int) -> None:
         random = self._random

@@ -77,7 +77,7 @@ def run(
     verdict = Verdict()
     if violation is None:
         drift = 2 * plan.weather.drift_ppm / 1_000_000
-        verdict = judge(history, drift=max(drift, leases.DRIFT), steps_max=_STEPS_MAX)
+        verdict = judge(history, drift=max(drift, leases.DRIFT), steps_max=_STEPS_MAX, stored=world.observer.stored)
     if verdict.violations:
         violation = verdict.violations[0]
     return RunReport(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from trimaran.hooks.frontend import Logger
@@ -16,6 +17,7 @@ from trimaran.runtime.shared.start import first_load, install_snapshot
 from trimaran.state.machine import Machine
 from trimaran.state.membership import Membership
 from trimaran_testing.sim.disk import SimulatedDisk
+from trimaran_testing.sim.guard import Guard, GuardedState
 from trimaran_testing.sim.host import Host, SimulatedJobs
 from trimaran_testing.sim.loop import SECOND_US
 from trimaran_testing.sim.shared_log import BELL_US, LogCalls
@@ -29,7 +31,8 @@ class SharedHost(Host):
     def _open(self) -> StoreJobs:
         log, state = SimulatedDisk().open()
         log_jobs, state_jobs, snapshot_jobs = (SimulatedJobs(self, self.life, in_place=False) for _ in range(3))
-        return StoreJobs(log, state, log_jobs, state_jobs, snapshot_jobs)
+        observed = GuardedState(state, Guard(), partial(self.world.observer.saved, self))  # memory has no faults
+        return StoreJobs(log, observed, log_jobs, state_jobs, snapshot_jobs)
 
     def _load(self, stores: StoreJobs) -> Member:
         world, random = self.world, self.random
@@ -39,8 +42,8 @@ class SharedHost(Host):
         machine = Machine(stores.state)
         for _ in machine.load_slices():
             pass
-        calls = [LogCalls(self, self.life) for _ in range(3)]
-        jobs = SharedJobs(calls[0], calls[1], LogCalls(self, self.life, BELL_US), calls[2])
+        calls = partial(LogCalls, self, self.life)
+        jobs = SharedJobs(calls(appends=True), calls(), calls(BELL_US), calls())
         config = world.weather.config
         order = SharedOrder(
             random.getrandbits(63) | 1,
@@ -68,6 +71,8 @@ class SharedHost(Host):
             raise Violation("state machine safety", f"{self} went back from entry {self.seen_applied} to {index}")
         if index > self.world.shared_log.last:
             raise Violation("state machine safety", f"{self} has applied entry {index}, which the log does not have")
+        if index != self.seen_applied:
+            self.world.observer.checkpoints(self)
         self.seen_applied = index
 
     # What the exchange needs from its owner.

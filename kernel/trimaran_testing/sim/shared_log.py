@@ -1,13 +1,15 @@
 """A shared log in memory, for all members of a run, and the connections of each to it.
 
 `MemoryLog` fulfils the contract of hooks/order.py, with a clock that is passed in. `LogCalls` puts time and faults
-between: a call that is lost on the way has no effect, or a late one; the answer of another one is lost.
+between: a call that is lost on the way has no effect, or a late one; the answer of another one is lost. `LogServer`
+has the faults of the log itself.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from trimaran.hooks.order import AwayError, Batch, Position, TrimmedError, View
@@ -106,8 +108,44 @@ class MemoryLog:
         self._term, self._leader = self._batches[0].term if self._batches else 0, 0
         self._batches = [batch for batch in self._batches if batch.last <= kept]
 
+    def lose_unsynced(self, *, attendance: bool) -> None:
+        """After a crash: messages are not durable, nor is the record of who is alive."""
+        self._letters.clear()
+        if attendance:
+            self._seen.clear()
+
     def close(self) -> None:
         """Does nothing: the log stays."""
+
+
+class LogServer:
+    """The server that has the log. While it is `down`, all calls fail. While it `lags`, appends wait for its standby."""
+
+    def __init__(self, log: MemoryLog) -> None:
+        self.down = False
+        self.lags = False
+        self._log = log
+        self._unreplicated: list[Callable[[bool], None]] = []
+
+    def hold(self, replicated: Callable[[bool], None]) -> None:
+        """Call this with True when an append reaches the standby, or with False when it is lost."""
+        self._unreplicated.append(replicated)
+
+    def crash(self, *, failover: bool) -> None:
+        """With a failover, appends that the standby does not have are lost."""
+        self.down = True
+        self._log.lose_unsynced(attendance=failover)
+        self.catch_up(replicated=not failover)
+
+    def catch_up(self, *, replicated: bool = True) -> None:
+        self.lags = False
+        waiting, self._unreplicated = self._unreplicated, []
+        for append in waiting:
+            append(replicated)
+
+    def heal(self) -> None:
+        self.down = False
+        self.catch_up()
 
 
 class LogCalls:
@@ -116,11 +154,12 @@ class LogCalls:
     What has reached the log takes effect there, even if the member has died meanwhile.
     """
 
-    def __init__(self, host: Host, life: int, pause_us: tuple[int, int] = (0, 1)) -> None:
+    def __init__(self, host: Host, life: int, pause_us: tuple[int, int] = (0, 1), *, appends: bool = False) -> None:
         """`pause_us`: the time that a call waits at the log."""
         self._host = host
         self._life = life
         self._pause_us = pause_us
+        self._appends = appends
         self._waiting: deque[tuple[Callable[[], Any], Callable[[Any], None]]] = deque()
 
     def submit(self, job: Callable[[], T], done: Callable[[T | Exception], None], *, short: bool = False) -> None:  # noqa: ARG002
@@ -142,13 +181,24 @@ class LogCalls:
 
     def _arrive(self, job: Callable[[], Any]) -> None:
         host, world = self._host, self._host.world
-        if self._lost(outgoing=True):
+        if world.log_server.down:
+            self._break()
+        elif self._lost(outgoing=True):
             if host.random.random() < 0.5:
                 world.loop.after(between(host.random, _LATE_US), _run_late, job)
             self._break()
-            return
-        result = _result_of(job)
-        if self._lost(outgoing=False):
+        elif not (self._appends and world.log_server.lags):
+            self._run(job)
+        elif host.random.random() < 0.5:  # the call reaches its deadline first
+            world.log_server.hold(partial(_run_late, job))
+            self._break()
+        else:
+            world.log_server.hold(partial(self._run, job))
+
+    def _run(self, job: Callable[[], Any], replicated: bool = True) -> None:
+        host, world = self._host, self._host.world
+        result = _result_of(job) if replicated else None
+        if world.log_server.down or self._lost(outgoing=False):
             self._break()
         else:
             world.loop.after(self._delay_us(), host.enter, self._life, self._finish, result)
@@ -174,9 +224,10 @@ class LogCalls:
             self._next()
 
 
-def _run_late(job: Callable[[], Any]) -> None:
+def _run_late(job: Callable[[], Any], replicated: bool = True) -> None:
     """For a member that has lost its connection: the result reaches no one."""
-    _result_of(job)
+    if replicated:
+        _result_of(job)
 
 
 def _result_of(job: Callable[[], T]) -> T | Exception:

@@ -19,6 +19,7 @@ from trimaran_testing.sim import plan as plans
 from trimaran_testing.sim.clients import Administrator, SimulatedClient, WatchingClient
 from trimaran_testing.sim.disk import Disk, SimulatedDisk
 from trimaran_testing.sim.faults import Faults
+from trimaran_testing.sim.guard import DurableLog
 from trimaran_testing.sim.history import Recorder
 from trimaran_testing.sim.host import Host
 from trimaran_testing.sim.invariants import InvariantObserver
@@ -26,7 +27,7 @@ from trimaran_testing.sim.loop import SECOND_US, Loop
 from trimaran_testing.sim.network import Network
 from trimaran_testing.sim.plan import LAST_QUIET_US, SHARED_LOG, RunPlan
 from trimaran_testing.sim.shared_host import SharedHost
-from trimaran_testing.sim.shared_log import MemoryLog
+from trimaran_testing.sim.shared_log import LogServer, MemoryLog
 from trimaran_testing.sim.violation import Violation
 
 _DOWN_US = (20_000, 3_000_000)
@@ -39,6 +40,8 @@ _CAUGHT_UP_US = 3 * SECOND_US
 _REST_US = 4 * SECOND_US
 #: The numbers of the clients that make the final check, by the member that they call.
 _LAST_LOOK = 2_000
+#: Added to a member's slot for the disk that replaces a lost one.
+_SPARE_DISKS = 1_000
 
 MakeDisk = Callable[[int], Disk]
 
@@ -73,6 +76,7 @@ class World:
         self.initial = initial_members(dict(names), f"sim-{plan.seed}")
         self.cluster_id = cluster_id(member.id for member in self.initial)
         self.shared_log = MemoryLog(self.cluster_id, lambda: self.loop.now_us / SECOND_US)
+        self.log_server = LogServer(self.shared_log)
         self.hosts: dict[int, Host] = {}
         for own in sorted(self.initial, key=lambda member: member.name):
             self._make_host(own)
@@ -167,6 +171,7 @@ class World:
         self.calm_since_us = self.loop.now_us
         self.recorder.now_calm(self.loop.now_us)
         self.network.heal()
+        self.log_server.heal()
         for host in self.present:
             host.disk_slow = 0
             host.guard.clear()
@@ -190,6 +195,8 @@ class World:
                     "liveness",
                     f"{host} has applied {host.seen_applied}; {index} was committed before that, without faults",
                 )
+            if host.alive and host.writes.problem:
+                raise Violation("liveness", f"{host} still reports that {host.writes.problem}, without faults")
 
     def _drain(self) -> None:
         self.trace("-- clients end", None)
@@ -222,12 +229,20 @@ class World:
             within_us = _DOWN_US if self.calm_since_us is None else _HEALED_DOWN_US
             self.loop.after(self.random.randint(*within_us), self._start, host, host.life)
 
+    def lose_volume(self, host: Host) -> None:
+        """The member starts again with an empty disk, and with the same settings."""
+        if host.alive:
+            self.crashed(host, "with its volume")
+        self.trace("loses its volume", host)
+        host.lost_log, host.durable = host.durable, DurableLog()
+        host.disk = self._make_disk(_SPARE_DISKS + host.slot)
+
     def store_failed(self, host: Host, which: str, error: Exception) -> None:
         """The member ends after this turn. Its disk works again at the next start."""
         self.trace(f"{which} store fails", host, error)
 
     def leave(self, host: Host, life: int) -> None:
-        """The member was removed, and stops permanently."""
+        """The member was removed or has lost its data, and stops permanently."""
         if host.alive and host.life == life:
             self.trace("has left", host)
             host.gone = True
@@ -235,7 +250,7 @@ class World:
             self.network.down(host)
 
     def _operate(self) -> None:
-        """Start members that were added to the cluster and are not running yet."""
+        """Start members that were added to the cluster, and stop those that were removed before they had joined."""
         self.loop.after(_OPERATOR_US, self._operate)
         if self.is_shared:
             return  # members come and go by themselves
@@ -246,6 +261,10 @@ class World:
             if member.id not in self.hosts:
                 host = self._make_host(member)
                 self._start(host, host.life)
+        for host in alive:
+            # A joining member sends nothing before it has a state, but it dials the others, and they refuse it.
+            if asked and asked.member.machine.members.is_removed(host.id) and not host.member.machine.members:
+                host.enter(host.life, host.removed, "the others say so")
 
 
 def _opener(order: str) -> Callable[[ConsensusOptions], Consensus]:
