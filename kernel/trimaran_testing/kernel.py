@@ -179,8 +179,8 @@ class KernelContract:
             info = await node.lease_time_to_live(kept.id, keys=True)
             equal(sorted(info.keys), [b"l/%d" % n for n in (1, 3, 5, 7, 9)], "keys that the lease knows")
             short_lived = await node.lease_grant(1)
-            await node.put("l/short", b"v", lease=short_lived.id)
-            async with node.watch("l/short") as watch:
+            put = await node.put("l/short", b"v", lease=short_lived.id)
+            async with node.watch("l/short", start_revision=put.revision + 1) as watch:
                 equal((await watch.__anext__()).kind, EventKind.DELETE, "what becomes of a key whose lease runs out")
 
         self._run(tmp_path, test)

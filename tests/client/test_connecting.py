@@ -242,7 +242,7 @@ async def test_tls_with_a_client_certificate(secure: tuple[Server, Path]) -> Non
 
 async def test_tls_that_is_not_trusted_is_refused_on_either_side(secure: tuple[Server, Path]) -> None:
     server, folder = secure
-    async with trimaran.connect(server.url, dial_timeout_s=0.5) as client:
+    async with trimaran.connect(server.url, dial_timeout_s=3) as client:  # the error needs a finished handshake
         with pytest.raises(NotSent, match=r"(?i)certificate"):
             await client.get("k")
     async with trimaran.connect(server.url, ca_file=folder / "ca.pem", dial_timeout_s=0.5) as client:

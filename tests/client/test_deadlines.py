@@ -62,39 +62,39 @@ async def test_of_many_calls_those_end_whose_time_is_over() -> None:
         async with serving(script) as url, trimaran.connect(url, timeout_s=None) as client:
 
             async def get(timeout_s: float) -> None:
+                due = monotonic() + timeout_s
                 with pytest.raises(errors.DeadlineExceeded):
                     await client.using(timeout_s=timeout_s).get("k")
+                assert monotonic() >= due, "another call's deadline ended this one"  # a slow machine only adds time
                 ended.append(timeout_s)
 
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(client.get, "k")
+                tasks.start_soon(get, 10 * SOON_S)
                 async with anyio.create_task_group() as bounded:
                     for timeout_s in (0.3, 0.05, 0.2, 0.1):
                         bounded.start_soon(get, timeout_s)
                 tasks.cancel_scope.cancel()
-    assert ended == sorted(ended)
-    assert len(ended) == 4
+    assert sorted(ended) == [0.05, 0.1, 0.2, 0.3]
 
 
 async def test_after_a_call_whose_time_was_over_the_connection_goes_on() -> None:
     """The reading task is woken as if the socket were to be closed, but the socket stays open."""
-    silent = anyio.Event()
 
     async def script(peer: Peer) -> None:
         await peer.greet()
         try:
             while True:
-                stream_id, _ = await peer.whole_request()
-                if silent.is_set():
+                stream_id, request = await peer.whole_request()
+                if b"ignored" not in request:  # by key, not by position: the deadline may pass before it is sent
                     await peer.say(peer.answer(stream_id, ANSWER))
-                silent.set()
         except Gone:
             return
 
     with anyio.fail_after(SOON_S):
         async with serving(script) as url, trimaran.connect(url, timeout_s=None) as client:
             with pytest.raises(errors.DeadlineExceeded):
-                await client.using(timeout_s=0.05).get("k")
+                await client.using(timeout_s=0.05).get("ignored")
             for _ in range(3):
                 assert await client.get("k") is None
 

@@ -18,6 +18,7 @@ from trimaran_client.recipes.cache import Cache
 from trimaran_client.recipes.leasing_kv import leasing
 from trimaran_client.recipes.mirror import Copy
 from trimaran_client.recipes.naming import Endpoint, EndpointManager
+from trimaran_client.remote.failures import NotSent
 
 pytestmark = pytest.mark.anyio
 
@@ -120,7 +121,8 @@ async def test_a_resolver_is_up_to_date_again_after_a_cut(served: End, proxy: Pr
 
 
 async def test_a_session_lost_in_an_outage_begins_again_once_the_cluster_is_back(served: End, proxy: Proxy) -> None:
-    async with served.connect() as direct, trimaran.connect(proxy.url, dial_timeout_s=0.1) as client:
+    # The dial timeout also limits the first connection and the final revocation, which have to succeed.
+    async with served.connect() as direct, trimaran.connect(proxy.url, dial_timeout_s=3) as client:
         with anyio.fail_after(SOON_S):
             async with client.session(ttl_s=2) as session, anyio.create_task_group() as tasks:
                 first = session.lease_id
@@ -130,6 +132,8 @@ async def test_a_session_lost_in_an_outage_begins_again_once_the_cluster_is_back
                 attempts = proxy.connections
                 while proxy.connections < attempts + 5:
                     await anyio.lowlevel.checkpoint()
+                with pytest.raises(NotSent):  # starts after the restart's call, so that one has failed too
+                    await client.get(served.key())
                 assert session.lost
                 proxy.heal()
                 while session.lost:
