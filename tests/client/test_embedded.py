@@ -457,6 +457,17 @@ def test_settings_are_those_of_the_node() -> None:
     assert set(NodeSettings.__annotations__) == {field.name for field in fields(NodeConfig)}
 
 
+def test_settings_are_converted_to_the_types_that_compiled_code_requires(tmp_path: Path) -> None:
+    async def body(node: EmbeddedNode) -> None:
+        await node.put("k", b"v")
+        assert type(node.node.config.quota_backend_bytes) is int
+        assert node.node.config.pre_vote is True
+
+    run(tmp_path, body, quota_backend_bytes=2e9, snapshot_count=1e4, max_request_bytes=1.5 * 2**20, pre_vote=1)
+    with pytest.raises(ConfigError, match=r"max_txn_ops is 1\.5; it must be a whole number"):
+        run(tmp_path, body, max_txn_ops=1.5)
+
+
 def test_a_wrong_setting_is_refused_before_anything_is_opened(tmp_path: Path) -> None:
     async def main() -> None:
         with pytest.raises(ConfigError, match="max-txn-ops"):

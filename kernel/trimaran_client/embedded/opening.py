@@ -10,7 +10,7 @@ import logging
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
-from typing import Any, TypedDict, Unpack
+from typing import Any, TypedDict, Unpack, get_type_hints
 
 import trio
 
@@ -24,7 +24,7 @@ from trimaran.hooks.pages import PagesPlugin
 from trimaran.hooks.storage import StoragePlugin
 from trimaran.hooks.transport import PeerTlsFiles, TransportPlugin
 from trimaran.member.config import AutoCompactionMode
-from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.config import ConfigError, NodeConfig
 from trimaran.runtime.node import Node
 from trimaran.runtime.node import open_node as assemble
 from trimaran_client.client import Client
@@ -126,7 +126,19 @@ def make_config(settings: NodeSettings) -> NodeConfig:
     for name, value in given.items():
         if name.endswith("_urls") and isinstance(value, str):
             given[name] = [url.strip() for url in value.split(",") if url.strip()]
-    return NodeConfig(**given)
+    types = get_type_hints(NodeSettings)
+    return NodeConfig(**{name: _as_declared(name, types.get(name), value) for name, value in given.items()})
+
+
+def _as_declared(name: str, declared: object, value: Any) -> Any:
+    """Convert 2e9 to an int and 1 to a bool, which compiled code requires."""
+    if declared is bool:
+        return bool(value)
+    if declared is int and isinstance(value, float):
+        if not value.is_integer():
+            raise ConfigError(f"{name} is {value!r}; it must be a whole number")
+        return int(value)
+    return value
 
 
 def open_node(

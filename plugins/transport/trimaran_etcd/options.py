@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
-from typing import Final
+from typing import Any, Final
 
+from trimaran.hooks.option_types import checked
 from trimaran_etcd.client_tls import TlsRules
 from trimaran_etcd.h2.commons import CommonLimits
 from trimaran_etcd.h2.connection import Limits
@@ -103,12 +104,9 @@ class EtcdOptions:
     common: CommonLimits = field(default_factory=CommonLimits)
 
     def __post_init__(self) -> None:
-        if isinstance(self.limits, Mapping):
-            object.__setattr__(self, "limits", Limits(**self.limits))
-        if isinstance(self.common, Mapping):
-            object.__setattr__(self, "common", CommonLimits(**self.common))
-        if isinstance(self.tracing, Mapping):
-            object.__setattr__(self, "tracing", TracingOptions(**self.tracing))
+        for name, table_type in (("limits", Limits), ("common", CommonLimits), ("tracing", TracingOptions)):
+            if isinstance(table := getattr(self, name), Mapping):
+                object.__setattr__(self, name, _from_table(name, table_type, table))
         for name in _LISTS:
             value = getattr(self, name)
             given = value.split(",") if isinstance(value, str) else value
@@ -146,3 +144,15 @@ class EtcdOptions:
             concurrent_streams_max=self.max_concurrent_streams,
             ping_interval_min_s=self.grpc_keepalive_min_time,
         )
+
+
+def _from_table(name: str, table_type: type, values: Mapping[str, Any]) -> object:
+    """Convert the values to their declared types: compiled code rejects 1e6 where it expects an int."""
+    known = [each.name for each in fields(table_type)]
+    if unknown := sorted(set(values) - set(known)):
+        raise ValueError(f"unknown option {', '.join(unknown)} in {name}; the options are {', '.join(known)}")
+    try:
+        converted = checked(table_type, values)
+    except ValueError as error:
+        raise ValueError(f"{name}.{error}") from error
+    return table_type(**converted)
