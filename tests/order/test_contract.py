@@ -78,8 +78,16 @@ class TestPostgresql(NewsContract):
 
     @contextmanager
     def unreachable(self, path: Path) -> Iterator[None]:
-        self.server.kill()
+        self.server.stop()
         try:
             yield
         finally:
             self.server.start()
+
+    @contextmanager
+    def unresponsive(self, path: Path) -> Iterator[None]:
+        self.server.pause()
+        try:
+            yield
+        finally:
+            self.server.resume()
