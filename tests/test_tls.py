@@ -37,7 +37,9 @@ def test_all_that_came_is_read_at_once(size: int) -> None:
 
 def test_what_came_before_an_error_is_read() -> None:
     client, server = connected()
-    server.feed(client.send(b"whole") + client.send(b"broken")[:-1] + b"?")
+    whole, broken = client.send(b"whole"), bytearray(client.send(b"broken"))
+    broken[-1] ^= 1  # a fixed value would be the right one once in 256 runs
+    server.feed(whole + broken)
     assert server.read() == b"whole"
     assert server.failure is not None
     assert server.take_output()  # the TLS alert

@@ -257,7 +257,7 @@ async def test_a_downgrade_says_what_it_cannot(end: End) -> None:
                     await attempt
                 assert unknown.value.code is errors.StatusCode.UNIMPLEMENTED
             return
-        version = (await maintenance.status()).version.rpartition(".")[0]
+        version = (await maintenance.status()).version
         assert await maintenance.downgrade_cancel() == version  # no downgrade was running, as wanted
         with pytest.raises(errors.WrongDowngradeVersionFormat):
             await maintenance.downgrade_validate("three")

@@ -95,7 +95,7 @@ def test_status_tells_sizes_places_and_quota() -> None:
     assert (status.dbSize, status.dbSizeInUse, status.dbSizeQuota) == (8_000, 3_000, 12_345)
     assert (status.leader, status.raftTerm) == (member.id, member.consensus.term)
     assert status.raftIndex == status.raftAppliedIndex == member.machine.applied_index
-    assert (status.version, status.storageVersion, status.isLearner) == ("3.6.0", str(VERSIONS[0]), False)
+    assert (status.version, status.storageVersion, status.isLearner) == ("3.6.0", str(VERSIONS[-1]), False)
     assert not status.errors
     assert (status.header.revision, status.header.member_id) == (2, member.id)
 
