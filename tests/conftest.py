@@ -11,12 +11,17 @@ from collections.abc import Generator
 from pathlib import Path
 
 import pytest
+from hypothesis import HealthCheck, settings
 
 from tests import build
 from tests.servers import running_server_logs
 
 # At import, because pytest may load the conftest.py of a subdirectory, which imports trimaran, before it calls any hook.
 build.activate()
+
+# By default Hypothesis fails an example that takes 200 ms, which any example can on a busy machine.
+settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.load_profile("untimed")
 
 #: Files with so few tests begin first: some take minutes. Then come those with most tests.
 _FEW_TESTS = 5

@@ -415,10 +415,14 @@ async def test_a_watch_cancelled_while_it_waits_loses_no_event(end: End, proxy: 
 # -- leases
 
 
+@pytest.mark.long
 async def test_a_lease_outlives_its_connections(end: End, proxies: tuple[Proxy, Proxy]) -> None:
-    """Meanwhile another lease of the same TTL, which is not renewed, expires twice."""
+    """Meanwhile another lease of the same TTL, which is not renewed, expires twice.
+
+    The lease really expires if this process is paused for two thirds of the TTL, so the TTL cannot be the minimum.
+    """
     urls = [each.url for each in proxies]
-    async with end.connect() as direct, trimaran.connect(urls) as client, client.lease(2) as lease:
+    async with end.connect() as direct, trimaran.connect(urls) as client, client.lease(6) as lease:
         await client.put(end.key(), b"x", lease=lease.id)
         with anyio.fail_after(2 * SOON_S):
             for _ in range(2):
