@@ -5,6 +5,9 @@ from __future__ import annotations
 import ast
 import importlib
 import re
+import shutil
+import subprocess
+import sys
 from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
@@ -26,6 +29,7 @@ from hatch_build import (
     get_requires_for_build_wheel,
     hot_modules,
 )
+from tests.build import IMPORT_DIRS
 
 ROOT = Path(__file__).parent.parent
 PACKAGE_DIRS = (ROOT / "kernel", ROOT / "plugins/transport", ROOT / "plugins/storage")
@@ -197,3 +201,14 @@ def _handlers(function: ast.AST) -> Iterator[tuple[str, str]]:
     for node in ast.walk(function):
         if isinstance(node, ast.ExceptHandler) and node.name and node.type is not None:
             yield node.name, ast.unparse(node.type)
+
+
+@pytest.mark.long
+def test_mypyc_accepts_the_modules_that_only_compile_all_adds(tmp_path: Path) -> None:
+    """CI builds the default wheel. This generates the C code of the larger one, without compiling it."""
+    for package in (package for folder in IMPORT_DIRS for package in (ROOT / folder).glob("trimaran*")):
+        shutil.copytree(package, tmp_path / package.name)
+    arguments = ["--config-file=", "--ignore-missing-imports", *hot_modules(tmp_path)]
+    command = [sys.executable, "-I", "-c", f"from mypyc.build import mypycify; mypycify({arguments})"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr

@@ -107,7 +107,14 @@ class _TracingLogger:
     def __init__(self, host: Host) -> None:
         self._host = host
 
-    def _trace(self, event: str, **values: Any) -> None:
+    def info(self, event: str, **values: Any) -> None:
         self._host.world.trace(event, self._host, values or "")
 
-    debug = info = warning = error = _trace
+    def debug(self, event: str, **values: Any) -> None:
+        self.info(event, **values)
+
+    def warning(self, event: str, **values: Any) -> None:
+        self.info(event, **values)
+
+    def error(self, event: str, **values: Any) -> None:
+        self.info(event, **values)
