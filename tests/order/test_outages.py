@@ -47,6 +47,28 @@ def test_leases_are_renewed_and_expire_after_an_outage_without_another_write():
     with_node(shared, KeptLog(), body)
 
 
+def test_an_idle_member_probes_without_growing_the_log_and_notices_an_outage():
+    shared, log, calls = ThreadedLog(), KeptLog(), []
+    append = shared.append
+
+    def counted(*arguments):
+        view = append(*arguments)
+        calls.append(view.last)
+        return view
+
+    async def body(node):
+        shared.append = counted
+        await until(lambda: len(calls) >= 3)
+        assert calls[1] == calls[2]
+        shared.append = unreachable
+        await until(lambda: node.node.condition().write_problem)
+        assert "order_reached" not in [event for event, _ in log.lines], "reads succeed, but the outage is not over"
+        del shared.append
+        await until(lambda: node.node.health() == (True, ""))
+
+    with_node(shared, log, body)
+
+
 def test_a_log_that_serves_reads_but_no_writes_is_reported():
     shared, log = ThreadedLog(), KeptLog()
 

@@ -130,6 +130,9 @@ class SharedLog(Protocol):
         log, nothing is added: after an AwayError, the kernel repeats the call. This holds even if an earlier call takes
         effect late. Therefore the call fails with TrimmedError if any entry after index `after` has been trimmed.
 
+        An idle member also repeats a mark every few seconds, to test whether the log accepts writes. So a repeated call
+        should fail or wait whenever a new batch would.
+
         Returns what `read(after)` returns then. The data of the new batch may be empty.
         """
         ...

@@ -2,7 +2,8 @@
 
 Reads may still succeed then, so no read shows it. If none of the waiting proposals is applied for an election timeout,
 the monitor proposes entries without effect. They tell a lost proposal from an outage, and they show when the outage is
-over, even if a load balancer has sent all clients elsewhere. A member without writes proposes nothing.
+over, even if a load balancer has sent all clients elsewhere. A member without writes proposes nothing; a shared
+log is then probed by its order (runtime/shared/order.py).
 Time is counted in ticks, so a pause of the process does not count.
 """
 
@@ -18,6 +19,11 @@ if TYPE_CHECKING:
 
 #: Election timeouts without an applied proposal after which writes count as stalled.
 STALLED_ELECTIONS: Final = 3
+
+
+def propose_nothing(member: Member) -> None:
+    """Propose an entry that has no effect at any cluster version."""
+    member.propose(Kind.LEASE_CHECKPOINT, b"", lambda _: None)
 
 
 class WriteMonitor:
@@ -50,7 +56,7 @@ class WriteMonitor:
         self._waited_ticks += 1
         elections, ticks = divmod(self._waited_ticks, member.config.election_ticks)
         if not ticks:
-            member.propose(Kind.LEASE_CHECKPOINT, b"", lambda _: None)
+            propose_nothing(member)
         if elections >= STALLED_ELECTIONS:
             self._report(f"no write has committed for {STALLED_ELECTIONS * member.config.election_s:g} s")
 

@@ -91,6 +91,11 @@ class Appender:
         #: The next batch waits until it has so many payloads, or until `_gathered` is called with its number.
         self._gathering = 0
         self._number = 0
+        self._probe_mark = 0
+        #: The tick at which a batch was last added.
+        self.added_at = 0
+        #: Whether the last call has failed.
+        self.failing = False
 
     @property
     def busy(self) -> bool:
@@ -105,6 +110,15 @@ class Appender:
     def add(self, payloads: Sequence[bytes]) -> None:
         now = self._now
         self._waiting.extend([(now, payload) for payload in payloads])
+        self._next()
+
+    def probe(self) -> None:
+        """Test whether the log accepts writes. Only while idle.
+
+        All probes have the same mark and one empty entry, so the log adds only the first and does not grow.
+        """
+        self._probe_mark = self._probe_mark or self._random.getrandbits(63)
+        self._sent = _Sent([b""], self._now, self._probe_mark, self._owner.end)
         self._next()
 
     def tick(self) -> None:
@@ -143,6 +157,7 @@ class Appender:
 
     def _called(self, sent: _Sent, result: View | Exception) -> None:
         self._calling = False
+        self.failing = isinstance(result, Exception)
         if isinstance(result, TrimmedError):
             # This member is far behind. Only the first attempt proves that nothing was added.
             self._sent = None
@@ -154,6 +169,7 @@ class Appender:
             self._owner.call_failed(result)
         else:
             self._sent = None
+            self.added_at = self._now
             self._pause.end()
             together = len(sent.payloads) + len(self._waiting)
             if together >= self._crowd:

@@ -18,6 +18,7 @@ from trimaran.hooks.order import AwayError, Position
 from trimaran.hooks.storage import StateSnapshot
 from trimaran.member.member import Member
 from trimaran.member.peer_rpc import PeerRpc, decode_peer_message
+from trimaran.member.write_monitor import propose_nothing
 from trimaran.order import Message, SnapshotMeta
 from trimaran.runtime.shared.order import SharedOrder
 from trimaran.runtime.shared.snapshot import LoadedSnapshot
@@ -147,16 +148,21 @@ class SharedExchange:
 
     def reached(self, error: Exception | None) -> None:
         if error is None:
-            if self._away:
+            if self._away and not self._order.appends_fail:
                 self._away = False
                 self._owner.log.info("order_reached")
             return
-        self._away = self._away or isinstance(error, AwayError)
         text, now = str(error), self._member.timers.now
         if now - self._said.get(text, -_QUIET_S) >= _QUIET_S:
             self._said = {known: at for known, at in self._said.items() if now - at < _QUIET_S} | {text: now}
             self._owner.log.warning("order_not_reached", reason=text)
+            self._away = self._away or isinstance(error, AwayError)
             self._refused = self._refused or not isinstance(error, AwayError)
+
+    def probe_overdue(self) -> None:
+        """A waiting proposal makes the member's write monitor take over."""
+        if not self._member.proposals.pending:
+            propose_nothing(self._member)
 
     def written(self) -> None:
         """Reads go on while writes are refused, so only a write shows that this is over."""

@@ -47,6 +47,8 @@ from trimaran.runtime.shared.snapshot import LoadedSnapshot, load_snapshot, save
 READ_S: Final = 0.5
 #: How often the member says that it is alive, in seconds.
 ATTEND_S: Final = 1.0
+#: A member that has added nothing for this long tests whether it could, and waits as long for the result. In seconds.
+PROBE_S: Final = 2.0
 
 
 class SnapshotPace(NamedTuple):
@@ -114,6 +116,10 @@ class SharedOwner(Protocol):
         """The log has accepted a batch of this member."""
         ...
 
+    def probe_overdue(self) -> None:
+        """The log serves reads, but has accepted no batch of this member for a while. Called at each tick."""
+        ...
+
     def order_failed(self, error: Exception) -> None:
         """The member must stop."""
         ...
@@ -152,6 +158,8 @@ class SharedOrder:
         self._owner: SharedOwner
         self._read_ticks = max(1, round(READ_S / config.heartbeat_s))
         self._attend_ticks = max(1, round(ATTEND_S / config.heartbeat_s))
+        self._probe_ticks = max(1, round(PROBE_S / config.heartbeat_s))
+        self._leaderless_at = 0
         self._election_ticks = config.election_ticks + self._read_ticks
         patience_ticks = round(config.request_timeout_s / config.heartbeat_s)
         self._calls = Calls(log, jobs.append, jobs.read, answers)
@@ -224,6 +232,7 @@ class SharedOrder:
         if self.role is Role.LEADER and self.end.term != self.term and not self._loading and self._appender.idle:
             self._appender.add([b""])  # once this is applied, all entries of earlier terms are
         self._appender.tick()
+        self._probe()
         if self._ticks - self._read_at >= self._read_ticks or self._contexts or self._read_again:
             self._read()
         if self._ticks % self._attend_ticks == 0:
@@ -305,6 +314,20 @@ class SharedOrder:
         self._owner.written()
         self._have_view(end, view, mark, payloads)
         self._wait()
+
+    @property
+    def appends_fail(self) -> bool:
+        return self._appender.failing
+
+    def _probe(self) -> None:
+        if not self.leader or self._loading:
+            self._leaderless_at = self._ticks
+            return
+        waited_ticks = self._ticks - max(self._appender.added_at, self._leaderless_at)
+        if waited_ticks >= self._probe_ticks and self._appender.idle:
+            self._appender.probe()
+        if waited_ticks >= 2 * self._probe_ticks:
+            self._owner.probe_overdue()
 
     def appender_rests(self) -> None:
         if self._news:
