@@ -3,9 +3,13 @@
 import shutil
 
 import pytest
+import trio
 
-from tests.cluster.harness import cluster_of, events, wait_for
+from tests.cluster.harness import TOKEN, cluster_of, events, wait_for
 from tests.cluster.history import eventually
+from tests.durability.nodes import QUIET, filled, save_snapshot, settings
+from trimaran.runtime.node import open_node
+from trimaran.runtime.restore import run_restore
 
 pytestmark = pytest.mark.long
 
@@ -39,7 +43,7 @@ def test_an_empty_member_that_starts_while_all_others_are_down_cannot_help_a_lag
     wait_for("a start without any answer", lambda: len(events(three, wiped, "bootstrapped")) == 2)
     three.launch(lagging)
     assert_refused(three, wiped)
-    assert "has run with other data" in events(three, wiped, "data_lost")[0]["reason"]
+    assert "has recorded another data directory" in events(three, wiped, "data_lost")[0]["reason"]
     three.launch(wiped)  # as a supervisor would
     assert_refused(three, wiped)
     three.launch(leader)
@@ -88,3 +92,45 @@ def test_an_outdated_copy_is_refused_for_good_once_the_leader_has_noticed():
         three.wait_healthy(name)
         three.terminate(name)
         three.start([name])
+
+
+def test_the_real_data_stays_usable_after_a_cluster_of_empty_volumes_has_refused_it(three):
+    for name, member in three.members.items():
+        three.terminate(name)
+        member.data_dir.rename(member.directory / "unmounted")
+    three.start()
+    wait_for("the empty m1 is recorded", lambda: len(events(three, "m1", "incarnation_recorded")) == 2)
+    three.wait_applied(eventually("a response", lambda: three.client("m1").put(b"other", b"")).header.revision)
+
+    def mount(name):
+        three.kill(name)
+        three.wipe(name)
+        (three.members[name].directory / "unmounted").rename(three.members[name].data_dir)
+
+    mount("m1")
+    three.launch("m1")
+    wait_for("a refusal", lambda: events(three, "m1", "data_lost") or events(three, "m1", "peer_refused"))
+    three.kill("m1")
+    mount("m2")
+    mount("m3")
+    three.start()
+    assert eventually("a response", lambda: three.client("m1").range(b"k")).kvs[0].value == b"before"
+
+
+def test_a_restored_member_does_not_follow_members_that_started_empty(tmp_path):
+    saved = tmp_path / "snapshot.db"
+
+    async def save():
+        async with open_node(filled_config, log=QUIET) as node:
+            await save_snapshot(node, saved)
+
+    filled_config = filled(tmp_path / "source")
+    trio.run(save)
+    with cluster_of(3, start=False) as three:
+        m1 = three.members["m1"]
+        founding = {"initial_cluster": three.line(), "initial_cluster_token": TOKEN, "listen_peer_urls": (m1.peer_url,)}
+        run_restore(saved, settings(m1.data_dir, name="m1", initial_advertise_peer_urls=(m1.peer_url,), **founding))
+        three.start(["m2", "m3"])
+        three.launch("m1")
+        assert three.wait_exit("m1", 60) == 1
+        assert "do not delete any data directory" in events(three, "m1", "diverged")[0]["next_step"]

@@ -211,9 +211,8 @@ def test_a_restored_member_has_the_identity_that_the_flags_give(saved: Saved, di
             listed = await call(node, "/etcdserverpb.Cluster/MemberList", MemberListRequest())
             assert [(m.ID, m.name, list(m.peerURLs)) for m in listed.answer.members] == [(own, "m1", [url])]
             assert listed.answer.header.cluster_id == cluster_id([own])
-        with pytest.raises(StorageForeignError, match="belongs to another member"):
-            async with open_node(settings(disk / "new"), log=QUIET):
-                raise AssertionError("started as the old member")
+        async with open_node(settings(disk / "new"), log=QUIET) as node:
+            assert node.member.id == own, "as in etcd, the flags of a later start do not change it"
 
     trio.run(look)
 
@@ -248,7 +247,7 @@ def test_a_directory_that_exists_is_filled_and_not_replaced(
         assert result.exit_code == 0, result.output
         assert real.stat().st_ino == before
         assert (disk / "link").is_symlink()
-        assert sorted(os.listdir(real)) == [".keep", "format", "lock", "log", "nacl.key", "state.db"]
+        assert sorted(os.listdir(real)) == [".keep", "format", "lock", "log", "member", "nacl.key", "state.db"]
         assert (real / "nacl.key").read_text() == "secret"
         checked = CliRunner().invoke(main, ["check", "."])
         assert checked.exit_code == 0, checked.output

@@ -227,3 +227,21 @@ def _alone_machine() -> Machine:
     machine.bootstrap([THREE[0]], CLUSTER)
     machine.applied_index = 7
     return machine
+
+
+@pytest.mark.parametrize(
+    ("version", "incarnation", "target", "leads", "verdict"),
+    [
+        (AT, 7, None, False, GreetingAnswer.WELCOME),
+        (AT, 8, None, False, GreetingAnswer.DATA_LOST),
+        (AT, 8, VERSIONS[0], False, GreetingAnswer.DATA_LOST),
+        (VERSIONS[0], 0, None, True, GreetingAnswer.OUTDATED),
+        # A member that lags behind a downgrade must not stop the others, and needs their links to catch up.
+        (VERSIONS[0], 0, None, False, GreetingAnswer.REFUSED),
+        (VERSIONS[0], 0, VERSIONS[0], False, GreetingAnswer.WELCOME),
+    ],
+)
+def test_the_answer_to_a_member_with_a_recorded_incarnation(version, incarnation, target, leads, verdict) -> None:
+    cluster = members(THREE[0], THREE[1]._replace(incarnation=7))
+    greeting = Greeting(Purpose.MESSAGES, CLUSTER, 2, 1, version, incarnation)
+    assert judge_greeting(greeting, None, 1, cluster, AT, target, leads=leads)[0] is verdict

@@ -16,6 +16,7 @@ from trimaran.hooks.transport import Link, LinkError
 from trimaran.member.member import Member
 from trimaran.member.peer_rpc import PeerRpc, decode_peer_message
 from trimaran.order import Consensus, LeaderUnknown, Message, ProgressState, ProtocolError, SnapshotMeta
+from trimaran.runtime.greeting import Greeting, GreetingAnswer, judge_greeting
 from trimaran.runtime.join import encode_roster
 from trimaran.runtime.offers import Received
 from trimaran.runtime.peers import Peers
@@ -45,6 +46,7 @@ class ExchangeOwner(Protocol):
     def removed(self, why: str) -> None: ...
     def not_understood(self, reason: str) -> None: ...
     def data_lost(self, reason: str) -> None: ...
+    def log_lost(self, reason: str) -> None: ...
     def diverged(self, reason: str) -> None: ...
     async def role_change(self) -> None: ...
 
@@ -68,6 +70,7 @@ class Exchange:
         self.removed = owner.removed
         self.not_understood = owner.not_understood
         self.data_lost = owner.data_lost
+        self.log_lost = owner.log_lost
         self.diverged = owner.diverged
         peers.attach(self, owner.member.id, owner.member.cluster_id)
 
@@ -130,6 +133,11 @@ class Exchange:
     @property
     def cluster_version(self) -> Version:
         return self._member.machine.version.current
+
+    def judge(self, greeting: Greeting, proved: frozenset[int] | None) -> tuple[GreetingAnswer, str]:
+        member, version = self._member, self._member.machine.version
+        leads = member.is_leader and member.machine.applied_term == member.order.term
+        return judge_greeting(greeting, proved, member.id, self.members, version.current, version.target, leads=leads)
 
     def roster(self) -> bytes:
         return encode_roster(self.members, self.cluster_version)

@@ -71,11 +71,19 @@ def decode_greeting(data: bytes) -> Greeting:
 
 
 def judge_greeting(
-    greeting: Greeting, proved: frozenset[int] | None, own: int, members: Membership, version: Version
+    greeting: Greeting,
+    proved: frozenset[int] | None,
+    own: int,
+    members: Membership,
+    version: Version,
+    target: Version | None = None,
+    *,
+    leads: bool = True,
 ) -> tuple[GreetingAnswer, str]:
     """Whether to accept the link, and the reason if not. An unknown sender is accepted: this member may lag behind.
 
-    `version` is the cluster's.
+    `version` is the cluster's, `target` that of a downgrade in progress. Only a member that `leads` tells an older build
+    to stop: any other may have missed a downgrade.
     """
     if greeting.purpose is Purpose.MEMBERS:
         return GreetingAnswer.WELCOME, ""
@@ -90,10 +98,15 @@ def judge_greeting(
     if proved is not None and greeting.sender not in proved:
         return GreetingAnswer.REFUSED, f"it claims to be member {greeting.sender:x}, without proof"
     if greeting.version < version:
+        if target is not None and greeting.version >= target:
+            return GreetingAnswer.WELCOME, ""  # this member may need the link to hear of the downgrade's next step
         return (
-            GreetingAnswer.OUTDATED,
+            GreetingAnswer.OUTDATED if leads else GreetingAnswer.REFUSED,
             f"it is of version {greeting.version}, and the cluster at {version}: start the newer build",
         )
     if members.is_other_incarnation(greeting.sender, greeting.incarnation):
-        return GreetingAnswer.DATA_LOST, f"member {own:x} knows that member {greeting.sender:x} has run with other data"
+        return (
+            GreetingAnswer.DATA_LOST,
+            f"member {own:x} has recorded another data directory for member {greeting.sender:x}",
+        )
     return GreetingAnswer.WELCOME, ""

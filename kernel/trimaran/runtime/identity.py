@@ -26,7 +26,8 @@ _NEW = "member.new"
 REPLACE_ADVICE = (
     "a member that has lost its votes and entries must not return. If its data still exists, start it with that. "
     "Otherwise remove it (`member remove`) if it is still listed, add it again (`member add`), and start it with a new "
-    "data directory and --initial-cluster-state existing"
+    "data directory and --initial-cluster-state existing. Delete nothing before you have checked that the other members "
+    "have a quorum and your keys; if they do not, see docs/disaster-recovery.md"
 )
 
 

@@ -290,14 +290,18 @@ class Node:
 
     def data_lost(self, reason: str) -> None:
         """Stop at once: a vote of this member could elect a leader that lacks acknowledged writes."""
-        if self._fail(NodeError(f"member {self.member.id:x} has lost its data ({reason}): {REPLACE_ADVICE}")):
+        if self._fail(
+            NodeError(
+                f"{self.config.name} does not have the data that the cluster expects ({reason}): {REPLACE_ADVICE}"
+            )
+        ):
             self.log.error("data_lost", reason=reason, next_step=REPLACE_ADVICE)
-            self._disown_data()
 
-    def _disown_data(self) -> None:
+    def log_lost(self, reason: str) -> None:
         """An outdated copy of the data still has the right incarnation. With another, later starts are refused too."""
-        member, data_dir = self.member, self._stores.data_dir
-        if data_dir is None:
+        member, data_dir, failed = self.member, self._stores.data_dir, self.failed
+        self.data_lost(reason)
+        if data_dir is None or failed:
             return
         try:
             write_identity(data_dir.path, Identity(member.id, member.cluster_id), new_incarnation(member.random))
@@ -359,12 +363,11 @@ class Node:
 
     def _writes_changed(self, problem: str) -> None:
         if problem:
-            where = (
-                "the disks and the links between members"
-                if self.member.consensus is not None
-                else "the shared log and its standbys"
+            shared = self.member.consensus is None
+            next_step = (
+                "`order_not_reached` names the cause" if shared else "check the disks and the links between members"
             )
-            self.log.error("writes_stalled", reason=problem, next_step=f"check {where}")
+            self.log.error("writes_stalled", reason=problem, next_step=next_step)
         else:
             self.log.info("writes_resumed")
 
@@ -381,6 +384,8 @@ class Node:
                 next_step=_SPLIT_ADVICE,
                 **shown,
             )
+        elif comparison.silent and len(comparison.silent) >= len(self.member.machine.members) - 1:
+            self.log.warning("members_not_compared", **shown)
         else:
             self.log.info("members_agree", **shown)
 

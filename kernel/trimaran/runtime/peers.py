@@ -36,10 +36,9 @@ from trimaran.member.peer_rpc import PeerRpc
 from trimaran.metrics.peer import PeerMetrics
 from trimaran.order import LogDivergedError, LogLostError, Message, ProtocolError
 from trimaran.runtime.config import ConfigError, NodeConfig
-from trimaran.runtime.greeting import Greeting, GreetingAnswer, Purpose, decode_greeting, judge_greeting
+from trimaran.runtime.greeting import Greeting, GreetingAnswer, Purpose, decode_greeting
 from trimaran.runtime.signal import Signal
-from trimaran.state.membership import MemberInfo, Membership
-from trimaran.state.version import Version
+from trimaran.state.membership import MemberInfo
 
 #: Messages that may wait for one peer. The consensus itself has at most 256 unanswered appends.
 QUEUE_MESSAGES_MAX = 8_192
@@ -81,11 +80,9 @@ class DataLostError(LinkError):
 class Inbox(Protocol):
     """The node, as its links see it. Nothing here is called before `Peers.attach`."""
 
-    @property
-    def members(self) -> Membership: ...
-
-    @property
-    def cluster_version(self) -> Version: ...
+    def judge(self, greeting: Greeting, proved: frozenset[int] | None) -> tuple[GreetingAnswer, str]:
+        """See greeting.judge_greeting."""
+        ...
 
     def decode(self, data: bytes) -> Message | PeerRpc:
         """Raises ValueError."""
@@ -110,7 +107,11 @@ class Inbox(Protocol):
     def not_understood(self, reason: str) -> None: ...
 
     def data_lost(self, reason: str) -> None:
-        """This member lacks votes or entries that the others count on."""
+        """Another member has recorded a different incarnation of this one. That member may be the one in the wrong."""
+        ...
+
+    def log_lost(self, reason: str) -> None:
+        """This member lacks entries that it has acknowledged."""
         ...
 
     def diverged(self, reason: str) -> None:
@@ -231,7 +232,8 @@ class Peers:
                 peer.urls = urls
         incarnations = {member.id: member.incarnation for member in members}
         for scope, greeting in self._accepted.items():
-            if removed(greeting.sender) or incarnations.get(greeting.sender, 0) not in (0, greeting.incarnation):
+            recorded = incarnations.get(greeting.sender, 0)
+            if removed(greeting.sender) or (recorded and greeting.incarnation not in (0, recorded)):
                 scope.cancel()
 
     def send(self, to: int, message: Message | PeerRpc, *, urgent: bool = True) -> None:
@@ -327,7 +329,7 @@ class Peers:
             greeting = decode_greeting(link.greeting)
         except ValueError as error:
             raise LinkError(f"{link.remote}: {error}") from error
-        verdict, reason = judge_greeting(greeting, link.proved, self._own, inbox.members, inbox.cluster_version)
+        verdict, reason = inbox.judge(greeting, link.proved)
         asked = verdict is GreetingAnswer.WELCOME and greeting.purpose is Purpose.MEMBERS
         await link.send([bytes([verdict]) + (inbox.roster() if asked else reason.encode())])
         if verdict is not GreetingAnswer.WELCOME:
@@ -367,7 +369,7 @@ class Peers:
                     raise ProtocolError(f"this link received a message from {message.sender:x} to {message.to:x}")
                 inbox.deliver(message)
         except LogLostError as error:
-            inbox.data_lost(str(error))
+            inbox.log_lost(str(error))
         except LogDivergedError as error:
             inbox.diverged(str(error))
         except (ValueError, ProtocolError) as error:

@@ -34,6 +34,8 @@ from trimaran.state.dump import DumpError
 #: The log index of the restored state: one entry before the first, so that all others come after it.
 RESTORED_INDEX = 1
 RESTORED_TERM = 1
+#: The term of that entry. No leader has it, so it matches no entry of members that started empty with the same IDs.
+_ENTRY_TERM = 0
 
 #: The membership of the snapshot's cluster.
 LEFT_BEHIND = frozenset({membership.MEMBERS_BUCKET, membership.REMOVED_BUCKET})
@@ -139,7 +141,7 @@ def _install(stores: Stores, file: BinaryIO, config: NodeConfig, bump: int) -> R
     pairs, revisions = read_bumped(read, bump) if bump else read()
     counted = _Counted(revisions)
     # The log first: a log without its state is refused, but not every store detects a state without its log.
-    stores.log.reset(RESTORED_INDEX, RESTORED_TERM, HardState(RESTORED_TERM, 0, RESTORED_INDEX))
+    stores.log.reset(RESTORED_INDEX, _ENTRY_TERM, HardState(RESTORED_TERM, 0, RESTORED_INDEX))
     stores.state.install(_buckets(pairs, initial, cluster), counted)
     own_id = next(member.id for member in initial if member.name == config.name)
     return Restored(max(counted.last, compacted_at(pairs)), counted.count, cluster, own_id)
@@ -153,7 +155,7 @@ def _buckets(pairs: Pairs, initial: Sequence[membership.MemberInfo], cluster: in
     membership.Membership().bootstrap(initial, cluster, batch)
     conf = ConfState(voters=tuple(sorted(member.id for member in initial)))
     batch.put(meta.BUCKET, meta.CONF_STATE_KEY, meta.encode_conf_state(conf))
-    batch.put(meta.BUCKET, meta.APPLIED_KEY, meta.encode_applied(RESTORED_INDEX, RESTORED_TERM))
+    batch.put(meta.BUCKET, meta.APPLIED_KEY, meta.encode_applied(RESTORED_INDEX, _ENTRY_TERM))
     for bucket, changed in batch.pairs.items():
         kept.setdefault(bucket, []).extend((key, value) for key, value in changed.items() if value is not None)
     return {bucket: sorted(held) for bucket, held in kept.items()}

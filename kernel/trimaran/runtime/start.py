@@ -184,7 +184,8 @@ async def _begin(config: NodeConfig, stores: Stores, peers: Peers, machine: Mach
         raise ConfigError(
             f"{config.data_dir} is of member {known.member:x} of cluster {known.cluster:x}, whose data is not there. If the "
             "storage's options name another place, correct them. If the member was about to join the cluster, start it with "
-            "--initial-cluster-state existing. For a new cluster, give another --data-dir"
+            "--initial-cluster-state existing. If the data is lost, replace the member or restore a snapshot "
+            "(docs/disaster-recovery.md). For a new cluster, give another --data-dir"
         )
     initial = initial_members(wanted, config.initial_cluster_token)
     own = next(member for member in initial if member.name == config.name)
@@ -230,9 +231,17 @@ async def _check_not_here_before(
     urls = [url for each in initial if each.id != own.id for url in each.peer_urls]
     for roster in await ask_each_member(peers, urls, _ASK_S, log):
         found = next((member for member in roster.members if member.id == own.id), None)
-        if roster.cluster == cluster and (found is None or found.published):
-            known = "has been removed from the cluster" if found is None else "was started before, and its data is gone"
-            raise ConfigError(f"member {own.id:x} ({own.name}) {known}: {REPLACE_ADVICE}")
+        if roster.cluster != cluster:
+            continue
+        if found is None:
+            raise ConfigError(
+                f"member {own.id:x} ({own.name}) has been removed from the cluster: once it has been added again "
+                "(`member add`), start it with --initial-cluster-state existing"
+            )
+        if found.published:
+            raise ConfigError(
+                f"member {own.id:x} ({own.name}) was started before, and its data is gone: {REPLACE_ADVICE}"
+            )
 
 
 def _remember(stores: Stores, identity: Identity, incarnation: int) -> None:
