@@ -64,7 +64,7 @@ def test_the_installed_build_was_made_from_this_checkout() -> None:
     assert not stale, f"rebuild the wheel in {build.SITE}"
 
 
-def test_what_a_storage_plugin_receives_can_be_pickled_and_copied() -> None:
+def test_entries_and_records_can_be_pickled_and_copied() -> None:
     """Plugin authors develop against a checkout, and their users run the compiled classes."""
     batch = WriteBatch()
     batch.add([record(2)])

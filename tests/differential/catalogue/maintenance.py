@@ -151,7 +151,7 @@ def move_to_self(script: Script) -> None:
 
 @TOPIC.case("a downgrade to the version that runs")
 def downgrade_same(script: Script) -> None:
-    version = script.quiet(StatusRequest(), StatusResponse).version.rpartition(".")[0]
+    version = script.quiet(StatusRequest(), StatusResponse).version
     answer = script.link.call(DowngradeRequest(version=version))
     script.record("Downgrade", script.outcome(answer))
 
