@@ -10,8 +10,14 @@ import sys
 from pathlib import Path
 
 REPOSITORY = Path(__file__).resolve().parent.parent
-#: The directories of a checkout that contain packages.
-IMPORT_DIRS = ("kernel", "plugins/order", "plugins/storage", "plugins/transport", "plugins/auth", "plugins/pages")
+
+
+def import_dirs(checkout: Path) -> list[str]:
+    """The directories of a checkout that contain packages, relative to it."""
+    return ["kernel", *sorted(f"plugins/{kind.name}" for kind in (checkout / "plugins").iterdir() if kind.is_dir())]
+
+
+IMPORT_DIRS = import_dirs(REPOSITORY)
 #: Names a directory made by `pip install --no-deps --target DIRECTORY WHEEL`, to test instead of the checkout.
 SITE_VARIABLE = "TRIMARAN_SITE"
 #: "compiled" or "pure Python". If it is set, tests/test_build.py fails on the other build.

@@ -32,7 +32,7 @@ from hatch_build import (
 from tests.build import IMPORT_DIRS
 
 ROOT = Path(__file__).parent.parent
-PACKAGE_DIRS = (ROOT / "kernel", ROOT / "plugins/transport", ROOT / "plugins/storage")
+PACKAGE_DIRS = [ROOT / folder for folder in IMPORT_DIRS]
 MODULES = [folder / path for folder in PACKAGE_DIRS for path in hot_modules(folder)]
 #: The modules that a normal install compiles.
 DEFAULT = [folder / path for folder in PACKAGE_DIRS for path in hot_modules(folder, HOT)]

@@ -52,7 +52,7 @@ def modules(layer: str) -> list[Path]:
 
 
 def layer_of(name: str) -> str | None:
-    """The layer of a module; None for external modules, and for shared ones such as trimaran.tls."""
+    """The layer of a module; None for external modules, and for shared ones such as trimaran_support.tls_files."""
     return next((layer for layer in LAYERS if name == layer or name.startswith(f"{layer}.")), None)
 
 
@@ -87,7 +87,7 @@ def test_a_client_imports_no_server_code() -> None:
     for path in modules("trimaran_client"):
         if path.parent.name != "embedded":
             for name in imports(path):
-                assert layer_of(name) in allowed or name.startswith("trimaran.hooks.fsync"), (
+                assert layer_of(name) in allowed or name.startswith("trimaran.disk.fsync"), (
                     f"{path.name} imports {name}"
                 )
                 assert "trimaran_client.embedded" not in name, f"{path.name} imports {name}"

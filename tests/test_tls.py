@@ -7,7 +7,7 @@ import ssl
 import pytest
 import trustme
 
-from trimaran.tls import TlsPipe
+from trimaran_support.tls_files import TlsPipe
 
 AUTHORITY = trustme.CA()
 

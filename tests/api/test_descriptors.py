@@ -14,7 +14,8 @@ from google.protobuf.descriptor_pb2 import (
     FileDescriptorSet,
 )
 
-from trimaran.api import descriptors, stub
+from trimaran.api import descriptors
+from trimaran_tools import api_stub as stub
 
 _TYPES = {number: name.removeprefix("TYPE_").lower() for name, number in FieldDescriptorProto.Type.items()}
 
@@ -80,19 +81,21 @@ def test_every_declaration_is_etcds_and_none_is_missing() -> None:
 
 def test_descriptor_set_is_what_protoc_makes_of_the_proto_text(tmp_path: Path) -> None:
     pytest.importorskip("grpc_tools", reason="needs protoc (grpcio-tools)")
-    from trimaran.api import build
+    from trimaran_tools import api_build as build
 
     build.main(tmp_path)
     rebuilt = FileDescriptorSet.FromString((tmp_path / "descriptors.binpb").read_bytes())
     # Compared as messages: releases of protoc may order the bytes of one file differently.
-    assert rebuilt == descriptors.FILE_SET, "run `python -m trimaran.api.build`"
+    assert rebuilt == descriptors.FILE_SET, "run `python -m trimaran_tools.api_build`"
     committed = descriptors.SET_PATH.with_name("messages.pyi").read_text(encoding="utf-8")
-    assert (tmp_path / "messages.pyi").read_text(encoding="utf-8") == committed, "run `python -m trimaran.api.build`"
+    assert (tmp_path / "messages.pyi").read_text(encoding="utf-8") == committed, (
+        "run `python -m trimaran_tools.api_build`"
+    )
 
 
 def test_protoc_failure_names_the_sources(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     pytest.importorskip("grpc_tools", reason="needs protoc (grpcio-tools)")
-    from trimaran.api import build
+    from trimaran_tools import api_build as build
 
     bad = tmp_path / "trimaran/api/proto/bad.proto"
     bad.parent.mkdir(parents=True)

@@ -14,7 +14,7 @@ from nacl.pwhash import argon2id
 from tests.auth.asking import asked
 from trimaran.hooks.auth import AuthError, Passwords
 from trimaran.hooks.loader import PluginError, make_options
-from trimaran_argon2 import kept as forms
+from trimaran_argon2 import hashes as forms
 from trimaran_argon2 import trimaran_auth
 from trimaran_argon2.options import Argon2Options
 from trimaran_testing.recording import KeptLog

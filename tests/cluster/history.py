@@ -25,8 +25,8 @@ from trimaran.api import messages as pb
 from trimaran_client import wire
 from trimaran_client.requests import Delete, Get, Key, Put, Txn, WatchFrom
 from trimaran_client.values import RangePage, TxnResult
+from trimaran_testing.sim.checks import judge
 from trimaran_testing.sim.history import CallOutcome, History, Recorder
-from trimaran_testing.sim.judge import judge
 from trimaran_testing.sim.rpc import Compact, Request, Result
 
 T = TypeVar("T")

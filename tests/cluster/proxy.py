@@ -18,8 +18,8 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import TypeVar
 
-from trimaran.hooks.framing import PREFACE
 from trimaran.runtime.greeting import Purpose, decode_greeting
+from trimaran_support.framing import PREFACE
 
 T = TypeVar("T")
 

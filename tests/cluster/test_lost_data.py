@@ -9,7 +9,7 @@ from tests.cluster.harness import TOKEN, cluster_of, events, wait_for
 from tests.cluster.history import eventually
 from tests.durability.nodes import QUIET, filled, save_snapshot, settings
 from trimaran.runtime.node import open_node
-from trimaran.runtime.restore import run_restore
+from trimaran_tools.restore import run_restore
 
 pytestmark = pytest.mark.long
 

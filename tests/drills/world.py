@@ -15,7 +15,7 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
-from tests.build import IMPORT_DIRS, PYTHONPATH
+from tests.build import PYTHONPATH, import_dirs
 from tests.cluster.client import Client
 from tests.cluster.harness import wait_for
 from tests.servers import REPOSITORY, free_port
@@ -52,7 +52,7 @@ case "$*" in *==*) cp {world}/older {root}/build;; *) cp {world}/newer {root}/bu
 
 def packages(root: Path) -> str:
     """The PYTHONPATH of the build in this directory; for the checkout, that of the build under test."""
-    return PYTHONPATH if root == REPOSITORY else os.pathsep.join(str(root / part) for part in IMPORT_DIRS)
+    return PYTHONPATH if root == REPOSITORY else os.pathsep.join(str(root / part) for part in import_dirs(root))
 
 
 def drills(page: str) -> list[str]:

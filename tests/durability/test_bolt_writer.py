@@ -16,8 +16,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from trimaran.state.bolt import BRANCH_KIND, PAGE_HEADER, BoltError, BoltFile
-from trimaran.state.bolt_writer import KEY_BYTES_MAX, PAGE_BYTES, BoltWriter, Piece
+from trimaran_snapshot.bolt import BRANCH_KIND, PAGE_HEADER, BoltError, BoltFile
+from trimaran_snapshot.bolt_writer import KEY_BYTES_MAX, PAGE_BYTES, BoltWriter, Piece
 
 EXAMPLES = int(os.environ.get("TRIMARAN_FUZZ_EXAMPLES", "150"))
 Buckets = dict[bytes, dict[bytes, bytes]]
@@ -168,7 +168,7 @@ def test_a_bucket_is_written_once() -> None:
 
 def test_what_is_held_does_not_grow_with_the_file() -> None:
     """At most one page of each level is in memory: here two of branches and one of leaves."""
-    from trimaran.state.bolt_writer import _Tree
+    from trimaran_snapshot.bolt_writer import _Tree
 
     tree = _Tree(BoltWriter())
     most = pages = 0

@@ -12,15 +12,15 @@ from click.testing import CliRunner, Result
 from tests.durability.nodes import digests, filled
 from tests.durability.test_refusals import flip, segment
 from trimaran.api.wire import encode_kv, encode_tombstone
-from trimaran.hooks.datadir import open_data_dir
+from trimaran.disk.datadir import open_data_dir
 from trimaran.hooks.storage import LogContents
 from trimaran.mvcc.revision import Revision
 from trimaran.raft import Entry, EntryKind, HardState
-from trimaran.runtime.check import HistoryCheck, Problems, check_data_dir, check_log
 from trimaran.runtime.config import NodeConfig
 from trimaran.state.entry import Kind, encode_entry
 from trimaran_cli import main
 from trimaran_segments.format import HEADER_BYTES
+from trimaran_tools.check import HistoryCheck, Problems, check_data_dir, check_log
 
 
 def put(main_: int, key: bytes, create: int, version: int, *, sub: int = 0, lease: int = 0) -> Revision:

@@ -22,13 +22,13 @@ from tests.durability.etcd_files import EtcdFiles, etcdctl, etcdctl_status, obse
 from tests.servers import etcd, require_tool, running, trimaran
 from trimaran.api import errors
 from trimaran.api import messages as pb
-from trimaran.state import bolt, etcd_database
-from trimaran.state.bolt import BoltError, BoltFile
 from trimaran.state.dump import DumpError
 from trimaran.state.machine import Machine
 from trimaran_cli import main
 from trimaran_client import connect_blocking, open_node_blocking
 from trimaran_memory import MemoryState
+from trimaran_snapshot import bolt, etcd_database
+from trimaran_snapshot.bolt import BoltError, BoltFile
 
 EXAMPLES = int(os.environ.get("TRIMARAN_FUZZ_EXAMPLES", "150"))
 PAGE_BYTES = 4096

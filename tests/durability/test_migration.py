@@ -25,16 +25,16 @@ from tests.servers import Server, etcd, require_tool, running, trimaran
 from trimaran.hooks.loader import Plugins
 from trimaran.mvcc.store import KeyValueHash
 from trimaran.runtime.config import NodeConfig
-from trimaran.runtime.following import Change, FollowedDirectory, FollowingError
-from trimaran.runtime.new_directory import NewDirectory
-from trimaran.runtime.snapshot_file import RestoreError
 from trimaran.state.leases import Lessor
 from trimaran_cli import main
+from trimaran_cli.migration.cutover import MigrationProgress
 from trimaran_cli.migration.directory import migrate
 from trimaran_cli.migration.fence import MigrationFailed
-from trimaran_cli.migration.following import MigrationProgress
 from trimaran_client import AlarmKind, BlockingClient, connect_blocking, errors
 from trimaran_client.requests import Delete, Put
+from trimaran_tools.catch_up import Change, FollowedDirectory, FollowingError
+from trimaran_tools.new_directory import NewDirectory
+from trimaran_tools.snapshot_file import RestoreError
 
 pytestmark = pytest.mark.long
 

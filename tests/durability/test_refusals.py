@@ -17,11 +17,11 @@ import trio
 from click.testing import CliRunner, Result
 
 from tests.durability.nodes import QUIET, digests, filled, read_back, save_snapshot, settings
-from trimaran.hooks.datadir import open_data_dir
+from trimaran.disk.datadir import open_data_dir
 from trimaran.runtime.node import open_node
-from trimaran.runtime.restore import run_restore
 from trimaran_cli import main
 from trimaran_segments.format import HEADER_BYTES
+from trimaran_tools.restore import run_restore
 
 #: A refusal takes about a tenth of a second.
 STARTED_AFTER_S = 15.0

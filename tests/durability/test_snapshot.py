@@ -37,14 +37,14 @@ from trimaran.api.messages import (
     RangeRequest,
     SnapshotRequest,
 )
-from trimaran.hooks.datadir import open_data_dir
+from trimaran.disk.datadir import open_data_dir
 from trimaran.hooks.storage import StorageForeignError
-from trimaran.runtime import restore as restore_module
 from trimaran.runtime.node import Node, open_node
 from trimaran.state.dump import read_dump
 from trimaran.state.membership import cluster_id, member_id
 from trimaran_cli import main
 from trimaran_client.values import WatchCompacted
+from trimaran_tools import restore as restore_module
 
 pytestmark = pytest.mark.long
 
@@ -324,10 +324,10 @@ def test_a_restore_that_fails_at_the_end_says_so(
         raise OSError(5, "Input/output error")
 
     if call_failing == "rename":
-        monkeypatch.setattr("trimaran.runtime.new_directory.os.rename", fail)
+        monkeypatch.setattr("trimaran_tools.new_directory.os.rename", fail)
         monkeypatch.setattr(restore_module, "_fill", _no_fill)
     else:
-        monkeypatch.setattr("trimaran.runtime.new_directory.fsync_dir", fail)
+        monkeypatch.setattr("trimaran_tools.new_directory.fsync_dir", fail)
     result = run("restore", file, "--data-dir", disk / "new")
     assert result.exit_code == 1
     assert "Input/output error" in result.output

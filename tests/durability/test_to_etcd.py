@@ -26,14 +26,14 @@ from trimaran.api import messages as pb
 from trimaran.api.learner_policy import LearnerMode, LearnerPolicy
 from trimaran.api.wire import encode_kv, encode_tombstone
 from trimaran.mvcc.revision import Revision
-from trimaran.runtime.snapshot_file import read_snapshot
 from trimaran.state import alarms, auth, leases, membership, meta
 from trimaran.state.dump import DumpError
-from trimaran.state.etcd_dump import dump_database
 from trimaran.state.membership import MemberInfo
 from trimaran_cli import main
 from trimaran_client import connect_blocking, errors
 from trimaran_memory import MemoryState
+from trimaran_snapshot.etcd_dump import dump_database
+from trimaran_tools.snapshot_file import read_snapshot
 
 pytestmark = pytest.mark.long
 
@@ -304,7 +304,7 @@ def test_any_state_is_read_back(records: list[Revision], granted: dict[int, int]
 
 def test_the_place_in_the_log_is_told_in_etcds_words(tmp_path: Path) -> None:
     from trimaran.raft import ConfState
-    from trimaran.state.bolt import BoltFile
+    from trimaran_snapshot.bolt import BoltFile
 
     conf = ConfState(voters=(2**63, 5), learners=(7,))
     held = {meta.APPLIED_KEY: meta.encode_applied(17, 3), meta.CONF_STATE_KEY: meta.encode_conf_state(conf)}

@@ -10,7 +10,8 @@ from typing import Any, NamedTuple
 import hpack
 
 from trimaran.api.call import Call, Method
-from trimaran.hooks.frontend import Condition, Logger
+from trimaran.hooks.frontend import Condition
+from trimaran.hooks.log import Logger
 from trimaran.member.request_trace import RequestTraces
 from trimaran.metrics.family import Family, gauge
 from trimaran_etcd.call import CallSession
@@ -18,8 +19,8 @@ from trimaran_etcd.context import CallContext
 from trimaran_etcd.deadlines import DeadlineWheel
 from trimaran_etcd.gateway.queue import SliceQueue
 from trimaran_etcd.grpc import RequestHead, head_parser
-from trimaran_etcd.h2.commons import Commons
 from trimaran_etcd.h2.connection import Connection, Limits
+from trimaran_etcd.h2.shared_limits import Commons
 from trimaran_etcd.metrics.calls import CallMetrics
 from trimaran_h2 import frames as f
 

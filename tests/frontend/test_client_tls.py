@@ -17,8 +17,8 @@ from tests.servers import require_tool, running, trimaran
 from tests.transport.certificates import write_authority, write_pair
 from trimaran.hooks.frontend import TlsFiles
 from trimaran.hooks.transport import PeerTlsFiles
-from trimaran.tls import TlsFileError, TlsPipe
 from trimaran_etcd.client_tls import ClientPipe, ClientTls, TlsRules, in_words
+from trimaran_support.tls_files import TlsFileError, TlsPipe
 from trimaran_tcp.certificates import Certificates
 
 

@@ -14,7 +14,7 @@ from trimaran_etcd.context import CallContext
 from trimaran_etcd.deadlines import DeadlineWheel
 from trimaran_etcd.gateway.queue import SliceQueue
 from trimaran_etcd.gateway.site import Site
-from trimaran_etcd.h2.commons import Commons
+from trimaran_etcd.h2.shared_limits import Commons
 from trimaran_etcd.http1 import Http1Connection
 
 

@@ -12,8 +12,8 @@ from tests.frontend.peer import HELLO, Bench, message, settings
 from tests.member.plain import PlainCall, PlainMember
 from trimaran.api.services import RPCS
 from trimaran_etcd.grpc import RequestHead
-from trimaran_etcd.h2.commons import CommonLimits, Commons
 from trimaran_etcd.h2.connection import Connection, Limits
+from trimaran_etcd.h2.shared_limits import CommonLimits, Commons
 from trimaran_h2 import frames as f
 from trimaran_h2.frames import ConnectionViolation, frame
 from trimaran_h2.headers import Fields, HeaderDecoder

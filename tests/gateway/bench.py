@@ -9,7 +9,7 @@ from trimaran_etcd.context import OVERHEAD_BYTES, CallContext
 from trimaran_etcd.deadlines import DeadlineWheel
 from trimaran_etcd.gateway.queue import SliceQueue
 from trimaran_etcd.gateway.site import Site
-from trimaran_etcd.h2.commons import CommonLimits, Commons
+from trimaran_etcd.h2.shared_limits import CommonLimits, Commons
 from trimaran_etcd.http1 import Http1Connection
 
 RECEIVE_BYTES_MAX = 2 * 1024 * 1024

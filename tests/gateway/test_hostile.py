@@ -15,7 +15,7 @@ from tests.servers import Server
 from trimaran.api.call import Method
 from trimaran.api.messages import KeyValue, RangeResponse
 from trimaran_etcd.gateway.call import DOCUMENTS_PER_TURN
-from trimaran_etcd.h2.commons import CommonLimits, Commons
+from trimaran_etcd.h2.shared_limits import CommonLimits, Commons
 from trimaran_etcd.http1 import BACKLOG_BYTES_MAX, EVENTS_PER_TURN, SMALL_CHUNKS_BURST, Http1Connection
 
 KIB = 1024

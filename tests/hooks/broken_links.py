@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import trio
 
-from trimaran.hooks.framing import StreamLink
+from trimaran_support.framing import StreamLink
 
 
 class Reorders(StreamLink):

@@ -13,7 +13,7 @@ import pytest
 import trimaran
 from tests.servers import Server, running
 from tests.servers import trimaran as member
-from trimaran.hooks.fsync import fsync_data, fsync_file
+from trimaran.disk.fsync import fsync_data, fsync_file
 
 #: Makes Python's modules look as on macOS; the server checks nothing else.
 _MACOS = "import fcntl, os; del os.fdatasync, os.O_DIRECT; fcntl.F_FULLFSYNC = 51"

@@ -25,7 +25,7 @@ from trimaran_testing.storage import StorageContract, Stores
 
 
 def links(name: str) -> dict[str, str]:
-    return {"trimaran.hooks.framing import StreamLink": f"tests.hooks.broken_links import {name} as StreamLink"}
+    return {"trimaran_support.framing import StreamLink": f"tests.hooks.broken_links import {name} as StreamLink"}
 
 
 NOT_SYNCED = {"            fsync_data(fd)\n": ""}

@@ -26,7 +26,6 @@ from trimaran.api.messages import (
     WatchCreateRequest,
     WatchRequest,
 )
-from trimaran.hooks import sockets
 from trimaran.member import auth_attempts, config, member, peer_rpcs, proposals, reads
 from trimaran.member.quota import FairQuota, Semaphore
 from trimaran.member.services import auth, lease, maintenance, watch
@@ -42,12 +41,13 @@ from trimaran_etcd.gateway.call import DOCUMENTS_PER_TURN
 from trimaran_etcd.gateway.exchange import PAGE_BODY_BYTES_MAX
 from trimaran_etcd.gateway.slices import SLICE_BYTES
 from trimaran_etcd.grpc import HEAVY_BYTES
-from trimaran_etcd.h2.commons import FED_FIRST, CommonLimits, Commons
 from trimaran_etcd.h2.connection import HEAVY_KEPT_MAX, PING_STRIKES_MAX, Limits
+from trimaran_etcd.h2.shared_limits import FED_FIRST, CommonLimits, Commons
 from trimaran_etcd.options import EtcdOptions
 from trimaran_h2 import frames as f
 from trimaran_h2.frames import ErrorCode, frame
 from trimaran_h2.headers import REMEMBERED_BYTES_MAX, REMEMBERED_MAX
+from trimaran_support import sockets
 
 LIMITS, COMMON, OPTIONS = Limits(), CommonLimits(), EtcdOptions()
 TOO_MANY = (8, "etcdserver: too many requests")

@@ -14,9 +14,9 @@ from trimaran.api import errors
 from trimaran.failures import failures_of
 from trimaran.hooks.order import AwayError
 from trimaran.runtime.node import NodeError
-from trimaran.runtime.shared import start
-from trimaran.runtime.shared.order import SnapshotPace
 from trimaran_client import EmbeddedNode, open_node
+from trimaran_shared_log import start
+from trimaran_shared_log.core import SnapshotPace
 from trimaran_testing.recording import KeptLog
 
 Body = Callable[[EmbeddedNode, EmbeddedNode], Awaitable[None]]

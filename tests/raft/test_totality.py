@@ -28,9 +28,9 @@ from trimaran.raft import (
     Raft,
     SnapshotMeta,
 )
-from trimaran.raft.confchange import changed
 from trimaran.raft.log import Log
 from trimaran.raft.quorum import VoteResult, conf_acked, conf_vote
+from trimaran.raft.reconfigure import changed
 
 numbers = st.integers(0, 2**63 - 1)
 small = st.integers(0, 6)

@@ -31,8 +31,8 @@ from trimaran.hooks.storage import (
 from trimaran.raft import Entry, HardState
 from trimaran.runtime.config import NodeConfig
 from trimaran.runtime.node import NodeError, open_node
-from trimaran.state.bolt import BoltFile
-from trimaran.state.etcd_database import read_parts
+from trimaran_snapshot.bolt import BoltFile
+from trimaran_snapshot.etcd_database import read_parts
 
 
 def config(folder: Path, storage: str | StoragePlugin = "sqlite", **settings: Any) -> NodeConfig:

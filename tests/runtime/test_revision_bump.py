@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from trimaran.mvcc.revision import Revision, revision_key
-from trimaran.runtime.revision_bump import REVISION_MAX, read_bumped
-from trimaran.runtime.snapshot_file import RestoreError
+from trimaran_tools.revision_bump import REVISION_MAX, read_bumped
+from trimaran_tools.snapshot_file import RestoreError
 
 SCHEDULED, FINISHED = b"scheduledCompactRev", b"finishedCompactRev"
 

@@ -35,13 +35,13 @@ from trimaran.raft.log import Log
 from trimaran.raft.membership import ConfHistory
 from trimaran.runtime import install
 from trimaran.runtime.persistence import Persistence
-from trimaran.runtime.shared.appender import Appender
-from trimaran.runtime.shared.order import SharedOrder
 from trimaran.runtime.turn import Turn
 from trimaran.state import kv, txn
 from trimaran.state.leases import Lessor
 from trimaran.state.machine import Machine
 from trimaran.state.membership import Membership
+from trimaran_shared_log.appender import Appender
+from trimaran_shared_log.core import SharedOrder
 from trimaran_testing.sim.plan import SHARED_LOG, RunSettings
 from trimaran_testing.sim.run import run
 from trimaran_testing.sim.violation import Violation

@@ -23,6 +23,7 @@ from trimaran_client.values import (
     RangePage,
     TxnResult,
 )
+from trimaran_testing.sim.checks import judge
 from trimaran_testing.sim.history import (
     Batch,
     CallOutcome,
@@ -37,7 +38,6 @@ from trimaran_testing.sim.history import (
     WatchCompaction,
     WatchRecord,
 )
-from trimaran_testing.sim.judge import judge
 from trimaran_testing.sim.rpc import Grant, KeepAlive, Request, Result, Revoke
 
 

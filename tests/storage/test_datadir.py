@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from trimaran.hooks.datadir import UNFINISHED_PREFIX, hold_unused, open_data_dir
+from trimaran.disk.datadir import UNFINISHED_PREFIX, hold_unused, open_data_dir
 from trimaran.hooks.storage import StorageError, StorageForeignError, StorageLockedError
 
 
@@ -41,7 +41,7 @@ def test_a_second_open_is_refused_and_names_the_holder(tmp_path: Path) -> None:
 def test_another_process_is_refused_until_the_first_one_is_gone(tmp_path: Path) -> None:
     code = """if True:
         import pathlib, sys
-        from trimaran.hooks.datadir import open_data_dir
+        from trimaran.disk.datadir import open_data_dir
         open_data_dir(pathlib.Path(sys.argv[1]))
         print("held", flush=True)
         sys.stdin.read()

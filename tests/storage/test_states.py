@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from trimaran.api.wire import encode_kv, encode_tombstone
-from trimaran.hooks.datadir import open_data_dir
+from trimaran.disk.datadir import open_data_dir
 from trimaran.hooks.storage import StateStore, StorageError, StorageForeignError, StorageLockedError
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision

@@ -11,7 +11,7 @@ import pytest
 import trio
 from hypothesis import HealthCheck, settings
 
-from trimaran.hooks.transport import Known, Link, LinkError, PeerTlsFiles, Transport, TransportOptions
+from trimaran.hooks.transport import KnownPeer, Link, LinkError, PeerTlsFiles, Transport, TransportOptions
 from trimaran_testing.recording import KeptLog
 
 DEADLINE_S = 30
@@ -41,7 +41,7 @@ class Told(NamedTuple):
 def told(
     folder: Path,
     listen: Sequence[str] = (),
-    known: Callable[[], Iterable[Known]] = tuple,
+    known: Callable[[], Iterable[KnownPeer]] = tuple,
     tls: PeerTlsFiles = PeerTlsFiles(),  # noqa: B008 - an immutable value
     handshake_s: float = 10.0,
 ) -> Told:

@@ -13,14 +13,14 @@ import trimaran_tcp
 import trimaran_tcp.tls
 from tests.transport.certificates import member_files
 from trimaran.hooks.loader import TRANSPORT, Plugins, installed
-from trimaran.hooks.sockets import bind_file, path_of
-from trimaran.hooks.transport import TRANSPORT_API_VERSION, Known, TransportOptions
+from trimaran.hooks.transport import TRANSPORT_API_VERSION, KnownPeer, TransportOptions
+from trimaran_support.sockets import bind_file, path_of
 from trimaran_testing.transport import Members, PeerTransportContract
 
 
 class TestTcp(PeerTransportContract):
     def open(self, folder: Path) -> Members:
-        known = [Known(1, "tcp://127.0.0.1:1"), Known(2, "tcp://127.0.0.1:2")]
+        known = [KnownPeer(1, "tcp://127.0.0.1:1"), KnownPeer(2, "tcp://127.0.0.1:2")]
         first, second = (TransportOptions(["tcp://127.0.0.1:0"], folder, self.log, lambda: known) for _ in range(2))
         return Members(trimaran_tcp.trimaran_transport(), first, second)
 
@@ -41,7 +41,7 @@ class FileStreams:
 
 class TestUnix(PeerTransportContract):
     def open(self, folder: Path) -> Members:
-        known = [Known(1, "unix:///run/1"), Known(2, "unix:///run/2")]
+        known = [KnownPeer(1, "unix:///run/1"), KnownPeer(2, "unix:///run/2")]
         first, second = (
             TransportOptions([f"unix://{folder}/{number}"], folder, self.log, lambda: known) for number in (1, 2)
         )
@@ -52,7 +52,7 @@ class TestTls(PeerTransportContract):
     authority = trustme.CA()
 
     def open(self, folder: Path) -> Members:
-        known = [Known(1, "https://127.0.0.1:1"), Known(2, "tls://localhost:2")]
+        known = [KnownPeer(1, "https://127.0.0.1:1"), KnownPeer(2, "tls://localhost:2")]
         first, second = (
             TransportOptions(
                 ["tls://127.0.0.1:0"],
@@ -76,7 +76,7 @@ class TestNacl(PeerTransportContract):
             if not (each / keys.file_name).exists():
                 keys.make(each / keys.file_name)
         known = [
-            Known(number, keys.url(keys.read(each / keys.file_name), "127.0.0.1:2380"))
+            KnownPeer(number, keys.url(keys.read(each / keys.file_name), "127.0.0.1:2380"))
             for number, each in enumerate(folders, 1)
         ]
         first, second = (TransportOptions(["nacl://127.0.0.1:0"], each, self.log, lambda: known) for each in folders)

@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.transport.links import UNHURRIED
-from trimaran.hooks.framing import PREFACE, StreamLink
 from trimaran.hooks.transport import GREETING_BYTES_MAX, LinkError
+from trimaran_support.framing import PREFACE, StreamLink
 
 LIMIT = 1000
 GREETED = PREFACE + b"\0\0\0\5hello"

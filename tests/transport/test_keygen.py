@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from trimaran.hooks.datadir import open_data_dir
+from trimaran.disk.datadir import open_data_dir
 from trimaran_cli import main
 
 

@@ -16,7 +16,7 @@ import trio.testing
 import trimaran_nacl
 from tests.transport.links import Told, refused, run, serving, told
 from trimaran.hooks.loader import PluginError, make_options
-from trimaran.hooks.transport import Known, Link, LinkError, Transport, TransportError, TransportOptions
+from trimaran.hooks.transport import KnownPeer, Link, LinkError, Transport, TransportError, TransportOptions
 from trimaran_nacl.handshake import Dialing
 from trimaran_nacl.keys import key_in, make_key, members_with, read_key
 from trimaran_nacl.nacl import NaclOptions, open_nacl
@@ -42,7 +42,7 @@ class Cluster:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.one, self.two = self.member("one"), self.member("two")
-        self.known = [Known(1, self.one.url), Known(2, self.two.url)]
+        self.known = [KnownPeer(1, self.one.url), KnownPeer(2, self.two.url)]
 
     def member(self, name: str) -> Member:
         folder = self.folder / name
@@ -105,7 +105,7 @@ def test_both_sides_prove_which_members_they_are(cluster: Cluster) -> None:
 def test_a_key_proves_its_own_member_whatever_the_greeting_says(cluster: Cluster) -> None:
     async def test() -> None:
         three = cluster.member("three")
-        cluster.known.append(Known(3, three.url))
+        cluster.known.append(KnownPeer(3, three.url))
         server, _ = cluster.listening()
         async with serving(server) as links:
             dialed = await cluster.dialing(three).dial(server.urls[0], b"I am 2")
@@ -139,7 +139,7 @@ def test_a_member_is_refused_from_the_handshake_after_its_removal(cluster: Clust
             before = await dialing.dial(server.urls[0], b"hello")
             cluster.known = cluster.known[:1]
             await refused(dialing, server.urls[0])
-            cluster.known = [*cluster.known, Known(2, cluster.two.url)]
+            cluster.known = [*cluster.known, KnownPeer(2, cluster.two.url)]
             again = await dialing.dial(server.urls[0], b"hello")
             await before.aclose()
             await again.aclose()
@@ -197,9 +197,9 @@ def test_a_key_is_rotated_by_two_urls_with_both_in_between(cluster: Cluster) -> 
                 return (await links.receive()).proved == frozenset({2})
 
             assert (await admits(cluster.two), await admits(new)) == (True, False)
-            cluster.known = [cluster.known[0], Known(2, cluster.two.url), Known(2, new.url)]
+            cluster.known = [cluster.known[0], KnownPeer(2, cluster.two.url), KnownPeer(2, new.url)]
             assert (await admits(cluster.two), await admits(new)) == (True, True)
-            cluster.known = [cluster.known[0], Known(2, new.url)]
+            cluster.known = [cluster.known[0], KnownPeer(2, new.url)]
             assert (await admits(cluster.two), await admits(new)) == (False, True)
 
     run(test)
@@ -208,7 +208,7 @@ def test_a_key_is_rotated_by_two_urls_with_both_in_between(cluster: Cluster) -> 
 def test_the_new_key_answers_at_its_own_url_only(cluster: Cluster) -> None:
     async def test() -> None:
         new = cluster.member("one-new")
-        cluster.known.append(Known(1, new.url))
+        cluster.known.append(KnownPeer(1, new.url))
         server = open_nacl(cluster.told(new, LISTEN).options)
         async with serving(server):
             address = server.urls[0].rpartition("@")[2]
@@ -550,14 +550,14 @@ def test_own_urls_must_have_the_key_and_may_have_another_beside_it(cluster: Clus
 def test_only_urls_that_read_as_such_give_a_member_a_key(cluster: Cluster) -> None:
     key, text = cluster.one.pair.public, cluster.one.pair.public.hex()
     known = [
-        Known(1, f"nacl://{text}@host:1"),
-        Known(2, f"nacl://{text}@host"),
-        Known(3, f"tls://{text}@host:1"),
-        Known(4, f"nacl://{text}@"),
-        Known(5, f"nacl://{text}@host:port"),
-        Known(6, f"nacl://{text}:x@host:1"),
-        Known(7, f"nacl://x{text}@host:1"),
-        Known(8, f"nacl://host:1/{text}@"),
-        Known(9, ""),
+        KnownPeer(1, f"nacl://{text}@host:1"),
+        KnownPeer(2, f"nacl://{text}@host"),
+        KnownPeer(3, f"tls://{text}@host:1"),
+        KnownPeer(4, f"nacl://{text}@"),
+        KnownPeer(5, f"nacl://{text}@host:port"),
+        KnownPeer(6, f"nacl://{text}:x@host:1"),
+        KnownPeer(7, f"nacl://x{text}@host:1"),
+        KnownPeer(8, f"nacl://host:1/{text}@"),
+        KnownPeer(9, ""),
     ]
     assert members_with(key, known) == frozenset({1, 2})

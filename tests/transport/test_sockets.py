@@ -9,9 +9,9 @@ import pytest
 import trio
 
 from tests.transport.links import refused, run, serving, told
-from trimaran.hooks import sockets
-from trimaran.hooks.sockets import address_of, host_and_port
 from trimaran.hooks.transport import Link, TransportError
+from trimaran_support import sockets
+from trimaran_support.sockets import address_of, host_and_port
 from trimaran_tcp.tcp import open_tcp
 
 

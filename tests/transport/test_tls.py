@@ -18,16 +18,18 @@ from cryptography.hazmat.primitives import hashes, serialization
 
 from tests.transport.certificates import member_files, write_authority, write_pair
 from tests.transport.links import Told, refused, run, serving, told
-from trimaran.hooks.names import names_of
-from trimaran.hooks.transport import Known, Link, LinkError, PeerTlsFiles, Transport, TransportError
+from trimaran.hooks.transport import KnownPeer, Link, LinkError, PeerTlsFiles, Transport, TransportError
+from trimaran_support.certificate_names import names_of
 from trimaran_tcp.tls import open_tls
 
 AUTHORITY, STRANGER = trustme.CA(), trustme.CA()
 LISTEN = ["tls://127.0.0.1:0"]
-HERE = [Known(1, "tls://127.0.0.1:2380"), Known(2, "https://two.example.org:2380")]
+HERE = [KnownPeer(1, "tls://127.0.0.1:2380"), KnownPeer(2, "https://two.example.org:2380")]
 
 
-def listening(folder: Path, files: PeerTlsFiles | None = None, known: Sequence[Known] = HERE) -> tuple[Transport, Told]:
+def listening(
+    folder: Path, files: PeerTlsFiles | None = None, known: Sequence[KnownPeer] = HERE
+) -> tuple[Transport, Told]:
     files = files or member_files(folder / "listening", AUTHORITY, "127.0.0.1", "localhost")
     member = told(folder, LISTEN, lambda: known, files)
     return open_tls(member.options), member
@@ -38,7 +40,7 @@ def dialing(folder: Path, files: PeerTlsFiles | None = None) -> Transport:
     return open_tls(told(folder, (), lambda: HERE, files).options)
 
 
-async def link_of(files: PeerTlsFiles, folder: Path, known: Sequence[Known] = HERE) -> Link:
+async def link_of(files: PeerTlsFiles, folder: Path, known: Sequence[KnownPeer] = HERE) -> Link:
     """Connect as a member with these files, which must be accepted; return the accepting side's link."""
     server, member = listening(folder, known=known)
     async with serving(server) as links:
@@ -94,7 +96,7 @@ def test_a_joiner_whose_address_fits_its_certificate_is_let_in_and_proves_nobody
     """etcd's rule: the certificate contains the client's address, or a name that resolves to it."""
 
     async def test() -> None:
-        elsewhere = [Known(1, "tls://10.0.0.1:2380")]
+        elsewhere = [KnownPeer(1, "tls://10.0.0.1:2380")]
         for name in ("127.0.0.1", "localhost"):
             link = await link_of(member_files(tmp_path / name, AUTHORITY, name), tmp_path / name, elsewhere)
             assert link.proved == frozenset()
@@ -162,7 +164,7 @@ def test_names_are_compared_as_certificates_mean_them() -> None:
         "two",
     ):
         assert not names.cover(host), host
-    assert names.members([Known(3, "nacl://x"), Known(4, "nonsense"), Known(5, "https://[::1]:1")]) == {5}
+    assert names.members([KnownPeer(3, "nacl://x"), KnownPeer(4, "nonsense"), KnownPeer(5, "https://[::1]:1")]) == {5}
 
 
 # --- refusals and their texts

@@ -4,7 +4,7 @@ Owns the private pool for all messages of trimaran. It is private because import
 file or full name in the default pool fails, and `etcd3` and `aetcd` register `etcdserverpb` there. There is no
 generated `_pb2` module, because each one needs protobuf releases close to its protoc; a serialized FileDescriptorSet
 does not.
-Invariant: descriptors.binpb is the result of `python -m trimaran.api.build` for proto/*.proto (a test checks this).
+Invariant: descriptors.binpb is the result of `python -m trimaran_tools.api_build` for proto/*.proto (a test checks this).
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from types import TracebackType
 
-from trimaran.hooks.fsync import fsync_dir, fsync_file
+from trimaran.disk.fsync import fsync_dir, fsync_file
 from trimaran.hooks.storage import StorageError, StorageForeignError, StorageLockedError
 
 #: In the first line of `format`. It increases when older releases must not use the directory any more.

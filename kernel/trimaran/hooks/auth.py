@@ -23,7 +23,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
-from trimaran.hooks.frontend import Logger
+from trimaran.hooks.log import Logger
 
 #: Version of this interface. A plugin declares the version it was written for; any other is refused when it is loaded.
 AUTH_API_VERSION = 1

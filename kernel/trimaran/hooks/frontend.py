@@ -17,6 +17,8 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
 
 from trimaran.api.call import Method
+from trimaran.hooks.log import Logger as Logger
+from trimaran.hooks.log import QuietLog as QuietLog
 from trimaran.hooks.pages import Pages
 from trimaran.member.request_trace import RequestTraces
 from trimaran.metrics.family import Family
@@ -31,24 +33,6 @@ Journeys = RequestTraces
 
 class FrontendError(Exception):
     """A frontend cannot serve with its settings. The text names the address, the reason and the next step."""
-
-
-class Logger(Protocol):
-    """The required methods of a logger, with the event name first; structlog's bound loggers have them."""
-
-    def debug(self, event: str, **values: Any) -> Any: ...
-    def info(self, event: str, **values: Any) -> Any: ...
-    def warning(self, event: str, **values: Any) -> Any: ...
-    def error(self, event: str, **values: Any) -> Any: ...
-
-
-class QuietLog:
-    """A logger that discards everything."""
-
-    def debug(self, event: str, **values: object) -> None: ...
-    def info(self, event: str, **values: object) -> None: ...
-    def warning(self, event: str, **values: object) -> None: ...
-    def error(self, event: str, **values: object) -> None: ...
 
 
 #: Settings that contain a password. Their values are hidden when a configuration or a command line is shown.

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
-from trimaran.hooks.frontend import Logger
+from trimaran.hooks.log import Logger
 from trimaran.hooks.storage import LogContents
 from trimaran.order import ConfState, Consensus, Randomness
 
@@ -194,7 +194,7 @@ class SharedLog(Protocol):
         ...
 
 
-class Asked(Protocol):
+class PendingCall(Protocol):
     """A call that has been sent to the log's server."""
 
     def fileno(self) -> int:
@@ -210,6 +210,10 @@ class Asked(Protocol):
         ...
 
 
+#: The name in earlier releases.
+Asked = PendingCall
+
+
 @runtime_checkable
 class AskableLog(SharedLog, Protocol):
     """What a log on a server may have in addition: its two frequent calls without a thread, which costs more than they do.
@@ -219,9 +223,9 @@ class AskableLog(SharedLog, Protocol):
     other may.
     """
 
-    def ask_append(self, after: int, mark: int, count: int, data: bytes) -> Asked | None: ...
+    def ask_append(self, after: int, mark: int, count: int, data: bytes) -> PendingCall | None: ...
 
-    def ask_read(self, after: int) -> Asked | None: ...
+    def ask_read(self, after: int) -> PendingCall | None: ...
 
 
 @dataclass(frozen=True, slots=True)

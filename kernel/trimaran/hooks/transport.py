@@ -4,8 +4,8 @@ A transport is chosen by the scheme of a peer URL. Its entry point has the schem
 `https://` as `tls://` (see `canonical`). It listens, dials, authenticates the other side if it can, and transports
 framed messages without looking into them. Everything runs on the node's trio thread, which no call may hold for 50 ms.
 
-Most transports only define how a connection becomes secure: trimaran.hooks.sockets listens and dials over TCP, and
-trimaran.hooks.framing makes a link from any stream of bytes. Neither is required.
+Most transports only define how a connection becomes secure: trimaran_support.sockets listens and dials over TCP, and
+trimaran_support.framing makes a link from any stream of bytes. Neither is required.
 
 Delivery is best effort: messages arrive complete, unaltered and in order, or the link breaks; Raft repeats lost ones.
 Urgent messages get their own link, so a transport needs no priorities.
@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
-from trimaran.hooks.frontend import Logger
+from trimaran.hooks.log import Logger
 
 #: Version of this interface. A plugin declares the version it was written for; any other is refused when it is loaded.
 TRANSPORT_API_VERSION = 1
@@ -31,6 +31,8 @@ GREETING_BYTES_MAX = 1024
 
 #: etcd's schemes, and the transports that serve them.
 ALIASES = {"http": "tcp", "https": "tls"}
+#: The scheme of Unix domain sockets.
+UNIX = "unix"
 
 
 class TransportError(Exception):
@@ -94,7 +96,7 @@ class PromptLink(Protocol):
         ...
 
 
-class Known(NamedTuple):
+class KnownPeer(NamedTuple):
     """A member and one of its peer URLs. A member with several URLs appears several times."""
 
     member: int
@@ -158,6 +160,10 @@ class PeerTlsFiles:
     self_signed: bool = False
 
 
+#: The name in earlier releases.
+Known = KnownPeer
+
+
 @dataclass(frozen=True, slots=True)
 class TransportOptions:
     """The kernel's settings for a transport. `options` is the plugin's own table, as an `options_type` object.
@@ -172,7 +178,7 @@ class TransportOptions:
     listen_urls: Sequence[str]
     data_dir: Path
     log: Logger
-    known: Callable[[], Iterable[Known]]
+    known: Callable[[], Iterable[KnownPeer]]
     tls: PeerTlsFiles = PeerTlsFiles()
     message_bytes_max: int = 64 * 1024 * 1024
     handshake_s: float = 5.0

@@ -98,7 +98,7 @@ class Authorizer:
         self.seen = member.machine.auth.changed
 
     @property
-    def closed(self) -> bool:
+    def enabled(self) -> bool:
         """Whether auth is on."""
         return self._member.machine.auth.enabled
 

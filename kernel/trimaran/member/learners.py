@@ -57,7 +57,7 @@ _READS: Final = frozenset(
 )
 
 
-def admit(member: Member, path: str, request: Any) -> None:
+def check_served(member: Member, path: str, request: Any) -> None:
     """Raises NotSupportedForLearner if this member is a learner that does not answer this request."""
     if not member.is_learner or path in _ALWAYS:
         return

@@ -18,7 +18,7 @@ from trimaran.order.errors import (
     ProtocolError,
     TransferRefused,
 )
-from trimaran.order.order import UNKNOWN, Consensus, Order
+from trimaran.order.interface import UNKNOWN, Consensus, Order
 from trimaran.order.ready import CoreStatus, Message, ProgressState, ProgressStatus, Ready
 from trimaran.order.types import (
     ConfState,

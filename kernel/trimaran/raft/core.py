@@ -27,7 +27,7 @@ from typing import Final
 
 from trimaran.order.conf_change import ConfChange
 from trimaran.order.errors import LeaderUnknown, ProposalDropped, ProtocolError, TransferRefused
-from trimaran.order.order import UNKNOWN
+from trimaran.order.interface import UNKNOWN
 from trimaran.order.ready import CoreStatus, Ready
 from trimaran.order.types import (
     ConfState,

@@ -19,7 +19,6 @@ from trimaran.order.conf_change import ConfChange, ConfChangeKind
 from trimaran.order.errors import ConfChangeError, ConfChangePending, ProposalDropped, ProtocolError, TransferRefused
 from trimaran.order.ready import ProgressState, ProgressStatus
 from trimaran.order.types import Entry, EntryKind, ReadState
-from trimaran.raft.confchange import changed
 from trimaran.raft.config import Config
 from trimaran.raft.log import Log
 from trimaran.raft.membership import ConfHistory
@@ -27,6 +26,7 @@ from trimaran.raft.message import Message, MessageKind
 from trimaran.raft.progress import Inflights, Progress
 from trimaran.raft.quorum import conf_acked, conf_active
 from trimaran.raft.read_index import Read, ReadIndex
+from trimaran.raft.reconfigure import changed
 
 _NORMAL: Final = EntryKind.NORMAL
 

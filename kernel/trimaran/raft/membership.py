@@ -12,8 +12,8 @@ from __future__ import annotations
 
 from trimaran.order.conf_change import ConfChange
 from trimaran.order.types import ConfState, SnapshotMeta
-from trimaran.raft.confchange import changed
 from trimaran.raft.log import Log
+from trimaran.raft.reconfigure import changed
 
 
 class ConfHistory:

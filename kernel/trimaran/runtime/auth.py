@@ -29,8 +29,8 @@ from trimaran.hooks.auth import (
     Tokens,
     UserPasswords,
 )
-from trimaran.hooks.frontend import Logger
 from trimaran.hooks.loader import PluginError, Plugins, make_options
+from trimaran.hooks.log import Logger
 from trimaran.member.auth_port import AuthPort, NoProviders
 from trimaran.runtime.config import AUTH_CALLERS, AUTH_PASSWORDS, AUTH_TOKENS, ConfigError, NodeConfig
 from trimaran.runtime.worker import Worker

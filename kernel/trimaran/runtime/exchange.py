@@ -11,11 +11,12 @@ from typing import Any, Protocol
 
 import trio
 
-from trimaran.hooks.frontend import Logger
+from trimaran.hooks.log import Logger
 from trimaran.hooks.transport import Link, LinkError
 from trimaran.member.member import Member
 from trimaran.member.peer_rpc import PeerRpc, decode_peer_message
 from trimaran.order import Consensus, LeaderUnknown, Message, ProgressState, ProtocolError, SnapshotMeta
+from trimaran.runtime.debug_vars import members_page
 from trimaran.runtime.greeting import Greeting, GreetingAnswer, judge_greeting
 from trimaran.runtime.join import encode_roster
 from trimaran.runtime.offers import Received
@@ -23,7 +24,6 @@ from trimaran.runtime.peers import Peers
 from trimaran.runtime.slowness import Slowness
 from trimaran.runtime.snapshots import Snapshots
 from trimaran.runtime.stores import StoreWork
-from trimaran.runtime.variables import members_page
 from trimaran.runtime.worker import Worker
 from trimaran.state.membership import Membership
 from trimaran.state.version import Version

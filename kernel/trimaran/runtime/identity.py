@@ -15,7 +15,7 @@ import os
 from pathlib import Path
 from typing import NamedTuple
 
-from trimaran.hooks.fsync import fsync_dir, fsync_file
+from trimaran.disk.fsync import fsync_dir, fsync_file
 from trimaran.hooks.storage import StorageCorruptError
 from trimaran.member.member import MemberRandomness
 

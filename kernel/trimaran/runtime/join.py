@@ -13,7 +13,7 @@ import trio
 from google.protobuf.message import DecodeError
 
 from trimaran.api import messages as pb
-from trimaran.hooks.frontend import Logger
+from trimaran.hooks.log import Logger
 from trimaran.hooks.transport import LinkError
 from trimaran.runtime.config import ConfigError
 from trimaran.runtime.peers import OutdatedError, Peers, RemovedError

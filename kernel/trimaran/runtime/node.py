@@ -22,11 +22,12 @@ import trio
 from trimaran.api import errors
 from trimaran.api.call import Method
 from trimaran.api.messages import AlarmType
-from trimaran.hooks.datadir import is_used
-from trimaran.hooks.frontend import Condition, Frontend, FrontendOptions, FrontendPlugin, Logger
+from trimaran.disk.datadir import is_used
+from trimaran.hooks.frontend import Condition, Frontend, FrontendOptions, FrontendPlugin
 from trimaran.hooks.loader import PluginError, Plugins, make_options
+from trimaran.hooks.log import Logger
 from trimaran.hooks.pages import Pages, PagesOptions
-from trimaran.hooks.transport import Known
+from trimaran.hooks.transport import KnownPeer
 from trimaran.member.corruption import Comparison, CorruptionCheck
 from trimaran.member.incarnation import record_incarnation
 from trimaran.member.lease_expiry import checkpoint_leases
@@ -41,22 +42,22 @@ from trimaran.metrics.member import MemberMetrics
 from trimaran.order import Role, SnapshotMeta
 from trimaran.runtime.auth import AuthProviders, ClosedProviders, OpenedPlugins, make_providers, open_plugins
 from trimaran.runtime.config import NEW, NodeConfig
+from trimaran.runtime.debug_vars import raft_status
 from trimaran.runtime.exchange import Exchange
-from trimaran.runtime.figures import node_figures
 from trimaran.runtime.identity import REPLACE_ADVICE, Identity, new_incarnation, write_identity
-from trimaran.runtime.own_certificates import with_own_certificates
+from trimaran.runtime.metrics import node_figures
 from trimaran.runtime.peers import Peers
 from trimaran.runtime.persistence import Persistence, SnapshotContent
-from trimaran.runtime.shared.exchange import SharedExchange
-from trimaran.runtime.shared.order import SharedOrder
-from trimaran.runtime.shared.start import shared_member
+from trimaran.runtime.self_signed import with_own_certificates
 from trimaran.runtime.signal import Signal
 from trimaran.runtime.slowness import Slowness
 from trimaran.runtime.start import Publication, begin_duties, served_methods, start_member
 from trimaran.runtime.stores import Stores, StoreWork, open_stores
 from trimaran.runtime.turn import Turn
-from trimaran.runtime.variables import raft_status
 from trimaran.state.membership import MemberInfo, Membership
+from trimaran_shared_log.core import SharedOrder
+from trimaran_shared_log.exchange import SharedExchange
+from trimaran_shared_log.start import shared_member
 
 #: How long a stop waits until the last proposals (lease checkpoints) are written, in seconds.
 _STOP_S = 5.0
@@ -511,7 +512,7 @@ async def open_node(
         config = with_own_certificates(config)
         _check_frontend(config, plugins)
         auth = open_plugins(config, plugins, log)
-        initial = [Known(0, url) for urls in config.initial_peer_urls().values() for url in urls]
+        initial = [KnownPeer(0, url) for urls in config.initial_peer_urls().values() for url in urls]
         peers = Peers(config, plugins, log, initial if config.clustered else ())
         try:
             async with _running(config, plugins, auth, stores, peers, log) as node:

@@ -18,11 +18,11 @@ from typing import Any, Protocol
 import trio
 
 from trimaran.failures import failures_of
-from trimaran.hooks.frontend import Logger
 from trimaran.hooks.loader import TRANSPORT, PluginError, Plugins, installed, make_options
-from trimaran.hooks.sockets import UNIX
+from trimaran.hooks.log import Logger
 from trimaran.hooks.transport import (
-    Known,
+    UNIX,
+    KnownPeer,
     Link,
     LinkError,
     PromptLink,
@@ -130,11 +130,11 @@ class Inbox(Protocol):
 class Peers:
     """See the module. Listens from its construction on, and accepts in `run`. `ask_roster` is for a joining member."""
 
-    def __init__(self, config: NodeConfig, plugins: Plugins, log: Logger, initial: Iterable[Known]) -> None:
+    def __init__(self, config: NodeConfig, plugins: Plugins, log: Logger, initial: Iterable[KnownPeer]) -> None:
         """Bind the listeners. Raises TransportError, PluginError, ConfigError."""
         self._config = config
         self._log = log
-        self._known: list[Known] = [Known(known.member, canonical(known.url)) for known in initial]
+        self._known: list[KnownPeer] = [KnownPeer(known.member, canonical(known.url)) for known in initial]
         self._inbox: Inbox | None = None
         self._own = self._cluster = 0
         #: That of this member's data; the start sets it.
@@ -166,7 +166,7 @@ class Peers:
         """The URLs on which this member listens, with the actual ports."""
         return [url for transport in self._transports.values() for url in transport.urls]
 
-    def known(self) -> Iterable[Known]:
+    def known(self) -> Iterable[KnownPeer]:
         """The current members of the cluster."""
         return self._known
 
@@ -219,7 +219,7 @@ class Peers:
 
         Close incoming links of members for which `removed` is true, and those of other incarnations.
         """
-        self._known = [Known(member.id, canonical(url)) for member in members for url in member.peer_urls]
+        self._known = [KnownPeer(member.id, canonical(url)) for member in members for url in member.peer_urls]
         others = {member.id: member.peer_urls for member in members if member.id != self._own}
         for gone in [id for id in self._peers if id not in others]:
             self._peers.pop(gone).retire()

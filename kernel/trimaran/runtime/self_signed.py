@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
-from trimaran.hooks.datadir import make_dirs
+from trimaran.disk.datadir import make_dirs
 from trimaran.hooks.frontend import TlsFiles
 from trimaran.hooks.storage import StorageError
 from trimaran.hooks.transport import PeerTlsFiles

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from trimaran.hooks.frontend import Logger
+from trimaran.hooks.log import Logger
 
 #: Minimum time between two warnings of one kind.
 QUIET_S: Final = 10.0

@@ -14,7 +14,7 @@ from typing import Protocol
 
 import trio
 
-from trimaran.hooks.frontend import Logger
+from trimaran.hooks.log import Logger
 from trimaran.hooks.transport import Link, LinkError
 from trimaran.member.member import Member
 from trimaran.order import Consensus, Message, ProtocolError, SnapshotMeta

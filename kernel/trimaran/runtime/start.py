@@ -16,8 +16,8 @@ import trio
 
 from trimaran.api.call import Method
 from trimaran.api.errors import ApiError
-from trimaran.hooks.frontend import Logger
 from trimaran.hooks.loader import make_options
+from trimaran.hooks.log import Logger
 from trimaran.hooks.order import ConsensusOptions, OrderPlugin
 from trimaran.hooks.storage import LogContents, StateStore, StorageCorruptError, StorageForeignError
 from trimaran.member import auto_compaction

@@ -11,7 +11,7 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import IO, Any, NamedTuple, Protocol
 
-from trimaran.hooks.datadir import DataDir, open_data_dir
+from trimaran.disk.datadir import DataDir, open_data_dir
 from trimaran.hooks.loader import PluginError, Plugins, make_options
 from trimaran.hooks.storage import (
     LogStore,
@@ -26,9 +26,9 @@ from trimaran.metrics.member import MemberMetrics
 from trimaran.runtime.config import NodeConfig
 from trimaran.runtime.jobs import StoreJobs
 from trimaran.runtime.worker import Arrivals, Worker
-from trimaran.state.bolt import BoltError
 from trimaran.state.dump import DumpError, dump
-from trimaran.state.etcd_dump import dump_database
+from trimaran_snapshot.bolt import BoltError
+from trimaran_snapshot.etcd_dump import dump_database
 
 
 @dataclass

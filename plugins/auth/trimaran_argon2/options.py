@@ -11,7 +11,7 @@ from typing import Final
 
 from nacl.pwhash import argon2id
 
-from trimaran_argon2.kept import BCRYPT_COST_MAX, BCRYPT_COST_MIN
+from trimaran_argon2.hashes import BCRYPT_COST_MAX, BCRYPT_COST_MIN
 
 OPSLIMIT_NAMES: Final = {"interactive": argon2id.OPSLIMIT_INTERACTIVE, "moderate": argon2id.OPSLIMIT_MODERATE}
 MEMLIMIT_NAMES: Final = {"interactive": argon2id.MEMLIMIT_INTERACTIVE, "moderate": argon2id.MEMLIMIT_MODERATE}

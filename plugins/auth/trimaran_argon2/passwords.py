@@ -17,8 +17,8 @@ from nacl.exceptions import CryptoError
 from nacl.pwhash import argon2id
 
 from trimaran.hooks.auth import AuthError, AuthOptions, Passwords
-from trimaran.hooks.frontend import Logger
-from trimaran_argon2 import kept as forms
+from trimaran.hooks.log import Logger
+from trimaran_argon2 import hashes as forms
 from trimaran_argon2.options import MEMLIMIT_NAMES, OPSLIMIT_MAX, Argon2Options
 
 #: bcrypt ignores the rest of a longer password. Go cuts it silently when comparing; Python's bcrypt 5 raises an error.

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from trimaran.hooks.text import NotTextError, text_of
+from trimaran_support.text import NotTextError, text_of
 
 #: `htpasswd -C` allows 4 to 17, and has 5 by default.
 COST_MIN: Final = 4

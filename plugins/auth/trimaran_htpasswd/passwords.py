@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 import bcrypt
 
 from trimaran.hooks.auth import AuthError, AuthOptions, UserPasswords
-from trimaran.hooks.frontend import Logger
+from trimaran.hooks.log import Logger
 from trimaran_htpasswd.lines import FileError, Users, read_users
 
 #: Some 200,000 users.

@@ -14,11 +14,11 @@ from dataclasses import dataclass
 from typing import Final
 
 from trimaran.hooks.auth import AuthError
-from trimaran.hooks.frontend import Logger
-from trimaran.hooks.text import is_utf16
+from trimaran.hooks.log import Logger
 from trimaran_jwt.ed25519 import Ed25519
 from trimaran_jwt.options import JwtOptions
 from trimaran_jwt.signing import BadKeyError, KeyKind, Private, Public, Sign, Verify
+from trimaran_support.text import is_utf16
 
 #: An RSA key of 16384 bits takes 13 KiB as PEM.
 _FILE_BYTES_MAX: Final = 64 * 1024

@@ -14,10 +14,10 @@ import trio
 
 from trimaran.hooks.loader import PluginError
 from trimaran.hooks.storage import StorageError
-from trimaran.runtime.check import CheckReport, Progress, check_data_dir
 from trimaran.runtime.config import NodeConfig
 from trimaran_cli.ctl.grammar import CtlGroup, behind_the_command
 from trimaran_cli.storage_flags import PluginOptions, stopped_member, storage_flags
+from trimaran_tools.check import CheckReport, Progress, check_data_dir
 
 _DATA_DIR = "DATA_DIR"
 _PERF = "perf"

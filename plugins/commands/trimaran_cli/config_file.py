@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from trimaran.hooks.text import NotTextError, text_of
 from trimaran_cli.etcd_settings import LACKING, OFF, SECURITY_BLOCKS, SECURITY_KEYS, own_name, refusal
+from trimaran_support.text import NotTextError, text_of
 
 #: Tables with options of plugins: [storage.sqlite], [frontend.etcd], [auth.jwt].
 PLUGIN_TABLES = ("storage", "frontend", "transport", "auth", "pages", "order")

@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 
 import trio
 
-from trimaran.hooks.frontend import Logger
+from trimaran.hooks.log import Logger
 from trimaran.runtime.config import ConfigError, NodeConfig
 from trimaran.runtime.identity import read_identity
 from trimaran.state.membership import initial_members

@@ -10,8 +10,8 @@ from typing import Any
 
 from trimaran.hooks.loader import Plugins
 from trimaran.runtime.config import ConfigError, NodeConfig
-from trimaran.runtime.shared.fill import fill_log, open_new_log
 from trimaran_cli.storage_flags import merged
+from trimaran_tools.fill_log import fill_log, open_new_log
 
 
 @contextmanager

@@ -8,9 +8,9 @@ from pathlib import Path
 import click
 
 from trimaran.hooks.loader import PluginError, Plugins
-from trimaran.hooks.sockets import DEFAULT_PORT, address_of
 from trimaran.hooks.transport import PeerKeys, TransportError
 from trimaran.runtime.config import NodeConfig
+from trimaran_support.sockets import DEFAULT_PORT, address_of
 
 _transport = click.option(
     "--transport", default="nacl", show_default=True, help="Transport plugin, named by the scheme of its peer URLs."

@@ -28,8 +28,8 @@ from trimaran_cli.values import Duration
 
 if TYPE_CHECKING:
     from trimaran_cli.migration.copy import Copied
+    from trimaran_cli.migration.cutover import MigrationProgress
     from trimaran_cli.migration.directory import Migrated
-    from trimaran_cli.migration.following import MigrationProgress
 
 Stop = Callable[[], Awaitable[object]]
 
@@ -77,7 +77,7 @@ def migrate(settings: Settings, words: tuple[str, ...], **flags: Any) -> None:
 
 class Migrating:
     def __init__(self, settings: Settings, flags: dict[str, Any]) -> None:
-        from trimaran_cli.migration.following import MigrationProgress
+        from trimaran_cli.migration.cutover import MigrationProgress
 
         ways = ("fence", "stop_command", "quiet")
         chosen = [way for way in ways if flags[way]]
@@ -100,10 +100,10 @@ class Migrating:
         from trimaran.hooks.order import AwayError, SharedLogError
         from trimaran.hooks.storage import StorageError
         from trimaran.runtime.config import ConfigError
-        from trimaran.runtime.snapshot_file import RestoreError
         from trimaran_cli.into_log import new_place
         from trimaran_cli.migration.fence import MigrationFailed
         from trimaran_client.recipes.snapshot import SnapshotIncomplete
+        from trimaran_tools.snapshot_file import RestoreError
 
         try:
             with new_place(self._flags) as made:

@@ -18,8 +18,9 @@ from trimaran.api.learner_policy import LearnerMode, LearnerPolicy
 from trimaran.build import running_build
 from trimaran.failures import failures_of
 from trimaran.hooks.auth import AuthError
-from trimaran.hooks.frontend import FrontendError, Logger, TlsFiles
+from trimaran.hooks.frontend import FrontendError, TlsFiles
 from trimaran.hooks.loader import PluginError
+from trimaran.hooks.log import Logger
 from trimaran.hooks.order import SharedLogError
 from trimaran.hooks.pages import PagesError
 from trimaran.hooks.storage import StorageError

@@ -12,14 +12,14 @@ from trimaran.hooks.loader import PluginError
 from trimaran.hooks.order import AwayError, SharedLogError
 from trimaran.hooks.storage import StorageError
 from trimaran.runtime.config import DEFAULT_NAME, ConfigError, NodeConfig
-from trimaran.runtime.restore import run_restore
-from trimaran.runtime.snapshot_file import RestoreError, snapshot_status
 from trimaran_cli.ctl import gotext
 from trimaran_cli.ctl.grammar import CtlGroup
 from trimaran_cli.ctl.printer import Table, show_table
 from trimaran_cli.into_log import new_place
 from trimaran_cli.new_member import new_member_flags
 from trimaran_cli.snapshot_save import save
+from trimaran_tools.restore import run_restore
+from trimaran_tools.snapshot_file import RestoreError, snapshot_status
 
 _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 _COLUMNS = ("HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE")

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 
 import trio
 
-from trimaran.hooks.frontend import Logger
+from trimaran.hooks.log import Logger
 
 
 class Supervisor:

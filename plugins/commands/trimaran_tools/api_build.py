@@ -1,4 +1,4 @@
-"""Generates descriptors.binpb and messages.pyi from the .proto files: `python -m trimaran.api.build`. Needs
+"""Generates descriptors.binpb and messages.pyi from the .proto files: `python -m trimaran_tools.api_build`. Needs
 grpcio-tools.
 
 Run it after each change of a .proto file, and commit both results. Not imported at run time.
@@ -12,9 +12,10 @@ from pathlib import Path
 
 from google.protobuf.descriptor_pb2 import FileDescriptorSet
 
-from trimaran.api.stub import stub_text
+from trimaran import api
+from trimaran_tools.api_stub import stub_text
 
-_API = Path(__file__).parent
+_API = Path(api.__file__).parent
 #: Imports in .proto files are relative to this folder, so that the file names are unique.
 _ROOT = _API.parent.parent
 

@@ -20,7 +20,7 @@ import trio
 from google.protobuf.message import DecodeError
 
 from trimaran.api.wire import Kv, decode_kv
-from trimaran.hooks.datadir import check_finished, check_no_etcd
+from trimaran.disk.datadir import check_finished, check_no_etcd
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import LogContents, StateStore, StorageCorruptError, StorageForeignError
 from trimaran.mvcc import store as mvcc_store

@@ -7,17 +7,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from trimaran.hooks.frontend import QuietLog
 from trimaran.hooks.loader import Plugins, make_options
+from trimaran.hooks.log import QuietLog
 from trimaran.hooks.order import Position, SharedLog, SharedLogError, SharedLogOptions
 from trimaran.hooks.storage import StateSnapshot
 from trimaran.mvcc.revision import Revision
 from trimaran.runtime.config import NodeConfig
-from trimaran.runtime.restore import LEFT_BEHIND, OWN_META
-from trimaran.runtime.shared.first import FirstState
 from trimaran.runtime.stores import open_directory
 from trimaran.state import meta
 from trimaran.state.dump import dump
+from trimaran_shared_log.initial_state import FirstState
+from trimaran_tools.restore import LEFT_BEHIND, OWN_META
 
 _TAKEN = "there is a cluster already: choose another place for the new one, such as another schema"
 

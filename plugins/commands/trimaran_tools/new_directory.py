@@ -15,10 +15,10 @@ from pathlib import Path
 from tempfile import mkdtemp
 from types import TracebackType
 
-from trimaran.hooks.datadir import UNFINISHED_PREFIX, DataDir, check_finished, hold_unused, in_use, make_dirs
-from trimaran.hooks.fsync import fsync_dir
+from trimaran.disk.datadir import UNFINISHED_PREFIX, DataDir, check_finished, hold_unused, in_use, make_dirs
+from trimaran.disk.fsync import fsync_dir
 from trimaran.hooks.storage import StorageError
-from trimaran.runtime.snapshot_file import RestoreError
+from trimaran_tools.snapshot_file import RestoreError
 
 
 class NewDirectory:

@@ -23,13 +23,13 @@ from trimaran.mvcc.revision import Revision
 from trimaran.order import ConfState, HardState
 from trimaran.runtime.config import NodeConfig
 from trimaran.runtime.identity import Identity, write_identity
-from trimaran.runtime.new_directory import NewDirectory, check_target
-from trimaran.runtime.revision_bump import compacted_at, read_bumped
-from trimaran.runtime.snapshot_file import Pairs, RestoreError, check_kind, read_snapshot, verify_hash
 from trimaran.runtime.stores import Stores, open_stores
 from trimaran.state import cluster_version, membership, meta
-from trimaran.state.bolt import BoltError
 from trimaran.state.dump import DumpError
+from trimaran_snapshot.bolt import BoltError
+from trimaran_tools.new_directory import NewDirectory, check_target
+from trimaran_tools.revision_bump import compacted_at, read_bumped
+from trimaran_tools.snapshot_file import Pairs, RestoreError, check_kind, read_snapshot, verify_hash
 
 #: The log index of the restored state: one entry before the first, so that all others come after it.
 RESTORED_INDEX = 1

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 
 from trimaran.mvcc.revision import Revision, revision_key
 from trimaran.mvcc.store import FINISHED_COMPACT_KEY, META_BUCKET, SCHEDULED_COMPACT_KEY
-from trimaran.runtime.snapshot_file import Pairs, RestoreError
+from trimaran_tools.snapshot_file import Pairs, RestoreError
 
 #: Half of the largest revision in etcd's clients, which leaves room for later writes.
 REVISION_MAX = 1 << 62

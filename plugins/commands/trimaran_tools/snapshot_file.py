@@ -1,6 +1,6 @@
 """A snapshot file of trimaran or etcd: its type (known from the first bytes), the hash at its end, and its contents.
 
-Owns the file. The formats are in trimaran.state.dump, and for etcd in trimaran.state.bolt and etcd_database. Only
+Owns the file. The formats are in trimaran.state.dump, and for etcd in trimaran_snapshot.bolt and etcd_database. Only
 reads.
 Source: etcd etcdutl/snapshot/v3_snapshot.go (behaviour), and `etcdctl snapshot status` of 3.4 for what it counts.
 """
@@ -17,9 +17,9 @@ import google_crc32c
 
 from trimaran.api.snapshot import ALIGNMENT_BYTES, HASH_BYTES
 from trimaran.mvcc.revision import Revision, revision_key
-from trimaran.state import etcd_database
-from trimaran.state.bolt import BoltError, BoltFile, ReadAt, whole_bytes
 from trimaran.state.dump import MAGIC, DumpError, read_dump, read_parts
+from trimaran_snapshot import etcd_database
+from trimaran_snapshot.bolt import BoltError, BoltFile, ReadAt, whole_bytes
 
 _READ_BYTES = 1 << 20
 

@@ -30,9 +30,9 @@ from trimaran.api.messages import (
     TxnRequest,
 )
 from trimaran.api.wire import decode_kv
-from trimaran.member.services import waiting
 from trimaran.member.services.base import with_request, writable
 from trimaran.member.steps import Steps, run
+from trimaran_concurrency import waiting
 
 if TYPE_CHECKING:
     from trimaran.member.member import Member

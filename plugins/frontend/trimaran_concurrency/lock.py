@@ -14,9 +14,9 @@ from trimaran.api import errors
 from trimaran.api.call import Call, Method
 from trimaran.api.errors import ApiError
 from trimaran.api.messages import LockRequest, LockResponse, RangeRequest, TxnRequest, UnlockRequest, UnlockResponse
-from trimaran.member.services import waiting
 from trimaran.member.services.base import with_request
 from trimaran.member.steps import Steps, run
+from trimaran_concurrency import waiting
 
 if TYPE_CHECKING:
     from trimaran.member.member import Member

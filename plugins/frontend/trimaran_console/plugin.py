@@ -10,7 +10,7 @@ from trimaran.api.call import Method
 from trimaran.hooks.pages import Page, PagesOptions, PagesPlugin
 from trimaran_console.files import read_pages
 from trimaran_console.options import ConsoleOptions
-from trimaran_console.reading import only_reading
+from trimaran_console.read_only import only_reading
 
 hookimpl = pluggy.HookimplMarker("trimaran")
 

@@ -12,9 +12,10 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from trimaran.hooks.frontend import Logger, TlsFiles
-from trimaran.hooks.tls import Renewed, read_revoked, refusal, warn_of_dates
-from trimaran.tls import TlsFileError, TlsPipe, make_context
+from trimaran.hooks.frontend import TlsFiles
+from trimaran.hooks.log import Logger
+from trimaran_support.tls import Renewed, read_revoked, refusal, warn_of_dates
+from trimaran_support.tls_files import TlsFileError, TlsPipe, make_context
 
 VERSIONS: Final = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
 #: Cipher suites of TLS 1.3, which are always enabled, as in Go.

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from trimaran.api.call import Call
 from trimaran.api.errors import ContextDeadlineExceeded, RequestTooManyRequests, StatusCode, StatusError
-from trimaran.hooks.frontend import Logger
+from trimaran.hooks.log import Logger
 from trimaran_etcd.deadlines import DeadlineWheel, Expiring
 
 if TYPE_CHECKING:

@@ -27,7 +27,7 @@ from trimaran_h2.budget import Budget
 
 if TYPE_CHECKING:
     from trimaran_etcd.gateway.site import Site
-    from trimaran_etcd.h2.commons import Commons
+    from trimaran_etcd.h2.shared_limits import Commons
     from trimaran_h2.frames import ErrorCode
 
 EVENTS_PER_TURN: Final = 32

@@ -19,10 +19,11 @@ from urllib.parse import urlsplit
 import structlog
 
 from trimaran.failures import reason_of
-from trimaran.hooks.frontend import FrontendError, Logger, TlsFiles
-from trimaran.hooks.sockets import NO_SUCH_ADDRESS, bind_file
-from trimaran.tls import TlsFileError
+from trimaran.hooks.frontend import FrontendError, TlsFiles
+from trimaran.hooks.log import Logger
 from trimaran_etcd.client_tls import ClientTls, TlsRules
+from trimaran_support.sockets import NO_SUCH_ADDRESS, bind_file
+from trimaran_support.tls_files import TlsFileError
 
 BACKLOG: Final = 4096
 SCHEMES: Final = ("http", "https", "unix", "unixs")

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from trimaran.hooks.option_types import checked
 from trimaran_etcd.client_tls import TlsRules
-from trimaran_etcd.h2.commons import CommonLimits
 from trimaran_etcd.h2.connection import Limits
+from trimaran_etcd.h2.shared_limits import CommonLimits
 
 BASIC: Final = "basic"
 EXTENSIVE: Final = "extensive"

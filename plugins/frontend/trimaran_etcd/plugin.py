@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pluggy
 
-from trimaran.hooks.frontend import Frontend, FrontendOptions, FrontendPlugin, Logger, Served
+from trimaran.hooks.frontend import Frontend, FrontendOptions, FrontendPlugin, Served
+from trimaran.hooks.log import Logger
 from trimaran_etcd.frontend import EtcdFrontend
 from trimaran_etcd.listeners import Listener, Serves, open_listeners
 from trimaran_etcd.options import EtcdOptions

@@ -21,14 +21,13 @@ from typing import Final
 
 import trio
 
-from trimaran.hooks.names import names_of
 from trimaran_etcd.call import CallSession
 from trimaran_etcd.client_tls import ClientPipe, in_words
 from trimaran_etcd.context import CallContext
 from trimaran_etcd.gateway.site import Site
 from trimaran_etcd.grpc import RequestHead
-from trimaran_etcd.h2.commons import Commons
 from trimaran_etcd.h2.connection import Connection, Limits
+from trimaran_etcd.h2.shared_limits import Commons
 from trimaran_etcd.http1 import Http1Connection
 from trimaran_etcd.listeners import Serves
 from trimaran_etcd.options import EtcdOptions
@@ -36,6 +35,7 @@ from trimaran_etcd.poll import READ, WRITE, Poll
 from trimaran_h2.connection import Piece
 from trimaran_h2.frames import PREFACE, ErrorCode
 from trimaran_h2.headers import Fields
+from trimaran_support.certificate_names import names_of
 
 #: Size of one read. A larger one makes the loop's turn longer (it can hold a thousand small requests); a smaller one
 #: slows uploads.

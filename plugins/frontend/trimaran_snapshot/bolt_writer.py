@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
-from trimaran.state.bolt import (
+from trimaran_snapshot.bolt import (
     BRANCH_ELEMENT,
     BRANCH_KIND,
     BUCKET_HEADER,

@@ -23,8 +23,8 @@ from trimaran.mvcc import store
 from trimaran.mvcc.revision import Revision
 from trimaran.state import alarms, auth, leases
 from trimaran.state.auth import AuthState
-from trimaran.state.bolt import BoltFile
 from trimaran.state.dump import DumpError
+from trimaran_snapshot.bolt import BoltFile
 
 KEY_BUCKET: Final = b"key"
 #: Buckets and keys that belong to the old cluster or to etcd itself.

@@ -25,9 +25,9 @@ from trimaran.api.wire import varint
 from trimaran.mvcc import store
 from trimaran.mvcc.revision import revision_key
 from trimaran.state import alarms, auth, cluster_version, leases, membership, meta
-from trimaran.state.bolt_writer import BoltWriter, Piece
 from trimaran.state.dump import DumpError, DumpSource
-from trimaran.state.etcd_database import KEY_BUCKET
+from trimaran_snapshot.bolt_writer import BoltWriter, Piece
+from trimaran_snapshot.etcd_database import KEY_BUCKET
 
 _ID = Struct(">Q")
 _LEASE = Struct(">qq")  # as stored by trimaran.state.leases: granted, remaining

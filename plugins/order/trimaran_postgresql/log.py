@@ -23,8 +23,8 @@ from typing import Any, Final
 import psycopg
 from psycopg import sql
 
-from trimaran.hooks.frontend import Logger
-from trimaran.hooks.order import Asked, Position, SharedLog, SharedLogOptions, View
+from trimaran.hooks.log import Logger
+from trimaran.hooks.order import PendingCall, Position, SharedLog, SharedLogOptions, View
 from trimaran_postgresql.dsn import conninfo
 from trimaran_postgresql.schema import ALIVE_S, prepare
 from trimaran_postgresql.servers import Servers
@@ -133,7 +133,7 @@ class PostgresqlLog:
         rows = self._appending.rows(self._append_text, after, mark, count, data, self._sender)
         return self._append_view(after, len(data), rows)
 
-    def ask_append(self, after: int, mark: int, count: int, data: bytes) -> Asked | None:
+    def ask_append(self, after: int, mark: int, count: int, data: bytes) -> PendingCall | None:
         socket = self._appending.ask(self._append_text, after, mark, count, data, self._sender)
         return None if socket is None else _Asked(socket, self._appending, partial(self._append_view, after, len(data)))
 
@@ -147,7 +147,7 @@ class PostgresqlLog:
         rows = self._reading.rows(self._read_text, after, self._appended_header + self._read_header)
         return self._read_view(after, rows)
 
-    def ask_read(self, after: int) -> Asked | None:
+    def ask_read(self, after: int) -> PendingCall | None:
         socket = self._reading.ask(self._read_text, after, self._appended_header + self._read_header)
         return None if socket is None else _Asked(socket, self._reading, partial(self._read_view, after))
 
@@ -272,7 +272,7 @@ class PostgresqlLog:
 
 
 class _Asked:
-    """Implements trimaran.hooks.order.Asked."""
+    """Implements trimaran.hooks.order.PendingCall."""
 
     def __init__(self, socket: int, session: Session, view: Callable[[list[list[bytes]]], View]) -> None:
         self._socket = socket

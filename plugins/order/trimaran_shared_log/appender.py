@@ -14,9 +14,9 @@ from functools import partial
 from typing import Final, Protocol
 
 from trimaran.hooks.order import Position, TrimmedError, View
-from trimaran.runtime.shared.batch import encode_batch
-from trimaran.runtime.shared.calls import Calls
-from trimaran.runtime.shared.pause import Pause
+from trimaran_shared_log.backoff import Backoff
+from trimaran_shared_log.batch import encode_batch
+from trimaran_shared_log.calls import Calls
 
 #: Limits of a batch. A single larger payload is still added, alone.
 ENTRIES_MAX: Final = 10_000
@@ -72,7 +72,7 @@ class Appender:
         calls: Calls,
         random: MarkRandomness,
         patience_ticks: int,
-        pause: Pause,
+        pause: Backoff,
         crowd: int,
         owner: AppenderOwner,
     ) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 
-class Pause:
+class Backoff:
     def __init__(self, longest_ticks: int) -> None:
         self._longest = longest_ticks
         self._ticks = self._until = 0

@@ -6,12 +6,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Protocol
 
-from trimaran.hooks.order import AskableLog, Asked, SharedLog, View
+from trimaran.hooks.order import AskableLog, PendingCall, SharedLog, View
 from trimaran.runtime.jobs import Jobs
 
 
 class Answers(Protocol):
-    def expect(self, asked: Asked, done: Callable[[View | Exception], None]) -> None:
+    def expect(self, asked: PendingCall, done: Callable[[View | Exception], None]) -> None:
         """Call `done` with the answer, or with the exception it raises, between the member's turns."""
         ...
 
@@ -36,7 +36,7 @@ class Calls:
         if not self._expected(asked, done):
             self._reading.submit(partial(self._log.read, after), done)
 
-    def _expected(self, asked: Asked | None, done: Callable[[View | Exception], None]) -> bool:
+    def _expected(self, asked: PendingCall | None, done: Callable[[View | Exception], None]) -> bool:
         if asked is None:
             return False
         assert self._answers is not None, "otherwise nothing is asked"

@@ -37,11 +37,11 @@ from trimaran.order import (
     SoftState,
 )
 from trimaran.runtime.jobs import Jobs
-from trimaran.runtime.shared.appender import CROWD, Appender, MarkRandomness
-from trimaran.runtime.shared.batch import decode_batch
-from trimaran.runtime.shared.calls import Answers, Calls
-from trimaran.runtime.shared.pause import Pause
-from trimaran.runtime.shared.snapshot import LoadedSnapshot, load_snapshot, save_snapshot
+from trimaran_shared_log.appender import CROWD, Appender, MarkRandomness
+from trimaran_shared_log.backoff import Backoff
+from trimaran_shared_log.batch import decode_batch
+from trimaran_shared_log.calls import Answers, Calls
+from trimaran_shared_log.snapshot import LoadedSnapshot, load_snapshot, save_snapshot
 
 #: The log is read at least this often, in seconds: its notifications may be lost.
 READ_S: Final = 0.5
@@ -163,7 +163,7 @@ class SharedOrder:
         self._election_ticks = config.election_ticks + self._read_ticks
         patience_ticks = round(config.request_timeout_s / config.heartbeat_s)
         self._calls = Calls(log, jobs.append, jobs.read, answers)
-        self._appender = Appender(self._calls, random, patience_ticks, Pause(self._read_ticks), crowd, self)
+        self._appender = Appender(self._calls, random, patience_ticks, Backoff(self._read_ticks), crowd, self)
         #: The last entry received.
         self.end = self._applied = start
         # The positions of batches that are not completely applied.
@@ -171,21 +171,21 @@ class SharedOrder:
         self._entries: list[Entry] = []
         # Reading.
         self._reading = self._read_again = False
-        self._read_pause = Pause(self._read_ticks)
+        self._read_pause = Backoff(self._read_ticks)
         #: Others have added something, and an append on its way may bring it.
         self._news = False
         self._contexts: list[bytes] = []
         self._reads: list[ReadState] = []
         self._ticks = self._read_at = self._reached_at = 0
         self._attending = self._waiting = self.ended = False
-        self._wait_pause = Pause(self._read_ticks)
+        self._wait_pause = Backoff(self._read_ticks)
         # Ready.
         self._number = 0
         self._given_soft = SoftState(0, Role.FOLLOWER)
         self._given_term = 0
         # Snapshots.
         self._loading = self._load_again = False
-        self._load_pause = Pause(self._read_ticks)
+        self._load_pause = Backoff(self._read_ticks)
         self._loaded: LoadedSnapshot | None = None
         self._installing = 0
         self._pace = pace

@@ -13,18 +13,18 @@ import trio
 
 from trimaran.api.errors import HistoryLost
 from trimaran.api.messages import MemberRemoveRequest
-from trimaran.hooks.frontend import Logger
+from trimaran.hooks.log import Logger
 from trimaran.hooks.order import AwayError, Position
 from trimaran.hooks.storage import StateSnapshot
 from trimaran.member.member import Member
 from trimaran.member.peer_rpc import PeerRpc, decode_peer_message
 from trimaran.member.write_monitor import propose_nothing
 from trimaran.order import Message, SnapshotMeta
-from trimaran.runtime.shared.order import SharedOrder
-from trimaran.runtime.shared.snapshot import LoadedSnapshot
 from trimaran.runtime.stores import StoreWork
 from trimaran.state.entry import Kind
 from trimaran.state.membership import Membership
+from trimaran_shared_log.core import SharedOrder
+from trimaran_shared_log.snapshot import LoadedSnapshot
 
 #: A member leaves the list after this many calls of `attend` in a row did not name it.
 _ABSENT_MAX: Final = 5

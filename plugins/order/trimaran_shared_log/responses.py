@@ -7,7 +7,7 @@ from selectors import EVENT_READ, DefaultSelector
 
 import trio
 
-from trimaran.hooks.order import Asked, View
+from trimaran.hooks.order import PendingCall, View
 from trimaran.runtime.worker import Arrivals
 
 
@@ -18,7 +18,7 @@ class LogAnswers:
         self._arrivals = arrivals
         self._selector = DefaultSelector()
 
-    def expect(self, asked: Asked, done: Callable[[View | Exception], None]) -> None:
+    def expect(self, asked: PendingCall, done: Callable[[View | Exception], None]) -> None:
         self._selector.register(asked.fileno(), EVENT_READ, (asked, done))
 
     async def run(self) -> None:

@@ -12,22 +12,22 @@ from typing import TypeVar
 
 import trio
 
-from trimaran.hooks.frontend import Logger
 from trimaran.hooks.loader import make_options
+from trimaran.hooks.log import Logger
 from trimaran.hooks.order import AwayError, OrderPlugin, Position, SharedLog, SharedLogError, SharedLogOptions
 from trimaran.member.member import Member, MemberRandomness
 from trimaran.order import ConfState, SnapshotMeta
 from trimaran.runtime.config import NodeConfig
 from trimaran.runtime.install import replace_state
 from trimaran.runtime.jobs import StoreJobs
-from trimaran.runtime.shared.answers import LogAnswers
-from trimaran.runtime.shared.first import FirstState
-from trimaran.runtime.shared.order import SharedJobs, SharedOrder
-from trimaran.runtime.shared.snapshot import LoadedSnapshot, load_snapshot
 from trimaran.runtime.start import load_machine, settled
 from trimaran.runtime.stores import Stores
 from trimaran.runtime.worker import Worker
 from trimaran.state.dump import dump
+from trimaran_shared_log.core import SharedJobs, SharedOrder
+from trimaran_shared_log.initial_state import FirstState
+from trimaran_shared_log.responses import LogAnswers
+from trimaran_shared_log.snapshot import LoadedSnapshot, load_snapshot
 
 T = TypeVar("T")
 

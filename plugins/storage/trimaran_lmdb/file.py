@@ -24,7 +24,7 @@ from typing import Any, Final, cast
 import lmdb
 from lmdb.verify import VerifyError, verify
 
-from trimaran.hooks.fsync import fsync_data, fsync_dir
+from trimaran.disk.fsync import fsync_data, fsync_dir
 from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError
 
 #: Default for the maximum size of a file. This is only address space: pages are loaded when they are read.

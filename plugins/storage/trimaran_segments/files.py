@@ -11,7 +11,7 @@ from collections.abc import Callable
 from mmap import mmap
 from pathlib import Path
 
-from trimaran.hooks.fsync import fsync_data, fsync_dir, fsync_file, full_fsync
+from trimaran.disk.fsync import fsync_data, fsync_dir, fsync_file, full_fsync
 from trimaran_segments.tail import BLOCK_BYTES
 
 #: Zeros are written in pieces of this size.

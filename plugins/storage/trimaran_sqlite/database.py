@@ -21,7 +21,7 @@ from pathlib import Path
 
 from sqlite_utils import Database
 
-from trimaran.hooks.fsync import fsync_data, fsync_dir
+from trimaran.disk.fsync import fsync_data, fsync_dir
 from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError
 
 #: The first version with generated columns, which the table of revisions needs. Debian 11 and RHEL 9 have 3.34, RHEL 8

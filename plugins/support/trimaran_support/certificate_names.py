@@ -11,8 +11,8 @@ from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Any, NamedTuple
 
-from trimaran.hooks.sockets import host_and_port
-from trimaran.hooks.transport import Known, TransportError
+from trimaran.hooks.transport import KnownPeer, TransportError
+from trimaran_support.sockets import host_and_port
 
 Address = IPv4Address | IPv6Address
 
@@ -33,7 +33,7 @@ class Names(NamedTuple):
         _, _, parent = wanted.partition(".")
         return wanted in self.hosts or (bool(parent) and f"*.{parent}" in self.hosts)
 
-    def members(self, known: Iterable[Known]) -> frozenset[int]:
+    def members(self, known: Iterable[KnownPeer]) -> frozenset[int]:
         """The members with a URL whose host is one of these names."""
         return frozenset(member for member, url in known if self.cover(_host(url)))
 

@@ -20,9 +20,10 @@ from urllib.parse import urlsplit
 import trio
 
 from trimaran.failures import reason_of as reason_of
-from trimaran.hooks.framing import VisitorLeft
-from trimaran.hooks.frontend import Logger
+from trimaran.hooks.log import Logger
+from trimaran.hooks.transport import UNIX as UNIX
 from trimaran.hooks.transport import Link, LinkError, TransportError, TransportOptions, scheme_of
+from trimaran_support.framing import VisitorLeft
 
 #: Errors for an address whose family the system does not support: in most hosts files, localhost is also ::1.
 NO_SUCH_ADDRESS: Final = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
@@ -35,7 +36,7 @@ HALF_OPEN_MAX: Final = 256
 #: noticed. On Linux this also affects a peer that does not read, so it is long enough for a slow disk.
 _USER_TIMEOUT_MS: Final = 30_000
 #: The scheme for Unix sockets: unix:///run/a.sock, or unix://a.sock in the working directory.
-UNIX: Final = "unix"
+
 _BACKLOG: Final = 128
 #: Pause after an accept that failed for lack of file descriptors or memory.
 _ACCEPT_PAUSE_S: Final = 0.1

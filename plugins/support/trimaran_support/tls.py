@@ -1,7 +1,7 @@
 """TLS of client and peer ports: reloads changed files, and checks certificates.
 
 Owns the meaning of etcd's flags for revoked certificates and allowed names. Blocks, but only briefly: changed files are
-read at the next connection. `trimaran.tls` makes contexts from files.
+read at the next connection. `trimaran_support.tls_files` makes contexts from files.
 Source: etcd client/pkg/transport/listener.go (behaviour).
 """
 
@@ -14,11 +14,11 @@ from collections.abc import Callable, Container, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, Generic, TypeVar
 
-from trimaran.hooks.frontend import Logger
-from trimaran.hooks.names import names_of
-from trimaran.tls import TlsFileError as TlsFileError
-from trimaran.tls import load_authorities as load_authorities
-from trimaran.tls import load_certificate, read_file
+from trimaran.hooks.log import Logger
+from trimaran_support.certificate_names import names_of
+from trimaran_support.tls_files import TlsFileError as TlsFileError
+from trimaran_support.tls_files import load_authorities as load_authorities
+from trimaran_support.tls_files import load_certificate, read_file
 
 T = TypeVar("T")
 

@@ -14,7 +14,7 @@ from os import PathLike
 from pathlib import Path
 from typing import Any, Final
 
-from trimaran.hooks.text import is_utf16
+from trimaran_support.text import is_utf16
 
 #: Types accepted as file paths.
 FilePath = str | PathLike[str]

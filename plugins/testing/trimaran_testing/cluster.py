@@ -9,7 +9,7 @@ from pathlib import Path
 
 import trio
 
-from trimaran.hooks.frontend import Logger, QuietLog
+from trimaran.hooks.log import Logger, QuietLog
 from trimaran.runtime.config import EXISTING, NEW, NodeConfig
 from trimaran.runtime.node import Node, NodeRemovedError, open_node
 from trimaran_client.embedded.opening import EmbeddedNode, client_of

@@ -26,7 +26,6 @@ import trio
 from trimaran.api import errors
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StoragePlugin
-from trimaran.runtime.check import check_data_dir
 from trimaran.runtime.config import NodeConfig
 from trimaran_client.client import Client
 from trimaran_client.embedded.backend import EmbeddedBackend
@@ -36,6 +35,7 @@ from trimaran_client.values import EventKind, KeyValue
 from trimaran_testing.cluster import QuietLog, open_cluster
 from trimaran_testing.forked import forked
 from trimaran_testing.promises import equal, fail
+from trimaran_tools.check import check_data_dir
 
 #: A test that takes longer is considered to hang.
 _DEADLINE_S = 60.0

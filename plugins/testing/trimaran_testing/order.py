@@ -32,9 +32,9 @@ from select import select
 from typing import Any, ClassVar
 from unittest import SkipTest
 
-from trimaran import order as consensus_seam
 from trimaran.hooks import order as seam
-from trimaran.hooks.order import AskableLog, Asked, AwayError, Batch, Position, SharedLog, TrimmedError, View
+from trimaran.hooks.order import AskableLog, AwayError, Batch, PendingCall, Position, SharedLog, TrimmedError, View
+from trimaran.order import interface as consensus_seam
 from trimaran_testing.forked import forked
 from trimaran_testing.power import PowerCut
 from trimaran_testing.promises import equal, fail, promised, short
@@ -315,7 +315,7 @@ class SharedLogContract:
 
     # --- without a thread
 
-    @promised(seam.Asked.view, "Raises what the call raises")
+    @promised(seam.PendingCall.view, "Raises what the call raises")
     def test_an_asked_call_is_answered_like_any_other(self, tmp_path: Path) -> None:
         """For a log that can be asked."""
         with self._members(tmp_path, 2) as (log, other):
@@ -442,9 +442,7 @@ class ConsensusContract:
     order: ClassVar[str]
     seeds: ClassVar[int] = 20
 
-    @promised(
-        consensus_seam.order, "every member gets the same entries, with the same indices and terms, without a gap"
-    )
+    @promised(consensus_seam, "every member gets the same entries, with the same indices and terms, without a gap")
     def test_the_simulator_finds_no_broken_promise(self) -> None:
         for seed in range(self.seeds):
             report = run(seed, RunSettings(3 if seed % 2 else 5, order=self.order))
@@ -513,7 +511,7 @@ def _calls(*, askable: bool) -> dict[str, Callable[[Any, int], object]]:
     return calls
 
 
-def _ask(ask: Callable[..., Asked | None], blocking: Callable[..., View], *arguments: object) -> View:
+def _ask(ask: Callable[..., PendingCall | None], blocking: Callable[..., View], *arguments: object) -> View:
     """Make a call as the kernel does: with no timeout of its own."""
     asked = ask(*arguments)
     if asked is None:
@@ -556,7 +554,7 @@ def _succeeds(call: Callable[[], object]) -> bool:
     return True
 
 
-def _answer(asked: Asked) -> View:
+def _answer(asked: PendingCall) -> View:
     while (view := asked.view()) is None:
         if not select([asked], [], [], _SOON_S)[0]:
             fail(f"an asked call has no answer after {_SOON_S:g} s")

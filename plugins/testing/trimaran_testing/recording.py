@@ -18,5 +18,5 @@ class KeptLog:
 
     @property
     def refusals(self) -> list[str]:
-        """The reasons for refused connections, in order, as trimaran.hooks.sockets logs them."""
+        """The reasons for refused connections, in order, as trimaran_support.sockets logs them."""
         return [str(values["reason"]) for event, values in self.lines if event == "peer_refused"]

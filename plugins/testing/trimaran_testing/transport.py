@@ -4,7 +4,7 @@ The author of a transport defines two members that accept each other; pytest fin
 
     class TestMyTransport(PeerTransportContract):
         def open(self, folder: Path) -> Members:
-            known = [Known(1, "mine://127.0.0.1:1"), Known(2, "mine://127.0.0.1:2")]
+            known = [KnownPeer(1, "mine://127.0.0.1:1"), KnownPeer(2, "mine://127.0.0.1:2")]
             first, second = (
                 TransportOptions(["mine://127.0.0.1:0"], folder / member, self.log, lambda: known) for member in "12"
             )

@@ -18,10 +18,10 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
-from trimaran.hooks.fsync import fsync_dir, fsync_file
-from trimaran.hooks.sockets import host_and_port
-from trimaran.hooks.transport import Known, TransportError
+from trimaran.disk.fsync import fsync_dir, fsync_file
+from trimaran.hooks.transport import KnownPeer, TransportError
 from trimaran_nacl.noise import KeyPair, fresh_key_pair, key_pair
+from trimaran_support.sockets import host_and_port
 
 SCHEME: Final = "nacl"
 #: Default name in the data directory; the option `key_file` overrides it.
@@ -51,12 +51,12 @@ def url_of(public: str, address: str) -> str:
     return f"{SCHEME}://{public}@{address}"
 
 
-def members_with(key: bytes, known: Iterable[Known]) -> frozenset[int]:
+def members_with(key: bytes, known: Iterable[KnownPeer]) -> frozenset[int]:
     """The members that have this key in a peer URL."""
     return frozenset(member for member, url in known if _has(url, key))
 
 
-def is_known(key: bytes, known: Iterable[Known]) -> bool:
+def is_known(key: bytes, known: Iterable[KnownPeer]) -> bool:
     """Whether any member has the key. Cheap enough to call for each message."""
     prefix = f"{SCHEME}://{key.hex()}@"
     return any(url.startswith(prefix) for _, url in known)

@@ -14,14 +14,14 @@ from pathlib import Path
 
 import trio
 
-from trimaran.hooks.framing import StreamLink
-from trimaran.hooks.sockets import SocketTransport
 from trimaran.hooks.transport import Link, LinkError, Transport, TransportError, TransportOptions
 from trimaran_nacl.handshake import ANSWER_BYTES, Answering, Dialing
 from trimaran_nacl.keys import FILE_NAME, SCHEME, check_own, is_known, key_in, members_with, read_key
 from trimaran_nacl.noise import CipherState, NoiseError
 from trimaran_nacl.records import Opener, RecordKind, Sealer
 from trimaran_nacl.stream import SecureStream
+from trimaran_support.framing import StreamLink
+from trimaran_support.sockets import SocketTransport
 
 #: The first message usually fits into one read.
 _READ_BYTES = 2048

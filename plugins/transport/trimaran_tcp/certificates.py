@@ -11,10 +11,10 @@ import ssl
 from collections.abc import Mapping
 from typing import Any
 
-from trimaran.hooks.frontend import Logger
-from trimaran.hooks.tls import Renewed, read_revoked, refusal, warn_of_dates
+from trimaran.hooks.log import Logger
 from trimaran.hooks.transport import PeerTlsFiles, TransportError
-from trimaran.tls import TlsFileError, make_context
+from trimaran_support.tls import Renewed, read_revoked, refusal, warn_of_dates
+from trimaran_support.tls_files import TlsFileError, make_context
 
 
 class Certificates:

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import trio
 
-from trimaran.tls import TlsPipe
+from trimaran_support.tls_files import TlsPipe
 
 _READ_BYTES: Final = 256 * 1024
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import trio
 
-from trimaran.hooks.framing import StreamLink
-from trimaran.hooks.sockets import SocketTransport
 from trimaran.hooks.transport import Link, Transport, TransportOptions
+from trimaran_support.framing import StreamLink
+from trimaran_support.sockets import SocketTransport
 
 
 def open_tcp(options: TransportOptions) -> Transport:

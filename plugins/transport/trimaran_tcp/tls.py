@@ -1,6 +1,6 @@
 """Links over TLS with certificates on both sides: `tls://`, or `https://` as in etcd.
 
-Owns which certificates are accepted, and the error texts of failed handshakes. trimaran.hooks.names compares names,
+Owns which certificates are accepted, and the error texts of failed handshakes. trimaran_support.certificate_names compares names,
 certificates.py reads files, and the kernel checks the greeting.
 Source: etcd's documentation of transport security (behaviour); the SAN rule is etcd's, with one more way to satisfy it.
 """
@@ -14,10 +14,10 @@ from functools import partial
 import pluggy
 import trio
 
-from trimaran.hooks.framing import StreamLink
-from trimaran.hooks.names import Names, address_in, names_of
-from trimaran.hooks.sockets import SocketTransport, host_and_port
 from trimaran.hooks.transport import Link, LinkError, Transport, TransportOptions, TransportPlugin
+from trimaran_support.certificate_names import Names, address_in, names_of
+from trimaran_support.framing import StreamLink
+from trimaran_support.sockets import SocketTransport, host_and_port
 from trimaran_tcp.certificates import Certificates
 from trimaran_tcp.stream import TlsStream
 

@@ -16,7 +16,7 @@ import pytest
 import trimaran.recipes
 import trimaran_client
 import trimaran_client.blocking
-from trimaran_client.blocking.faces import IteratorFace
+from trimaran_client.blocking.adapters import IteratorFace
 from trimaran_client.client import Client
 from trimaran_client.embedded.aio import open_node_asyncio
 from trimaran_client.embedded.opening import open_node

@@ -11,7 +11,7 @@ import pytest
 from tests.client.blocking.ends import BlockingEnd, in_thread, until
 from tests.client.ends import SOON_S, End
 from trimaran_client import Key, Put, open_node_blocking
-from trimaran_client.blocking.following import (
+from trimaran_client.blocking.prefix_recipes import (
     BlockingCache,
     BlockingCopy,
     BlockingEndpointManager,

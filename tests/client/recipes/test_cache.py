@@ -17,7 +17,7 @@ from trimaran_client import Backend, Client, Delete, Event, EventKind, Put, Watc
 from trimaran_client.backend import View, WatchStream
 from trimaran_client.recipes.cache import Cache, ChangesLost, Peek
 from trimaran_client.recipes.catching_up import version_tells_progress_early
-from trimaran_client.recipes.following import TooLarge
+from trimaran_client.recipes.prefix_feed import TooLarge
 from trimaran_client.requests import Get, Op, WatchFrom
 from trimaran_client.values import OpResult
 

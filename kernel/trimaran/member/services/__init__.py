@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
+import trimaran_health as health
 from trimaran.api.call import Method
-from trimaran.member.services import auth, cluster, election, health, kv, lease, lock, maintenance, watch
+from trimaran.member.services import auth, cluster, kv, lease, maintenance, watch
+from trimaran_concurrency import election, lock
 
 if TYPE_CHECKING:
     from trimaran.member.member import Member

@@ -164,7 +164,7 @@ class AuthService:
 
     def user_get(self, call: Call, request: AuthUserGetRequest) -> None:
         def read() -> None:
-            if self._member.authorizer.closed and self._member.authorizer.who(call).user != request.name:
+            if self._member.authorizer.enabled and self._member.authorizer.who(call).user != request.name:
                 self._check_root(call)
             self._reply(call, self._member.machine.auth.user_body(request.name))
 
@@ -213,7 +213,7 @@ class AuthService:
             error: ApiError | None = yield current(member)
             if error is not None:
                 raise error
-            if not member.authorizer.closed:
+            if not member.authorizer.enabled:
                 raise errors.AuthNotEnabled
             wait_s = self._attempts.wait_s(name, call.peer, member.timers.now)
             if wait_s > 0:
@@ -237,7 +237,7 @@ class AuthService:
                 # It may have been a guess at a stored password, which was checked first.
                 self._note_failure(name, call)
                 raise good
-            if not member.authorizer.closed:
+            if not member.authorizer.enabled:
                 raise errors.AuthNotEnabled
             if not good or kept is None:
                 self._note_failure(name, call)

@@ -82,9 +82,11 @@ def with_request(
         try:
             require_leader(member, call)
             request = decode(parse, data)
-            learners.admit(member, path, request)
-            if judged and member.authorizer.closed:
-                admit(member, call, partial(member.authorizer.check, call, path), partial(handle, call, request))
+            learners.check_served(member, path, request)
+            if judged and member.authorizer.enabled:
+                authorize_then(
+                    member, call, partial(member.authorizer.check, call, path), partial(handle, call, request)
+                )
             else:
                 handle(call, request)
         except ApiError as error:
@@ -93,7 +95,7 @@ def with_request(
     return Method(path, rpc.client_streaming, rpc.server_streaming, start)
 
 
-def admit(member: Member, call: Call, check: Callable[[], None], handle: Callable[[], None]) -> None:
+def authorize_then(member: Member, call: Call, check: Callable[[], None], handle: Callable[[], None]) -> None:
     """Call `handle` if `check` does not raise. Both may raise ApiError, which ends the call.
 
     If `check` fails, it is repeated once this member has caught up: the permission may be newer than its state.
@@ -118,12 +120,12 @@ def with_stream(member: Member, path: str, handle: Callable[[Call], StreamHandle
     def start(call: Call) -> StreamHandler:
         try:
             require_leader(member, call)
-            learners.admit(member, path, None)
-            if member.authorizer.closed:
+            learners.check_served(member, path, None)
+            if member.authorizer.enabled:
                 member.authorizer.check(call, path)
         except ApiError as error:
             fail(call, error)
-            return Deaf()
+            return EndedStream()
         return handle(call)
 
     return Method(path, rpc.client_streaming, rpc.server_streaming, start)
@@ -172,7 +174,7 @@ class Open:
         self._member.let_go(self)
 
 
-class Deaf:
+class EndedStream:
     """The handler of a stream that has already been ended."""
 
     def on_message(self, message: bytes) -> None:

@@ -25,7 +25,7 @@ from trimaran.api.messages import (
 from trimaran.member.learners import ready_by_share
 from trimaran.member.peer_rpc import PeerMethod
 from trimaran.member.services.base import (
-    admit,
+    authorize_then,
     called_at_leader,
     later,
     run_for,
@@ -113,7 +113,7 @@ class ClusterService:
         def change() -> None:
             run_for(member, call, self._change(MemberChange(kind, 0, added, member.config.learners_max), reply))
 
-        admit(member, call, lambda: member.machine.auth.check_root(member.authorizer.who(call)), change)
+        authorize_then(member, call, lambda: member.machine.auth.check_root(member.authorizer.who(call)), change)
 
     def remove(self, call: Call, request: MemberRemoveRequest) -> None:
         self._change_known(call, ChangeKind.REMOVE, request.ID)

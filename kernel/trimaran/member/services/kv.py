@@ -21,8 +21,8 @@ from trimaran.api.transaction import parse_transaction
 from trimaran.api.wire import field_bytes
 from trimaran.member import learners
 from trimaran.member.services.base import (
-    admit,
     answer,
+    authorize_then,
     compacted,
     decode,
     fail,
@@ -75,7 +75,7 @@ def _with_bytes(member: Member, path: str, handle: Callable[[Call, bytes], None]
             if not member.has_leader:
                 require_leader(member, call)
             if member.is_learner:
-                learners.admit(member, path, None if path != TXN else decode(parse_transaction, data))
+                learners.check_served(member, path, None if path != TXN else decode(parse_transaction, data))
             handle(call, data)
         except ApiError as error:
             fail(call, error)
@@ -99,9 +99,9 @@ class KvService:
 
     def _write(self, call: Call, kind: Kind, data: bytes, request: Any, added_bytes: int = 0) -> None:
         member = self._member
-        if member.authorizer.closed:
+        if member.authorizer.enabled:
             go_on = partial(propose, member, call, kind, data, added_bytes)
-            admit(member, call, partial(self._check, call, kind, request), go_on)
+            authorize_then(member, call, partial(self._check, call, kind, request), go_on)
         else:
             propose(member, call, kind, data, added_bytes)
 

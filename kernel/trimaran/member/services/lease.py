@@ -29,8 +29,8 @@ from trimaran.api.wire import NUMBER_OCTETS, read_length, varint
 from trimaran.member.peer_rpc import PeerMethod
 from trimaran.member.services.base import (
     Open,
-    admit,
     ask_any_leader,
+    authorize_then,
     current,
     decode,
     later,
@@ -101,14 +101,16 @@ class LeaseService:
             who = member.authorizer.who(call)
             auth_checks.check_lease(member.machine.auth, member.machine.lessor, who, request.ID)
 
-        admit(member, call, check, partial(propose, member, call, Kind.LEASE_REVOKE, request.SerializeToString()))
+        authorize_then(
+            member, call, check, partial(propose, member, call, Kind.LEASE_REVOKE, request.SerializeToString())
+        )
 
     def time_to_live(self, call: Call, request: LeaseTimeToLiveRequest) -> None:
         member = self._member
 
         def steps() -> Steps:
             body = yield from ask_any_leader(member, PeerMethod.LEASE_TIME_TO_LIVE, request.SerializeToString())
-            if request.keys and member.authorizer.closed:
+            if request.keys and member.authorizer.enabled:
                 # The keys as the leader knows them; this member may lag behind.
                 keys = LeaseTimeToLiveResponse.FromString(body).keys
                 auth_checks.check_keys_read(member.machine.auth, member.authorizer.who(call), keys)
@@ -120,7 +122,7 @@ class LeaseService:
         member = self._member
 
         def read() -> None:
-            if member.authorizer.closed:
+            if member.authorizer.enabled:
                 auth_checks.check_keys_read(
                     member.machine.auth, member.authorizer.who(call), member.machine.lessor.leased_keys()
                 )
@@ -243,7 +245,7 @@ class KeepAliveStream:
     def _answer_at_once(self, lease_id: int, *, confirmed: bool = False) -> bytes | None:
         """The answer, or None if the renewal has to wait. Raises ApiError if the caller may not renew the lease."""
         member = self._member
-        if member.authorizer.closed:
+        if member.authorizer.enabled:
             self._check(lease_id)
         # Make the header before renewing: the answer must not name a revision at which the lease was already gone.
         header = member.header(member.store.revision)

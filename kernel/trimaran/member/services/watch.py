@@ -136,7 +136,7 @@ class ServedWatch:
         except ApiError:
             return PermissionDenied()
         self._who = who
-        self._rights = self._member.machine.auth.rights(who.user) if gate.closed else None
+        self._rights = self._member.machine.auth.rights(who.user) if gate.enabled else None
         return None
 
     def _add(self, request: WatchCreateRequest, key: bytes, end: bytes) -> None:

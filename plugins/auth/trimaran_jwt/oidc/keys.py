@@ -11,7 +11,7 @@ from collections.abc import Callable
 from threading import Event, Thread
 from typing import Final, NamedTuple
 
-from trimaran.hooks.frontend import Logger
+from trimaran.hooks.log import Logger
 from trimaran_jwt.keyring import Keyring
 from trimaran_jwt.oidc.provider import ProviderError
 

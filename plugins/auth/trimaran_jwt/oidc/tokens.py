@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 from trimaran.hooks.auth import AuthError, AuthOptions, Bearer, Tokens
-from trimaran.hooks.frontend import Logger
+from trimaran.hooks.log import Logger
 from trimaran_jwt.claims import Claims
 from trimaran_jwt.keyring import Keyring
 from trimaran_jwt.oidc import claims

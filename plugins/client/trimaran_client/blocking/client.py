@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
-from trimaran_client.blocking.faces import Face, blocking, deriving, entering
+from trimaran_client.blocking.adapters import Face, blocking, deriving, entering
 from trimaran_client.blocking.operating import BlockingAuth, BlockingCluster, BlockingMaintenance
 from trimaran_client.blocking.sessions import BlockingElection, BlockingMutex, BlockingSession
 from trimaran_client.blocking.waiting import call_in, may_be_lost

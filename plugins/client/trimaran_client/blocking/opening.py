@@ -10,8 +10,8 @@ from functools import partial, wraps
 from types import TracebackType
 from typing import ParamSpec, Self
 
+from trimaran_client.blocking.adapters import run_on_thread
 from trimaran_client.blocking.client import BlockingClient
-from trimaran_client.blocking.faces import run_on_thread
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.portal import Portal
 from trimaran_client.remote.connecting import RemoteClient, connect

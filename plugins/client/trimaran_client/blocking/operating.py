@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from trimaran_client.auth import Auth
-from trimaran_client.blocking.faces import Face, IteratorFace, blocking, entering
+from trimaran_client.blocking.adapters import Face, IteratorFace, blocking, entering
 from trimaran_client.blocking.pulling import Pull
 from trimaran_client.cluster import Cluster
 from trimaran_client.maintenance import Maintenance

@@ -8,8 +8,7 @@ from typing import Any
 
 import anyio
 
-from trimaran_client.blocking.client import BlockingClient
-from trimaran_client.blocking.faces import (
+from trimaran_client.blocking.adapters import (
     BlockFace,
     Face,
     IteratorFace,
@@ -19,6 +18,7 @@ from trimaran_client.blocking.faces import (
     on_thread,
     run_on_thread,
 )
+from trimaran_client.blocking.client import BlockingClient
 from trimaran_client.blocking.holding import Entering
 from trimaran_client.blocking.pulling import Pull
 from trimaran_client.blocking.waiting import wait
@@ -26,10 +26,10 @@ from trimaran_client.blocking.watching import BlockingScan, BlockingWatch
 from trimaran_client.client import Client
 from trimaran_client.portal import Portal
 from trimaran_client.recipes.cache import HISTORY, SIZE_BYTES_MAX, Cache, CacheChanges
-from trimaran_client.recipes.following import PAGE_SIZE
 from trimaran_client.recipes.leasing_kv import LeasingClient, leasing
 from trimaran_client.recipes.mirror import TXN_OPS_MAX, Copy, CopyProgress, Mirror, copy
 from trimaran_client.recipes.naming import Endpoint, EndpointManager, EndpointWatch, Resolver, Update
+from trimaran_client.recipes.prefix_feed import PAGE_SIZE
 from trimaran_client.recipes.session import TTL_S
 from trimaran_client.requests import Compare, KeyLike, Op
 from trimaran_client.values import Event, TxnResult

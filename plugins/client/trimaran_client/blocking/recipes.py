@@ -6,9 +6,9 @@ from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
+from trimaran_client.blocking.adapters import BlockFace, Face, blocking, on_thread, run_on_thread
+from trimaran_client.blocking.callbacks import call_with
 from trimaran_client.blocking.client import BlockingClient
-from trimaran_client.blocking.errands import call_with
-from trimaran_client.blocking.faces import BlockFace, Face, blocking, on_thread, run_on_thread
 from trimaran_client.blocking.sessions import BlockingSession
 from trimaran_client.blocking.waiting import wait
 from trimaran_client.recipes.barrier import Barrier

@@ -9,7 +9,7 @@ from __future__ import annotations
 from contextlib import AbstractContextManager
 from typing import Any, Protocol, TypeVar
 
-from trimaran_client.blocking.faces import (
+from trimaran_client.blocking.adapters import (
     BlockFace,
     Face,
     IteratorFace,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from typing import Any
 
-from trimaran_client.blocking.faces import Face, IteratorFace, blocking, deriving, is_lost, on_thread
+from trimaran_client.blocking.adapters import Face, IteratorFace, blocking, deriving, is_lost, on_thread
 from trimaran_client.blocking.pulling import Pull, PullSeveral
 from trimaran_client.blocking.waiting import deadline_after, left_until
 from trimaran_client.leasing import HeldLease

@@ -13,8 +13,8 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any, TypeVar, Unpack
 
-from trimaran.hooks.frontend import Logger
 from trimaran.hooks.loader import Plugins
+from trimaran.hooks.log import Logger
 from trimaran_client.backend import AnswerStream, Backend, CallOptions, LeaseHold, Stage, WatchStream
 from trimaran_client.bounded import bounded
 from trimaran_client.client import Client

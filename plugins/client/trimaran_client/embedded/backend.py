@@ -26,11 +26,11 @@ from trimaran.state.entry import Kind
 from trimaran_client import wire
 from trimaran_client.backend import LEASE_KEEP_ALIVE, Backend, CallOptions, Stage
 from trimaran_client.bounded import bounded
-from trimaran_client.embedded.answers import EmbeddedAnswers
 from trimaran_client.embedded.calls import READS_PER_YIELD, Current, EmbeddedCalls, Proposed
-from trimaran_client.embedded.following import followed
 from trimaran_client.embedded.hold import EmbeddedHold, open_renewals
+from trimaran_client.embedded.responses import EmbeddedAnswers
 from trimaran_client.embedded.task_calls import NO_METADATA, LocalStreamCall
+from trimaran_client.embedded.tracing import followed
 from trimaran_client.embedded.watch import EmbeddedWatch, open_watch
 from trimaran_client.requests import Op, Put, WatchFrom
 from trimaran_client.values import KeyValue, LeaseGrant, OpResult, PutResult

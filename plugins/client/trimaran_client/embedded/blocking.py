@@ -8,8 +8,8 @@ from functools import partial
 from typing import Any, NoReturn, TypeVar, Unpack
 
 from trimaran.api import errors
-from trimaran.hooks.frontend import Logger
 from trimaran.hooks.loader import Plugins
+from trimaran.hooks.log import Logger
 from trimaran_client.backend import CallOptions
 from trimaran_client.blocking.opening import OpenClient
 from trimaran_client.blocking.waiting import call_in

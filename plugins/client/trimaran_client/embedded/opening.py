@@ -17,8 +17,9 @@ import trio
 from trimaran.api import errors
 from trimaran.api.learner_policy import LearnerPolicy
 from trimaran.hooks.auth import AuthPlugin
-from trimaran.hooks.frontend import FrontendPlugin, Logger, TlsFiles
+from trimaran.hooks.frontend import FrontendPlugin, TlsFiles
 from trimaran.hooks.loader import Plugins
+from trimaran.hooks.log import Logger
 from trimaran.hooks.order import OrderPlugin
 from trimaran.hooks.pages import PagesPlugin
 from trimaran.hooks.storage import StoragePlugin

@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Unpack
 
 from trimaran.hooks.loader import Plugins
-from trimaran.runtime.restore import Restored, run_restore
 from trimaran_client.embedded.opening import NodeSettings, make_config
+from trimaran_tools.restore import Restored, run_restore
 
 
 def restore_snapshot(

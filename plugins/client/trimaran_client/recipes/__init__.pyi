@@ -1,13 +1,10 @@
-from trimaran.runtime.snapshot_file import RestoreError as RestoreError
-from trimaran.runtime.snapshot_file import SnapshotStatus as SnapshotStatus
-from trimaran.runtime.snapshot_file import snapshot_status as snapshot_status
-from trimaran_client.blocking.following import BlockingCache as BlockingCache
-from trimaran_client.blocking.following import BlockingCopy as BlockingCopy
-from trimaran_client.blocking.following import BlockingEndpointManager as BlockingEndpointManager
-from trimaran_client.blocking.following import BlockingLeasingClient as BlockingLeasingClient
-from trimaran_client.blocking.following import BlockingMirror as BlockingMirror
-from trimaran_client.blocking.following import copy_blocking as copy_blocking
-from trimaran_client.blocking.following import leasing_blocking as leasing_blocking
+from trimaran_client.blocking.prefix_recipes import BlockingCache as BlockingCache
+from trimaran_client.blocking.prefix_recipes import BlockingCopy as BlockingCopy
+from trimaran_client.blocking.prefix_recipes import BlockingEndpointManager as BlockingEndpointManager
+from trimaran_client.blocking.prefix_recipes import BlockingLeasingClient as BlockingLeasingClient
+from trimaran_client.blocking.prefix_recipes import BlockingMirror as BlockingMirror
+from trimaran_client.blocking.prefix_recipes import copy_blocking as copy_blocking
+from trimaran_client.blocking.prefix_recipes import leasing_blocking as leasing_blocking
 from trimaran_client.blocking.recipes import BlockingBarrier as BlockingBarrier
 from trimaran_client.blocking.recipes import BlockingDoubleBarrier as BlockingDoubleBarrier
 from trimaran_client.blocking.recipes import BlockingPriorityQueue as BlockingPriorityQueue
@@ -36,7 +33,6 @@ from trimaran_client.recipes.election import Election as Election
 from trimaran_client.recipes.election import Leader as Leader
 from trimaran_client.recipes.election import Leadership as Leadership
 from trimaran_client.recipes.election import LeadershipLost as LeadershipLost
-from trimaran_client.recipes.following import TooLarge as TooLarge
 from trimaran_client.recipes.leasing_kv import LeasingClient as LeasingClient
 from trimaran_client.recipes.leasing_kv import leasing as leasing
 from trimaran_client.recipes.mirror import Copy as Copy
@@ -52,6 +48,7 @@ from trimaran_client.recipes.naming import EndpointManager as EndpointManager
 from trimaran_client.recipes.naming import Resolver as Resolver
 from trimaran_client.recipes.ordering import OrderingViolation as OrderingViolation
 from trimaran_client.recipes.ordering import ordered as ordered
+from trimaran_client.recipes.prefix_feed import TooLarge as TooLarge
 from trimaran_client.recipes.priority_queue import PriorityQueue as PriorityQueue
 from trimaran_client.recipes.queue import Queue as Queue
 from trimaran_client.recipes.queue import QueueEmpty as QueueEmpty
@@ -67,3 +64,6 @@ from trimaran_client.recipes.transactional import Isolation as Isolation
 from trimaran_client.recipes.transactional import TooManyConflicts as TooManyConflicts
 from trimaran_client.recipes.transactional import Transaction as Transaction
 from trimaran_client.recipes.transactional import stm as stm
+from trimaran_tools.snapshot_file import RestoreError as RestoreError
+from trimaran_tools.snapshot_file import SnapshotStatus as SnapshotStatus
+from trimaran_tools.snapshot_file import snapshot_status as snapshot_status

@@ -33,7 +33,7 @@ import anyio
 
 from trimaran.api.errors import ApiError
 from trimaran_client.recipes.catching_up import Goal, read_goal, tells_progress_early
-from trimaran_client.recipes.following import PAGE_SIZE, Changes, Following, PrefixContents, TooLarge, size_bytes
+from trimaran_client.recipes.prefix_feed import PAGE_SIZE, Changes, Following, PrefixContents, TooLarge, size_bytes
 from trimaran_client.recipes.signal import Notifier
 from trimaran_client.requests import Get, KeyLike, encode_key
 from trimaran_client.tasks import Tasks

@@ -25,7 +25,7 @@ from trimaran.api.errors import ApiError, LeaseNotFound
 from trimaran_client.recipes.deadline import first_of
 from trimaran_client.recipes.loss import Loss
 from trimaran_client.recipes.session import SessionLost
-from trimaran_client.recipes.unbroken import Unbroken
+from trimaran_client.recipes.shielded import Unbroken
 from trimaran_client.recipes.waiting import until_deleted, until_first
 from trimaran_client.requests import Compare, Delete, Get, Key, Put, SortBy, Txn
 from trimaran_client.values import KeyValue, RangePage, TxnResult

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from types import TracebackType
 from typing import TYPE_CHECKING
 
-from trimaran_client.recipes.following import PAGE_SIZE
+from trimaran_client.recipes.prefix_feed import PAGE_SIZE
 from trimaran_client.requests import Delete, KeyLike, Op, Put, encode_key
 from trimaran_client.scanning import Scan
 from trimaran_client.values import Event, EventKind

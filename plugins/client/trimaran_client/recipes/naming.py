@@ -14,7 +14,7 @@ from types import MappingProxyType, TracebackType
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from trimaran.api.errors import ApiError
-from trimaran_client.recipes.following import Changes, Following, PrefixContents
+from trimaran_client.recipes.prefix_feed import Changes, Following, PrefixContents
 from trimaran_client.recipes.signal import Notifier
 from trimaran_client.requests import Delete, KeyLike, Op, Put, encode_key
 from trimaran_client.tasks import Tasks

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 import anyio
 
 from trimaran.api.errors import ApiError
-from trimaran_client.recipes.unbroken import Unbroken
+from trimaran_client.recipes.shielded import Unbroken
 from trimaran_client.recipes.waiting import until_put_under
 from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, SortBy, encode_key, prefix_bounds
 from trimaran_client.values import KeyValue

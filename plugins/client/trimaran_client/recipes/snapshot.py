@@ -19,7 +19,7 @@ from typing import BinaryIO, TypeVar
 import anyio.to_thread
 
 from trimaran.api.snapshot import ALIGNMENT_BYTES, HASH_BYTES
-from trimaran.hooks.fsync import fsync_dir, fsync_file
+from trimaran.disk.fsync import fsync_dir, fsync_file
 from trimaran_client.client import Client
 
 T = TypeVar("T")

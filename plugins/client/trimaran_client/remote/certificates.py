@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import ssl
 
-from trimaran.tls import FilePath, make_context
+from trimaran_support.tls_files import FilePath, make_context
 
 __all__ = ["FilePath", "client_context"]
 

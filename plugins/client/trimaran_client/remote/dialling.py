@@ -17,8 +17,8 @@ from typing import Any, Final
 
 import anyio
 
-from trimaran.tls import TlsPipe
 from trimaran_client.remote.endpoint import ServerEndpoint
+from trimaran_support.tls_files import TlsPipe
 
 HANDSHAKE_READ_BYTES: Final = 16 * 1024
 #: RFC 8305 section 8: Connection Attempt Delay.

@@ -27,12 +27,12 @@ import anyio
 import anyio.abc
 import anyio.lowlevel
 
-from trimaran.tls import TlsPipe
 from trimaran_client.remote.deadlines import Deadlines
 from trimaran_client.remote.dialling import words_of
 from trimaran_client.remote.grpc import Head
 from trimaran_h2.client import ClientConnection
 from trimaran_h2.client_stream import ClientStream
+from trimaran_support.tls_files import TlsPipe
 
 READ_BYTES: Final = 64 * 1024
 #: The maximum number of writes in one flush; the writer task sends the rest.

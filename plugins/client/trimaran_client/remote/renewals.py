@@ -19,7 +19,7 @@ from trimaran_client.backend import LEASE_KEEP_ALIVE, CallOptions
 from trimaran_client.remote.caller import RemoteCaller
 from trimaran_client.remote.channel import Channel, Metadata
 from trimaran_client.remote.failures import ConnectionLost
-from trimaran_client.remote.lasting import LastingStream
+from trimaran_client.remote.persistent_stream import LastingStream
 from trimaran_client.values import LeaseGrant
 
 _REVOKE = "/etcdserverpb.Lease/LeaseRevoke"

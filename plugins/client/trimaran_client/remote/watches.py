@@ -22,7 +22,7 @@ from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
 from trimaran_client import wire
 from trimaran_client.remote.caller import RemoteCaller
-from trimaran_client.remote.lasting import LastingStream
+from trimaran_client.remote.persistent_stream import LastingStream
 from trimaran_client.remote.retrying import STALE_TOKEN
 from trimaran_client.requests import WatchFrom
 from trimaran_client.values import Event, WatchBatch, WatchCompacted

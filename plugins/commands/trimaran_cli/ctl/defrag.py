@@ -59,7 +59,7 @@ def defrag(
 
 
 def _defragment_directory(data_dir: Path, storage: str, log_storage: str, plugin_options: PluginOptions) -> None:
-    from trimaran.hooks.datadir import is_used
+    from trimaran.disk.datadir import is_used
     from trimaran.hooks.loader import PluginError, Plugins
     from trimaran.hooks.storage import StorageError
     from trimaran.runtime.stores import open_directory

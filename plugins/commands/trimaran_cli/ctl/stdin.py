@@ -7,8 +7,8 @@ import sys
 from collections.abc import Iterator
 from io import BytesIO
 
-from trimaran.hooks.text import NotTextError, is_utf16, text_of
 from trimaran_cli.ctl.exits import EXIT_INVALID_INPUT, Failed
+from trimaran_support.text import NotTextError, is_utf16, text_of
 
 
 def input_lines() -> Iterator[str]:

@@ -14,8 +14,8 @@ from typing import NoReturn
 
 import anyio
 
+from trimaran_cli.migration.cutover import Follower, MigrationProgress
 from trimaran_cli.migration.fence import MigrationFailed, Stopping, check_no_fence
-from trimaran_cli.migration.following import Follower, MigrationProgress
 from trimaran_client.client import Client
 from trimaran_client.recipes.mirror import Copy
 from trimaran_client.scanning import Scan

@@ -27,17 +27,17 @@ from trimaran.api import errors
 from trimaran.failures import failures_of
 from trimaran.hooks.loader import Plugins
 from trimaran.runtime.config import NodeConfig
-from trimaran.runtime.following import Change, FollowedDirectory, FollowingError
-from trimaran.runtime.new_directory import NewDirectory
-from trimaran.runtime.restore import run_restore
+from trimaran_cli.migration.cutover import Follower, MigrationProgress
 from trimaran_cli.migration.fence import MigrationFailed, Stopping, check_no_fence
-from trimaran_cli.migration.following import Follower, MigrationProgress
 from trimaran_client.client import Client
 from trimaran_client.embedded.opening import NodeSettings, make_config
 from trimaran_client.recipes.snapshot import save_snapshot
 from trimaran_client.requests import Get
 from trimaran_client.values import Event, EventKind, WatchCompacted
 from trimaran_client.watching import Watch
+from trimaran_tools.catch_up import Change, FollowedDirectory, FollowingError
+from trimaran_tools.new_directory import NewDirectory
+from trimaran_tools.restore import run_restore
 
 T = TypeVar("T")
 #: For each lease: (granted, remaining) seconds.

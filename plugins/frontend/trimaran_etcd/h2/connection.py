@@ -20,7 +20,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, Generic
 
-from trimaran_etcd.h2.commons import MOVED_BYTES, Commons
+from trimaran_etcd.h2.shared_limits import MOVED_BYTES, Commons
 from trimaran_etcd.h2.stream import Stream
 from trimaran_h2.budget import Budget
 from trimaran_h2.connection import KIB, MIB, BaseConnection, BaseLimits

@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 
 from trimaran.order import Entry
 from trimaran_testing.sim import leases
+from trimaran_testing.sim.checks import judge
 from trimaran_testing.sim.history import History
-from trimaran_testing.sim.judge import judge
 from trimaran_testing.sim.loop import SECOND_US
 from trimaran_testing.sim.plan import Kept, RunPlan, RunSettings, make_plan
 from trimaran_testing.sim.verdict import Verdict

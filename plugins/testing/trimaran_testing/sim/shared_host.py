@@ -6,16 +6,16 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from trimaran.hooks.frontend import Logger
+from trimaran.hooks.log import Logger
 from trimaran.member.member import Member
 from trimaran.order import SnapshotMeta
 from trimaran.runtime.jobs import StoreJobs
 from trimaran.runtime.persistence import SnapshotContent
-from trimaran.runtime.shared.exchange import SharedExchange
-from trimaran.runtime.shared.order import SharedJobs, SharedOrder, SnapshotPace
-from trimaran.runtime.shared.start import first_load, install_snapshot
 from trimaran.state.machine import Machine
 from trimaran.state.membership import Membership
+from trimaran_shared_log.core import SharedJobs, SharedOrder, SnapshotPace
+from trimaran_shared_log.exchange import SharedExchange
+from trimaran_shared_log.start import first_load, install_snapshot
 from trimaran_testing.sim.disk import SimulatedDisk
 from trimaran_testing.sim.guard import Guard, GuardedState
 from trimaran_testing.sim.host import Host, SimulatedJobs

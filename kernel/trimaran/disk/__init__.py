@@ -1,0 +1,1 @@
+"""The data directory and durable file writes. Storage plugins may use both modules."""

@@ -1,0 +1,1 @@
+"""etcd's Lock and Election services."""

@@ -1,0 +1,1 @@
+"""etcd's snapshot format (a bbolt database)."""

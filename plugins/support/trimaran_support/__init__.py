@@ -1,0 +1,1 @@
+"""I/O helpers for plugins: sockets, message framing, TLS files, text files."""
