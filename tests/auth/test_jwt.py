@@ -424,11 +424,15 @@ def test_a_name_of_a_key_that_is_no_text_is_none(tmp_path: Path) -> None:
         assert member(tmp_path).resolve(forged) is None
 
 
+def _pkcs8_version_2(seed: bytes, public: bytes) -> bytes:
+    der = bytes.fromhex("3051020101300506032b657004220420") + seed + bytes.fromhex("812100") + public
+    return b"-----BEGIN PRIVATE KEY-----\n%s\n-----END PRIVATE KEY-----\n" % encodebytes(der).strip()
+
+
 def test_an_ed25519_key_may_be_written_in_several_ways(tmp_path: Path) -> None:
     raw = key("EdDSA").private_bytes_raw()
     public = key("EdDSA").public_key().public_bytes_raw()
-    der = bytes.fromhex("3051020101300506032b657004220420") + raw + bytes.fromhex("812100") + public
-    version_2 = b"-----BEGIN PRIVATE KEY-----\n%s\n-----END PRIVATE KEY-----\n" % encodebytes(der).strip()
+    version_2 = _pkcs8_version_2(raw, public)
     for number, secret in enumerate(
         (private_pem("EdDSA"), raw, raw.hex().encode(), raw.hex().encode() + b"\n", version_2)
     ):
@@ -457,8 +461,8 @@ def test_keys_in_the_older_pem_forms_and_in_certificates_are_read(tmp_path: Path
     assert signs.resolve(signs.issue("alice", 7)) == Bearer("alice", 7)
 
 
-def _encrypted() -> bytes:
-    made: bytes = key("RS256").private_bytes(Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(b"secret"))
+def _encrypted(method: str = "RS256") -> bytes:
+    made: bytes = key(method).private_bytes(Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(b"secret"))
     return made
 
 
@@ -473,12 +477,15 @@ def _wrong_curve() -> bytes:
 @pytest.mark.parametrize(
     ("method", "content", "wanted"),
     [
-        ("EdDSA", lambda: b"", "an Ed25519 secret key"),
-        ("EdDSA", lambda: b"x" * 33, "an Ed25519 secret key"),
-        ("EdDSA", lambda: public_pem("EdDSA"), "an Ed25519 secret key"),
-        ("EdDSA", lambda: private_pem("RS256"), "an Ed25519 secret key"),
-        ("EdDSA", lambda: private_pem("EdDSA").replace(b"M", b"N", 1), "an Ed25519 secret key"),
-        ("EdDSA", lambda: b"-----BEGIN PRIVATE KEY-----\n!\n-----END PRIVATE KEY-----", "an Ed25519 secret key"),
+        ("EdDSA", lambda: b"", "an Ed25519 private key"),
+        ("EdDSA", lambda: b"x" * 33, "an Ed25519 private key"),
+        ("EdDSA", lambda: public_pem("EdDSA"), "an Ed25519 private key"),
+        ("EdDSA", lambda: private_pem("RS256"), "an Ed25519 private key"),
+        ("EdDSA", lambda: private_pem("EdDSA").replace(b"M", b"N", 1), "an Ed25519 private key"),
+        ("EdDSA", lambda: b"-----BEGIN PRIVATE KEY-----\n!\n-----END PRIVATE KEY-----", "an Ed25519 private key"),
+        ("EdDSA", lambda: _encrypted("EdDSA"), "unencrypted PEM"),
+        ("EdDSA", lambda: _pkcs8_version_2(bytes(32), bytes(32)), "an Ed25519 private key"),
+        ("EdDSA", lambda: _pkcs8_version_2(b"short", b""), "an Ed25519 private key"),
         ("RS256", lambda: b"", "an RSA private key"),
         ("RS256", lambda: private_pem("EdDSA"), "an RSA private key"),
         ("RS256", lambda: private_pem("ES256"), "an RSA .* key"),

@@ -1,8 +1,11 @@
 """The compact form of a token: splits and joins its three parts, which are base64url with dots between.
 
-Pure. Owns the format of a token; knows no algorithm, key or claim. Each token has exactly one valid text: padding,
-foreign characters and unused bits that are not zero are refused, so that nobody can make a second text for a token.
-Invariant: any string gives parts or None; the parts are not verified yet.
+Pure. Owns the format of a token; knows no algorithm, key or claim. Each token has exactly one valid encoding: padding,
+characters outside the alphabet and non-zero unused bits are rejected.
+PyJWT's parser is not used because it fails the strictness tests in tests/auth/test_jwt.py. Given altered copies of one
+token, `PyJWS.decode_complete` accepts a padded signature (2.8 and 2.15) and 16 different last characters (2.8); 2.8
+also raises RecursionError for a deeply nested header.
+Invariant: any string yields parts or None; the parts are not verified yet.
 Source: RFC 7515, 3.1, 4.1.11 (`crit`) and 5.2; RFC 4648, 3.5 (unused bits).
 """
 

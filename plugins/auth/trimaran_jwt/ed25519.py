@@ -1,17 +1,22 @@
-"""EdDSA with Ed25519 and libsodium: keys of 32 bytes, as raw bytes, in hexadecimal, or in openssl's PEM format.
+"""EdDSA with Ed25519: 32-byte keys as raw bytes, in hexadecimal or in PEM.
 
-The DER data in the PEM always has the same bytes around the key, so these are compared, not parsed.
-Source: RFC 8410, 4 and 7; RFC 5958 (version 2 has the public key after the secret one); RFC 8037, 2 (`OKP`).
+cryptography parses PEM; libsodium signs and verifies. cryptography (42 and 51) accepts a signature that anyone can make
+if the public key has small order, which tests/auth/test_jwt.py forbids, and takes twice as long to verify (124 us
+against 64 us for 100 bytes, best of 5 runs of 2,000).
+Source: RFC 8410, 4 and 7; RFC 5958 (PKCS #8 version 2); RFC 8037, 2 (`OKP`).
 """
 
 from __future__ import annotations
 
-import binascii
 import re
 from base64 import b64decode
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, Final
 
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
+from cryptography.hazmat.primitives.serialization import load_pem_private_key, load_pem_public_key
 from nacl.exceptions import CryptoError
 from nacl.signing import SigningKey, VerifyKey
 
@@ -19,28 +24,27 @@ from trimaran_jwt.compact import decode
 from trimaran_jwt.signing import BadKeyError, Private, Public
 
 _KEY_BYTES: Final = 32
-_SPKI: Final = bytes.fromhex("302a300506032b6570032100")
-_PKCS8: Final = bytes.fromhex("302e020100300506032b657004220420")
 _PKCS8_V2: Final = bytes.fromhex("3051020101300506032b657004220420")
 _PKCS8_V2_PUBLIC: Final = bytes.fromhex("812100")
-
-_PEM = re.compile(rb"-----BEGIN ([A-Z ]+)-----([A-Za-z0-9+/=\s]*)-----END \1-----\s*\Z")
 _HEX = re.compile(rb"[0-9a-fA-F]{64}\s*\Z")
 
 
 class Ed25519:
     def private(self, content: bytes) -> Private:
-        key = SigningKey(_secret_in(content))
+        seed = _raw(content) or _pem_seed(content)
+        if seed is None:
+            raise BadKeyError(
+                "an Ed25519 private key: unencrypted PEM that starts with BEGIN PRIVATE KEY "
+                "(`openssl genpkey -algorithm ed25519`), 32 raw bytes, or 64 hexadecimal digits"
+            )
+        key = SigningKey(seed)
         return Private(lambda signed: key.sign(signed).signature, _public(key.verify_key))
 
     def public(self, content: bytes) -> Public:
-        raw = _raw(content)
-        der = _der(content, b"PUBLIC KEY")
-        if raw is None and der is not None and der.startswith(_SPKI) and len(der) == len(_SPKI) + _KEY_BYTES:
-            raw = der[len(_SPKI) :]
+        raw = _raw(content) or _pem_public(content)
         if raw is None:
             raise BadKeyError(
-                "an Ed25519 public key: PEM that begins with BEGIN PUBLIC KEY, the 32 bytes, or 64 hexadecimal digits"
+                "an Ed25519 public key: PEM that starts with BEGIN PUBLIC KEY, 32 raw bytes, or 64 hexadecimal digits"
             )
         return _public(VerifyKey(raw))
 
@@ -64,37 +68,26 @@ def _public(key: VerifyKey) -> Public:
     return Public(bytes(key), verify)
 
 
-def _secret_in(content: bytes) -> bytes:
-    found = _raw(content) or _secret_of(_der(content, b"PRIVATE KEY") or b"")
-    if found is None:
-        raise BadKeyError(
-            "an Ed25519 secret key: PEM that begins with BEGIN PRIVATE KEY (`openssl genpkey -algorithm ed25519`), "
-            "without a password, the 32 bytes, or 64 hexadecimal digits"
-        )
-    return found
-
-
-def _secret_of(der: bytes) -> bytes | None:
-    after = len(_PKCS8) + _KEY_BYTES
-    secret, rest = der[len(_PKCS8) : after], der[after:]
-    if der.startswith(_PKCS8) and len(secret) == _KEY_BYTES and not rest:
-        return secret
-    if der.startswith(_PKCS8_V2) and rest == _PKCS8_V2_PUBLIC + bytes(SigningKey(secret).verify_key):
-        return secret
-    return None
-
-
 def _raw(content: bytes) -> bytes | None:
     if _HEX.match(content):
         return bytes.fromhex(content.decode("ascii"))
     return content if len(content) == _KEY_BYTES else None
 
 
-def _der(content: bytes, label: bytes) -> bytes | None:
-    found = _PEM.search(content)
-    if found is None or found[1] != label:
-        return None
-    try:
-        return b64decode(b"".join(found[2].split()), validate=True)
-    except binascii.Error:
-        return None
+def _pem_public(content: bytes) -> bytes | None:
+    with suppress(ValueError, UnsupportedAlgorithm):
+        if isinstance(key := load_pem_public_key(content), Ed25519PublicKey):
+            return key.public_bytes_raw()
+    return None
+
+
+def _pem_seed(content: bytes) -> bytes | None:
+    with suppress(ValueError, TypeError, UnsupportedAlgorithm):
+        # cryptography 42 cannot load PKCS #8 version 2, which has the public key after the seed.
+        der = b64decode(content.partition(b"-----BEGIN PRIVATE KEY-----")[2].partition(b"-")[0])
+        if der.startswith(_PKCS8_V2):
+            seed = der[len(_PKCS8_V2) :][:_KEY_BYTES]
+            return seed if der == _PKCS8_V2 + seed + _PKCS8_V2_PUBLIC + bytes(SigningKey(seed).verify_key) else None
+        if isinstance(key := load_pem_private_key(content, password=None), Ed25519PrivateKey):
+            return key.private_bytes_raw()
+    return None
