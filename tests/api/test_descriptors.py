@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -81,6 +82,7 @@ def test_every_declaration_is_etcds_and_none_is_missing() -> None:
 
 def test_descriptor_set_is_what_protoc_makes_of_the_proto_text(tmp_path: Path) -> None:
     pytest.importorskip("grpc_tools", reason="needs protoc (grpcio-tools)")
+    pytest.importorskip("mypy_protobuf", reason="needs mypy-protobuf")
     from trimaran_tools import api_build as build
 
     build.main(tmp_path)
@@ -113,19 +115,12 @@ def test_messages_live_in_a_pool_of_their_own() -> None:
         Default().FindFileByName(descriptors.FILES[0].name)
 
 
-def test_stub_refuses_a_field_type_it_was_not_written_for() -> None:
+def test_stub_merges_files_and_keeps_their_comments() -> None:
+    pytest.importorskip("mypy_protobuf", reason="needs mypy-protobuf")
     files = FileDescriptorSet()
-    message = files.file.add(name="a.proto").message_type.add(name="M")
-    message.field.add(name="f", number=1, type=FieldDescriptorProto.TYPE_FLOAT)
-    with pytest.raises(KeyError):
-        stub.stub_text(files)
-
-
-def test_stub_wraps_a_comment_that_is_longer_than_a_line() -> None:
-    files = FileDescriptorSet()
-    file = files.file.add(name="a.proto")
-    file.message_type.add(name="M")
-    file.source_code_info.location.add(path=[4, 0], leading_comments=" word" * 60)
-    text = stub.stub_text(files)
-    assert max(map(len, text.splitlines())) <= 120
-    assert text.count("word") == 60
+    files.file.add(name="a.proto", package="a").message_type.add(name="A")
+    second = files.file.add(name="b.proto", package="b")
+    second.message_type.add(name="B").field.add(name="a", number=1, type="TYPE_MESSAGE", type_name=".a.A")
+    second.source_code_info.location.add(path=[4, 0], leading_comments=" About B.")
+    classes = {node.name: node for node in ast.parse(stub.stub_text(files)).body if isinstance(node, ast.ClassDef)}
+    assert {name: ast.get_docstring(node) for name, node in classes.items()} == {"A": None, "B": "About B."}

@@ -125,7 +125,7 @@ def _stub_classes() -> dict[str, ast.ClassDef]:
 
 def _stub_names(node: ast.ClassDef) -> Iterator[str]:
     for item in node.body:
-        if isinstance(item, ast.AnnAssign) and isinstance(item.target, ast.Name):
+        if isinstance(item, ast.AnnAssign) and isinstance(item.target, ast.Name) and item.target.id[0] != "_":
             yield item.target.id
         elif isinstance(item, ast.FunctionDef):
             yield item.name
@@ -134,7 +134,8 @@ def _stub_names(node: ast.ClassDef) -> Iterator[str]:
 def test_stub_and_classes_have_the_same_names() -> None:
     classes = _stub_classes()
     exported = set(vars(messages)["__all__"])
-    assert exported == {*classes, "AlarmType"}
+    assert exported == set(classes)
+    del classes["AlarmType"]  # an enum
     for name, node in classes.items():
         made = getattr(messages, name)
         assert issubclass(made, Message)

@@ -1,7 +1,6 @@
-"""Generates descriptors.binpb and messages.pyi from the .proto files: `python -m trimaran_tools.api_build`. Needs
-grpcio-tools.
+"""Generates descriptors.binpb and messages.pyi from the .proto files: `python -m trimaran_tools.api_build`.
 
-Run it after each change of a .proto file, and commit both results. Not imported at run time.
+Run it after changing a .proto file and commit both results. Needs grpcio-tools and mypy-protobuf.
 """
 
 from __future__ import annotations
