@@ -1,7 +1,10 @@
-"""Modules whose names are imported at their first use.
+"""Modules that import their names on first use.
 
-The names of such a module are listed once, in the stub beside it, one per line: `from trimaran_client.auth import Auth
-as Auth`. Type checkers and editors read the same lines.
+The names are listed once, in the module's stub, one per line: `from trimaran_client.auth import Auth as Auth`. Type
+checkers and editors read the same lines.
+
+lazy_loader 0.6 cannot replace this: it only loads names from below the calling package, and its `attach_stub` rejects
+four of our seven stubs, which re-export names of other packages (`trimaran.connect`, for example).
 """
 
 from __future__ import annotations

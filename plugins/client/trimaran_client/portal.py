@@ -1,11 +1,14 @@
 """Runs a client in its own thread, for programs that do not use trio: asyncio programs with a node, and plain threads.
 
-Has the thread, its trio loop, and the way of calls and results between the threads. In its own thread, a node's
-heartbeats and the renewals of leases do not wait while the program is busy. Knows neither nodes nor endpoints: it is
-given a function that opens the client.
+Owns the thread and its trio loop, and passes calls and results between threads, so a busy program delays neither a
+node's heartbeats nor lease renewals. Knows neither nodes nor endpoints: it is given a function that opens the client.
 
-Invariants: every future is resolved, at the latest when the client ends. Cancelling a future cancels its call. In a
-forked child, where the thread does not exist, calls fail at once.
+Invariants: every future is resolved, at the latest when the client closes. Cancelling a future cancels its call. In a
+forked child, where the thread does not exist, calls fail immediately.
+
+anyio 4.16's BlockingPortal is slower: on an in-memory node, a Get takes 216 us instead of 142 and a Put 345 instead of
+273 (CPU time on one core, median of 7 alternating rounds of 500 calls). Its `call` also hangs in a forked child, and
+keeps running after Ctrl-C.
 """
 
 from __future__ import annotations
