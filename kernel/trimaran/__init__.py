@@ -1,6 +1,6 @@
-"""trimaran: an etcd v3-compatible coordination store, as a server, a set of plugins, or a part of your own program.
+"""trimaran: an etcd v3-compatible coordination store, to run as a server or embed in your own program.
 
-`import trimaran` alone loads neither trio nor protobuf: the names in `__init__.pyi` are imported at their first use.
+`import trimaran` alone loads neither trio nor protobuf: the names in `__init__.pyi` are imported on first use.
 """
 
 from importlib.metadata import version as _version

@@ -29,6 +29,13 @@ def test_a_remote_client_loads_no_node() -> None:
     assert loaded("import trimaran; trimaran.connect", *names) == "[]"
 
 
+@pytest.mark.parametrize("name", ["client", "errors", "recipes"])
+@pytest.mark.parametrize("setup", ["pass", "sys.meta_path.pop(0)"], ids=["through the finder", "from the file"])
+def test_documented_module_is_the_same_object_as_its_implementation(name: str, setup: str) -> None:
+    real = "trimaran_client" if name == "client" else f"trimaran_client.{name}"
+    loaded(f"import trimaran; {setup}; import trimaran.{name} as alias, {real} as real; assert alias is real")
+
+
 @pytest.mark.parametrize("name", trimaran_client.__all__)
 def test_every_name_is_there(name: str) -> None:
     assert getattr(trimaran_client, name) is not None

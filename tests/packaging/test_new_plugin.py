@@ -89,7 +89,7 @@ def test_the_kernels_suite_runs_over_an_installed_storage_by_option(python: Path
     """For a user who has installed trimaran and a storage, and has no tests of their own."""
     printed = run(
         python, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "no:hypothesispytest", "--rootdir", tmp_path,
-        "-p", "trimaran.testing.backends", "--trimaran-storage", "journal", "--pyargs", "trimaran.testing.test_kernel",
+        "-p", "trimaran_testing.backends", "--trimaran-storage", "journal", "--pyargs", "trimaran_testing.test_kernel",
         "-k", "watch or stopped",
     )  # fmt: skip
     assert "2 passed" in printed

@@ -1,3 +1,3 @@
 """The one line that gives a test suite its etcd."""
 
-pytest_plugins = ["trimaran.testing.fixtures"]
+pytest_plugins = ["trimaran_testing.fixtures"]

@@ -5,7 +5,7 @@ from registry import Registry, is_healthy
 
 import trimaran
 from trimaran.client import BlockingClient, NodeSettings
-from trimaran.testing.fixtures import TrimaranServer
+from trimaran_testing.fixtures import TrimaranServer
 
 
 def test_a_service_is_found_once_registered(trimaran_node: BlockingClient) -> None:

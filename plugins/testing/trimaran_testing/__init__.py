@@ -1,8 +1,7 @@
-"""For tests of other projects: contract suites for plugins, and pytest fixtures.
+"""The testing kit for other projects: contract suites for plugins, and pytest fixtures.
 
-Nothing here registers itself with pytest. Programs import it as `trimaran.testing`. The names are listed in
-`__init__.pyi` and imported on first use: for example, `from trimaran.testing import StorageContract` imports neither
-trio nor the other suites.
+Nothing here registers itself with pytest. The names are listed in `__init__.pyi` and imported on first use, so
+`from trimaran_testing import StorageContract` imports neither trio nor the other suites.
 """
 
 from trimaran.lazy import lazy as _lazy
