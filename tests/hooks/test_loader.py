@@ -13,7 +13,7 @@ from typing import Any, Literal
 
 import pytest
 
-from trimaran.hooks import hookimpl, loader
+from trimaran.hooks import discovery, hookimpl
 from trimaran.hooks.loader import PluginError, Plugins, make_options
 from trimaran.hooks.storage import STORAGE_API_VERSION, StoragePlugin
 
@@ -47,7 +47,7 @@ def install(monkeypatch: pytest.MonkeyPatch) -> Any:
     """Pretend that entry points are installed: install(("name", module or a name that cannot be imported), ...)."""
 
     made: list[EntryPoint] = []
-    monkeypatch.setattr(loader, "_scan", cache(lambda path: EntryPoints(made)))
+    monkeypatch.setattr(discovery, "_scan", cache(lambda path: EntryPoints(made)))
 
     def pretend(*points: tuple[str, ModuleType | str]) -> None:
         for name, target in points:
@@ -127,7 +127,7 @@ def test_a_plugin_with_a_hook_that_does_not_exist_is_refused(install: Any) -> No
 
     module.trimaran_storrage = trimaran_storrage  # type: ignore[attr-defined]
     install(("mine", module))
-    with pytest.raises(PluginError, match="does not fit the hooks"):
+    with pytest.raises(PluginError, match="does not match the hooks"):
         Plugins().storage("mine")
 
 
@@ -184,7 +184,7 @@ def test_options_are_made_by_the_plugins_own_dataclass() -> None:
     plugin = declaration(options_type=Options)
     assert make_options(plugin, {"page_bytes": 1024}) == Options(1024)
     assert make_options(plugin, {}) == Options()
-    with pytest.raises(PluginError, match="does not know the option pages; it knows page_bytes"):
+    with pytest.raises(PluginError, match="has no option pages; its options are page_bytes"):
         make_options(plugin, {"pages": 1})
     with pytest.raises(PluginError, match="page_bytes is 1; at least 512"):
         make_options(plugin, {"page_bytes": 1})

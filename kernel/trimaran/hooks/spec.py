@@ -6,14 +6,19 @@ that the factory returns, typed by the Protocol of that kind. No hook is called 
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 import pluggy
 
-from trimaran.hooks.auth import AuthPlugin
-from trimaran.hooks.frontend import FrontendPlugin
-from trimaran.hooks.order import OrderPlugin
-from trimaran.hooks.pages import PagesPlugin
-from trimaran.hooks.storage import StoragePlugin
-from trimaran.hooks.transport import TransportPlugin
+if TYPE_CHECKING:
+    from trimaran.hooks.auth import AuthPlugin
+    from trimaran.hooks.commands import CommandsPlugin
+    from trimaran.hooks.frontend import FrontendPlugin
+    from trimaran.hooks.order import OrderPlugin
+    from trimaran.hooks.pages import PagesPlugin
+    from trimaran.hooks.services import ServicesPlugin
+    from trimaran.hooks.storage import StoragePlugin
+    from trimaran.hooks.transport import TransportPlugin
 
 #: pluggy's name for this project. Plugins create their marker with `pluggy.HookimplMarker("trimaran")`.
 PROJECT = "trimaran"
@@ -50,3 +55,13 @@ def trimaran_pages() -> PagesPlugin:  # type: ignore[empty-body]
 @hookspec(firstresult=True)
 def trimaran_order() -> OrderPlugin:  # type: ignore[empty-body]
     """Declare an order plugin (entry-point group `trimaran.order`). See trimaran.hooks.order."""
+
+
+@hookspec(firstresult=True)
+def trimaran_services() -> ServicesPlugin:  # type: ignore[empty-body]
+    """Declare RPC services (entry-point group `trimaran.services`). See trimaran.hooks.services."""
+
+
+@hookspec(firstresult=True)
+def trimaran_commands() -> CommandsPlugin:  # type: ignore[empty-body]
+    """Declare subcommands of `trimaran` (entry-point group `trimaran.commands`). See trimaran.hooks.commands."""

@@ -6,18 +6,18 @@ from importlib.metadata import EntryPoint
 
 import click
 
-from trimaran.hooks.loader import KINDS, PluginError, PluginKind, Plugins, installed
+from trimaran.hooks.loader import KINDS, PluginKind, Plugins, installed
 
-_HEADINGS = ("KIND", "NAME", "DISTRIBUTION", "MODULE", "WHAT IT IS")
+_HEADINGS = ("KIND", "NAME", "DISTRIBUTION", "MODULE", "DESCRIPTION")
 
 
 @click.command()
 def plugins() -> None:
     """List the installed plugins.
 
-    Select one with --storage, --log-storage, --frontend or --pages of `trimaran serve`; a transport is selected by the
-    scheme of the peer URLs. A member loads only the selected plugins. This command loads all, to describe them and to
-    show which cannot be used.
+    Select one with --storage, --log-storage, --frontend, --services or --pages of `trimaran serve`; a transport is
+    selected by the scheme of the peer URLs. A member loads only the selected plugins. This command loads all of them,
+    to describe them and to show which cannot be used.
     """
     rows = [_row(kind, point) for kind in KINDS for point in installed(kind)]
     widths = [max(len(row[column]) for row in [_HEADINGS, *rows]) for column in range(len(_HEADINGS) - 1)]
@@ -34,6 +34,6 @@ def _row(kind: PluginKind, point: EntryPoint) -> tuple[str, ...]:
 def _summary(kind: PluginKind, name: str) -> str:
     try:
         summary: str = Plugins().load(kind, name).summary
-    except PluginError as error:
+    except Exception as error:  # importing a plugin can raise anything
         return f"cannot be used: {error}"
     return summary

@@ -1,0 +1,116 @@
+"""The services plugin interface: adds RPCs to a member. Lock, Election and gRPC's health service are such plugins.
+
+A handler is a generator, or a plain function if it never waits.
+It runs on the member's thread, so it must not block; it waits only by `yield from` on the
+methods of its `ServiceCall`. It returns the response message, or None if the method is streaming. If the client goes
+away or the member stops, the generator is closed where it waits, and its `finally` blocks run.
+
+A service has no replicated state of its own. It uses the store through the etcd API, with its caller's permissions.
+
+Errors. A handler fails its call by raising ApiError. Any other exception is a bug: it is logged, and only that call
+fails, with INTERNAL. `open` raises PluginError for options that it cannot use.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+
+from trimaran.api.call import Access, OnLearners
+from trimaran.hooks.log import Logger
+
+if TYPE_CHECKING:
+    from google.protobuf.message import Message
+
+    from trimaran.api.messages import ResponseHeader
+
+#: Version of this interface. A plugin declares the version it was written for; any other is refused when it is loaded.
+SERVICES_API_VERSION = 1
+
+T = TypeVar("T")
+#: A generator that waits, and then returns a T.
+Waiting = Generator[Any, Any, T]
+
+
+class ServiceCall(Protocol):
+    """One call of a service, as its handler sees it."""
+
+    @property
+    def metadata(self) -> Mapping[str, str]: ...
+
+    @property
+    def stopping(self) -> bool:
+        """Whether the member is shutting down."""
+        ...
+
+    def header(self, revision: int) -> ResponseHeader:
+        """The header for a response as of `revision`."""
+        ...
+
+    def request(self, message: Message) -> Waiting[Any]:
+        """Call the unary etcd RPC that takes this message, as the caller, and return its response.
+
+        For example, a TxnRequest from trimaran.api.messages gives a TxnResponse. Validation, permissions and quotas
+        apply as they do for a client. Raises ApiError; after a timeout, a write may have been applied.
+        """
+        ...
+
+    def clean_up(self, message: Message) -> None:
+        """Like `request`, but with all permissions, and without waiting for the result.
+
+        For `finally` blocks, where the caller may be gone and its token invalid. A failure is only logged.
+        """
+        ...
+
+    def wait_for_change(
+        self, key: bytes, range_end: bytes = b"", *, after: int, deletes_only: bool = False
+    ) -> Waiting[None]:
+        """Wait for an event in the range at a revision greater than `after`, or until that history is compacted.
+
+        The caller must be allowed to read the range. Raises ApiError.
+        """
+        ...
+
+    def send(self, message: Message) -> Waiting[None]:
+        """Send one response of a streaming method, and wait while the client's buffer is full."""
+        ...
+
+    def sleep(self, seconds: float) -> Waiting[None]:
+        """The resolution is the heartbeat interval."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceMethod:
+    """One RPC, whose client sends a single message.
+
+    `path` is gRPC's, "/package.Service/Method". `request` is a protobuf message class from any descriptor pool.
+    `streaming` is for a method that responds with a stream. `access` is what a caller needs while auth is enabled.
+    """
+
+    path: str
+    request: type[Message]
+    handle: Callable[[ServiceCall, Any], Waiting[Message | None] | Message]
+    streaming: bool = False
+    access: Access = Access.ROOT
+    on_learners: OnLearners = OnLearners.NONE
+
+
+@dataclass(frozen=True, slots=True)
+class ServicesOptions:
+    """The kernel's settings for a services plugin. `options` is the plugin's own table, as an `options_type` object."""
+
+    log: Logger
+    options: Any = None
+
+
+@dataclass(frozen=True, slots=True)
+class ServicesPlugin:
+    """The declaration of a services plugin. `open` is called once for each member."""
+
+    name: str
+    summary: str
+    open: Callable[[ServicesOptions], Sequence[ServiceMethod]]
+    options_type: type | None = None
+    api_version: int = SERVICES_API_VERSION

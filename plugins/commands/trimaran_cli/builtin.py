@@ -1,0 +1,72 @@
+"""Declares the built-in commands, through the hook that any commands plugin implements."""
+
+from __future__ import annotations
+
+from trimaran.hooks.commands import Command, CommandsPlugin
+from trimaran.hooks.spec import hookimpl
+
+#: Each summary is the first sentence of the command's help.
+_COMMANDS = (
+    Command("serve", "Run one member until SIGTERM or Ctrl-C.", "trimaran_cli.serve:serve"),
+    Command("plugins", "List the installed plugins.", "trimaran_cli.plugins:plugins"),
+    Command("plugin", "Create a plugin.", "trimaran_cli.plugin:plugin"),
+    Command(
+        "check",
+        "Verify all data in DATA_DIR, whose member must not be running: `trimaran check DATA_DIR`.",
+        "trimaran_cli.check:check",
+    ),
+    Command("snapshot", "Save, inspect and restore snapshots of trimaran or etcd.", "trimaran_cli.snapshot:snapshot"),
+    Command(
+        "keygen",
+        "Create a member's secret key in FILE (mode 0600), and print its public key.",
+        "trimaran_cli.key:keygen",
+    ),
+    Command("key", "Show the keys that members identify each other by.", "trimaran_cli.key:key"),
+    Command("cluster", "Run a demo cluster.", "trimaran_cli.cluster:cluster"),
+    Command("config", "Show the settings of a member.", "trimaran_cli.config:config"),
+    Command(
+        "sim",
+        "Run clusters of the real member code with simulated faults, and check every promise.",
+        "trimaran_cli.sim:sim",
+    ),
+    Command("migrate", "Move a running etcd cluster into a new data directory.", "trimaran_cli.migrate:migrate"),
+    Command("get", "Get KEY, or the keys in [KEY, RANGE_END).", "trimaran_cli.ctl.get:get"),
+    Command("put", "Put VALUE under KEY.", "trimaran_cli.ctl.put:put"),
+    Command("del", "Delete KEY, or the keys in [KEY, RANGE_END).", "trimaran_cli.ctl.delete:delete"),
+    Command("txn", "Run a transaction, read from standard input.", "trimaran_cli.ctl.txn:txn"),
+    Command("compaction", "Compact the history up to REVISION.", "trimaran_cli.ctl.compaction:compaction"),
+    Command("watch", "Watch KEY, or the keys in [KEY, RANGE_END), until Ctrl-C.", "trimaran_cli.ctl.watch:watch"),
+    Command("lease", "Manage leases.", "trimaran_cli.ctl.lease:lease"),
+    Command(
+        "lock", "Acquire the lock NAME and hold it until Ctrl-C, or while PROGRAM runs.", "trimaran_cli.ctl.lock:lock"
+    ),
+    Command(
+        "elect",
+        "Campaign with PROPOSAL, lead until Ctrl-C, then resign; or print the leaders.",
+        "trimaran_cli.ctl.elect:elect",
+    ),
+    Command("member", "Manage the members of the cluster.", "trimaran_cli.ctl.member:member"),
+    Command("endpoint", "Show the status, health or hash of endpoints.", "trimaran_cli.ctl.endpoint:endpoint"),
+    Command("alarm", "List and disarm alarms.", "trimaran_cli.ctl.alarm:alarm"),
+    Command("defrag", "Defragment the storage of the member at each endpoint.", "trimaran_cli.ctl.defrag:defrag"),
+    Command(
+        "move-leader", "Transfer leadership to the member with this ID.", "trimaran_cli.ctl.move_leader:move_leader"
+    ),
+    Command(
+        "downgrade", "Manage the downgrade of a cluster to an older version.", "trimaran_cli.ctl.downgrade:downgrade"
+    ),
+    Command(
+        "make-mirror",
+        "Copy keys, then all their changes, to the cluster at DESTINATION until Ctrl-C.",
+        "trimaran_cli.ctl.make_mirror:make_mirror",
+    ),
+    Command("user", "Manage users.", "trimaran_cli.ctl.user:user"),
+    Command("role", "Manage roles.", "trimaran_cli.ctl.role:role"),
+    Command("auth", "Enable or disable authentication.", "trimaran_cli.ctl.auth:auth"),
+    Command("completion", "Print the completion script for SHELL.", "trimaran_cli.ctl.completion:completion"),
+)
+
+
+@hookimpl
+def trimaran_commands() -> CommandsPlugin:
+    return CommandsPlugin("builtin", "the server, the offline tools, and etcdctl's commands", _COMMANDS)
