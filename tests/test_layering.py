@@ -1,4 +1,4 @@
-"""The layers of the kernel, and which may import which. docs/design.md has the diagram."""
+"""The layers of the kernel and the packages around it: which may import which. docs/design.md has the diagram."""
 
 from __future__ import annotations
 
@@ -9,27 +9,37 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parent.parent
-KERNEL = ROOT / "kernel"
-PLUGINS = sorted(path for path in (ROOT / "plugins").glob("*/trimaran_*") if path.is_dir())
+KERNEL = ROOT / "kernel" / "trimaran"
+PLUGINS = {path.name: path for path in sorted((ROOT / "plugins").glob("*/trimaran_*")) if path.is_dir()}
 
-#: Lowest first: a layer may import itself and those before it. The layers in `trimaran` are the kernel.
-LAYERS = (
-    "trimaran.api",
-    "trimaran.metrics",
-    "trimaran_h2",
-    "trimaran.order",
-    "trimaran.raft",
-    "trimaran.mvcc",
-    "trimaran.state",
-    "trimaran.member",
-    "trimaran.hooks",
-    "trimaran.runtime",
+#: Lowest first: a layer may import itself and those before it.
+LAYERS = ("api", "metrics", "order", "raft", "mvcc", "state", "member", "hooks", "disk", "runtime")
+#: The layers without I/O. They must not import WORLD.
+PURE = LAYERS[:7]
+#: Modules of `trimaran` that only give the client and the command line their public paths.
+FACADES = {"__main__.py", "client.py", "errors.py", "recipes.py"}
+#: Packages that others may import. No package imports any other one.
+LIBRARIES = {
+    "trimaran_support": set(PLUGINS),
+    "trimaran_h2": {"trimaran_etcd", "trimaran_client"},
+    "trimaran_snapshot": {"trimaran_tools"},
+    "trimaran_shared_log": {"trimaran_tools", "trimaran_testing"},
+    "trimaran_tools": {"trimaran_client", "trimaran_testing", "trimaran_cli"},
+    "trimaran_client": {"trimaran_testing", "trimaran_cli"},
+    "trimaran_testing": {"trimaran_cli"},
+}
+#: Packages that are built on the kernel's internals. All others use only PUBLIC.
+INSIDERS = {
+    "trimaran_shared_log",
+    "trimaran_snapshot",
+    "trimaran_tools",
     "trimaran_client",
     "trimaran_testing",
     "trimaran_cli",
-)
-#: The layers without I/O, and the modules that they must not import.
-PURE = LAYERS[:8]
+    "trimaran_etcd",
+    "trimaran_raft",
+}
+PUBLIC = ("api", "hooks", "disk", "order", "mvcc.batch", "mvcc.revision", "failures", "moved")
 WORLD = {
     "anyio", "asyncio", "logging", "os", "pluggy", "random", "select", "signal", "socket", "sqlite3",
     "ssl", "structlog", "subprocess", "threading", "time", "trio",
@@ -46,74 +56,71 @@ def imports(path: Path) -> Iterator[str]:
             yield from (f"{node.module}.{alias.name}" for alias in node.names)
 
 
-def modules(layer: str) -> list[Path]:
-    tool = KERNEL / "trimaran" / "api" / "build.py"  # started by a developer, never imported
-    return [path for path in sorted((KERNEL / layer.replace(".", "/")).rglob("*.py")) if path != tool]
+def imported(folder: Path) -> list[tuple[Path, str]]:
+    """(file, module) for every import in the folder."""
+    found = [(path.relative_to(ROOT), name) for path in sorted(folder.rglob("*.py")) for name in imports(path)]
+    assert found, f"{folder} has no modules"
+    return found
 
 
 def layer_of(name: str) -> str | None:
-    """The layer of a module; None for external modules, and for shared ones such as trimaran_support.tls_files."""
-    return next((layer for layer in LAYERS if name == layer or name.startswith(f"{layer}.")), None)
+    """The layer of a module; None for external modules, and for shared ones such as trimaran.failures."""
+    return next((layer for layer in LAYERS if f"{name}.".startswith(f"trimaran.{layer}.")), None)
+
+
+def test_every_kernel_package_is_a_layer() -> None:
+    assert [path.name for path in KERNEL.parent.iterdir()] == ["trimaran"]
+    assert {path.parent.name for path in KERNEL.glob("*/__init__.py")} == set(LAYERS)
 
 
 @pytest.mark.parametrize("layer", LAYERS)
-def test_a_layer_imports_only_layers_before_it(layer: str) -> None:
+def test_layer_imports_only_lower_layers(layer: str) -> None:
     # Raft does not even import the API, so it could be used alone.
-    alone = {"trimaran.order": {layer}, "trimaran.raft": {layer, "trimaran.order"}}
+    alone = {"order": {layer}, "raft": {layer, "order"}}
     allowed = alone.get(layer) or set(LAYERS[: LAYERS.index(layer) + 1])
-    for path in modules(layer):
-        for name in imports(path):
-            assert layer_of(name) in allowed | {None}, f"{path.relative_to(ROOT)} imports {name}"
+    assert not [(path, name) for path, name in imported(KERNEL / layer) if layer_of(name) not in allowed | {None}]
 
 
-@pytest.mark.parametrize("layer", PURE)
-def test_a_pure_layer_sees_nothing_of_the_world(layer: str) -> None:
-    for path in modules(layer):
-        for name in imports(path):
-            assert name.split(".")[0] not in WORLD, f"{path.relative_to(ROOT)} imports {name}"
+@pytest.mark.parametrize(
+    "folder",
+    [*(KERNEL / layer for layer in PURE), PLUGINS["trimaran_h2"], PLUGINS["trimaran_etcd"] / "h2"],
+    ids=lambda path: path.name,
+)
+def test_pure_code_imports_no_io(folder: Path) -> None:
+    assert not [(path, name) for path, name in imported(folder) if name.split(".")[0] in WORLD]
 
 
 def test_only_its_plugin_and_the_simulator_import_raft() -> None:
-    """All else knows the order of entries by its interfaces, so that another one can take Raft's place."""
-    for path in sorted(KERNEL.rglob("*.py")):
-        if "raft" not in path.parts and "sim" not in path.parts:
-            for name in imports(path):
-                assert layer_of(name) != "trimaran.raft", f"{path.relative_to(ROOT)} imports {name}"
+    """All other code uses the interfaces in trimaran.order, so that another consensus can replace Raft."""
+    for path, name in imported(KERNEL) + imported(ROOT / "plugins"):
+        if layer_of(name) == "raft":
+            assert {"raft", "trimaran_raft", "sim"} & set(path.parts), f"{path} imports {name}"
 
 
-def test_a_client_imports_no_server_code() -> None:
+def test_kernel_imports_no_plugin() -> None:
+    assert not [
+        (path, name)
+        for path, name in imported(KERNEL)
+        if name.split(".")[0] in PLUGINS and not (path.name in FACADES and path.parent.name == "trimaran")
+    ]
+
+
+@pytest.mark.parametrize("package", PLUGINS)
+def test_package_imports_only_its_libraries(package: str) -> None:
+    forbidden = {other for other in PLUGINS if other != package and package not in LIBRARIES.get(other, ())}
+    assert not [(path, name) for path, name in imported(PLUGINS[package]) if name.split(".")[0] in forbidden]
+
+
+@pytest.mark.parametrize("package", sorted(PLUGINS.keys() - INSIDERS))
+def test_plugin_uses_only_public_kernel_modules(package: str) -> None:
+    public = tuple(f"trimaran.{module}." for module in PUBLIC)
+    for path, name in imported(PLUGINS[package]):
+        assert layer_of(name) is None or f"{name}.".startswith(public), f"{path} imports {name}"
+
+
+def test_client_imports_no_server_code() -> None:
     """The exception is `embedded`, which runs a node in the client's own process."""
-    allowed = {"trimaran.api", "trimaran_h2", "trimaran_client", None}
-    for path in modules("trimaran_client"):
+    for path, name in imported(PLUGINS["trimaran_client"]):
         if path.parent.name != "embedded":
-            for name in imports(path):
-                assert layer_of(name) in allowed or name.startswith("trimaran.disk.fsync"), (
-                    f"{path.name} imports {name}"
-                )
-                assert "trimaran_client.embedded" not in name, f"{path.name} imports {name}"
-
-
-def test_the_servers_frame_layer_sees_nothing_of_the_world() -> None:
-    for path in sorted((ROOT / "plugins" / "transport" / "trimaran_etcd" / "h2").rglob("*.py")):
-        for name in imports(path):
-            assert name.split(".")[0] not in WORLD, f"{path.relative_to(ROOT)} imports {name}"
-
-
-def test_the_kernel_imports_no_plugin() -> None:
-    names = {path.name for path in PLUGINS}
-    for path in sorted(KERNEL.rglob("*.py")):
-        for name in imports(path):
-            assert name.split(".")[0] not in names, f"{path.relative_to(ROOT)} imports {name}"
-
-
-def test_a_plugin_imports_no_other_plugin() -> None:
-    names = {path.name for path in PLUGINS}
-    for plugin in PLUGINS:
-        for path in sorted(plugin.rglob("*.py")):
-            for name in imports(path):
-                assert name.split(".")[0] not in names - {plugin.name}, f"{path.relative_to(ROOT)} imports {name}"
-
-
-def test_every_package_of_the_kernel_is_a_layer() -> None:
-    inside = {f"trimaran.{path.parent.name}" for path in (KERNEL / "trimaran").glob("*/__init__.py")}
-    assert inside | {path.name for path in KERNEL.glob("trimaran_*")} == set(LAYERS)
+            assert layer_of(name) in ("api", None) or name.startswith("trimaran.disk.fsync"), f"{path} imports {name}"
+            assert not name.startswith(("trimaran_client.embedded", "trimaran_tools")), f"{path} imports {name}"

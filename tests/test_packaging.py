@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.build import IMPORT_DIRS
 from trimaran.hooks.loader import KINDS, PluginKind, Plugins
 
 ROOT = Path(__file__).parent.parent
@@ -22,15 +23,24 @@ def test_every_package_on_disk_is_in_the_wheel() -> None:
     assert set(packages) == on_disk
 
 
-def test_every_plugin_package_is_an_entry_point() -> None:
+def test_every_package_is_an_entry_point_or_a_library() -> None:
     named = {
-        target.partition(".")[0] for group in PROJECT["project"]["entry-points"].values() for target in group.values()
+        target.partition(".")[0].partition(":")[0]
+        for group in PROJECT["project"]["entry-points"].values()
+        for target in group.values()
     }
-    assert named == {path.name for path in PACKAGES}
+    libraries = {"trimaran_client", "trimaran_h2", "trimaran_support", "trimaran_testing", "trimaran_tools"}
+    assert named == {path.name for path in PACKAGES} - libraries
 
 
 def test_entry_point_groups_are_the_kinds_of_the_loader() -> None:
-    assert set(PROJECT["project"]["entry-points"]) == {kind.group for kind in KINDS}
+    assert set(PROJECT["project"]["entry-points"]) == {"trimaran.kernel", *(kind.group for kind in KINDS)}
+
+
+def test_every_tool_knows_all_import_directories() -> None:
+    tool = PROJECT["tool"]
+    assert tool["hatch"]["build"]["dev-mode-dirs"] == tool["mypy"]["mypy_path"] == IMPORT_DIRS
+    assert tool["pytest"]["ini_options"]["pythonpath"] == [*IMPORT_DIRS, "."]
 
 
 @pytest.mark.parametrize("package", KERNEL + PACKAGES, ids=lambda path: path.name)
@@ -38,11 +48,8 @@ def test_every_package_is_typed(package: Path) -> None:
     assert (package / "py.typed").is_file()
 
 
-@pytest.mark.parametrize(
-    "folder",
-    ["kernel", "plugins", "plugins/auth", "plugins/order", "plugins/pages", "plugins/storage", "plugins/transport"],
-)
-def test_folders_of_packages_are_no_packages(folder: str) -> None:
+@pytest.mark.parametrize("folder", ["plugins", *IMPORT_DIRS])
+def test_folders_of_packages_are_not_packages(folder: str) -> None:
     assert not (ROOT / folder / "__init__.py").exists()
 
 

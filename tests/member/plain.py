@@ -7,13 +7,15 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
+import trimaran_concurrency
+import trimaran_health
 from trimaran.api.call import StreamHandler
 from trimaran.api.services import RPCS
 from trimaran.member.config import MemberConfig
 from trimaran.member.log_write import LogWrite
 from trimaran.member.member import Member
-from trimaran.member.services import all_methods
 from trimaran.raft import Config, ConfState, Entry, HardState, Raft
+from trimaran.runtime.services import served_methods
 from trimaran.state.machine import Machine
 from trimaran.state.membership import cluster_id, initial_members
 from trimaran_memory.state import MemoryState
@@ -87,6 +89,12 @@ class NoPort:
         done(OSError("no snapshots here"))
 
 
+def default_methods(member: Member, port: Any = None, extra: tuple = ()) -> dict:
+    """The methods of a member with the default services plugins."""
+    services = [*trimaran_concurrency.METHODS, *trimaran_health.METHODS, *extra]
+    return served_methods(member, port or NoPort(), services)
+
+
 class PlainMember:
     """A cluster of one member. `settle` does all work that does not have to wait for the clock."""
 
@@ -113,7 +121,7 @@ class PlainMember:
             random=rng,
         )
         self.member = Member(config or MemberConfig(), self.raft, self.machine, random=rng, now=self.now)
-        self.methods = all_methods(self.member, NoPort())
+        self.methods = default_methods(self.member)
         self.writes: list[LogWrite] = []
         #: Every entry that was written.
         self.logged: list[Entry] = []

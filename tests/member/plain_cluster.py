@@ -10,7 +10,7 @@ import random
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from tests.member.plain import NoPort, PlainCall
+from tests.member.plain import PlainCall, default_methods
 from trimaran.api.errors import Stopped
 from trimaran.api.learner_policy import LearnerPolicy
 from trimaran.member.config import MemberConfig
@@ -18,7 +18,6 @@ from trimaran.member.corruption import CorruptionCheck
 from trimaran.member.learners import Promoter
 from trimaran.member.member import Member
 from trimaran.member.peer_rpc import PeerRpc, decode_peer_message
-from trimaran.member.services import all_methods
 from trimaran.raft import Config, HardState, Message, MessageKind, Raft
 from trimaran.state.entry import Kind
 from trimaran.state.machine import Machine
@@ -43,8 +42,8 @@ class PlainPeer:
             random=cluster.random,
         )
         self.member = Member(config, raft, machine, random=cluster.random, now=cluster.now)
-        self.member.clock = lambda: cluster.now
-        self.methods = all_methods(self.member, NoPort())
+        self.member.host.now = lambda: cluster.now
+        self.methods = default_methods(self.member)
         self.corruption = CorruptionCheck(self.member)
         self.corruption.start()
         Promoter(self.member).start()

@@ -431,7 +431,7 @@ def test_a_right_password_clears_the_user_and_not_the_peer() -> None:
 
 def test_many_failures_are_logged_once_and_without_what_may_be_a_password(guarded: Guarded) -> None:
     logged: list[tuple[str, object, object]] = []
-    guarded.plain.member.warn = lambda event, **shown: logged.append((event, shown["user"], shown["client"]))
+    guarded.plain.member.host.warn = lambda event, **shown: logged.append((event, shown["user"], shown["client"]))
     for name, peer in (("writer", "10.0.0.1:1"), ("secret", "10.0.0.2:2")):
         for _ in range(FREE_FAILURES + 1):
             sign_in(guarded, name, "wrong", peer)

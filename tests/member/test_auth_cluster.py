@@ -126,7 +126,7 @@ def test_a_snapshot_that_takes_the_place_of_the_state_voids_tokens_and_ends_watc
     for peer in cluster.alive:
         if peer is not behind:
             peer.commit()
-            peer.member.log_tail.cut(peer.member.machine.applied_index)
+            peer.member.replication.truncate(peer.member.machine.applied_index)
     cluster.lost = lambda *_: False
     cluster.run(5.0)
     assert behind.member.store.get(b"k-after") is not None

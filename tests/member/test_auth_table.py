@@ -156,4 +156,4 @@ def test_an_rpc_asks_for_what_the_table_says(path: str, request_: Any, expected:
 def test_no_rpc_is_missing() -> None:
     """Each new RPC needs a row in this table with the permission that it requires."""
     assert {path for path, _, _ in TABLE} == set(RPCS)
-    assert set(ACCESS) == set(RPCS)
+    assert set(ACCESS) == {path for path in RPCS if path.startswith("/etcdserverpb.")}

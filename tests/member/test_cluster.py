@@ -18,7 +18,7 @@ from trimaran.api.messages import (
     WatchCreateRequest,
     WatchRequest,
 )
-from trimaran.member import log_tail, peer_rpcs, reads
+from trimaran.member import peer_rpcs, reads, replication
 from trimaran.member.config import MemberConfig
 from trimaran.member.peer_rpc import PeerMethod, PeerRpc
 from trimaran.raft import Message, MessageKind
@@ -223,7 +223,7 @@ def test_a_member_far_behind_is_sent_the_state_and_its_watchers_miss_nothing() -
     for n in range(30):
         cluster.call(cluster.leader, PUT, PutRequest(key=b"k", value=b"%d" % n))
     leader = cluster.leader.member
-    leader.log_tail.cut(leader.machine.applied_index)
+    leader.replication.truncate(leader.machine.applied_index)
     cluster.lost = lambda *_: False
     cluster.run(5.0)
     assert any(isinstance(message, Message) and message.kind is MessageKind.SNAPSHOT for message in cluster.carried)
@@ -299,24 +299,24 @@ def test_an_answer_from_somebody_else_is_not_taken(cluster: PlainCluster) -> Non
 def test_a_log_of_many_bytes_is_cut_and_followers_keep_what_they_may_still_need(
     cluster: PlainCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(log_tail, "LOG_BYTES_MAX", 10_000)
+    monkeypatch.setattr(replication, "LOG_BYTES_MAX", 10_000)
     for _ in range(9):
         cluster.call(cluster.leader, PUT, PutRequest(key=b"k", value=b"v" * 1_000))
-    assert cluster.leader.member.log_tail.cut_due(cluster.leader.member.machine) is None
+    assert cluster.leader.member.replication.truncation_due(cluster.leader.member.machine) is None
     cluster.call(cluster.leader, PUT, PutRequest(key=b"k", value=b"v" * 1_000))
     for peer in cluster.peers.values():
-        cut = peer.member.log_tail.cut_due(peer.member.machine)
+        cut = peer.member.replication.truncation_due(peer.member.machine)
         assert cut is not None
         peer.commit()
-        peer.member.log_tail.cut(cut[0])
+        peer.member.replication.truncate(cut[0])
         assert 3_000 < peer.member.consensus.tail_bytes() <= 5_000
-        assert peer.member.log_tail.cut_due(peer.member.machine) is None
+        assert peer.member.replication.truncation_due(peer.member.machine) is None
     # An entry that is larger than the limit of the kept log is kept until the next entry.
     cluster.call(cluster.leader, PUT, PutRequest(key=b"k", value=b"v" * 20_000))
-    cut = cluster.leader.member.log_tail.cut_due(cluster.leader.member.machine)
+    cut = cluster.leader.member.replication.truncation_due(cluster.leader.member.machine)
     assert cut is not None
-    cluster.leader.member.log_tail.cut(cut[0])
-    assert cluster.leader.member.log_tail.cut_due(cluster.leader.member.machine) is None
+    cluster.leader.member.replication.truncate(cut[0])
+    assert cluster.leader.member.replication.truncation_due(cluster.leader.member.machine) is None
 
 
 def test_reads_that_wait_are_bounded(cluster: PlainCluster, monkeypatch: pytest.MonkeyPatch) -> None:

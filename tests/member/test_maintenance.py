@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.member.plain import PlainMember
+from tests.member.plain import PlainMember, default_methods
 from trimaran.api import errors
 from trimaran.api.errors import StatusCode
 from trimaran.api.messages import (
@@ -27,7 +27,6 @@ from trimaran.api.messages import (
     StatusRequest,
 )
 from trimaran.member.config import MemberConfig
-from trimaran.member.services import all_methods
 from trimaran.state.version import VERSIONS
 
 PUT = "/etcdserverpb.KV/Put"
@@ -80,7 +79,7 @@ def plain() -> PlainMember:
 @pytest.fixture
 def port(plain: PlainMember) -> Port:
     port = Port()
-    plain.methods = all_methods(plain.member, port)
+    plain.methods = default_methods(plain.member, port)
     return port
 
 

@@ -141,7 +141,7 @@ def test_a_full_store_raises_the_alarm_and_refuses_writes_until_space_is_made_an
     """etcd's quota: docs "Space quota"; reads, deletes and compaction go on."""
     plain = PlainMember(MemberConfig(quota_bytes=10_000))
     logged: list[object] = []
-    plain.member.warn = lambda event, **shown: logged.append((event, shown["quota_bytes"]))
+    plain.member.host.warn = lambda event, **shown: logged.append((event, shown["quota_bytes"]))
     plain.member.measured(9_000, 9_000)
     assert plain.fails(PUT, put(value=bytes(1000))) == (int(StatusCode.RESOURCE_EXHAUSTED), errors.NoSpace.text)
     alarms = plain.call(ALARM, AlarmRequest(action=AlarmRequest.GET)).alarms
@@ -180,18 +180,18 @@ def test_a_physical_compaction_is_answered_when_the_records_are_gone() -> None:
 
 def test_the_log_is_cut_behind_the_snapshot_count_and_keeps_the_newest_entries() -> None:
     plain = PlainMember(MemberConfig(snapshot_count=10))
-    assert plain.member.log_tail.cut_due(plain.member.machine) is None
+    assert plain.member.replication.truncation_due(plain.member.machine) is None
     for n in range(CATCH_UP_ENTRIES + 20):
         plain.start(PUT, put(b"k%d" % (n % 10)))
     plain.settle()
-    cut = plain.member.log_tail.cut_due(plain.member.machine)
+    cut = plain.member.replication.truncation_due(plain.member.machine)
     assert cut is not None
     index, term = cut
     assert index == plain.machine.applied_index - CATCH_UP_ENTRIES
     assert term == plain.raft.term
-    plain.member.log_tail.cut(index)
+    plain.member.replication.truncate(index)
     assert plain.raft.first_index == index + 1
-    assert plain.member.log_tail.cut_due(plain.member.machine) is None
+    assert plain.member.replication.truncation_due(plain.member.machine) is None
 
 
 def test_the_member_list_holds_this_member_under_etcds_own_ids() -> None:
@@ -278,4 +278,4 @@ def test_the_log_a_restart_finds_counts_towards_its_bound() -> None:
     plain = PlainMember()
     plain.call(PUT, PutRequest(key=b"k", value=b"v" * 1_000))
     again = member_module.Member(MemberConfig(), plain.raft, plain.machine, random=plain.member.random, now=plain.now)
-    assert again.log_tail.size_bytes > 1_000
+    assert again.replication.size_bytes > 1_000

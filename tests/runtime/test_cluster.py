@@ -98,7 +98,9 @@ def test_a_member_that_was_away_catches_up_by_snapshot_and_again_after_a_restart
             for n in range(40):
                 assert await put(cluster.leader, b"k%d" % n, b"v" * 10_000)
             leader = cluster.leader.member
-            leader.log_tail.cut(leader.machine.applied_index)  # the entries kept for members that are slightly behind
+            leader.replication.truncate(
+                leader.machine.applied_index
+            )  # the entries kept for members that are slightly behind
             node = await cluster.start(away)
             assert await value(node, b"k39") == b"v" * 10_000
             assert node.member.consensus.first_index > 30, "the entries were gone, so the state was sent"

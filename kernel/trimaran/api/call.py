@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from enum import Enum
 from typing import Any, Protocol
 
 
@@ -57,6 +58,30 @@ class StreamHandler(Protocol):
     def on_half_close(self) -> None:
         """The client has sent its last message, but may still wait for answers."""
         ...
+
+
+class Access(Enum):
+    """What an RPC requires of its caller while auth is on."""
+
+    OPEN = 1
+    """Nothing: a token is not even checked."""
+    ANYBODY = 2
+    """No token is required, but a token that is sent must be valid."""
+    USER = 3
+    """Any existing user."""
+    SERVICE = 4
+    """Depends on the request: the service checks it."""
+    ROOT = 5
+    """A user with the role root."""
+
+
+class OnLearners(Enum):
+    """Which learners serve an RPC. The others fail it with NotSupportedForLearner."""
+
+    NONE = 1
+    READ_ONLY = 2
+    """Learners in the mode `read-only`."""
+    ALL = 3
 
 
 @dataclass(frozen=True, slots=True)

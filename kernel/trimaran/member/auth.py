@@ -3,7 +3,7 @@
 Owns the table of required access per RPC, and finds the user of a call. The permissions themselves are replicated state
 (state/auth.py). A request is checked here, and again when it is applied.
 
-A member that lags behind may not yet know of a new user or permission. So `permitted` checks a refused request again
+A member that lags behind may not yet know of a new user or permission. So `authorize_then` checks a refused request again
 once the member has caught up.
 Source: etcd server/etcdserver/api/v3rpc/, v3_server.go and apply/auth.go (required access per RPC; as of 3.6.9,
 CVE-2026-33413); server/auth/store.go AuthInfoFromCtx (tokens).
@@ -12,9 +12,9 @@ CVE-2026-33413); server/auth/store.go AuthInfoFromCtx (tokens).
 from __future__ import annotations
 
 from collections.abc import Mapping
-from enum import Enum
 from typing import TYPE_CHECKING, Final, Protocol
 
+from trimaran.api.call import Access as Access
 from trimaran.api.call import Call, InProcess
 from trimaran.api.errors import AuthOldRevision, InvalidAuthToken, PermissionDenied
 from trimaran.member.auth_port import AuthPort, NoProviders
@@ -28,26 +28,11 @@ TOKEN_FIELDS: Final = ("token", "authorization")
 _BEARER: Final = "bearer "
 
 
-class Access(Enum):
-    """What an RPC requires of its caller while auth is on."""
-
-    OPEN = 1
-    """Nothing: a token is not even checked."""
-    ANYBODY = 2
-    """No token is required, but a token that is sent must be valid."""
-    USER = 3
-    """Any existing user."""
-    SERVICE = 4
-    """Depends on the request: the service checks it."""
-    ROOT = 5
-    """A user with the role root."""
-
-
 def _paths(access: Access, service: str, names: str) -> dict[str, Access]:
     return {f"/{service}/{name}": access for name in names.split()}
 
 
-#: Every RPC. One that is missing here is allowed to root only, and a test fails.
+#: Every RPC of the kernel. One that is missing here is allowed to root only, and a test fails.
 ACCESS: Final[Mapping[str, Access]] = {
     **_paths(Access.SERVICE, "etcdserverpb.KV", "Range RangeStream Put DeleteRange Txn"),
     **_paths(Access.ROOT, "etcdserverpb.KV", "Compact"),
@@ -68,10 +53,6 @@ ACCESS: Final[Mapping[str, Access]] = {
     **_paths(Access.ROOT, "etcdserverpb.Auth", "RoleAdd RoleList RoleDelete RoleGrantPermission RoleRevokePermission"),
     # Users may read themselves and their own roles: the service checks that.
     **_paths(Access.ANYBODY, "etcdserverpb.Auth", "UserGet RoleGet"),
-    # These act with the caller's permissions, key by key.
-    **_paths(Access.USER, "v3lockpb.Lock", "Lock Unlock"),
-    **_paths(Access.USER, "v3electionpb.Election", "Campaign Proclaim Leader Observe Resign"),
-    **_paths(Access.OPEN, "grpc.health.v1.Health", "Check List Watch"),
 }
 
 
@@ -102,6 +83,11 @@ class Authorizer:
         """Whether auth is on."""
         return self._member.machine.auth.enabled
 
+    @property
+    def closed(self) -> bool:
+        """The name of `enabled` in earlier releases."""
+        return self.enabled
+
     def who(self, call: Call) -> Who:
         """The user of a call. Raises InvalidAuthToken; AuthOldRevision for a token older than the last auth change."""
         if isinstance(call, InProcess):
@@ -131,16 +117,15 @@ class Authorizer:
             raise AuthOldRevision
         return Who(_short(user), given_at)
 
-    def check(self, call: Call, path: str) -> None:
-        """Raises ApiError if the caller may not call this RPC at all."""
-        access = ACCESS.get(path, Access.ROOT)
+    def check(self, call: Call, access: Access) -> None:
+        """Raises ApiError if the caller may not call an RPC that requires `access`."""
         if access in (Access.OPEN, Access.SERVICE):
             return
         who = self.who(call)
         auth = self._member.machine.auth
         if access is Access.USER:
             auth.check_known(who)
-        elif access is Access.ROOT:
+        elif access is not Access.ANYBODY:
             auth.check_root(who)
 
     def recheck(self, who: Who) -> None:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from trimaran.api.call import OnLearners
 from trimaran.api.errors import ApiError, NotSupportedForLearner
 from trimaran.api.learner_policy import LearnerMode
 from trimaran.api.range import RangeFields
@@ -28,6 +29,7 @@ LOOK_S: Final = 0.5
 READY_SHARE: Final = 0.9
 
 _KV_RANGE: Final = "/etcdserverpb.KV/Range"
+_KV_TXN: Final = "/etcdserverpb.KV/Txn"
 #: RPCs that any learner answers: about itself, or without a need for current data.
 _ALWAYS: Final = frozenset(
     {
@@ -35,9 +37,6 @@ _ALWAYS: Final = frozenset(
         "/etcdserverpb.Maintenance/Snapshot",
         "/etcdserverpb.Maintenance/HashKV",
         "/etcdserverpb.Cluster/MemberList",
-        "/grpc.health.v1.Health/Check",
-        "/grpc.health.v1.Health/List",
-        "/grpc.health.v1.Health/Watch",
     }
 )
 #: RPCs that a read-only learner answers in addition: reads. Linearizable ones use the leader's read index.
@@ -51,18 +50,21 @@ _READS: Final = frozenset(
         "/etcdserverpb.Maintenance/Alarm",
         "/etcdserverpb.Maintenance/Hash",
         "/etcdserverpb.Maintenance/Defragment",
-        "/v3electionpb.Election/Leader",
-        "/v3electionpb.Election/Observe",
     }
 )
 
 
-def check_served(member: Member, path: str, request: Any) -> None:
-    """Raises NotSupportedForLearner if this member is a learner that does not answer this request."""
-    if not member.is_learner or path in _ALWAYS:
+def on_learners(path: str) -> OnLearners:
+    """Which learners serve an RPC of the kernel, whatever the request is."""
+    return OnLearners.ALL if path in _ALWAYS else OnLearners.READ_ONLY if path in _READS else OnLearners.NONE
+
+
+def check_served(member: Member, path: str, request: Any, served_on: OnLearners = OnLearners.NONE) -> None:
+    """Raises NotSupportedForLearner if this member is a learner that does not serve this request."""
+    if not member.is_learner or served_on is OnLearners.ALL:
         return
-    mode = member.learner_mode
-    if mode is LearnerMode.READ_ONLY and (path in _READS or (path.endswith("KV/Txn") and _only_reads(request))):
+    reads = served_on is OnLearners.READ_ONLY or (path == _KV_TXN and _only_reads(request))
+    if reads and member.learner_mode is LearnerMode.READ_ONLY:
         return
     if path == _KV_RANGE and request.serializable:
         return

@@ -24,15 +24,16 @@ from trimaran.api.learner_policy import LearnerMode
 from trimaran.api.wire import varint
 from trimaran.member.auth import Authorizer
 from trimaran.member.config import MemberConfig
+from trimaran.member.host import ManualHost, MemberHost
 from trimaran.member.leader_requests import LeaderRequests
 from trimaran.member.lease_expiry import expire_leases, take_over_leases
-from trimaran.member.log_tail import LogTail
 from trimaran.member.log_write import LogWrite
 from trimaran.member.peer_rpc import PeerRpc
 from trimaran.member.peer_rpcs import PeerRpcs
 from trimaran.member.proposals import Proposals
 from trimaran.member.quota import FairQuota, Semaphore
 from trimaran.member.reads import Reads
+from trimaran.member.replication import CHANGING_MEMBERS, LocalLog, Replication
 from trimaran.member.request_trace import APPLY, COMMIT, PERSIST, RequestTraces
 from trimaran.member.timers import Timers
 from trimaran.member.version import NO_LEVEL
@@ -86,34 +87,31 @@ class Member:
         *,
         random: MemberRandomness,
         now: float,
+        host: MemberHost | None = None,
+        replication: Replication | None = None,
     ) -> None:
+        """`replication` can be omitted if `order` is a consensus."""
         self.config = config
         self.id = order.id
         self.cluster_id = machine.members.cluster_id
         #: The etcd API level reported to clients; computed from the served methods when the node is assembled.
         self.api_version = NO_LEVEL
         self.order = order
-        #: The order, if the members agree on it among themselves; None if it is kept elsewhere.
+        #: For programs that inspect a member; None over a shared log. The kernel uses `replication`.
         self.consensus = order.consensus
-        self.log_tail = None if order.consensus is None else LogTail(order.consensus, config)
+        self.replication: Replication = replication or LocalLog(order, config)
         self.machine = machine
         self.store = machine.store
         self.hub = WatchHub(machine.store)
         self.metrics: MemberMetrics = machine.metrics
-        #: Seconds of any clock, to measure durations only: no decision depends on it. The owner sets it.
-        self.stopwatch: Callable[[], float] = lambda: 0.0
         #: Traces of single requests; None if requests are never traced.
         self.traces: RequestTraces | None = None
         #: Finds the user of each call, and checks what it may call.
         self.authorizer = Authorizer(self)
         self.random = random
         self.timers = Timers(now)
-        #: The current time; the owner sets it. `timers.now` is that of the last tick, which is long ago after a pause.
-        self.clock: Callable[[], float] = lambda: self.timers.now
+        self.host: MemberHost = host or ManualHost(self.timers)
         self._timeout_s = config.request_timeout_s
-        self.wake: Callable[[], None] = lambda: None
-        #: Time of day in seconds, used to make ids unique, never to order events.
-        self.unix_time_s: Callable[[], int] = lambda: int(self.timers.now)
         #: Bytes in use at the last measurement of the state store, plus the cost of all proposals since then.
         self.used_bytes = 0
         self.stored_bytes = 0
@@ -129,10 +127,6 @@ class Member:
         #: When this member last got a new leader (or became it), and when it last lost one.
         self.leader_since = now
         self.leader_lost_at = float("-inf")
-        #: Called with every change of role or leader, for logs.
-        self.on_role: Callable[[Role, int], None] = lambda _role, _leader: None
-        #: Writes a warning into the log: its event, and what is shown with it.
-        self.warn: Callable[..., object] = lambda _event, **_shown: None
 
         serial = random.getrandbits(31) << 32
         self.proposals = Proposals(self, serial)
@@ -168,7 +162,7 @@ class Member:
 
     def deadline(self) -> float:
         """When a request that begins now times out."""
-        return self.clock() + self._timeout_s
+        return self.host.now() + self._timeout_s
 
     def header(self, revision: int) -> bytes:
         """The response header (field 1 of every answer) as of `revision`, encoded."""
@@ -232,12 +226,12 @@ class Member:
             done(None)
             return
         self.reads.add(done if self.traces is None else self.traces.reading(done))
-        self.wake()
+        self.host.wake()
 
     def next_turn(self, resume: Callable[[None], None]) -> None:
         """Continue in a later turn, so that other work can run in between. A wait for `steps`."""
         self._next_turn.append(resume)
-        self.wake()
+        self.host.wake()
 
     def keep(self, call: OpenCall, *, needs_leader: bool) -> None:
         """Register a call that stays open, to fail it when this member stops or the required leader is lost."""
@@ -294,8 +288,7 @@ class Member:
     def log_written(self, write: LogWrite) -> None:
         """The write is durable: send its messages, and count its entries for the quorum."""
         self._messages.extend(write.messages)
-        if self.log_tail is not None:
-            self.log_tail.size_bytes += write.entry_bytes
+        self.replication.log_written(write.entry_bytes)
         self.metrics.log_bytes += write.entry_bytes
         if self.traces is not None:
             self.traces.enter(COMMIT, write.entries)
@@ -316,14 +309,13 @@ class Member:
 
     def step(self, message: Message) -> None:
         """Handle a message of the consensus. Raises ProtocolError for one that no correct member sends."""
-        assert self.consensus is not None, "only a consensus sends messages"
         self.heard_at[message.sender] = self.timers.now
-        self.consensus.step(message)
-        self.wake()
+        self.replication.step(message)
+        self.host.wake()
 
     def receive_rpc(self, rpc: PeerRpc) -> None:
         self.peer_rpcs.receive(rpc)
-        self.wake()
+        self.host.wake()
 
     def take_rpcs(self) -> list[PeerRpc]:
         return self.peer_rpcs.take()
@@ -332,14 +324,13 @@ class Member:
         """The runtime has a working link to this peer."""
         self.linked_since[peer] = self.timers.now
         self.peer_rpcs.link_up(peer)
-        self.wake()
+        self.host.wake()
 
     def link_down(self, peer: int) -> None:
         """The link to this peer is broken: messages to it are lost."""
         self.linked_since.pop(peer, None)
-        if self.consensus is not None:
-            self.consensus.report_unreachable(peer)
-        self.wake()
+        self.replication.peer_lost(peer)
+        self.host.wake()
 
     def tick(self, now: float) -> None:
         """One heartbeat interval has passed: advance the order, run timers, expire leases, end requests that timed out."""
@@ -353,7 +344,7 @@ class Member:
         elif not self.has_leader:
             self._tick_without_leader()
         self.reads.tick(now)
-        self.wake()
+        self.host.wake()
 
     def background(self) -> bool:
         """Do one slice of each kind of long work; True if there is more.
@@ -425,8 +416,7 @@ class Member:
         self.batches_saved = self._batches_taken
         self._versions_taken.clear()
         self.saved_version = machine.version.current
-        if self.log_tail is not None:
-            self.log_tail.measure()
+        self.replication.log_replaced()
         self._look_at_self()
         self.reads.restored(machine.applied_index)
 
@@ -447,7 +437,7 @@ class Member:
     # Persist and apply.
 
     def _apply(self, entries: Sequence[Entry]) -> None:
-        began = self.stopwatch()
+        began = self.host.stopwatch()
         if self.traces is not None:
             self.traces.enter(APPLY, entries)
         machine, proposals = self.machine, self.proposals
@@ -471,7 +461,7 @@ class Member:
         if not machine.lessor.primary and self.is_leader:
             take_over_leases(self)
         self._publish()
-        if self.stopwatch() - began > SLOW_APPLY_S:
+        if self.host.stopwatch() - began > SLOW_APPLY_S:
             self.metrics.slow_applies += 1
         if self.traces is not None:
             self.traces.applied(entries)
@@ -486,8 +476,7 @@ class Member:
             self.hub.publish(changes)
 
     def _apply_config(self, entry: Entry) -> Outcome:
-        consensus = self.consensus
-        assert consensus is not None, "only a consensus has a configuration"
+        consensus = self.replication.consensus_for(CHANGING_MEMBERS)
         change = ConfChange.decode(entry.data)
         refused = self.machine.judge_config(change.context)
         conf = consensus.conf if refused is not None else consensus.apply_conf_change(change)
@@ -508,7 +497,7 @@ class Member:
     # Leadership and leases.
 
     def _role_changed(self, role: Role, leader: int) -> None:
-        now = self.clock()
+        now = self.host.now()
         if role is not Role.LEADER:
             self.machine.lessor.demote()
         if leader != self._leader_before:
@@ -521,7 +510,7 @@ class Member:
             self.reads.leader_changed()
         if leader:
             self._leader_term, self._leaderless_ticks = self.order.term, 0
-        self.on_role(role, leader)
+        self.host.role_changed(role, leader, self.order.term)
 
     def _tick_without_leader(self) -> None:
         self._leaderless_ticks += 1

@@ -69,7 +69,7 @@ class PeerRpcs:
             return
         self._number += 1
         request = PeerRpc(to, member.id, method, self._number, body)
-        self._calls[self._number] = _Call(request, member.clock(), member.deadline(), done)
+        self._calls[self._number] = _Call(request, member.host.now(), member.deadline(), done)
         self._send(request)
 
     def call_leader(self, method: PeerMethod, body: bytes, done: Done) -> None:
@@ -110,7 +110,7 @@ class PeerRpcs:
         member = self._member
         if rpc.to in member.linked_since:
             self._outgoing.append(rpc)
-            member.wake()
+            member.host.wake()
             return
         held = self._held.setdefault(rpc.to, deque())
         if len(held) < HELD_MAX:

@@ -58,7 +58,7 @@ class Proposals:
         self.entries[request_id] = encode_entry(
             kind, request_id, body, user=who.user.encode(), auth_revision=who.revision
         )
-        member.wake()
+        member.host.wake()
 
     def _refusal(self, kind: Kind, body: bytes, added_bytes: int) -> ApiError | None:
         member = self._member
@@ -82,7 +82,7 @@ class Proposals:
         if self._alarm_asked or member.machine.alarms.no_space:
             return
         self._alarm_asked = True
-        member.warn(
+        member.host.warn(
             "no_space",
             used_bytes=member.used_bytes,
             quota_bytes=member.config.quota_bytes,

@@ -18,6 +18,7 @@ from trimaran.hooks.frontend import FrontendPlugin, TlsFiles
 from trimaran.hooks.loader import TRANSPORT, installed
 from trimaran.hooks.order import OrderPlugin
 from trimaran.hooks.pages import PagesPlugin
+from trimaran.hooks.services import ServicesPlugin
 from trimaran.hooks.storage import StoragePlugin
 from trimaran.hooks.transport import PeerTlsFiles, TransportPlugin
 from trimaran.member.config import (
@@ -49,9 +50,9 @@ AUTH_TOKEN_TTL_S = 300.0
 #: The default pages plugin.
 PAGES = "console"
 
-#: Allowed schemes of client listeners, and those that need certificate files.
 #: A host name or an address. This finds values that a shell or a template has not filled in, such as ${POD_IP}.
 _HOST = re.compile(r"[A-Za-z0-9._:%-]+")
+#: Allowed schemes of client listeners, and those that need certificate files.
 _CLIENT_SCHEMES = ("http", "https", "unix", "unixs")
 _TLS_SCHEMES = ("https", "unixs")
 
@@ -119,6 +120,10 @@ class NodeConfig:
     self_signed_cert_validity: int = 1
     #: What gives every member the same entries in the same order.
     order: str | OrderPlugin = "raft"
+    #: Services plugins, whose RPCs the member serves in addition to those of `default_services`.
+    services: Sequence[str | ServicesPlugin] = ()
+    #: Without these, the member lacks parts of the etcd API, and reports a lower API level.
+    default_services: Sequence[str | ServicesPlugin] = ("concurrency", "health")
 
     def __post_init__(self) -> None:
         _check_timers(self.heartbeat_interval_s, self.election_timeout_s)

@@ -18,10 +18,10 @@ from trimaran.member.peer_rpc import PeerRpc, decode_peer_message
 from trimaran.order import Consensus, LeaderUnknown, Message, ProgressState, ProtocolError, SnapshotMeta
 from trimaran.runtime.debug_vars import members_page
 from trimaran.runtime.greeting import Greeting, GreetingAnswer, judge_greeting
+from trimaran.runtime.host import TrioHost
 from trimaran.runtime.join import encode_roster
 from trimaran.runtime.offers import Received
 from trimaran.runtime.peers import Peers
-from trimaran.runtime.slowness import Slowness
 from trimaran.runtime.snapshots import Snapshots
 from trimaran.runtime.stores import StoreWork
 from trimaran.runtime.worker import Worker
@@ -34,7 +34,7 @@ class ExchangeOwner(Protocol):
 
     member: Member
     log: Logger
-    slowness: Slowness
+    host: TrioHost
 
     @property
     def installing(self) -> bool: ...
@@ -48,7 +48,6 @@ class ExchangeOwner(Protocol):
     def data_lost(self, reason: str) -> None: ...
     def log_lost(self, reason: str) -> None: ...
     def diverged(self, reason: str) -> None: ...
-    async def role_change(self) -> None: ...
 
 
 class Exchange:
@@ -84,7 +83,7 @@ class Exchange:
                 self._snapshots.send(message)
             else:
                 if message.heartbeat and message.to in member.linked_since:
-                    self._owner.slowness.beat(message.to, trio.current_time())
+                    self._owner.host.slowness.beat(message.to, trio.current_time())
                 peers.send(message.to, message, urgent=not message.can_wait)
         for rpc in member.take_rpcs():
             peers.send(rpc.to, rpc)
@@ -121,7 +120,7 @@ class Exchange:
         with trio.move_on_after(patience_s):
             # Until the next leader is known: it gets what other members have proposed here.
             while self._member.is_leader or not consensus.leader:
-                await self._owner.role_change()
+                await self._owner.host.wait_for_role_change()
         self._owner.log.info("leadership_handed_over", to=f"{heir:x}", done=not self._member.is_leader)
 
     # For the links (peers.Inbox).
@@ -155,7 +154,7 @@ class Exchange:
             self._member.receive_rpc(message)
             return
         if message.answers_heartbeat:
-            self._owner.slowness.answered(message.sender, trio.current_time())
+            self._owner.host.slowness.answered(message.sender, trio.current_time())
         if message.snapshot is not None:
             raise ProtocolError("a snapshot must come over its own link")
         self._member.step(message)
@@ -165,7 +164,7 @@ class Exchange:
             self._member.link_up(peer)
         else:
             self._member.link_down(peer)
-            self._owner.slowness.forget(peer)
+            self._owner.host.slowness.forget(peer)
 
     async def receive_snapshot(self, link: Link, sender: int) -> None:
         if self._owner.installing:

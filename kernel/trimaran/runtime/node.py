@@ -14,7 +14,6 @@ import random
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from typing import Any
 
 import trio
@@ -22,13 +21,15 @@ import trio
 from trimaran.api import errors
 from trimaran.api.call import Method
 from trimaran.api.messages import AlarmType
-from trimaran.disk.datadir import is_used
+from trimaran.hooks.discovery import import_plugin
 from trimaran.hooks.frontend import Condition, Frontend, FrontendOptions, FrontendPlugin
 from trimaran.hooks.loader import PluginError, Plugins, make_options
 from trimaran.hooks.log import Logger
 from trimaran.hooks.pages import Pages, PagesOptions
+from trimaran.hooks.services import ServiceMethod
 from trimaran.hooks.transport import KnownPeer
 from trimaran.member.corruption import Comparison, CorruptionCheck
+from trimaran.member.duties import Publication, begin_duties
 from trimaran.member.incarnation import record_incarnation
 from trimaran.member.lease_expiry import checkpoint_leases
 from trimaran.member.member import Member
@@ -39,25 +40,22 @@ from trimaran.member.version_keeper import VersionKeeper
 from trimaran.member.write_monitor import WriteMonitor
 from trimaran.metrics.family import Family
 from trimaran.metrics.member import MemberMetrics
-from trimaran.order import Role, SnapshotMeta
+from trimaran.order import SnapshotMeta
 from trimaran.runtime.auth import AuthProviders, ClosedProviders, OpenedPlugins, make_providers, open_plugins
-from trimaran.runtime.config import NEW, NodeConfig
+from trimaran.runtime.config import NodeConfig
 from trimaran.runtime.debug_vars import raft_status
-from trimaran.runtime.exchange import Exchange
+from trimaran.runtime.engine import Engine, Resources
+from trimaran.runtime.host import TrioHost
 from trimaran.runtime.identity import REPLACE_ADVICE, Identity, new_incarnation, write_identity
 from trimaran.runtime.metrics import node_figures
 from trimaran.runtime.peers import Peers
 from trimaran.runtime.persistence import Persistence, SnapshotContent
 from trimaran.runtime.self_signed import with_own_certificates
-from trimaran.runtime.signal import Signal
-from trimaran.runtime.slowness import Slowness
-from trimaran.runtime.start import Publication, begin_duties, served_methods, start_member
-from trimaran.runtime.stores import Stores, StoreWork, open_stores
+from trimaran.runtime.services import open_services, served_methods
+from trimaran.runtime.start import ConsensusEngine
+from trimaran.runtime.stores import StoreWork, open_stores
 from trimaran.runtime.turn import Turn
 from trimaran.state.membership import MemberInfo, Membership
-from trimaran_shared_log.core import SharedOrder
-from trimaran_shared_log.exchange import SharedExchange
-from trimaran_shared_log.start import shared_member
 
 #: How long a stop waits until the last proposals (lease checkpoints) are written, in seconds.
 _STOP_S = 5.0
@@ -77,32 +75,26 @@ class NodeRemovedError(NodeError):
 
 
 class Node:
-    """See the module. Made by `open_node`; runs entirely on the trio thread that made it."""
+    """Created by `open_node`; runs entirely on the trio thread that created it."""
 
-    def __init__(self, config: NodeConfig, stores: Stores, member: Member, peers: Peers, log: Logger) -> None:
+    def __init__(self, resources: Resources, engine: Engine, member: Member, services: Sequence[ServiceMethod]) -> None:
+        config, stores, host, log = resources.config, resources.stores, resources.host, resources.host.log
         self.config = config
         self.member = member
-        self.peers = peers
+        self.engine = engine
+        self.host = host
+        self.peers = resources.peers
         self.log = log
         self.max_request_bytes = config.max_request_bytes
         self.storage_summary = stores.summary
         self.frontends: list[Frontend] = []
         self._stores = stores
-        self._signal = Signal()
+        self._signal = host.signal
         self._failure: NodeError | None = None
         self._nursery: trio.Nursery | None = None
         self._publication: Publication | None = None
         self._removal_said = False
-        self._role_told = trio.Event()
-        #: trio's time. It is read three times a turn, so this avoids the cost of `trio.current_time`.
-        self.now: Callable[[], float] = trio.lowlevel.current_clock().current_time
-        self.slowness = Slowness(log, config.heartbeat_interval_s, config.election_timeout_s)
-        member.wake = self._signal.set
-        member.clock = self.now
-        member.stopwatch = time.perf_counter
-        member.unix_time_s = lambda: int(time.time())
-        member.on_role = self._role_changed
-        member.warn = log.warning
+        self.now = host.now
         spool_dir = config.data_dir if stores.data_dir is not None else None
         self._persistence = Persistence(member, stores, self)
         self._turn = Turn(member, self._persistence, self._signal, self)
@@ -112,13 +104,8 @@ class Node:
         stores.arrivals.run = self.arrive
         self._bug: Exception | None = None
         store_work = StoreWork(stores, spool_dir, self._persistence)
-        self._exchange: Exchange | SharedExchange
-        if member.consensus is not None:
-            self._exchange = Exchange(self, member.consensus, peers, store_work, stores.snapshot_worker, spool_dir)
-        else:
-            assert isinstance(member.order, SharedOrder), "an order is a consensus, or the kernel's own"
-            self._exchange = SharedExchange(self, member.order, store_work)
-        self.methods: Mapping[str, Method] = served_methods(member, store_work)
+        self._exchange = engine.connect(self, resources, store_work)
+        self.methods: Mapping[str, Method] = served_methods(member, store_work, services)
         self._auth: AuthProviders | ClosedProviders | None = None
         self.corruption = CorruptionCheck(member)
         self.corruption.on_round = self._compared
@@ -218,7 +205,7 @@ class Node:
         metrics = self.metrics
         metrics.lateness_s.observe(late_s)
         metrics.lateness_max_s = max(metrics.lateness_max_s, late_s)
-        if self.slowness.ticked(late_s, now) and self.member.is_leader:
+        if self.host.slowness.ticked(late_s, now) and self.member.is_leader:
             metrics.heartbeat_failures += 1
 
     # Used by the turn (turn.TurnOwner).
@@ -242,7 +229,7 @@ class Node:
         return self._exchange.claim(meta)
 
     def log_written(self, took_s: float, entries: int, at: float) -> None:
-        self.slowness.written(took_s, entries, at)
+        self.host.slowness.written(took_s, entries, at)
 
     def log_cut(self, index: int) -> None:
         self.log.debug("log_cut", index=index)
@@ -317,10 +304,6 @@ class Node:
         if self._fail(NodeError(f"the order of entries failed, so this member stops: {error}"), error):
             self.log.error("order_failed", error=repr(error))
 
-    async def role_change(self) -> None:
-        """Wait for the next change of role or leader."""
-        await self._role_told.wait()
-
     def after(self, seconds: float, work: Callable[[], None]) -> None:
         """Run `work` later, and the turn that it needs."""
         self.start_soon(self._after, seconds, work)
@@ -355,20 +338,9 @@ class Node:
 
     # Logged events.
 
-    def _role_changed(self, role: Role, leader: int) -> None:
-        self._role_told.set()
-        self._role_told = trio.Event()
-        self.log.info("role", role=role.name.lower(), leader=f"{leader:x}", term=self.member.order.term)
-        if role is not Role.LEADER:
-            self.slowness.forget_all()
-
     def _writes_changed(self, problem: str) -> None:
         if problem:
-            shared = self.member.consensus is None
-            next_step = (
-                "`order_not_reached` names the cause" if shared else "check the disks and the links between members"
-            )
-            self.log.error("writes_stalled", reason=problem, next_step=next_step)
+            self.log.error("writes_stalled", reason=problem, next_step=self.engine.stall_advice)
         else:
             self.log.info("writes_resumed")
 
@@ -392,7 +364,7 @@ class Node:
 
     # Start and stop.
 
-    async def lead(self) -> None:
+    async def publish(self) -> None:
         """Wait until a leader is known and has committed, and this member's name and URLs are published."""
         published = trio.Event()
         urls = list(self.config.advertise_client_urls) or [url for front in self.frontends for url in front.urls]
@@ -402,6 +374,8 @@ class Node:
         )
         self._publication.propose()
         await published.wait()
+
+    lead = publish  # the name in earlier releases
 
     async def check_own_hash(self) -> None:
         """Compare this member's data with the others' before it serves clients. Raises NodeError if it differs."""
@@ -498,15 +472,9 @@ async def open_node(
         log = structlog.get_logger("trimaran", member=config.name)
     order = plugins.order(config.order)
     make_options(order, config.order_options)  # a mistake in them must not leave a data directory behind
-    if order.open_consensus is None:
-        # The entries are kept elsewhere, and so is the state.
-        if is_used(config.data_dir):
-            log.warning(
-                "data_dir_unused", path=str(config.data_dir), next_step="`trimaran migrate` brings its keys along"
-            )
-        config = replace(
-            config, storage="memory", log_storage="", listen_peer_urls=(), initial_cluster="", initial_cluster_state=NEW
-        )
+    engine: Engine = ConsensusEngine() if order.open_consensus else import_plugin("kernel", "shared_log")()
+    config = engine.configure(config, log)
+    services = open_services(config, plugins, log)
     stores = open_stores(config, plugins)
     try:
         config = with_own_certificates(config)
@@ -515,7 +483,8 @@ async def open_node(
         initial = [KnownPeer(0, url) for urls in config.initial_peer_urls().values() for url in urls]
         peers = Peers(config, plugins, log, initial if config.clustered else ())
         try:
-            async with _running(config, plugins, auth, stores, peers, log) as node:
+            resources = Resources(config, order, stores, peers, TrioHost(config, log), random.SystemRandom())
+            async with _running(resources, engine, plugins, auth, services) as node:
                 yield node
         finally:
             peers.close()
@@ -525,33 +494,19 @@ async def open_node(
 
 
 @asynccontextmanager
-async def _started(
-    config: NodeConfig, plugins: Plugins, stores: Stores, peers: Peers, nursery: trio.Nursery, log: Logger
-) -> AsyncIterator[Member]:
-    order, chance = plugins.order(config.order), random.SystemRandom()
-    if order.open_consensus is None:
-        async with shared_member(config, order, stores, chance, nursery, log) as member:
-            yield member
-    else:
-        nursery.start_soon(peers.run)
-        yield await start_member(config, order, stores, peers, chance, log)
-
-
-@asynccontextmanager
 async def _running(
-    config: NodeConfig,
+    resources: Resources,
+    engine: Engine,
     plugins: Plugins,
     auth: OpenedPlugins | PluginError,
-    stores: Stores,
-    peers: Peers,
-    log: Logger,
+    services: Sequence[ServiceMethod],
 ) -> AsyncIterator[Node]:
-    """A running node, from open stores and links."""
+    config, peers, log = resources.config, resources.peers, resources.host.log
     try:
-        async with trio.open_nursery() as nursery, _started(config, plugins, stores, peers, nursery, log) as member:
-            # Data that just arrived in a snapshot was already verified.
-            fresh = member.machine.applied_index == 0 or member.consensus is None
-            node = Node(config, stores, member, peers, log)
+        async with trio.open_nursery() as nursery, engine.start(resources, nursery) as member:
+            # Data that arrives in a snapshot has been verified already.
+            has_old_data = engine.stores_data and member.machine.applied_index > 0
+            node = Node(resources, engine, member, services)
             begin_duties(member, node.corruption, node.versions)
             node.writes.start()
             if peers.incarnation:
@@ -561,8 +516,8 @@ async def _running(
                 if config.listen_client_urls:
                     node.open_frontend(plugins)
                 nursery.start_soon(node.run)
-                await node.lead()
-                if config.initial_corrupt_check and len(member.machine.members) > 1 and not fresh:
+                await node.publish()
+                if config.initial_corrupt_check and len(member.machine.members) > 1 and has_old_data:
                     await node.check_own_hash()
                 for frontend in node.frontends:
                     nursery.start_soon(frontend.serve)

@@ -105,7 +105,7 @@ class Persistence:
         return self._member.metrics
 
     def stopwatch(self) -> float:
-        return self._member.stopwatch()
+        return self._member.host.stopwatch()
 
     # A turn.
 
@@ -192,7 +192,7 @@ class Persistence:
 
     def _append(self, write: LogWrite) -> None:
         """Runs on the log's thread, or on the loop's for short writes."""
-        stopwatch = self._member.stopwatch
+        stopwatch = self._member.host.stopwatch
         began = stopwatch()
         self._stores.log.append(write.entries, write.hard_state)
         self.metrics.log_append_s.observe(stopwatch() - began)
@@ -209,14 +209,11 @@ class Persistence:
             self._owner.wake()
 
     def _cut_log(self, index: int, term: int) -> None:
-        tail = self._member.log_tail
-        assert tail is not None, "only a consensus has a log to cut"
-
         def cut(result: Exception | None) -> None:
             if isinstance(result, Exception):
                 self._fail("log", result)
             else:
-                tail.cut(index)
+                self._member.replication.truncate(index)
                 self._owner.log_cut(index)
 
         self._stores.log_worker.submit(partial(self._stores.log.compact, index, term), cut)
@@ -226,11 +223,10 @@ class Persistence:
     def _start_save(self) -> None:
         """Commit the gathered changes. If the log has grown long, also sync the state, so that the log may be cut."""
         batch = self._member.take_batch()
-        tail = self._member.log_tail
-        cut = None if tail is None else tail.cut_due(self._member.machine)
+        cut = self._member.replication.truncation_due(self._member.machine)
         state = self._stores.state
 
-        metrics, stopwatch = self.metrics, self._member.stopwatch
+        metrics, stopwatch = self.metrics, self._member.host.stopwatch
         metrics.state_batch_records.observe(len(batch.revisions))
 
         def job() -> StoreSize:

@@ -3,31 +3,28 @@
 Without data there are two cases. The first members of a new cluster all begin with the same state. A member that joins
 begins with no state, and the leader sends it.
 
-The simulator's members start with the same steps, except those that wait: `bootstrap`, `check_contents`,
-`served_methods`, `begin_duties` and `Publication`.
+The simulator shares the steps that do not wait: `bootstrap` and `check_contents`.
 """
 
 from __future__ import annotations
 
 import gc
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING
 
 import trio
 
-from trimaran.api.call import Method
-from trimaran.api.errors import ApiError
 from trimaran.hooks.loader import make_options
 from trimaran.hooks.log import Logger
-from trimaran.hooks.order import ConsensusOptions, OrderPlugin
+from trimaran.hooks.order import ConsensusOptions
 from trimaran.hooks.storage import LogContents, StateStore, StorageCorruptError, StorageForeignError
-from trimaran.member import auto_compaction
-from trimaran.member.corruption import CorruptionCheck
-from trimaran.member.learners import Promoter
 from trimaran.member.member import Member, MemberRandomness
-from trimaran.member.services import all_methods, served_paths
-from trimaran.member.version import api_version
-from trimaran.member.version_keeper import VersionKeeper
+from trimaran.member.replication import Replication
+from trimaran.order import Consensus, Order
 from trimaran.runtime.config import EXISTING, ConfigError, NodeConfig
+from trimaran.runtime.engine import Resources
+from trimaran.runtime.exchange import Exchange
 from trimaran.runtime.identity import (
     REPLACE_ADVICE,
     Identity,
@@ -41,9 +38,11 @@ from trimaran.runtime.join import ask_each_member, find_cluster, place_in
 from trimaran.runtime.new_cluster import alone
 from trimaran.runtime.peers import Peers
 from trimaran.runtime.stores import Stores, StoreWork
-from trimaran.state.entry import Kind
-from trimaran.state.machine import Machine, Outcome
+from trimaran.state.machine import Machine
 from trimaran.state.membership import MemberInfo, cluster_id, initial_members
+
+if TYPE_CHECKING:
+    from trimaran.runtime.node import Node
 
 #: Number of records between two log lines about the progress of loading.
 _PROGRESS_RECORDS = 250_000
@@ -53,14 +52,36 @@ _ASK_S = 2.0
 _APPLIED_BYTES_MAX = 1024 * 1024
 
 
-async def start_member(
-    config: NodeConfig, order: OrderPlugin, stores: Stores, peers: Peers, random: MemberRandomness, log: Logger
-) -> Member:
-    """Load, bootstrap or join. Raises StorageError if the stores belong to another member or do not fit each other, and
-    ConfigError if this member does not fit into the cluster.
+class ConsensusEngine:
+    """Implements engine.Engine for members that agree among themselves."""
+
+    stores_data = True
+    stall_advice = "check the disks and the links between members"
+
+    def configure(self, config: NodeConfig, log: Logger) -> NodeConfig:  # noqa: ARG002
+        return config
+
+    @asynccontextmanager
+    async def start(self, resources: Resources, nursery: trio.Nursery) -> AsyncIterator[Member]:
+        nursery.start_soon(resources.peers.run)
+        self._consensus, machine = await _load(resources)
+        yield await start_member(resources, self._consensus, machine)
+
+    def connect(self, node: Node, resources: Resources, store_work: StoreWork) -> Exchange:
+        worker = resources.stores.snapshot_worker
+        return Exchange(node, self._consensus, resources.peers, store_work, worker, store_work.spool_dir)
+
+
+async def _load(resources: Resources) -> tuple[Consensus, Machine]:
+    """Load, bootstrap or join.
+
+    Raises StorageError if the stores belong to another member or do not match each other, and ConfigError if the
+    configuration does not match the cluster.
     """
-    open_consensus, options = order.open_consensus, make_options(order, config.order_options)
-    assert open_consensus is not None, "a shared log has a start of its own"
+    config, stores, peers, random = resources.config, resources.stores, resources.peers, resources.random
+    log, open_consensus = resources.host.log, resources.order.open_consensus
+    assert open_consensus is not None, "a shared log has its own engine"
+    options = make_options(resources.order, config.order_options)
     contents = await stores.log_worker.run(stores.log.load)
     machine = await load_machine(stores, log)
     if reason := machine.version.objection(machine.version.current):
@@ -98,14 +119,15 @@ async def start_member(
         )
     except ValueError as error:
         raise StorageCorruptError(f"the log in {config.data_dir} contradicts itself: {error}") from error
-    member = Member(config.member(), consensus, machine, random=random, now=trio.current_time())
-    return await settled(member, stores)
+    return consensus, machine
 
 
-async def settled(member: Member, stores: Stores) -> Member:
-    """The last step of a start: log and state are valid and belong together. Only from here on may the start change data
-    on disk.
-    """
+async def start_member(
+    resources: Resources, order: Order, machine: Machine, replication: Replication | None = None
+) -> Member:
+    """The last step of any start: log and state are valid and belong together. Only now may data on disk change."""
+    stores, host, config = resources.stores, resources.host, resources.config.member()
+    member = Member(config, order, machine, random=resources.random, now=host.now(), host=host, replication=replication)
     await stores.state_worker.run(stores.state.sync)
     member.measured(*await stores.state_worker.run(stores.state.size))
     # A million keys are a million objects. Freezing them keeps the garbage collector from scanning all of them
@@ -113,62 +135,6 @@ async def settled(member: Member, stores: Stores) -> Member:
     gc.collect()
     gc.freeze()
     return member
-
-
-def served_methods(member: Member, store_work: StoreWork) -> Mapping[str, Method]:
-    """The methods of the member, by path. Its reported API level is computed from them."""
-    methods = all_methods(member, store_work)
-    member.api_version = api_version(served_paths(methods))
-    return methods
-
-
-def begin_duties(member: Member, corruption: CorruptionCheck, versions: VersionKeeper) -> None:
-    """Start the member's periodic tasks."""
-    auto_compaction.start(member)
-    Promoter(member).start()
-    corruption.start()
-    versions.start()
-
-
-class Publication:
-    """Proposes the member's name and client URLs until the cluster has them.
-
-    `done` is called once they are applied here, `failed` with each error before the next attempt.
-    """
-
-    def __init__(
-        self, member: Member, info: MemberInfo, done: Callable[[], None], failed: Callable[[ApiError], None]
-    ) -> None:
-        self._member = member
-        self._kind = Kind.ARRIVE if member.consensus is None else Kind.PUBLISH
-        self._body = info.message().SerializeToString()
-        self._done = done
-        self._failed = failed
-        self._is_done = False
-
-    def propose(self) -> None:
-        """Call this again after a snapshot was installed: it may contain the entry, whose outcome is then never
-        reported.
-        """
-        if not self._is_done:
-            self._member.propose(self._kind, self._body, self._ended)
-
-    def again(self) -> None:
-        """The cluster has forgotten the member."""
-        if self._is_done:
-            self._is_done = False
-            self.propose()
-
-    def _ended(self, outcome: Outcome) -> None:
-        member = self._member
-        if self._is_done:
-            return
-        if outcome.error is None:
-            self._is_done = True
-            self._done()
-        elif member.stopped is None:
-            self._failed(outcome.error)
-            member.timers.call_after(member.config.heartbeat_s, self.propose)
 
 
 # Without data.

@@ -12,6 +12,7 @@ from tempfile import TemporaryFile
 from typing import IO, Any, NamedTuple, Protocol
 
 from trimaran.disk.datadir import DataDir, open_data_dir
+from trimaran.hooks.discovery import import_plugin
 from trimaran.hooks.loader import PluginError, Plugins, make_options
 from trimaran.hooks.storage import (
     LogStore,
@@ -26,9 +27,7 @@ from trimaran.metrics.member import MemberMetrics
 from trimaran.runtime.config import NodeConfig
 from trimaran.runtime.jobs import StoreJobs
 from trimaran.runtime.worker import Arrivals, Worker
-from trimaran.state.dump import DumpError, dump
-from trimaran_snapshot.bolt import BoltError
-from trimaran_snapshot.etcd_dump import dump_database
+from trimaran.state.dump import dump
 
 
 @dataclass
@@ -146,7 +145,8 @@ class StoreWork:
 
     def __init__(self, stores: StoreJobs, spool_dir: Path | None, turns: StoresOwner) -> None:
         self._stores = stores
-        self._spool_dir = spool_dir
+        self.spool_dir = spool_dir
+        self._write_database = _snapshot_format()
         self._turns = turns
 
     def defragment(self, done: Callable[[Exception | None], None]) -> None:
@@ -175,7 +175,7 @@ class StoreWork:
 
         It is taken in order with the commits, and written in parallel to them.
         """
-        self._spool(_write_database, done)
+        self._spool(self._write_database, done)
 
     def peer_snapshot(self, done: Callable[[SpooledSnapshot | Exception], None]) -> None:
         """A snapshot for another member, in trimaran's own format."""
@@ -201,7 +201,7 @@ class StoreWork:
                 result.close()
             else:
                 stores.snapshot_worker.submit(
-                    partial(SpooledSnapshot, stores, result, write, self._spool_dir, turns.in_turn), finished
+                    partial(SpooledSnapshot, stores, result, write, self.spool_dir, turns.in_turn), finished
                 )
 
         self.open_snapshot(taken)
@@ -259,18 +259,17 @@ def _write_dump(snapshot: StateSnapshot, file: IO[bytes]) -> Iterator[None]:
         yield
 
 
-def _write_database(snapshot: StateSnapshot, file: IO[bytes]) -> Iterator[None]:
-    """Raises StorageError for data that an etcd database cannot hold, which only a bug can cause."""
-    end = 0
+def _snapshot_format() -> _Write:
+    """Etcd's format, which is outside the kernel. If it is missing, only the Snapshot RPC fails."""
     try:
-        for piece in dump_database(snapshot):
-            if piece.place != end:
-                file.seek(piece.place)
-            file.write(piece.data)
-            end = piece.place + len(piece.data)
-            yield
-    except (DumpError, BoltError) as error:
-        raise StorageError(f"the state does not fit an etcd's database: {error}") from error
+        write: _Write = import_plugin("kernel", "snapshot_format")
+    except PluginError as error:
+        return partial(_cannot_write, error)
+    return write
+
+
+def _cannot_write(error: PluginError, _snapshot: StateSnapshot, _file: IO[bytes]) -> Iterator[None]:
+    raise error
 
 
 def _unless_closing(stores: StoreJobs, steps: Iterator[None]) -> Iterator[None]:

@@ -74,9 +74,9 @@ class Turn:
     def take(self) -> None:
         member, owner = self._member, self._owner
         if not owner.failed:
-            began = member.stopwatch()
+            began = member.host.stopwatch()
             self._work(member, owner)
-            member.metrics.turn_s.observe(member.stopwatch() - began)
+            member.metrics.turn_s.observe(member.host.stopwatch() - began)
             if member.background():
                 self._signal.set()
         if owner.failed:

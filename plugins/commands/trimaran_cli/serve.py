@@ -264,7 +264,7 @@ async def _serve(config: NodeConfig, discovery: Discovery, log: Logger) -> None:
 
 
 def _kept(node: Node) -> str:
-    if node.member.consensus is None:
+    if not node.engine.stores_data:
         return f"shares its data with the other members, over {node.config.order}"
     return f"stores its data in {node.config.data_dir} ({node.storage_summary})"
 

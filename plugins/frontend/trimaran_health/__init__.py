@@ -8,17 +8,11 @@ Source: the gRPC health checking protocol; etcd server/etcdserver/api/v3rpc/heal
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import TYPE_CHECKING
-
-from trimaran.api.call import Call, Method
-from trimaran.api.errors import StatusCode
+from trimaran.api.call import Access, OnLearners
+from trimaran.api.errors import StatusCode, StatusError
 from trimaran.api.messages import HealthCheckRequest, HealthCheckResponse, HealthListRequest, HealthListResponse
-from trimaran.member.services.base import later, run_for, with_request, writable
-from trimaran.member.steps import Steps
-
-if TYPE_CHECKING:
-    from trimaran.member.member import Member
+from trimaran.hooks import hookimpl
+from trimaran.hooks.services import ServiceCall, ServiceMethod, ServicesPlugin, Waiting
 
 SERVICE = "/grpc.health.v1.Health/"
 _NAMED = ("", "etcdserverpb.KV", "etcdserverpb.Watch", "etcdserverpb.Lease")
@@ -26,38 +20,39 @@ _NAMED = ("", "etcdserverpb.KV", "etcdserverpb.Watch", "etcdserverpb.Lease")
 _WATCH_INTERVAL_S = 1.0
 
 
-def methods(member: Member) -> Mapping[str, Method]:
-    def status(service: str) -> int:
-        if service not in _NAMED:
-            return HealthCheckResponse.SERVICE_UNKNOWN
-        return HealthCheckResponse.SERVING if member.stopped is None else HealthCheckResponse.NOT_SERVING
+def _status(call: ServiceCall, service: str) -> HealthCheckResponse:
+    if service not in _NAMED:
+        return HealthCheckResponse(status=HealthCheckResponse.SERVICE_UNKNOWN)
+    return HealthCheckResponse(status=HealthCheckResponse.NOT_SERVING if call.stopping else HealthCheckResponse.SERVING)
 
-    def check(call: Call, request: HealthCheckRequest) -> None:
-        now = status(request.service)
-        if now == HealthCheckResponse.SERVICE_UNKNOWN:
-            call.fail(int(StatusCode.NOT_FOUND), "unknown service")
-        else:
-            call.reply(HealthCheckResponse(status=now).SerializeToString())
 
-    def list_all(call: Call, _request: HealthListRequest) -> None:
-        statuses = {service: HealthCheckResponse(status=status(service)) for service in _NAMED}
-        call.reply(HealthListResponse(statuses=statuses).SerializeToString())
+def _check(call: ServiceCall, request: HealthCheckRequest) -> HealthCheckResponse:
+    if request.service not in _NAMED:
+        raise StatusError(StatusCode.NOT_FOUND, "unknown service")
+    return _status(call, request.service)
 
-    def watch(call: Call, request: HealthCheckRequest) -> None:
-        run_for(member, call, changes(call, request.service))
 
-    def changes(call: Call, service: str) -> Steps:
-        last = -1
-        while True:
-            now = status(service)
-            if now != last:
-                last = now
-                if not call.send(HealthCheckResponse(status=now).SerializeToString()):
-                    yield writable(call)
-            yield later(member, _WATCH_INTERVAL_S)
+def _list(call: ServiceCall, _request: HealthListRequest) -> HealthListResponse:
+    return HealthListResponse(statuses={service: _status(call, service) for service in _NAMED})
 
-    return {
-        SERVICE + "Check": with_request(member, SERVICE + "Check", check),
-        SERVICE + "List": with_request(member, SERVICE + "List", list_all),
-        SERVICE + "Watch": with_request(member, SERVICE + "Watch", watch),
-    }
+
+def _watch(call: ServiceCall, request: HealthCheckRequest) -> Waiting[None]:
+    sent = None
+    while True:
+        status = _status(call, request.service)
+        if status != sent:
+            sent = status
+            yield from call.send(status)
+        yield from call.sleep(_WATCH_INTERVAL_S)
+
+
+METHODS = (
+    ServiceMethod(SERVICE + "Check", HealthCheckRequest, _check, False, Access.OPEN, OnLearners.ALL),
+    ServiceMethod(SERVICE + "List", HealthListRequest, _list, False, Access.OPEN, OnLearners.ALL),
+    ServiceMethod(SERVICE + "Watch", HealthCheckRequest, _watch, True, Access.OPEN, OnLearners.ALL),
+)
+
+
+@hookimpl
+def trimaran_services() -> ServicesPlugin:
+    return ServicesPlugin("health", "gRPC's health service, for load balancers and probes", lambda _options: METHODS)

@@ -1,6 +1,6 @@
 """Converts a trimaran state to an etcd database. The Snapshot RPC sends this, for etcd's tools and `trimaran snapshot`.
 
-Pure. The reverse of etcd_database.py, which can read the result. So one format serves both: it lacks only data that
+The reverse of etcd_database.py, which can read the result. So one format serves both: it lacks only data that
 every restore drops anyway (the members and their learner policies, the cluster's id, the position in the log). Between
 members, the state is sent in the format of dump.py. Members are left out although etcd has buckets for them. etcd 3.4
 does not clear these when it restores, and 3.6 uses what it finds there, so an etcd that is upgraded later would see the
@@ -18,14 +18,16 @@ import json
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
 from struct import Struct
-from typing import Final
+from typing import IO, Final
 
 from trimaran.api import messages as pb
 from trimaran.api.wire import varint
+from trimaran.hooks.storage import StorageError
 from trimaran.mvcc import store
 from trimaran.mvcc.revision import revision_key
 from trimaran.state import alarms, auth, cluster_version, leases, membership, meta
 from trimaran.state.dump import DumpError, DumpSource
+from trimaran_snapshot.bolt import BoltError
 from trimaran_snapshot.bolt_writer import BoltWriter, Piece
 from trimaran_snapshot.etcd_database import KEY_BUCKET
 
@@ -133,3 +135,17 @@ _BUCKETS: Final[dict[str, tuple[bytes, Callable[[Iterable[_Pair]], Iterator[_Pai
     auth.USERS_BUCKET: (b"authUsers", _as_they_are),
     auth.ROLES_BUCKET: (b"authRoles", _as_they_are),
 }
+
+
+def write_database(snapshot: DumpSource, file: IO[bytes]) -> Iterator[None]:
+    """Write one piece per step. Raises StorageError for data that the format cannot hold, which would be a bug."""
+    end = 0
+    try:
+        for piece in dump_database(snapshot):
+            if piece.place != end:
+                file.seek(piece.place)
+            file.write(piece.data)
+            end = piece.place + len(piece.data)
+            yield
+    except (DumpError, BoltError) as error:
+        raise StorageError(f"the state cannot be stored as an etcd database: {error}") from error

@@ -126,11 +126,11 @@ class SharedExchange:
             self._order.snapshot_failed()
         else:
             self._owner.log.info("snapshot_begun", index=position.index)
-            self._snapshot_began = self._member.stopwatch()
+            self._snapshot_began = self._member.host.stopwatch()
             self._order.save(position, snapshot)
 
     def snapshot_saved(self, position: Position, size_bytes: int) -> None:
-        self._member.metrics.backend_snapshot_s.observe(self._member.stopwatch() - self._snapshot_began)
+        self._member.metrics.backend_snapshot_s.observe(self._member.host.stopwatch() - self._snapshot_began)
         self._owner.log.info("snapshot_saved", index=position.index, bytes=size_bytes)
 
     def snapshot_failed(self, error: Exception) -> None:

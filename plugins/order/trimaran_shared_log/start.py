@@ -7,25 +7,31 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from functools import partial
 from typing import TypeVar
 
 import trio
 
+from trimaran.disk.datadir import is_used
 from trimaran.hooks.loader import make_options
 from trimaran.hooks.log import Logger
-from trimaran.hooks.order import AwayError, OrderPlugin, Position, SharedLog, SharedLogError, SharedLogOptions
-from trimaran.member.member import Member, MemberRandomness
+from trimaran.hooks.order import AwayError, Position, SharedLog, SharedLogError, SharedLogOptions
+from trimaran.member.member import Member
 from trimaran.order import ConfState, SnapshotMeta
-from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.config import NEW, NodeConfig
+from trimaran.runtime.engine import Resources
 from trimaran.runtime.install import replace_state
 from trimaran.runtime.jobs import StoreJobs
-from trimaran.runtime.start import load_machine, settled
-from trimaran.runtime.stores import Stores
+from trimaran.runtime.node import Node
+from trimaran.runtime.start import load_machine, start_member
+from trimaran.runtime.stores import StoreWork
 from trimaran.runtime.worker import Worker
 from trimaran.state.dump import dump
 from trimaran_shared_log.core import SharedJobs, SharedOrder
+from trimaran_shared_log.exchange import SharedExchange
 from trimaran_shared_log.initial_state import FirstState
+from trimaran_shared_log.replication import RemoteLog
 from trimaran_shared_log.responses import LogAnswers
 from trimaran_shared_log.snapshot import LoadedSnapshot, load_snapshot
 
@@ -35,39 +41,51 @@ T = TypeVar("T")
 _AGAIN_S = 1.0
 
 
-@asynccontextmanager
-async def shared_member(
-    config: NodeConfig,
-    plugin: OrderPlugin,
-    stores: Stores,
-    random: MemberRandomness,
-    nursery: trio.Nursery,
-    log: Logger,
-) -> AsyncIterator[Member]:
-    """Waits until the log can be reached. Raises SharedLogError, PluginError."""
-    names = ("append", "read", "wait", "load")
-    answers = LogAnswers(stores.arrivals)
-    nursery.start_soon(answers.run)
-    workers = [Worker(f"trimaran-{work}-{config.name}", stores.arrivals) for work in names]
-    shared: SharedLog | None = None
-    order: SharedOrder | None = None
-    try:
-        assert plugin.open_shared_log is not None, "a consensus has a start of its own"
-        options = SharedLogOptions(log, make_options(plugin, config.order_options))
-        shared = await _reached(workers[0], partial(plugin.open_shared_log, options), log)
-        loaded = await _reached(workers[3], partial(first_load, shared), log)
-        await stores.state_worker.run(partial(install_snapshot, stores, loaded))
-        own_id = random.getrandbits(63) | 1
-        order = SharedOrder(own_id, shared, SharedJobs(*workers), loaded, config.member(), random, answers=answers)
-        yield await _member(config, order, stores, random, log)
-    finally:
-        if order is not None:
-            order.stop()
-        if shared is not None:
-            with trio.CancelScope(shield=True):
-                await trio.to_thread.run_sync(shared.close)
-        for worker in workers:
-            await worker.close()
+class SharedLogEngine:
+    """Implements trimaran.runtime.engine.Engine. The kernel finds it by its entry point."""
+
+    stores_data = False
+    stall_advice = "`order_not_reached` names the cause"
+
+    def configure(self, config: NodeConfig, log: Logger) -> NodeConfig:
+        if is_used(config.data_dir):
+            log.warning("data_dir_unused", path=str(config.data_dir), next_step="`trimaran migrate` copies its keys")
+        return replace(
+            config, storage="memory", log_storage="", listen_peer_urls=(), initial_cluster="", initial_cluster_state=NEW
+        )
+
+    @asynccontextmanager
+    async def start(self, resources: Resources, nursery: trio.Nursery) -> AsyncIterator[Member]:
+        """Waits until the log can be reached. Raises SharedLogError, PluginError."""
+        config, plugin, stores, random = resources.config, resources.order, resources.stores, resources.random
+        log = resources.host.log
+        answers = LogAnswers(stores.arrivals)
+        nursery.start_soon(answers.run)
+        names = ("append", "read", "wait", "load")
+        workers = [Worker(f"trimaran-{work}-{config.name}", stores.arrivals) for work in names]
+        shared: SharedLog | None = None
+        order: SharedOrder | None = None
+        try:
+            assert plugin.open_shared_log is not None, "a consensus has its own engine"
+            options = SharedLogOptions(log, make_options(plugin, config.order_options))
+            shared = await _reached(workers[0], partial(plugin.open_shared_log, options), log)
+            loaded = await _reached(workers[3], partial(first_load, shared), log)
+            await stores.state_worker.run(partial(install_snapshot, stores, loaded))
+            own_id = random.getrandbits(63) | 1
+            order = SharedOrder(own_id, shared, SharedJobs(*workers), loaded, config.member(), random, answers=answers)
+            self._order = order
+            yield await _member(resources, order)
+        finally:
+            if order is not None:
+                order.stop()
+            if shared is not None:
+                with trio.CancelScope(shield=True):
+                    await trio.to_thread.run_sync(shared.close)
+            for worker in workers:
+                await worker.close()
+
+    def connect(self, node: Node, _resources: Resources, store_work: StoreWork) -> SharedExchange:
+        return SharedExchange(node, self._order, store_work)
 
 
 async def _reached(worker: Worker, job: Callable[[], T], log: Logger) -> T:
@@ -83,15 +101,14 @@ async def _reached(worker: Worker, job: Callable[[], T], log: Logger) -> T:
         await trio.sleep(_AGAIN_S)
 
 
-async def _member(
-    config: NodeConfig, order: SharedOrder, stores: Stores, random: MemberRandomness, log: Logger
-) -> Member:
-    machine = await load_machine(stores, log)
+async def _member(resources: Resources, order: SharedOrder) -> Member:
+    log = resources.host.log
+    machine = await load_machine(resources.stores, log)
     if reason := machine.version.objection(machine.version.current):
         raise SharedLogError(f"the shared log is of a newer build: {reason}")
     cluster = machine.members.cluster_id
     log.info("started_from_snapshot", cluster_id=f"{cluster:x}", member_id=f"{order.id:x}", index=order.end.index)
-    return await settled(Member(config.member(), order, machine, random=random, now=trio.current_time()), stores)
+    return await start_member(resources, order, machine, RemoteLog())
 
 
 def first_load(shared: SharedLog) -> LoadedSnapshot:

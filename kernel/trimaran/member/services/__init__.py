@@ -5,10 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-import trimaran_health as health
 from trimaran.api.call import Method
 from trimaran.member.services import auth, cluster, kv, lease, maintenance, watch
-from trimaran_concurrency import election, lock
 
 if TYPE_CHECKING:
     from trimaran.member.member import Member
@@ -16,9 +14,9 @@ if TYPE_CHECKING:
 
 
 def all_methods(member: Member, port: StorePort) -> dict[str, Method]:
-    """Every RPC that this member answers, by path."""
+    """Every RPC that the kernel serves, by path."""
     table: dict[str, Method] = {}
-    for service in (auth, cluster, election, health, kv, lease, lock, watch):
+    for service in (auth, cluster, kv, lease, watch):
         table.update(service.methods(member))
     table.update(maintenance.methods(member, port))
     return table

@@ -250,7 +250,7 @@ class AuthService:
     def _note_failure(self, name: str, call: Call) -> None:
         member = self._member
         if self._attempts.failed(name, call.peer, member.timers.now):
-            member.warn(
+            member.host.warn(
                 "sign_ins_delayed",
                 user=name if member.machine.auth.user(name) else "unknown",  # what is unknown may be a password
                 client=call.peer,

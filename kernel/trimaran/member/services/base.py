@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 from google.protobuf.message import DecodeError
 
 from trimaran.api import errors
-from trimaran.api.call import Call, Method, StreamHandler
-from trimaran.api.errors import ApiError, StatusCode
+from trimaran.api.call import Access, Call, Method, OnLearners, StreamHandler
+from trimaran.api.errors import ApiError
 from trimaran.api.services import RPCS
 from trimaran.member import learners
-from trimaran.member.auth import ACCESS, Access
+from trimaran.member.auth import ACCESS
 from trimaran.member.steps import Resume, Running, Steps, Wait, run
 from trimaran.state.auth import MEMBER, Who
 
@@ -74,25 +74,36 @@ def with_request(
 
     `parse` replaces protobuf's parser. It must raise DecodeError for malformed bytes too.
     """
-    rpc = RPCS[path]
-    parse = rpc.request.FromString if parse is None else parse
-    judged = ACCESS.get(path) not in (Access.OPEN, Access.SERVICE)
+    rpc, access = RPCS[path], ACCESS.get(path, Access.ROOT)
+    start = starter(member, path, handle, parse or rpc.request.FromString, access, learners.on_learners(path))
+    return Method(path, rpc.client_streaming, rpc.server_streaming, start)
+
+
+def starter(
+    member: Member,
+    path: str,
+    handle: Callable[[Call, Any], None],
+    parse: Callable[[bytes], Any],
+    access: Access,
+    served_on: OnLearners,
+) -> Callable[[Call, bytes], None]:
+    """The `start` function of a method: it decodes the request and checks the caller before it calls `handle`."""
+    checked = access not in (Access.OPEN, Access.SERVICE)
 
     def start(call: Call, data: bytes) -> None:
         try:
             require_leader(member, call)
             request = decode(parse, data)
-            learners.check_served(member, path, request)
-            if judged and member.authorizer.enabled:
-                authorize_then(
-                    member, call, partial(member.authorizer.check, call, path), partial(handle, call, request)
-                )
+            learners.check_served(member, path, request, served_on)
+            if checked and member.authorizer.enabled:
+                check = partial(member.authorizer.check, call, access)
+                authorize_then(member, call, check, partial(handle, call, request))
             else:
                 handle(call, request)
         except ApiError as error:
             fail(call, error)
 
-    return Method(path, rpc.client_streaming, rpc.server_streaming, start)
+    return start
 
 
 def authorize_then(member: Member, call: Call, check: Callable[[], None], handle: Callable[[], None]) -> None:
@@ -120,9 +131,9 @@ def with_stream(member: Member, path: str, handle: Callable[[Call], StreamHandle
     def start(call: Call) -> StreamHandler:
         try:
             require_leader(member, call)
-            learners.check_served(member, path, None)
+            learners.check_served(member, path, None, learners.on_learners(path))
             if member.authorizer.enabled:
-                member.authorizer.check(call, path)
+                member.authorizer.check(call, ACCESS.get(path, Access.ROOT))
         except ApiError as error:
             fail(call, error)
             return EndedStream()
@@ -140,12 +151,12 @@ class Open:
 
     __slots__ = ("_call", "_member", "_release")
 
-    def __init__(self, member: Member, call: Call, release: Callable[[], None]) -> None:
+    def __init__(self, member: Member, call: Call, release: Callable[[], None], *, streaming: bool = True) -> None:
         self._member = member
         self._call = call
         self._release: Callable[[], None] | None = release
         call.on_cancel = self.end
-        member.keep(self, needs_leader=RPCS[call.path].server_streaming and wants_leader(call))
+        member.keep(self, needs_leader=streaming and wants_leader(call))
 
     @property
     def ended(self) -> bool:
@@ -303,11 +314,10 @@ def run_slices(member: Member, slices: Generator[object, None, R]) -> Generator[
         yield member.next_turn
 
 
-def run_for(member: Member, call: Call, steps: Steps, *, code: StatusCode | None = None) -> None:
-    """Run steps on behalf of a call. An ApiError that they raise ends the call; if the call ends first, they are
-    closed.
+def run_for(member: Member, call: Call, steps: Steps, *, streaming: bool = False) -> None:
+    """Run steps on behalf of a call. An ApiError from them ends the call; if the call ends first, they are closed.
 
-    `code` replaces the status code of all their errors.
+    A `streaming` call also ends when the member loses the leader that its client requires.
     """
     opened: Open | None = None
 
@@ -315,7 +325,7 @@ def run_for(member: Member, call: Call, steps: Steps, *, code: StatusCode | None
         try:
             yield from steps
         except ApiError as error:
-            call.fail(int(error.code if code is None else code), error.text)
+            fail(call, error)
         finally:
             if opened is not None:
                 opened.forget()
@@ -324,4 +334,4 @@ def run_for(member: Member, call: Call, steps: Steps, *, code: StatusCode | None
     if call.cancelled:
         running.cancel()
     elif not running.done:
-        opened = Open(member, call, running.cancel)
+        opened = Open(member, call, running.cancel, streaming=streaming)

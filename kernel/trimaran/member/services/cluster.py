@@ -24,6 +24,7 @@ from trimaran.api.messages import (
 )
 from trimaran.member.learners import ready_by_share
 from trimaran.member.peer_rpc import PeerMethod
+from trimaran.member.replication import CHANGING_MEMBERS
 from trimaran.member.services.base import (
     authorize_then,
     called_at_leader,
@@ -74,15 +75,8 @@ def methods(member: Member) -> Mapping[str, Method]:
         "MemberUpdate": service.update,
         "MemberPromote": service.promote,
     }
-    if member.consensus is None:
-        handlers = dict.fromkeys(handlers, _refuse_change) | {"MemberList": service.list}
-    else:
-        serve_peers(member, PeerMethod.MEMBER_CHANGE, Reconfiguration(member, member.consensus).steps)
+    serve_peers(member, PeerMethod.MEMBER_CHANGE, Reconfiguration(member).steps)
     return {SERVICE + name: with_request(member, SERVICE + name, handle) for name, handle in handlers.items()}
-
-
-def _refuse_change(_call: Call, _request: Any) -> None:
-    raise errors.not_by_hand("members cannot be added, changed or removed")
 
 
 class ClusterService:
@@ -101,10 +95,10 @@ class ClusterService:
             read()
 
     def add(self, call: Call, request: MemberAddRequest) -> None:
-        member = self._member
+        member = self._changeable()
         urls = peer_urls(request.peerURLs, self._member.config.peer_schemes)
         # The time gives a member that joins again a new id. Only the proposer computes it.
-        added = MemberInfo(member_id(urls, "", member.unix_time_s()), "", urls, (), request.isLearner)
+        added = MemberInfo(member_id(urls, "", member.host.unix_time_s()), "", urls, (), request.isLearner)
         kind = ChangeKind.ADD_LEARNER if request.isLearner else ChangeKind.ADD
 
         def reply() -> None:
@@ -122,12 +116,12 @@ class ClusterService:
         self._change_known(call, ChangeKind.PROMOTE, request.ID)
 
     def _change_known(self, call: Call, kind: ChangeKind, member_id: int) -> None:
-        member = self._member
+        member = self._changeable()
         change = MemberChange(kind, 0, MemberInfo(member_id, "", ()), member.config.learners_max)
         run_for(member, call, self._change(change, lambda: self._reply_list(call)))
 
     def update(self, call: Call, request: MemberUpdateRequest) -> None:
-        member = self._member
+        member = self._changeable()
         decided = MemberUpdateRequest(
             ID=request.ID, peerURLs=peer_urls(request.peerURLs, self._member.config.peer_schemes)
         )
@@ -139,6 +133,11 @@ class ClusterService:
                 call.fail(int(outcome.error.code), outcome.error.text)
 
         member.propose(Kind.MEMBER_UPDATE, decided.SerializeToString(), applied, who=member.authorizer.who(call))
+
+    def _changeable(self) -> Member:
+        """The member. Raises ApiError if its cluster's members cannot be changed through the API."""
+        self._member.replication.consensus_for(CHANGING_MEMBERS)
+        return self._member
 
     def _change(self, change: MemberChange, reply: Callable[[], None]) -> Steps:
         """Let the leader make the change, and answer once it has taken effect here too."""
@@ -176,9 +175,12 @@ class ClusterService:
 class Reconfiguration:
     """Membership changes at the leader: one at a time, each checked when its turn comes."""
 
-    def __init__(self, member: Member, consensus: Consensus) -> None:
+    def __init__(self, member: Member) -> None:
         self._member = member
-        self._consensus = consensus
+
+    @property
+    def _consensus(self) -> Consensus:
+        return self._member.replication.consensus_for(CHANGING_MEMBERS)
 
     def steps(self, body: bytes) -> Generator[Wait, Any, bytes]:
         """Carry out an encoded MemberChange. Raises ApiError."""
@@ -273,7 +275,7 @@ class Reconfiguration:
         except ConfChangeError as error:
             member.proposals.forget(request_id)
             raise errors.StatusError(errors.StatusCode.FAILED_PRECONDITION, f"etcdserver: {error}") from error
-        member.wake()
+        member.host.wake()
 
         def wait(resume: Resume) -> None:
             if outcomes:

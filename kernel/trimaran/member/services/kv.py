@@ -202,7 +202,7 @@ class KvService:
         member = self._member
 
         def read() -> None:
-            run_for(member, call, self._stream(call, request))
+            run_for(member, call, self._stream(call, request), streaming=True)
 
         if request.serializable:
             read()

@@ -35,6 +35,7 @@ from trimaran.api.messages import (
 )
 from trimaran.member.corruption import answer_hash, hash_answer, hash_kv
 from trimaran.member.peer_rpc import PeerMethod
+from trimaran.member.replication import MOVING_LEADER
 from trimaran.member.services.base import (
     answer,
     compacted,
@@ -204,7 +205,7 @@ class MaintenanceService:
         run_for(member, call, steps())
 
     def snapshot(self, call: Call, _request: SnapshotRequest) -> None:
-        run_for(self._member, call, self._snapshot(call))
+        run_for(self._member, call, self._snapshot(call), streaming=True)
 
     def _snapshot(self, call: Call) -> Steps:
         if self._snapshots >= SNAPSHOTS_MAX:
@@ -265,20 +266,19 @@ class MaintenanceService:
 
     def move_leader(self, call: Call, request: MoveLeaderRequest) -> None:
         member = self._member
-        if member.consensus is None:
-            raise errors.not_by_hand("leadership cannot be moved")
+        consensus = member.replication.consensus_for(MOVING_LEADER)
         if not member.is_leader:
             raise errors.NotLeader
         target = member.machine.members.get(request.targetID)
         if target is None or target.is_learner:
             raise errors.BadLeaderTransferee
-        run_for(member, call, self._move_leader(call, member.consensus, target.id))
+        run_for(member, call, self._move_leader(call, consensus, target.id))
 
     def _move_leader(self, call: Call, consensus: Consensus, target: int) -> Steps:
         member = self._member
         deadline = member.deadline()
         consensus.transfer_leader(target)
-        member.wake()
+        member.host.wake()
         while consensus.leader != target:
             if member.timers.now >= deadline:
                 raise errors.TimeoutLeaderTransfer

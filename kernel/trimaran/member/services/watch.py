@@ -164,7 +164,7 @@ class ServedWatch:
         if self._held:
             self._hub.hold(watcher)
         if self._hub.behind:
-            self._member.wake()
+            self._member.host.wake()
 
     def _free_id(self) -> int:
         while self._next_id in self._watchers:
@@ -304,7 +304,7 @@ class ServedWatch:
             for watcher in self._watchers.values():
                 self._hub.release(watcher)
             self.caught_up()
-            self._member.wake()
+            self._member.host.wake()
 
     # Periodic progress notifications.
 

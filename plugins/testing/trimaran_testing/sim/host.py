@@ -19,19 +19,21 @@ from trimaran.api.call import Method
 from trimaran.hooks.order import ConsensusOptions
 from trimaran.hooks.storage import LogStore, StateStore
 from trimaran.member.corruption import CorruptionCheck
+from trimaran.member.duties import Publication, begin_duties
 from trimaran.member.incarnation import record_incarnation
 from trimaran.member.member import Member
 from trimaran.member.peer_rpc import PeerRpc, decode_peer_message
 from trimaran.member.version_keeper import VersionKeeper
 from trimaran.member.write_monitor import WriteMonitor
-from trimaran.order import ConfState, Consensus, LogLostError, Message, SnapshotMeta
+from trimaran.order import ConfState, Consensus, LogLostError, Message, Role, SnapshotMeta
 from trimaran.runtime.identity import new_incarnation
 from trimaran.runtime.install import settle
 from trimaran.runtime.jobs import StoreJobs
 from trimaran.runtime.offers import Offers
 from trimaran.runtime.persistence import Persistence, SnapshotContent
+from trimaran.runtime.services import served_methods
 from trimaran.runtime.signal import Signal
-from trimaran.runtime.start import Publication, begin_duties, bootstrap, check_contents, served_methods
+from trimaran.runtime.start import bootstrap, check_contents
 from trimaran.runtime.stores import SpooledSnapshot, StoreWork
 from trimaran.runtime.turn import Turn
 from trimaran.state.machine import Machine
@@ -217,7 +219,7 @@ class Host:
                 weather.tick_advance,
             )
         )
-        return Member(weather.config, consensus, machine, random=self.random, now=self.now())
+        return Member(weather.config, consensus, machine, random=self.random, now=self.now(), host=self)
 
     def _begin(self, machine: Machine, state: StateStore) -> None:
         """A first member starts with the first state. A later one starts empty, and receives the state."""
@@ -230,10 +232,6 @@ class Host:
 
     def _surround(self) -> None:
         member, observer = self.member, self.world.observer
-        member.wake = self.wake
-        member.clock = self.now
-        member.unix_time_s = lambda: 1_700_000_000 + self.world.loop.now_us // SECOND_US + self.wall_offset_s
-        member.on_role = lambda role, _leader: observer.role(self, role)
         self._persistence = Persistence(member, self._stores, self)
         self._more = Signal()
         self._turn = Turn(member, self._persistence, self._more, self)
@@ -283,9 +281,7 @@ class Host:
 
     @property
     def consensus(self) -> Consensus:
-        consensus = self.member.consensus
-        assert consensus is not None
-        return consensus
+        return self.member.replication.consensus_for("a shared log cannot be inspected")
 
     @property
     def reads_waiting(self) -> int:
@@ -440,6 +436,20 @@ class Host:
         content[""] = list(snapshot.revisions())
         snapshot.close()
         return content
+
+    # What the member needs (member.host.MemberHost), in addition to `now` and `wake`.
+
+    def stopwatch(self) -> float:
+        return 0.0
+
+    def unix_time_s(self) -> int:
+        return 1_700_000_000 + self.world.loop.now_us // SECOND_US + self.wall_offset_s
+
+    def role_changed(self, role: Role, leader: int, term: int) -> None:  # noqa: ARG002
+        self.world.observer.role(self, role)
+
+    def warn(self, event: str, **values: object) -> None:
+        """Does nothing: faults cause warnings all the time."""
 
     # What persistence needs from its owner.
 

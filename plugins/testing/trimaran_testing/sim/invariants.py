@@ -65,7 +65,7 @@ class InvariantObserver:
         before = self.leaders.setdefault(term, host.id)
         if before != host.id:
             raise Violation("election safety", f"term {term} has two leaders, {before:x} and {host}")
-        if host.member.consensus is not None:
+        if not self._world.is_shared:
             self._leader_completeness(host)
         for hear in self.crowned:
             hear(host)

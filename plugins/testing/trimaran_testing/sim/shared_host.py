@@ -15,6 +15,7 @@ from trimaran.state.machine import Machine
 from trimaran.state.membership import Membership
 from trimaran_shared_log.core import SharedJobs, SharedOrder, SnapshotPace
 from trimaran_shared_log.exchange import SharedExchange
+from trimaran_shared_log.replication import RemoteLog
 from trimaran_shared_log.start import first_load, install_snapshot
 from trimaran_testing.sim.disk import SimulatedDisk
 from trimaran_testing.sim.guard import Guard, GuardedState
@@ -55,7 +56,7 @@ class SharedHost(Host):
             SnapshotPace(random.choice((300, 3_000, 30_000)), 0.0),
             crowd=random.choice((1, 2, 16)),
         )
-        return Member(config, order, machine, random=random, now=self.now())
+        return Member(config, order, machine, random=random, now=self.now(), host=self, replication=RemoteLog())
 
     def _connect(self) -> None:
         order = self.member.order

@@ -1,0 +1,61 @@
+"""What a running member does on its own initiative. The node and the simulator both start it from here."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from trimaran.api.errors import ApiError
+from trimaran.member import auto_compaction
+from trimaran.member.corruption import CorruptionCheck
+from trimaran.member.learners import Promoter
+from trimaran.member.member import Member
+from trimaran.member.version_keeper import VersionKeeper
+from trimaran.state.machine import Outcome
+from trimaran.state.membership import MemberInfo
+
+
+def begin_duties(member: Member, corruption: CorruptionCheck, versions: VersionKeeper) -> None:
+    """Start the member's periodic tasks."""
+    auto_compaction.start(member)
+    Promoter(member).start()
+    corruption.start()
+    versions.start()
+
+
+class Publication:
+    """Proposes the member's name and client URLs until the cluster has them.
+
+    `done` is called once they are applied here, `failed` with each error before the next attempt.
+    """
+
+    def __init__(
+        self, member: Member, info: MemberInfo, done: Callable[[], None], failed: Callable[[ApiError], None]
+    ) -> None:
+        self._member = member
+        self._kind = member.replication.publish_kind
+        self._body = info.message().SerializeToString()
+        self._done = done
+        self._failed = failed
+        self._is_done = False
+
+    def propose(self) -> None:
+        """Call this again after a snapshot is installed: if it contains the entry, no outcome is ever reported."""
+        if not self._is_done:
+            self._member.propose(self._kind, self._body, self._ended)
+
+    def again(self) -> None:
+        """The cluster has forgotten the member."""
+        if self._is_done:
+            self._is_done = False
+            self.propose()
+
+    def _ended(self, outcome: Outcome) -> None:
+        member = self._member
+        if self._is_done:
+            return
+        if outcome.error is None:
+            self._is_done = True
+            self._done()
+        elif member.stopped is None:
+            self._failed(outcome.error)
+            member.timers.call_after(member.config.heartbeat_s, self.propose)

@@ -1,0 +1,76 @@
+"""The runtime's side of the two ways to replicate entries, behind one interface.
+
+An engine starts a member and connects it to the others. The one for a consensus is in start.py. The one for a shared log
+is outside the kernel, in trimaran_shared_log. member/replication.py has the member's side.
+"""
+
+from __future__ import annotations
+
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Protocol
+
+import trio
+
+from trimaran.hooks.log import Logger
+from trimaran.hooks.order import OrderPlugin
+from trimaran.member.member import Member, MemberRandomness
+from trimaran.order import SnapshotMeta
+from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.host import TrioHost
+from trimaran.runtime.peers import Peers
+from trimaran.runtime.persistence import SnapshotContent
+from trimaran.runtime.stores import Stores, StoreWork
+from trimaran.state.membership import Membership
+
+if TYPE_CHECKING:
+    from trimaran.runtime.node import Node
+
+
+@dataclass(frozen=True, slots=True)
+class Resources:
+    """What is open before a member starts."""
+
+    config: NodeConfig
+    order: OrderPlugin
+    stores: Stores
+    peers: Peers
+    host: TrioHost
+    random: MemberRandomness
+
+
+class PeerExchange(Protocol):
+    """The traffic between a running member and the others."""
+
+    def send(self) -> None:
+        """Send the member's messages and peer RPCs."""
+        ...
+
+    def follow(self, members: Membership) -> None:
+        """Connect to new members, and disconnect from removed ones."""
+        ...
+
+    def claim(self, meta: SnapshotMeta, /) -> SnapshotContent:
+        """Return the snapshot that the order wants to install."""
+        ...
+
+    async def hand_over(self, patience_s: float) -> None:
+        """The member is stopping: let another one lead without waiting for a timeout."""
+        ...
+
+
+class Engine(Protocol):
+    """One for each node. The node calls the methods once each, in this order."""
+
+    #: Whether the member stores its own copy of the data, which can become corrupt.
+    stores_data: bool
+    #: What an operator should check when writes do not commit.
+    stall_advice: str
+
+    def configure(self, config: NodeConfig, log: Logger) -> NodeConfig:
+        """The configuration without the settings that do not apply."""
+        ...
+
+    def start(self, resources: Resources, nursery: trio.Nursery) -> AbstractAsyncContextManager[Member]: ...
+
+    def connect(self, node: Node, resources: Resources, store_work: StoreWork, /) -> PeerExchange: ...

@@ -1,0 +1,44 @@
+"""The host of a member in production: trio's clock, the signal that starts a turn, and the log."""
+
+from __future__ import annotations
+
+import time
+
+import trio
+
+from trimaran.hooks.log import Logger
+from trimaran.order import Role
+from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.signal import Signal
+from trimaran.runtime.slowness import Slowness
+
+
+class TrioHost:
+    """Implements member.host.MemberHost. Create it on the node's trio thread."""
+
+    def __init__(self, config: NodeConfig, log: Logger) -> None:
+        self.log = log
+        self.signal = Signal()
+        self.slowness = Slowness(log, config.heartbeat_interval_s, config.election_timeout_s)
+        self._role_change = trio.Event()
+        # Each is called several times per turn, so they are not wrapped in methods.
+        self.wake = self.signal.set
+        self.now = trio.lowlevel.current_clock().current_time
+        self.stopwatch = time.perf_counter
+
+    def unix_time_s(self) -> int:
+        return int(time.time())
+
+    def warn(self, event: str, **values: object) -> None:
+        self.log.warning(event, **values)
+
+    def role_changed(self, role: Role, leader: int, term: int) -> None:
+        self._role_change.set()
+        self._role_change = trio.Event()
+        self.log.info("role", role=role.name.lower(), leader=f"{leader:x}", term=term)
+        if role is not Role.LEADER:
+            self.slowness.forget_all()
+
+    async def wait_for_role_change(self) -> None:
+        """Wait for the next change of role or leader."""
+        await self._role_change.wait()

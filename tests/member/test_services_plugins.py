@@ -1,0 +1,216 @@
+"""Methods of services plugins: they act as their caller, and their bugs end only their own call."""
+
+import pytest
+from google.protobuf.wrappers_pb2 import BytesValue
+
+from tests.member.auth_fakes import Guarded
+from tests.member.plain import PlainCall, PlainMember, default_methods
+from trimaran.api import errors
+from trimaran.api import messages as pb
+from trimaran.api.call import Access, InProcess
+from trimaran.hooks.loader import PluginError, Plugins
+from trimaran.hooks.log import QuietLog
+from trimaran.hooks.services import ServiceMethod, ServicesPlugin
+from trimaran.member.config import MemberConfig
+from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.services import open_services
+
+PATH = "/example.Service/Method"
+PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
+
+
+def serve(plain, handle, **declared):
+    plain.methods = default_methods(plain.member, extra=(ServiceMethod(PATH, BytesValue, handle, **declared),))
+    logged = []
+    plain.member.host.warn = lambda event, **values: logged.append((event, values["error"]))
+    return logged
+
+
+def status(error):
+    return int(error.code), error.text
+
+
+def write(call, request):
+    yield from call.request(pb.PutRequest(key=request.value, value=b"written"))
+    found = yield from call.request(pb.RangeRequest(key=request.value))
+    return BytesValue(value=found.kvs[0].value)
+
+
+def test_handler_uses_the_store_and_responds_with_its_own_message_type():
+    plain = PlainMember()
+    serve(plain, write)
+    call = plain.start(PATH, BytesValue(value=b"k"))
+    plain.settle()
+    assert call.status == (0, "")
+    assert [BytesValue.FromString(each).value for each in call.sent] == [b"written"]
+
+
+def test_requests_are_validated_and_count_against_the_quota():
+    plain = PlainMember(MemberConfig(quota_bytes=10_000))
+    serve(plain, write)
+    plain.member.host.warn = lambda event, **values: None
+    assert plain.fails(PATH, BytesValue()) == status(errors.EmptyKey)
+    assert plain.fails(PATH, BytesValue(value=b"k" * 20_000)) == status(errors.NoSpace)
+
+
+def test_method_needs_root_unless_it_declares_otherwise():
+    guarded = Guarded()
+    guarded.enable()
+    serve(guarded.plain, write)
+    assert guarded.call(PATH, BytesValue(value=b"k"), "both").status == status(errors.PermissionDenied)
+    assert guarded.call(PATH, BytesValue(value=b"k"), "root").status == (0, "")
+
+
+@pytest.mark.parametrize("access", [Access.OPEN, Access.SERVICE, Access.ANYBODY, Access.USER])
+def test_handler_has_only_its_callers_permissions(access):
+    guarded = Guarded()
+    guarded.enable()
+    serve(guarded.plain, write, access=access)
+    assert guarded.call(PATH, BytesValue(value=b"k"), "both").status == (0, "")
+    assert guarded.call(PATH, BytesValue(value=b"x"), "both").status == status(errors.PermissionDenied)
+    assert guarded.call(PATH, BytesValue(value=b"k"), "reader").status == status(errors.PermissionDenied)
+    assert guarded.call(PATH, BytesValue(value=b"k")).status == status(errors.UserEmpty)
+
+
+def test_call_from_the_embedding_program_keeps_all_permissions():
+    class Embedded(PlainCall, InProcess):
+        pass
+
+    guarded = Guarded()
+    guarded.enable()
+    serve(guarded.plain, write)
+    call = Embedded(PATH)
+    guarded.plain.methods[PATH].start(call, BytesValue(value=b"x").SerializeToString())
+    guarded.plain.settle()
+    assert call.status == (0, "")
+
+
+def test_waiting_for_a_change_needs_read_permission():
+    def wait(call, request):
+        yield from call.wait_for_change(request.value, after=1)
+        return BytesValue()
+
+    guarded = Guarded()
+    guarded.enable()
+    serve(guarded.plain, wait, access=Access.USER)
+    assert guarded.call(PATH, BytesValue(value=b"k"), "writer").status == status(errors.PermissionDenied)
+    waiting = guarded.call(PATH, BytesValue(value=b"k"), "reader")
+    assert waiting.status is None
+    guarded.call(PUT, pb.PutRequest(key=b"k"), "writer")
+    assert waiting.status == (0, "")
+
+
+def test_cancelled_handler_releases_its_watcher_and_can_clean_up():
+    def hold(call, request):
+        put = yield from call.request(pb.PutRequest(key=b"k"))
+        try:
+            yield from call.wait_for_change(b"other", after=put.header.revision)
+        finally:
+            call.clean_up(pb.DeleteRangeRequest(key=b"k"))
+            call.clean_up(pb.DeleteRangeRequest())
+
+    plain = PlainMember()
+    logged = serve(plain, hold)
+    call = plain.start(PATH, BytesValue())
+    plain.settle()
+    assert (plain.call(RANGE, pb.RangeRequest(key=b"k")).count, sum(plain.member.hub.counts)) == (1, 1)
+    call.cancel()
+    plain.settle()
+    assert (plain.call(RANGE, pb.RangeRequest(key=b"k")).count, sum(plain.member.hub.counts)) == (0, 0)
+    assert logged == [("service_clean_up_failed", errors.EmptyKey.text)]
+
+
+def test_streaming_handler_waits_for_a_slow_client():
+    def count(call, request):
+        for number in range(3):
+            yield from call.send(BytesValue(value=b"%d" % number))
+
+    plain = PlainMember()
+    serve(plain, count, streaming=True)
+    call = PlainCall(PATH, room=1)
+    plain.methods[PATH].start(call, b"")
+    assert (len(call.sent), call.status) == (1, None)
+    call.drain()
+    assert (len(call.sent), call.status) == (3, (0, ""))
+
+
+def raises(call, request):
+    yield from call.request(pb.PutRequest(key=b"k"))
+    raise KeyError("secret detail")
+
+
+def forgets_yield_from(call, request):
+    yield call.request(pb.PutRequest(key=b"k"))
+
+
+def returns_nothing(call, request):
+    yield from call.request(pb.PutRequest(key=b"k"))
+
+
+def sends_a_foreign_request(call, request):
+    yield from call.request(request)
+
+
+def is_async(call, request):
+    async def handle():
+        return request
+
+    return handle()
+
+
+def sends_on_a_unary_method(call, request):
+    yield from call.send(request)
+    return request
+
+
+def sleeps_for_nan(call, request):
+    yield from call.sleep(float("nan"))
+
+
+def waits_for_a_text_key(call, request):
+    yield from call.wait_for_change("k", after=1)
+
+
+@pytest.mark.parametrize(
+    ("handle", "cause"),
+    [
+        (raises, "secret detail"),
+        (forgets_yield_from, "yield from"),
+        (returns_nothing, "not a protobuf message"),
+        (sends_a_foreign_request, "not the request of a unary RPC"),
+        (is_async, "async"),
+        (sends_on_a_unary_method, "streaming=True"),
+        (sleeps_for_nan, "nan"),
+        (waits_for_a_text_key, "bytes"),
+    ],
+)
+def test_bug_in_a_handler_fails_only_its_call(handle, cause):
+    plain = PlainMember()
+    logged = serve(plain, handle)
+    broken, other = plain.start(PATH, BytesValue()), plain.start(PUT, pb.PutRequest(key=b"other"))
+    plain.settle()
+    assert other.status == (0, "")
+    assert broken.status[0] == errors.StatusCode.INTERNAL
+    assert cause not in broken.status[1]
+    [(event, error)] = logged
+    assert event == "service_failed"
+    assert cause in error.splitlines()[-1]
+
+
+@pytest.mark.parametrize(
+    ("path", "problem"),
+    [
+        (PUT, "belongs to the kernel"),
+        ("/v3lockpb.Lock/Lock", "another plugin"),
+        ("example.Service/Method", "not a gRPC path"),
+    ],
+)
+def test_invalid_or_taken_path_is_refused(path, problem):
+    plugin = ServicesPlugin("mine", "", lambda options: [ServiceMethod(path, BytesValue, write)])
+    with pytest.raises(PluginError, match=problem):
+        open_services(NodeConfig(services=[plugin]), Plugins(), QuietLog())
+
+
+def test_default_plugin_may_be_selected_again():
+    once = open_services(NodeConfig(), Plugins(), QuietLog())
+    assert open_services(NodeConfig(services=["health"]), Plugins(), QuietLog()) == once
