@@ -30,6 +30,8 @@ LIBRARIES = {
 }
 #: Packages that are built on the kernel's internals. All others use only PUBLIC.
 INSIDERS = {
+    "trimaran_metrics",
+    "trimaran_support",
     "trimaran_shared_log",
     "trimaran_snapshot",
     "trimaran_tools",

@@ -21,7 +21,6 @@ import trio
 from trimaran.api import errors
 from trimaran.api.call import Method
 from trimaran.api.messages import AlarmType
-from trimaran.hooks.discovery import import_plugin
 from trimaran.hooks.frontend import Condition, Frontend, FrontendOptions, FrontendPlugin
 from trimaran.hooks.loader import PluginError, Plugins, make_options
 from trimaran.hooks.log import Logger
@@ -47,10 +46,9 @@ from trimaran.runtime.debug_vars import raft_status
 from trimaran.runtime.engine import Engine, Resources
 from trimaran.runtime.host import TrioHost
 from trimaran.runtime.identity import REPLACE_ADVICE, Identity, new_incarnation, write_identity
-from trimaran.runtime.metrics import node_figures
+from trimaran.runtime.optional import optional_part
 from trimaran.runtime.peers import Peers
 from trimaran.runtime.persistence import Persistence, SnapshotContent
-from trimaran.runtime.self_signed import with_own_certificates
 from trimaran.runtime.services import open_services, served_methods
 from trimaran.runtime.start import ConsensusEngine
 from trimaran.runtime.stores import StoreWork, open_stores
@@ -106,6 +104,7 @@ class Node:
         store_work = StoreWork(stores, spool_dir, self._persistence)
         self._exchange = engine.connect(self, resources, store_work)
         self.methods: Mapping[str, Method] = served_methods(member, store_work, services)
+        self._collect_metrics: Callable[[Node], Sequence[Family]] = optional_part("metrics")
         self._auth: AuthProviders | ClosedProviders | None = None
         self.corruption = CorruptionCheck(member)
         self.corruption.on_round = self._compared
@@ -153,7 +152,7 @@ class Node:
         return Condition(alarms, member.has_leader, member.is_learner, stopped, self.writes.problem)
 
     def figures(self) -> Sequence[Family]:
-        return node_figures(self)
+        return self._collect_metrics(self)
 
     def follow(self) -> RequestTraces:
         if self.member.traces is None:
@@ -472,12 +471,13 @@ async def open_node(
         log = structlog.get_logger("trimaran", member=config.name)
     order = plugins.order(config.order)
     make_options(order, config.order_options)  # a mistake in them must not leave a data directory behind
-    engine: Engine = ConsensusEngine() if order.open_consensus else import_plugin("kernel", "shared_log")()
+    engine: Engine = ConsensusEngine() if order.open_consensus else optional_part("shared_log")()
     config = engine.configure(config, log)
     services = open_services(config, plugins, log)
     stores = open_stores(config, plugins)
     try:
-        config = with_own_certificates(config)
+        if config.auto_tls or config.peer_auto_tls:
+            config = optional_part("self_signed")(config)
         _check_frontend(config, plugins)
         auth = open_plugins(config, plugins, log)
         initial = [KnownPeer(0, url) for urls in config.initial_peer_urls().values() for url in urls]

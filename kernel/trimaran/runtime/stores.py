@@ -12,7 +12,6 @@ from tempfile import TemporaryFile
 from typing import IO, Any, NamedTuple, Protocol
 
 from trimaran.disk.datadir import DataDir, open_data_dir
-from trimaran.hooks.discovery import import_plugin
 from trimaran.hooks.loader import PluginError, Plugins, make_options
 from trimaran.hooks.storage import (
     LogStore,
@@ -26,6 +25,7 @@ from trimaran.hooks.storage import (
 from trimaran.metrics.member import MemberMetrics
 from trimaran.runtime.config import NodeConfig
 from trimaran.runtime.jobs import StoreJobs
+from trimaran.runtime.optional import optional_part
 from trimaran.runtime.worker import Arrivals, Worker
 from trimaran.state.dump import dump
 
@@ -146,7 +146,7 @@ class StoreWork:
     def __init__(self, stores: StoreJobs, spool_dir: Path | None, turns: StoresOwner) -> None:
         self._stores = stores
         self.spool_dir = spool_dir
-        self._write_database = _snapshot_format()
+        self._write_database: _Write = optional_part("snapshot_format")
         self._turns = turns
 
     def defragment(self, done: Callable[[Exception | None], None]) -> None:
@@ -257,19 +257,6 @@ def _write_dump(snapshot: StateSnapshot, file: IO[bytes]) -> Iterator[None]:
     for chunk in dump(snapshot):
         file.write(chunk)
         yield
-
-
-def _snapshot_format() -> _Write:
-    """Etcd's format, which is outside the kernel. If it is missing, only the Snapshot RPC fails."""
-    try:
-        write: _Write = import_plugin("kernel", "snapshot_format")
-    except PluginError as error:
-        return partial(_cannot_write, error)
-    return write
-
-
-def _cannot_write(error: PluginError, _snapshot: StateSnapshot, _file: IO[bytes]) -> Iterator[None]:
-    raise error
 
 
 def _unless_closing(stores: StoreJobs, steps: Iterator[None]) -> Iterator[None]:

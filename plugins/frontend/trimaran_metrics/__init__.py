@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 _OWN_FILES = "/proc/self/fd"
 
 
-def node_figures(node: Node) -> list[Family]:
+def node_metrics(node: Node) -> list[Family]:
     return [
         *_server(node),
         *_consensus(node),

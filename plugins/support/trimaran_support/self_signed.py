@@ -21,13 +21,14 @@ from trimaran.disk.datadir import make_dirs
 from trimaran.hooks.frontend import TlsFiles
 from trimaran.hooks.storage import StorageError
 from trimaran.hooks.transport import PeerTlsFiles
-from trimaran.runtime.config import NodeConfig
 
 if TYPE_CHECKING:
     from cryptography import x509
 
+    from trimaran.runtime.config import NodeConfig
 
-def with_own_certificates(config: NodeConfig) -> NodeConfig:
+
+def add_certificates(config: NodeConfig) -> NodeConfig:
     """The configuration, with self-signed certificates added if it asks for them and names none.
 
     Raises StorageError.
@@ -52,9 +53,7 @@ def _files(data_dir: Path, side: str, urls: Sequence[str], years: int) -> tuple[
             _write(key, key_pem)
             _write(cert, cert_pem)
     except (OSError, ValueError) as error:
-        raise StorageError(
-            f"the certificate that this member signs for itself cannot be written to {folder}: {error}"
-        ) from error
+        raise StorageError(f"the self-signed certificate cannot be written to {folder}: {error}") from error
     return str(cert), str(key)
 
 
