@@ -39,7 +39,7 @@ DEFAULT = [folder / path for folder in PACKAGE_DIRS for path in hot_modules(fold
 
 
 @pytest.mark.parametrize("pattern", [*HOT, *HOT_ALL, *COLD])
-def test_what_is_listed_is_there(pattern: str) -> None:
+def test_listed_modules_exist(pattern: str) -> None:
     assert any(any(folder.glob(pattern if "/" in pattern else f"**/{pattern}")) for folder in PACKAGE_DIRS)
 
 
@@ -65,7 +65,7 @@ def built(hook: CompileHook) -> tuple[str, dict[str, object]]:
 
 
 @pytest.mark.parametrize("word", ["0", "no", "OFF"])
-def test_pure_python_is_had_for_the_asking(word: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pure_python_build_can_be_requested(word: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(VARIABLE, word)
     assert get_requires_for_build_wheel() == []
     record, data = built(hook(tmp_path))
@@ -105,7 +105,7 @@ def test_without_a_compiler_that_works_the_build_is_pure_python_and_says_why(
         built(hook(tmp_path))
 
 
-def test_a_word_that_means_nothing_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unknown_compile_setting_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(VARIABLE, "perhaps")
     with pytest.raises(SystemExit, match="'perhaps' is none of 0, 1, all and auto"):
         get_requires_for_build_wheel()

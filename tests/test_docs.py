@@ -46,7 +46,7 @@ def member(tmp_path: Path) -> Iterator[Server]:
         yield server
 
 
-def test_the_tutorial_shows_what_happens(member: Server, tmp_path: Path) -> None:
+def test_tutorial_output_is_accurate(member: Server, tmp_path: Path) -> None:
     """docs/tutorial.md; a command with & at its end keeps running, and the page shows only its first lines."""
     environment = {"ETCDCTL_API": "3", "ETCDCTL_ENDPOINTS": member.url, "PATH": "/usr/local/bin:/usr/bin:/bin"}
     commands = shown("tutorial.md")
@@ -83,7 +83,7 @@ def _first_lines(command: str, count: int, environment: dict[str, str], folder: 
 _STEP = re.compile(r"<!-- starts (\w+) in (\w+) at 127\.0\.0\.1:(\d+) -->|```console\n(.*?)```", re.DOTALL)
 
 
-def test_the_page_of_migrations_shows_what_happens(tmp_path: Path) -> None:
+def test_migration_page_output_is_accurate(tmp_path: Path) -> None:
     """docs/move-from-etcd.md, from beginning to end, in both directions. Only times differ between runs."""
     require_tool("etcd")
     ports: dict[str, str] = {}
@@ -140,7 +140,7 @@ def _without_seconds(text: str) -> str:
 
 
 @pytest.mark.parametrize("page", [path.name for path in sorted((ROOT / "docs").glob("*.md"))])
-def test_links_within_the_docs_lead_somewhere(page: str) -> None:
+def test_links_within_the_docs_resolve(page: str) -> None:
     text = (ROOT / "docs" / page).read_text()
     for target in re.findall(r"\]\((?!https?:)([^)#]+)", text):
         assert (ROOT / "docs" / target).exists(), f"{page} links to {target}"

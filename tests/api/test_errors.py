@@ -39,7 +39,7 @@ def test_status_is_recognised_by_its_text() -> None:
     assert error.code is StatusCode.RESOURCE_EXHAUSTED
 
 
-def test_status_nobody_knows_keeps_its_code_and_is_not_safe_to_retry() -> None:
+def test_unknown_status_keeps_its_code_and_is_not_safe_to_retry() -> None:
     error = from_status(14, "connection reset")
     assert isinstance(error, StatusError)
     assert (error.code, error.text, error.retry_safe) == (StatusCode.UNAVAILABLE, "connection reset", False)
@@ -73,7 +73,7 @@ def test_text_of_one_error_can_be_replaced() -> None:
     ],
     ids=lambda value: value.text if isinstance(value, ApiError) else None,
 )
-def test_grpc_layer_words_it_as_grpc_go(error: ApiError, code: int, text: str) -> None:
+def test_grpc_layer_errors_match_grpc_go(error: ApiError, code: int, text: str) -> None:
     """grpc-go 1.83 server.go, rpc_util.go, internal/transport/http2_server.go."""
     assert (error.code, error.text, error.retry_safe) == (code, text, True)
 
@@ -85,7 +85,7 @@ def test_error_prints_as_a_go_status() -> None:
     )
 
 
-def test_code_names_are_gos() -> None:
+def test_code_names_match_go() -> None:
     """grpc-go codes/code_string.go."""
     assert [code.go_name for code in StatusCode] == re.findall(
         r"\w+",

@@ -29,7 +29,7 @@ def _model(of: KeyRange) -> set[bytes]:
 @example(KeyRange(b"", b"\0"))
 @example(KeyRange(b"\0", b"\0"))
 @example(KeyRange(b"b", b"a"))
-def test_contains_just_the_keys_of_the_model(one: KeyRange) -> None:
+def test_range_contains_the_same_keys_as_the_model(one: KeyRange) -> None:
     """etcd rpc.proto, RangeRequest.range_end."""
     assert {key for key in _KEYS if key in one} == _model(one)
 
@@ -40,7 +40,7 @@ def test_empty_means_no_key(one: KeyRange) -> None:
 
 
 @given(ranges)
-def test_bounds_say_the_same_as_the_range(one: KeyRange) -> None:
+def test_bounds_are_equivalent_to_the_range(one: KeyRange) -> None:
     low, high = one.bounds
     assert {key for key in _KEYS if low <= key and (high is None or key < high)} == _model(one)
 
@@ -52,14 +52,14 @@ def test_covers_means_every_key_of_the_other(one: KeyRange, other: KeyRange) -> 
 
 
 @given(ranges, ranges)
-def test_intersection_holds_just_the_common_keys(one: KeyRange, other: KeyRange) -> None:
+def test_intersection_contains_only_the_common_keys(one: KeyRange, other: KeyRange) -> None:
     both = one.intersection(other)
     assert (_model(both) if both else set()) == _model(one) & _model(other)
     assert one.intersects(other) == other.intersects(one) == bool(_model(one) & _model(other))
 
 
 @given(ranges)
-def test_range_made_of_its_bounds_holds_the_same_keys(one: KeyRange) -> None:
+def test_range_rebuilt_from_its_bounds_has_the_same_keys(one: KeyRange) -> None:
     again = from_bounds(*one.bounds)
     assert (_model(again) if again else set()) == _model(one)
     assert again is None or not again.is_empty
@@ -69,21 +69,21 @@ def test_range_made_of_its_bounds_holds_the_same_keys(one: KeyRange) -> None:
 @example(b"")
 @example(b"\xff\xff")
 @example(b"a\xff")
-def test_prefix_range_holds_just_the_keys_that_start_with_it(prefix: bytes) -> None:
+def test_prefix_range_contains_only_keys_with_the_prefix(prefix: bytes) -> None:
     """etcd client/v3/op.go, GetPrefixRangeEnd. No record can have the empty key, so it is left out."""
     expected = {key for key in _KEYS if key.startswith(prefix) and key}
     assert {key for key in _KEYS if key and key in KeyRange(prefix, prefix_end(prefix))} == expected or not prefix
     assert {key for key in _KEYS if key in prefix_range(prefix)} == expected
 
 
-def test_prefix_ends_are_those_of_etcds_clients() -> None:
+def test_prefix_ends_match_etcd_clients() -> None:
     """etcd client/v3/op.go."""
     assert prefix_end(b"foo") == b"fop"
     assert prefix_end(b"a\xff") == b"b"
     assert prefix_end(b"\xff") == prefix_end(b"") == END_OF_KEYS == b"\0"
 
 
-def test_point_is_what_a_request_without_range_end_names() -> None:
+def test_request_without_range_end_is_a_single_key() -> None:
     assert KeyRange(b"k").is_point
     assert not KeyRange(b"k", b"k\0").is_point
     assert KeyRange(b"k").covers(KeyRange(b"k", b"k\0"))

@@ -45,7 +45,7 @@ def test_messages_work_under_either_implementation_of_protobuf(implementation: s
 # etcd3 0.12's generated code is older than protobuf 3.20, and only the pure-Python implementation still accepts it.
 @pytest.mark.parametrize(("neighbour", "implementation"), [("etcd3", "python"), ("aetcd", "upb"), ("aetcd", "python")])
 @pytest.mark.parametrize("order", ["neighbour first", "trimaran first"])
-def test_messages_work_beside(neighbour: str, implementation: str, order: str) -> None:
+def test_messages_coexist_with_other_etcd_packages(neighbour: str, implementation: str, order: str) -> None:
     if find_spec(neighbour) is None:
         pytest.skip(f"{neighbour} is not installed")
     use_neighbour = f"import {neighbour}"
@@ -54,7 +54,7 @@ def test_messages_work_beside(neighbour: str, implementation: str, order: str) -
     assert done.returncode == 0, done.stderr
 
 
-def test_a_shared_pool_would_not_do() -> None:
+def test_default_descriptor_pool_would_conflict() -> None:
     """Shows why the separate pool is necessary: in the default one, the two packages' declarations conflict."""
     if find_spec("aetcd") is None:
         pytest.skip("aetcd is not installed")

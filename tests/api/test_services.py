@@ -7,12 +7,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from trimaran.api import messages
-from trimaran.api.services import LEVELS, RPCS, SERVICES, Rpc, level_held
+from trimaran.api.services import LEVELS, RPCS, SERVICES, Rpc, highest_level
 
 _IN_LEVELS = [path for paths in LEVELS.values() for path in paths]
 
 
-def test_range_is_described_as_the_wire_has_it() -> None:
+def test_range_descriptor_matches_the_wire_format() -> None:
     assert RPCS["/etcdserverpb.KV/Range"] == Rpc(
         path="/etcdserverpb.KV/Range",
         service="etcdserverpb.KV",
@@ -24,7 +24,7 @@ def test_range_is_described_as_the_wire_has_it() -> None:
     )
 
 
-def test_streams_are_just_these() -> None:
+def test_streaming_rpcs_are_the_expected_ones() -> None:
     """etcd rpc.proto, v3election.proto; grpc health.proto."""
     streams = {(rpc.service, rpc.name, rpc.client_streaming) for rpc in RPCS.values() if rpc.server_streaming}
     assert streams == {
@@ -61,16 +61,16 @@ def test_paths_begin_with_their_service() -> None:
         (["/etcdserverpb.KV/Range"], None),
     ],
 )
-def test_level_held_is_the_last_without_a_gap(missing: list[str], level: str | None) -> None:
+def test_highest_level_is_the_last_without_a_gap(missing: list[str], level: str | None) -> None:
     """CHANGELOG-3.1 .. 3.7: what each minor added."""
-    assert level_held(set(RPCS) - set(missing)) == level
+    assert highest_level(set(RPCS) - set(missing)) == level
 
 
 def test_health_service_counts_for_no_level() -> None:
-    assert level_held(_IN_LEVELS) == "3.7.0"
-    assert level_held([]) is None
+    assert highest_level(_IN_LEVELS) == "3.7.0"
+    assert highest_level([]) is None
 
 
 @given(st.sets(st.sampled_from(sorted(RPCS))), st.sampled_from(sorted(RPCS)))
 def test_implementing_one_more_never_lowers_the_level(implemented: set[str], more: str) -> None:
-    assert (level_held(implemented) or "") <= (level_held(implemented | {more}) or "")
+    assert (highest_level(implemented) or "") <= (highest_level(implemented | {more}) or "")

@@ -74,7 +74,7 @@ async def test_a_password_is_in_no_error_text() -> None:
     assert "hunter2" not in str(caught.value)
 
 
-async def test_what_the_body_raises_comes_out_as_it_is(end: End) -> None:
+async def test_exception_from_the_body_propagates_unchanged(end: End) -> None:
     with pytest.raises(KeyError, match="mine"):
         async with end.connect():
             raise KeyError("mine")

@@ -397,7 +397,7 @@ def test_a_put_is_held_against_the_quota(tmp_path: Path) -> None:
     run(tmp_path, body, quota_backend_bytes=1)
 
 
-def test_two_nodes_in_one_process_stay_apart(tmp_path: Path) -> None:
+def test_two_nodes_in_one_process_are_independent(tmp_path: Path) -> None:
     async def main() -> None:
         async with (
             open_node(**settings(tmp_path / "a")) as first,

@@ -163,7 +163,7 @@ def side(kind: str) -> Iterator[Side]:
             made.close()
 
 
-def told(figures: Sequence[float]) -> str:
+def summary(figures: Sequence[float]) -> str:
     return f"median {statistics.median(figures):.2f} s, worst {max(figures):.2f} s of {len(figures)}"
 
 
@@ -175,8 +175,8 @@ def elections(kinds: Sequence[str], kills: int, say: Callable[[str], None]) -> N
             for each in sides:
                 found[each.kind].append(each.kill_leader())
     for kind, pairs in found.items():
-        say(f"{kind:9} without a leader after kill -9: {told([elected for elected, _ in pairs])}")
-        say(f"{kind:9} no write by a client that retries: {told([gap for _, gap in pairs])}")
+        say(f"{kind:9} without a leader after kill -9: {summary([elected for elected, _ in pairs])}")
+        say(f"{kind:9} no write by a client that retries: {summary([gap for _, gap in pairs])}")
 
 
 class Writer:
@@ -271,7 +271,7 @@ def gaps(rounds: int, say: Callable[[str], None]) -> None:
                     found.append(writer.gap_after(fault(cluster)))
                 cluster.heal()
                 cluster.wait_leader()
-            say(f"trimaran  no write after {fault.__name__}: {told(found)}")
+            say(f"trimaran  no write after {fault.__name__}: {summary(found)}")
 
 
 def joins(kinds: Sequence[str], keys: int, rounds: int, say: Callable[[str], None]) -> None:
@@ -282,7 +282,7 @@ def joins(kinds: Sequence[str], keys: int, rounds: int, say: Callable[[str], Non
                 each.fill(keys)
                 found[kind].append(each.join(keys))
     for kind, figures in found.items():
-        say(f"{kind:9} a new member has {keys:,} keys of {VALUE_BYTES} bytes: {told(figures)}")
+        say(f"{kind:9} a new member has {keys:,} keys of {VALUE_BYTES} bytes: {summary(figures)}")
 
 
 def main() -> None:

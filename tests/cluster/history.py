@@ -25,7 +25,7 @@ from trimaran.api import messages as pb
 from trimaran_client import wire
 from trimaran_client.requests import Delete, Get, Key, Put, Txn, WatchFrom
 from trimaran_client.values import RangePage, TxnResult
-from trimaran_testing.sim.checks import judge
+from trimaran_testing.sim.checks import check_history
 from trimaran_testing.sim.history import CallOutcome, History, Recorder
 from trimaran_testing.sim.rpc import Compact, Request, Result
 
@@ -283,7 +283,7 @@ class Load:
         for name in self.cluster.names:
             assert self.ask(_LAST_LOOK, name, self.cluster.client(name), everything), f"{name} does not answer"
         history = wait_for("every watcher has seen every revision", self._level)
-        verdict = judge(history)
+        verdict = check_history(history)
         assert not verdict.violations, "\n".join(map(str, verdict.violations[:5]))
         assert not verdict.gave_up, verdict.gave_up
         check_members_forward(history)

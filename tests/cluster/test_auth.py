@@ -55,14 +55,14 @@ def turn_on(cluster: Cluster) -> None:
         assert code == 0, printed
 
 
-def test_one_sign_in_is_good_at_every_member(cluster: Cluster) -> None:
+def test_token_is_valid_at_every_member(cluster: Cluster) -> None:
     turn_on(cluster)
     for number in range(5):
         code, printed = etcdctl(endpoints(cluster), "--user=u:secret", "put", "k", str(number))
         assert code == 0, printed
 
 
-def test_a_token_of_one_member_is_taken_by_the_others(cluster: Cluster) -> None:
+def test_token_of_one_member_is_accepted_by_the_others(cluster: Cluster) -> None:
     turn_on(cluster)
     first, *rest = sorted(cluster.members)
     asked = pb.AuthenticateRequest(name="u", password="secret").SerializeToString()
@@ -76,7 +76,7 @@ def test_a_token_of_one_member_is_taken_by_the_others(cluster: Cluster) -> None:
                 channel.unary_unary("/etcdserverpb.KV/Put")(put, timeout=30, metadata=(("token", token),))
 
 
-def test_a_change_at_one_member_holds_at_all_and_outlives_a_kill(cluster: Cluster) -> None:
+def test_auth_change_reaches_all_members_and_survives_a_kill(cluster: Cluster) -> None:
     turn_on(cluster)
     first, second, third = sorted(cluster.members)
     for arguments in (("role", "revoke-permission", "r", "k"), ("role", "grant-permission", "r", "readwrite", "n")):

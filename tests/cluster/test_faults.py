@@ -81,13 +81,13 @@ def survive(cluster: Cluster, prefix: bytes, chance: Random, *nemeses: Nemesis) 
 
 
 @pytest.mark.parametrize("name", NEMESES)
-def test_nothing_that_was_promised_is_broken_by(three: Rounds, name: str) -> None:
+def test_guarantees_hold_under_fault(three: Rounds, name: str) -> None:
     """Checks every acknowledged write, every read, every watch event, and that hashes are equal."""
     with three.round() as (cluster, prefix):
         survive(cluster, prefix, Random(SEED), NEMESES[name])
 
 
-def test_nothing_that_was_promised_is_broken_by_a_mix_of_faults() -> None:
+def test_guarantees_hold_under_a_mix_of_faults() -> None:
     """Two faults in each round; the second starts while the first still lasts."""
     chance = Random(SEED)
     rounds = Rounds(MEMBERS, "--snapshot-count", "200", "--no-strict-reconfig-check")

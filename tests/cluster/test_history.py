@@ -10,7 +10,7 @@ from trimaran_client.values import RangePage
 from trimaran_testing.sim.history import Recorder
 
 
-def test_a_member_that_goes_back_is_found() -> None:
+def test_revision_regression_is_detected() -> None:
     recorder = Recorder()
     for at, (member, revision) in enumerate([(1, 5), (2, 3), (1, 5)]):
         operation = recorder.invoke(0, member, Get(b"k", serializable=True), at)

@@ -21,7 +21,7 @@ def is_learner(cluster: Cluster, name: str) -> bool:
     return next(bool(member.isLearner) for member in listed if cluster.members[name].id == member.ID)
 
 
-def test_a_learner_is_promoted_by_hand_and_only_when_it_can_be() -> None:
+def test_learner_is_promoted_manually_only_when_ready() -> None:
     with cluster_of(1, "--no-strict-reconfig-check", memory=True) as cluster:
         leader = cluster.client("m1")
         for number in range(20):
@@ -49,7 +49,7 @@ def test_a_learner_is_promoted_by_hand_and_only_when_it_can_be() -> None:
         assert client.range(b"k").kvs[0].value == b"v"
 
 
-def test_a_learner_that_asks_for_it_is_promoted_by_itself() -> None:
+def test_auto_promote_learner_is_promoted_automatically() -> None:
     with cluster_of(1, "--no-strict-reconfig-check", memory=True) as cluster:
         flags = ("--learner-mode", "auto-promote", "--learner-promote-wait", "1s")
         learner = cluster.add(through="m1", learner=True, flags=flags)
@@ -61,7 +61,7 @@ def test_a_learner_that_asks_for_it_is_promoted_by_itself() -> None:
         wait_for("it knows of that itself", lambda: cluster.client(learner.name).put(b"k", b"v"))
 
 
-def test_a_standby_takes_the_place_of_a_voter_that_is_gone() -> None:
+def test_standby_replaces_a_failed_voter() -> None:
     with cluster_of(3, "--no-strict-reconfig-check", memory=True) as cluster:
         flags = ("--learner-mode", "standby", "--learner-promote-wait", "1s")
         standby = cluster.add(through="m1", learner=True, flags=flags)

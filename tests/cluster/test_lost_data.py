@@ -65,7 +65,7 @@ def test_a_copy_of_another_members_data_is_refused(three):
     assert_refused(three, "m2")
 
 
-def test_an_outdated_copy_is_refused_for_good_once_the_leader_has_noticed():
+def test_outdated_copy_is_refused_permanently_once_the_leader_has_noticed():
     # The leader knows what a member has acknowledged only during its own term.
     with cluster_of(3, "--election-timeout", "3000") as three:
         for name in three.names:

@@ -29,7 +29,7 @@ def three() -> Iterator[Cluster]:
         yield cluster
 
 
-def test_a_member_joins_by_the_line_that_etcdctl_prints_and_all_go_on() -> None:
+def test_member_joins_with_the_flags_that_etcdctl_prints() -> None:
     with cluster_of(1, memory=True) as cluster:
         joining = cluster.describe()
         added = subprocess.run(
@@ -74,7 +74,7 @@ def test_members_come_and_go_under_load_and_the_removed_leader_stops_itself(thre
         load.judge()
 
 
-def test_a_member_that_was_removed_while_it_was_down_is_told_so_and_disturbs_nobody(three: Cluster) -> None:
+def test_member_removed_while_down_is_notified_and_does_not_disrupt_the_cluster(three: Cluster) -> None:
     gone = three.followers()[0]
     three.kill(gone)
     leader = three.wait_leader(three.up())
@@ -88,7 +88,7 @@ def test_a_member_that_was_removed_while_it_was_down_is_told_so_and_disturbs_nob
     three.client(leader).put(b"k", b"v")
 
 
-def test_a_member_whose_disk_was_wiped_must_not_come_back_but_may_join_anew(three: Cluster) -> None:
+def test_wiped_member_is_refused_but_can_join_as_a_new_member(three: Cluster) -> None:
     """A member that lost its disk must not vote with its old id."""
     chance = Random(SEED)
     with Load(three, b"load", chance) as load:
@@ -98,7 +98,7 @@ def test_a_member_whose_disk_was_wiped_must_not_come_back_but_may_join_anew(thre
         load.leave(wiped)
         three.launch(wiped)
         assert three.wait_exit(wiped) != 0
-        assert "was started before, and its data is gone" in three.members[wiped].log_text
+        assert "was started before, but its data is missing" in three.members[wiped].log_text
         through = three.wait_leader(three.up())
         three.client(through).member_remove(three.members[wiped].id)
         three.forget(wiped)
@@ -111,7 +111,7 @@ def test_a_member_whose_disk_was_wiped_must_not_come_back_but_may_join_anew(thre
 
 
 @pytest.mark.parametrize("changed", ["--initial-cluster-token", "line"])
-def test_a_member_of_another_cluster_is_refused_with_a_line_that_says_why(three: Cluster, changed: str) -> None:
+def test_member_of_another_cluster_is_refused_with_a_logged_reason(three: Cluster, changed: str) -> None:
     stranger = three.followers()[0]
     three.kill(stranger)
     three.wipe(stranger)
@@ -127,7 +127,7 @@ def test_a_member_of_another_cluster_is_refused_with_a_line_that_says_why(three:
 
     def refused() -> bool:
         said = [line["reason"] for name in three.up() for line in events(three, name, "peer_refused")]
-        return any("it is of cluster" in reason for reason in said)
+        return any("cluster ID mismatch" in reason for reason in said)
 
     wait_for("a line about the other cluster", refused)
     three.client(leader).put(b"k", b"v")
@@ -160,7 +160,7 @@ def fill(cluster: Cluster, name: str, writes: int, bytes_each: int = 256) -> int
         return max(int(answer.header.revision) for answer in answers)
 
 
-def test_a_member_far_behind_is_sent_a_snapshot_again_after_the_first_was_cut_off() -> None:
+def test_interrupted_snapshot_transfer_is_retried() -> None:
     with cluster_of(3, "--snapshot-count", "100") as cluster:
         late = cluster.followers()[0]
         cluster.kill(late)
@@ -217,7 +217,7 @@ def test_no_write_at_the_others_fails_when_the_leader_is_stopped(three: Cluster)
         assert all(each.result() > 0 for each in writing)
 
 
-def test_one_member_goes_on_alone_by_force_and_others_join_it(three: Cluster) -> None:
+def test_force_new_cluster_continues_alone_and_accepts_new_members(three: Cluster) -> None:
     revision = fill(three, "m1", 50)
     three.wait_applied(revision)
     three.kill(*three.names)

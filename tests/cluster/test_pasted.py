@@ -28,7 +28,7 @@ def pasted(members: int) -> str:
 
 
 @pytest.mark.parametrize("members", [1, 3, 5])
-def test_the_pages_cluster_runs_as_it_is_pasted(members: int, tmp_path: Path) -> None:
+def test_documented_cluster_commands_run_verbatim(members: int, tmp_path: Path) -> None:
     etcdctl = require_tool("etcdctl")
     command = tmp_path / "bin" / "trimaran"
     command.parent.mkdir()

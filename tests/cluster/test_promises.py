@@ -67,7 +67,7 @@ def elect_another(cluster: Cluster) -> None:
 
 
 def test_a_lease_that_is_renewed_outlives_elections_and_one_that_is_not_ends(three: Cluster) -> None:
-    """See etcd issues 14253 (the time starts anew with each leader) and 15247."""
+    """See etcd issues 14253 (the time restarts with each leader) and 15247."""
     client = three.client("m1")
     kept, left = client.grant(TTL_S).ID, client.grant(TTL_S).ID
     client.put(b"lease/kept", b"v", lease=kept)
@@ -148,7 +148,7 @@ class Stream:
         self._thread.join()
 
 
-def test_a_stream_that_asked_for_a_leader_ends_when_it_is_lost_and_another_does_not(three: Cluster) -> None:
+def test_only_streams_that_require_a_leader_end_when_it_is_lost(three: Cluster) -> None:
     follower = three.followers()[0]
     client = three.client(follower)
     asking, patient = Stream(client, needs_leader=True), Stream(client, needs_leader=False)
@@ -243,7 +243,7 @@ def set_clock(path: Path, offset: str) -> None:
 
 
 @pytest.mark.parametrize("monotonic", [False, True], ids=["wall", "rate"])
-def test_nothing_depends_on_clocks_that_agree(monotonic: bool) -> None:
+def test_clock_skew_has_no_effect(monotonic: bool) -> None:
     """Steps of the wall clock by years; or a monotonic clock that runs a third faster or slower than the others'."""
     library = faketime_library()
     with cluster_of(3, start=False) as cluster:
@@ -318,7 +318,7 @@ class Namespaces:
     def cut(self, name: str) -> None:
         self._ip("link", "set", f"{self.tag}o{self.names.index(name)}", "down")
 
-    def mend(self, name: str) -> None:
+    def repair(self, name: str) -> None:
         self._ip("link", "set", f"{self.tag}o{self.names.index(name)}", "up")
 
     def close(self) -> None:
@@ -331,7 +331,7 @@ class Namespaces:
     sys.platform != "linux" or not may_have_namespaces(),
     reason="network namespaces need Linux, iproute2 and root; the proxy's faults are in test_faults.py",
 )
-def test_a_leader_whose_cable_is_pulled_is_replaced_and_comes_back() -> None:
+def test_disconnected_leader_is_replaced_and_rejoins() -> None:
     """Real TCP: packets are lost without a reset, and clients of the leader lose their connection, too."""
     with cluster_of(3, start=False) as cluster:
         spaces = Namespaces(cluster.names)
@@ -347,7 +347,7 @@ def test_a_leader_whose_cable_is_pulled_is_replaced_and_comes_back() -> None:
                 spaces.cut(leader)
                 load.progress(SOME)
                 cluster.wait_leader(others(cluster, leader))
-                spaces.mend(leader)
+                spaces.repair(leader)
                 cluster.wait_leader()
                 load.progress(SOME)
                 load.judge()

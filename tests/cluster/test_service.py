@@ -1,4 +1,4 @@
-"""The documented service (docs/examples/service.py) behind a real nginx: it goes on after each kind of failure."""
+"""The documented service (docs/examples/service.py) behind a real nginx: it stays available after each kind of failure."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ class Service:
         found = self._cluster.client(self._cluster.up()[0]).range(prefix, prefix_end(prefix))
         return {kv.value: kv for kv in found.kvs}
 
-    def _registered(self, *, anew: bool) -> bool:
+    def _registered(self, *, fresh: bool) -> bool:
         """Whether every instance has registered an address and is a candidate, both with the same lease."""
         instances = self._keys(b"orders/instances/")
         leases = {kv.lease for kv in instances.values()}
@@ -109,17 +109,17 @@ class Service:
             or len(leases) != len(NAMES)
         ):
             return False
-        if anew and leases & self._leases:
+        if fresh and leases & self._leases:
             return False
         self._leases |= leases
         return True
 
-    def check(self, *, anew: bool = False) -> None:
+    def check(self, *, fresh: bool = False) -> None:
         """Check that all instances are registered, elect a leader, and see a change of the configuration.
 
-        `anew`: their leases must be new. The old ones still exist for a while after an outage or a restore.
+        `fresh`: their leases must be new. The old ones still exist for a while after an outage or a restore.
         """
-        wait_for("every instance registered, and candidate or leader", lambda: self._registered(anew=anew), 60)
+        wait_for("every instance registered, and candidate or leader", lambda: self._registered(fresh=fresh), 60)
         self._changes += 1
         value = b"%d" % self._changes
         self._cluster.client(self._cluster.wait_leader()).put(b"orders/config/port", value)
@@ -159,7 +159,7 @@ def restore(cluster: Cluster, snapshot: Path) -> None:
     cluster.start()
 
 
-def test_a_service_goes_on_after_whatever_happens(tmp_path: Path) -> None:
+def test_service_stays_available_after_each_fault(tmp_path: Path) -> None:
     snapshot = tmp_path / "backup.db"
     with cluster_of(3) as cluster:
         cluster.wait_leader()
@@ -185,9 +185,9 @@ def test_a_service_goes_on_after_whatever_happens(tmp_path: Path) -> None:
                 cluster.kill(*cluster.names)
                 time.sleep(OUTAGE_S)  # the test needs an outage of this length
                 cluster.heal()
-                service.check(anew=True)
+                service.check(fresh=True)
 
                 restore(cluster, snapshot)
-                service.check(anew=True)
+                service.check(fresh=True)
         finally:
             nginx.stop()

@@ -65,7 +65,7 @@ def test_a_plugin_is_loaded_by_name_and_only_that_one(install: Any) -> None:
     assert Plugins().storage("mine") is mine
 
 
-def test_two_plugins_of_one_kind_each_answer_for_themselves(install: Any) -> None:
+def test_two_plugins_of_one_kind_are_independent(install: Any) -> None:
     first, second = declaration("first"), declaration("second")
     install(("first", plugin_module("first_plugin", first)), ("second", plugin_module("second_plugin", second)))
     plugins = Plugins()
@@ -87,13 +87,13 @@ def test_a_declaration_may_be_passed_in_place_of_a_name() -> None:
     assert Plugins().storage(mine) is mine
 
 
-def test_a_missing_plugin_is_told_with_what_is_installed(install: Any) -> None:
+def test_missing_plugin_error_lists_the_installed_ones(install: Any) -> None:
     install(("b", "x"), ("a", "x"))
     with pytest.raises(PluginError, match=r"no storage plugin is called 'mine'; installed: a, b\."):
         Plugins().storage("mine")
 
 
-def test_an_ambiguous_plugin_is_told(install: Any) -> None:
+def test_ambiguous_plugin_is_reported(install: Any) -> None:
     install(("mine", "x"), ("mine", "y"))
     with pytest.raises(PluginError, match="uninstall all but one"):
         Plugins().storage("mine")
@@ -107,7 +107,7 @@ def test_a_plugin_whose_import_fails_names_the_extra(install: Any) -> None:
         Plugins().storage("mine")
 
 
-def test_a_plugin_of_another_version_of_the_seam_is_refused(install: Any) -> None:
+def test_plugin_for_another_interface_version_is_refused(install: Any) -> None:
     install(("mine", plugin_module("old_plugin", declaration(api_version=STORAGE_API_VERSION + 1))))
     with pytest.raises(PluginError, match="is for version"):
         Plugins().storage("mine")

@@ -44,7 +44,7 @@ class PlainCall:
         self.status = (0, "")
 
     def send(self, message: bytes) -> bool:
-        assert self.status is None, f"{self.path} went on after its end"
+        assert self.status is None, f"{self.path} sent a message after its end"
         self.sent.append(message)
         return len(self.sent) < self.room
 

@@ -54,7 +54,7 @@ def put(guarded: Guarded, key: bytes, user: str = "", **metadata: str) -> tuple[
 # Signing in.
 
 
-def test_a_password_gives_a_token_that_says_who_one_is(guarded: Guarded) -> None:
+def test_password_yields_a_token_that_identifies_the_user(guarded: Guarded) -> None:
     token = sign_in(guarded, "writer", "writer").answer.token
     for metadata in ({"token": token}, {"authorization": token}, {"authorization": f"Bearer {token}"}):
         assert put(guarded, b"k1", **metadata) == (0, "")
@@ -67,13 +67,13 @@ def test_a_wrong_password_and_an_unknown_user_are_refused_alike_after_the_same_w
     assert guarded.port.verified == [b"retirw", None], "the port does as much work without a hash as with any"
 
 
-def test_a_user_without_a_password_is_told_so(guarded: Guarded) -> None:
+def test_sign_in_of_a_passwordless_user_is_refused(guarded: Guarded) -> None:
     options = pb.UserAddOptions(no_password=True)
     guarded.ask("UserAdd", pb.AuthUserAddRequest(name="cert", options=options), "root")
     assert sign_in(guarded, "cert", "").status == status(errors.NoPasswordUser)
 
 
-def test_a_user_without_a_password_here_may_have_one_elsewhere(guarded: Guarded) -> None:
+def test_passwordless_user_can_use_an_external_password(guarded: Guarded) -> None:
     guarded.port.passwords_elsewhere = True
     options = pb.UserAddOptions(no_password=True)
     guarded.ask("UserAdd", pb.AuthUserAddRequest(name="ann", options=options), "root")
@@ -85,13 +85,13 @@ def test_a_user_without_a_password_here_may_have_one_elsewhere(guarded: Guarded)
         assert sign_in(guarded, name, name.upper()).status == status(errors.AuthFailed), name
 
 
-def test_a_user_whose_hash_was_taken_away_has_no_password_elsewhere(guarded: Guarded) -> None:
+def test_user_whose_hash_was_removed_cannot_use_an_external_password(guarded: Guarded) -> None:
     guarded.port.passwords_elsewhere = True
     guarded.ask("UserChangePassword", pb.AuthUserChangePasswordRequest(name="writer"), "root")
     assert sign_in(guarded, "writer", "WRITER").status == status(errors.AuthFailed)
 
 
-def test_signing_in_while_auth_is_off_is_refused_in_etcds_words() -> None:
+def test_sign_in_with_auth_disabled_returns_etcds_error() -> None:
     assert sign_in(Guarded(), "root", "root").status == status(errors.AuthNotEnabled)
 
 
@@ -104,7 +104,7 @@ def test_a_password_that_changes_while_it_is_checked_is_checked_again(guarded: G
     assert guarded.port.verified == [b"retirw", b"wen"]
 
 
-def test_a_change_of_something_else_meanwhile_costs_no_second_check(guarded: Guarded) -> None:
+def test_unrelated_auth_change_does_not_repeat_the_password_check(guarded: Guarded) -> None:
     guarded.port.slow = True
     call = sign_in(guarded, "writer", "writer")
     guarded.ask("RoleAdd", pb.AuthRoleAddRequest(name="other"), "root")
@@ -130,7 +130,7 @@ def test_a_password_is_never_in_the_log(guarded: Guarded) -> None:
     assert not any(b"hunter" in data for data in logged)
 
 
-def test_a_hash_from_elsewhere_is_kept_as_it_is(guarded: Guarded) -> None:
+def test_imported_hash_is_stored_unchanged(guarded: Guarded) -> None:
     """The fake auth port stores "password" as `drowssap`."""
     guarded.ask("UserAdd", pb.AuthUserAddRequest(name="moved", hashedPassword="ZHJvd3NzYXA="), "root")
     assert sign_in(guarded, "moved", "password").status == (0, "")
@@ -154,7 +154,7 @@ def test_turning_auth_off_voids_all_tokens(guarded: Guarded) -> None:
     assert put(guarded, b"k1", token=token) == status(errors.InvalidAuthToken)
 
 
-def test_a_token_that_cannot_be_taken_back_is_voided_by_any_change() -> None:
+def test_irrevocable_token_is_invalidated_by_any_auth_change() -> None:
     guarded = Guarded(survive=False)
     guarded.enable()
     root, writer = (sign_in(guarded, name, name).answer.token for name in ("root", "writer"))
@@ -167,14 +167,14 @@ def test_a_token_that_cannot_be_taken_back_is_voided_by_any_change() -> None:
     assert put(guarded, b"k1", token=sign_in(guarded, "writer", "writer").answer.token) == (0, "")
 
 
-def test_a_token_without_a_user_and_a_user_of_endless_name_are_no_one(guarded: Guarded) -> None:
+def test_empty_and_overlong_user_names_are_refused(guarded: Guarded) -> None:
     guarded.port.given["x"] = ("", 2**64 - 1)
     assert put(guarded, b"k1", token="x") == status(errors.InvalidAuthToken)
     guarded.port.given["y"] = ("n" * 70_000, 1)
     assert put(guarded, b"k1", token="y") == status(errors.PermissionDenied)
 
 
-def test_a_certificate_says_who_one_is_where_no_token_does(guarded: Guarded) -> None:
+def test_certificate_identifies_a_caller_without_a_token(guarded: Guarded) -> None:
     guarded.port.certificates["client-7"] = "writer"
     call = PlainCall(KV + "Put", {}, common_name="client-7")
     guarded.plain.methods[call.path].start(call, pb.PutRequest(key=b"k1").SerializeToString())
@@ -206,7 +206,7 @@ def test_a_write_ordered_after_the_change_that_forbids_it_is_refused(guarded: Gu
     assert put(guarded, b"k1", "writer") == status(errors.PermissionDenied)
 
 
-def test_a_long_read_is_not_answered_after_a_change(guarded: Guarded) -> None:
+def test_long_read_fails_after_an_auth_change(guarded: Guarded) -> None:
     for n in range(3_000):
         guarded.plain.start(KV + "Put", pb.PutRequest(key=b"k%05d" % n), guarded.metadata("writer"))
     guarded.plain.settle()
@@ -237,7 +237,7 @@ def last(call: PlainCall) -> Any:
     return call.messages[-1]
 
 
-def test_a_watch_takes_permission_for_its_whole_range(guarded: Guarded) -> None:
+def test_watch_needs_permission_for_its_whole_range(guarded: Guarded) -> None:
     assert not last(watch(guarded, "reader", b"k", b"l")).canceled
     for key, end in ((b"k", b"m"), (b"a", b"l"), (b"", b"\0"), (b"k", b"\0"), (b"x", b"")):
         refused = last(watch(guarded, "reader", key, end))
@@ -270,7 +270,7 @@ def test_a_watch_ends_with_its_permission_before_any_later_event(guarded: Guarde
     assert guarded.plain.member.hub.counts == (0, 0, 0)
 
 
-def test_other_watches_of_the_stream_and_of_others_go_on(guarded: Guarded) -> None:
+def test_other_watches_continue_when_one_loses_permission(guarded: Guarded) -> None:
     narrow = pb.Permission(permType=pb.Permission.READ, key=b"n")
     guarded.ask("RoleAdd", pb.AuthRoleAddRequest(name="narrow"), "root")
     guarded.ask("RoleGrantPermission", pb.AuthRoleGrantPermissionRequest(name="narrow", perm=narrow), "root")
@@ -289,7 +289,7 @@ def test_other_watches_of_the_stream_and_of_others_go_on(guarded: Guarded) -> No
     assert seen(both) == [b"k1"]
 
 
-def test_a_watch_that_is_behind_or_held_sees_nothing_of_what_it_may_not_read_any_more(guarded: Guarded) -> None:
+def test_lagging_or_paused_watch_gets_no_events_after_losing_permission(guarded: Guarded) -> None:
     call, handler = guarded.stream(WATCH, "reader")
     call.room = 1
     create = pb.WatchCreateRequest(key=b"k", range_end=b"l", start_revision=1)
@@ -310,7 +310,7 @@ def test_a_watch_ends_with_its_user(guarded: Guarded) -> None:
     assert last(call).cancel_reason == errors.PermissionDenied().go_text
 
 
-def test_a_watch_from_before_auth_was_on_goes_on_where_its_client_is_known() -> None:
+def test_watch_of_an_identified_client_survives_enabling_auth() -> None:
     guarded = Guarded()
     anonymous, known = watch(guarded, "", b"k1"), PlainCall(WATCH, {}, common_name="client-7")
     handler = guarded.plain.methods[WATCH].start(known)
@@ -325,7 +325,7 @@ def test_a_watch_from_before_auth_was_on_goes_on_where_its_client_is_known() -> 
 # Calls that need no permission, and calls that run with their caller's permissions.
 
 
-def test_leases_run_out_while_auth_is_on(guarded: Guarded) -> None:
+def test_leases_expire_while_auth_is_enabled(guarded: Guarded) -> None:
     plain = guarded.plain
     guarded.call(LEASE + "LeaseGrant", pb.LeaseGrantRequest(ID=9, TTL=2), "writer").answer  # noqa: B018
     guarded.call(KV + "Put", pb.PutRequest(key=b"k1", lease=9), "writer").answer  # noqa: B018
@@ -337,7 +337,7 @@ class OwnCall(PlainCall, InProcess):
     """A call by the program that embeds the member."""
 
 
-def test_whoever_embeds_the_member_is_root(guarded: Guarded) -> None:
+def test_embedded_calls_have_root_permissions(guarded: Guarded) -> None:
     for path, request in ((KV + "Put", pb.PutRequest(key=b"x")), (AUTH + "UserList", pb.AuthUserListRequest())):
         call = OwnCall(path)
         guarded.plain.methods[path].start(call, request.SerializeToString())
@@ -367,7 +367,7 @@ def test_a_waiter_who_may_no_longer_read_the_queue_leaves_it(guarded: Guarded) -
     assert left.count == 0
 
 
-def test_an_observer_is_told_nothing_it_may_no_longer_read(guarded: Guarded) -> None:
+def test_observer_gets_no_updates_after_losing_permission(guarded: Guarded) -> None:
     observe = guarded.plain.start(
         "/v3electionpb.Election/Observe", pb.LeaderRequest(name=b"k"), guarded.metadata("reader")
     )
@@ -382,7 +382,7 @@ def test_an_observer_is_told_nothing_it_may_no_longer_read(guarded: Guarded) -> 
 # Guessing passwords.
 
 
-def test_a_user_who_fails_often_waits_longer_and_longer_and_not_for_ever() -> None:
+def test_repeated_failures_increase_the_delay_up_to_a_limit() -> None:
     attempts, now = Attempts(), 0.0
     waits = []
     for _ in range(FREE_FAILURES + 20):
@@ -399,14 +399,14 @@ def test_a_user_who_fails_often_waits_longer_and_longer_and_not_for_ever() -> No
     assert attempts.wait_s("u", "10.0.0.1:1", now + 10_000) == 0
 
 
-def test_tries_at_once_wait_one_after_the_other() -> None:
+def test_concurrent_attempts_are_delayed_in_sequence() -> None:
     attempts = Attempts()
     for _ in range(FREE_FAILURES + 1):
         attempts.failed("u", "p", 0.0)
     assert [round(attempts.wait_s("u", "p", 0.0), 3) for _ in range(3)] == [0.2, 0.4, 0.6]
 
 
-def test_however_many_try_nobody_waits_for_longer_than_the_longest_wait(guarded: Guarded) -> None:
+def test_delay_is_bounded_for_any_number_of_attempts(guarded: Guarded) -> None:
     """A user under attack, or all users behind one proxy, must wait but can sign in; further calls are refused."""
     for _ in range(FREE_FAILURES + 20):
         sign_in(guarded, "writer", "wrong")
@@ -420,7 +420,7 @@ def test_however_many_try_nobody_waits_for_longer_than_the_longest_wait(guarded:
     assert sign_in(guarded, "writer", "writer", "10.2.2.2:1").status == (0, "")
 
 
-def test_a_right_password_clears_the_user_and_not_the_peer() -> None:
+def test_correct_password_resets_the_user_but_not_the_address() -> None:
     attempts = Attempts()
     for _ in range(FREE_FAILURES):
         attempts.failed("u", "p", 0.0)
@@ -429,7 +429,7 @@ def test_a_right_password_clears_the_user_and_not_the_peer() -> None:
     assert attempts.wait_s("other", "p:2", 0.0) > 0
 
 
-def test_many_failures_are_logged_once_and_without_what_may_be_a_password(guarded: Guarded) -> None:
+def test_repeated_failures_are_logged_once_without_secrets(guarded: Guarded) -> None:
     logged: list[tuple[str, object, object]] = []
     guarded.plain.member.host.warn = lambda event, **shown: logged.append((event, shown["user"], shown["client"]))
     for name, peer in (("writer", "10.0.0.1:1"), ("secret", "10.0.0.2:2")):
@@ -439,7 +439,7 @@ def test_many_failures_are_logged_once_and_without_what_may_be_a_password(guarde
     assert logged == [("sign_ins_delayed", "writer", "10.0.0.1:1"), ("sign_ins_delayed", "unknown", "10.0.0.2:2")]
 
 
-def test_who_has_signed_in_at_an_address_does_not_wait_for_others_there(guarded: Guarded) -> None:
+def test_known_user_is_not_delayed_by_others_at_the_same_address(guarded: Guarded) -> None:
     """Their host or proxy may have a program with an old password."""
     assert sign_in(guarded, "writer", "writer", "10.0.0.1:1").status == (0, "")
     for _ in range(FREE_FAILURES + 20):
@@ -451,7 +451,7 @@ def test_who_has_signed_in_at_an_address_does_not_wait_for_others_there(guarded:
     assert sign_in(guarded, "writer", "writer", "10.0.0.1:4").status == (0, "")
 
 
-def test_what_is_remembered_of_failures_is_bounded() -> None:
+def test_failure_records_are_bounded() -> None:
     attempts = Attempts()
     for n in range(REMEMBERED_MAX + 100):
         attempts.failed(f"u{n}", f"10.0.{n}:1", 0.0)
@@ -459,7 +459,7 @@ def test_what_is_remembered_of_failures_is_bounded() -> None:
     assert len(attempts._users) == len(attempts._peers) == len(attempts._at_home) == REMEMBERED_MAX
 
 
-def test_a_sign_in_that_has_to_wait_is_not_even_looked_at_before(guarded: Guarded) -> None:
+def test_delayed_sign_in_is_not_checked_early(guarded: Guarded) -> None:
     for _ in range(FREE_FAILURES):
         assert sign_in(guarded, "writer", "wrong").status == status(errors.AuthFailed)
     looked_at = len(guarded.port.verified)

@@ -73,7 +73,7 @@ def status(error: type[errors.ApiError]) -> tuple[int, str]:
     return int(error.code), error.text
 
 
-def test_what_was_granted_anywhere_counts_at_a_member_that_has_not_heard_of_it() -> None:
+def test_grant_applies_at_a_member_that_lags() -> None:
     """The member does not refuse because of old permissions: it catches up first."""
     guarded = GuardedCluster()
     cluster = guarded.cluster
@@ -93,7 +93,7 @@ def test_what_was_granted_anywhere_counts_at_a_member_that_has_not_heard_of_it()
     assert again.status == (0, "")
 
 
-def test_a_write_forwarded_by_a_member_that_is_behind_is_judged_by_the_log() -> None:
+def test_write_forwarded_by_a_lagging_member_is_authorized_at_apply() -> None:
     guarded = GuardedCluster()
     cluster = guarded.cluster
     behind = cluster.followers[0]
@@ -107,14 +107,14 @@ def test_a_write_forwarded_by_a_member_that_is_behind_is_judged_by_the_log() -> 
     assert cluster.leader.member.store.get(b"k1") is None
 
 
-def test_tokens_die_at_every_member_with_a_password_change() -> None:
+def test_password_change_invalidates_tokens_at_every_member() -> None:
     guarded = GuardedCluster()
     guarded.ask("UserChangePassword", pb.AuthUserChangePasswordRequest(name="u", password="new"))
     guarded.cluster.run(1.0)
     assert all(port.given.keys() == {"root"} for port in guarded.ports.values())
 
 
-def test_a_snapshot_that_takes_the_place_of_the_state_voids_tokens_and_ends_watches() -> None:
+def test_snapshot_install_invalidates_tokens_and_ends_watches() -> None:
     guarded = GuardedCluster(MemberConfig(snapshot_count=10))
     cluster = guarded.cluster
     behind = cluster.followers[0]
@@ -146,7 +146,7 @@ def local_tokens() -> GuardedCluster:
     return guarded
 
 
-def test_a_token_that_one_member_gave_is_good_at_all_of_them_at_once() -> None:
+def test_new_token_is_immediately_valid_at_all_members() -> None:
     guarded = local_tokens()
     cluster = guarded.cluster
     for peer in cluster.peers.values():
@@ -155,7 +155,7 @@ def test_a_token_that_one_member_gave_is_good_at_all_of_them_at_once() -> None:
         assert all(call.answer.token in port.given for port in guarded.ports.values())
 
 
-def test_a_member_that_does_not_answer_keeps_nobody_from_signing_in() -> None:
+def test_unresponsive_member_does_not_block_sign_in() -> None:
     guarded = local_tokens()
     cluster = guarded.cluster
     cut_off(cluster, cluster.followers[0])
@@ -168,7 +168,7 @@ def test_a_member_that_does_not_answer_keeps_nobody_from_signing_in() -> None:
     "name",
     ["UserChangePassword", "UserDelete", "AuthDisable"],
 )
-def test_a_token_is_not_taken_in_by_a_member_that_knows_it_to_be_void(name: str) -> None:
+def test_member_does_not_adopt_an_invalidated_token(name: str) -> None:
     """The token comes from a member that did not know of the change yet."""
     guarded = local_tokens()
     cluster = guarded.cluster
@@ -176,7 +176,7 @@ def test_a_token_is_not_taken_in_by_a_member_that_knows_it_to_be_void(name: str)
     late: list[PeerRpc] = []
 
     def lost(_sender: int, _to: int, message: Any) -> bool:
-        if isinstance(message, PeerRpc) and message.method is PeerMethod.TOKEN_GIVEN and not message.answers:
+        if isinstance(message, PeerRpc) and message.method is PeerMethod.TOKEN_GIVEN and not message.is_response:
             late.append(message)
             return True
         return False

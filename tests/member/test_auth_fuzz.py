@@ -8,9 +8,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.fuzz.targets import CODES
+from tests.member.access_table import TABLE
 from tests.member.auth_fakes import Guarded
 from tests.member.plain import PlainCall
-from tests.member.test_auth_table import TABLE
 from trimaran.api.services import RPCS
 
 BODIES = [(path, request.SerializeToString()) for path, request, _ in TABLE]
@@ -37,7 +37,7 @@ def bodies(draw: Any) -> tuple[str, bytes]:
 
 @given(st.lists(st.tuples(bodies(), TOKENS, st.sampled_from(["token", "authorization"])), min_size=1, max_size=8))
 @settings(max_examples=150, deadline=None)
-def test_strangers_change_nothing_whatever_they_send(
+def test_unauthenticated_requests_change_nothing(
     requests: list[tuple[tuple[str, bytes], str | None, str]],
 ) -> None:
     guarded = Guarded()

@@ -55,7 +55,7 @@ def renew(cluster: PlainCluster, peer: PlainPeer, lease: int) -> int:
     return int(call.messages[0].TTL)
 
 
-def test_any_member_takes_a_write_and_all_of_them_read_it(cluster: PlainCluster) -> None:
+def test_any_member_accepts_a_write_and_all_read_it(cluster: PlainCluster) -> None:
     for n, peer in enumerate(cluster.peers.values()):
         assert cluster.call(peer, PUT, PutRequest(key=b"k", value=b"%d" % n)).header.revision == 2 + n
         for reader in cluster.peers.values():
@@ -63,7 +63,7 @@ def test_any_member_takes_a_write_and_all_of_them_read_it(cluster: PlainCluster)
             assert kv.value == b"%d" % n
 
 
-def test_a_write_of_a_followers_is_applied_once_however_often_leaders_change(cluster: PlainCluster) -> None:
+def test_forwarded_write_is_applied_once_across_leader_changes(cluster: PlainCluster) -> None:
     follower = cluster.followers[0]
     calls = []
     for _ in range(5):
@@ -155,7 +155,7 @@ def test_no_renewal_succeeds_once_a_revocation_was_acknowledged(cluster: PlainCl
     assert call.status[0] != 0
 
 
-def test_a_lease_outlives_its_leader_and_runs_out_by_its_time(cluster: PlainCluster) -> None:
+def test_lease_survives_a_leader_change_and_expires_on_time(cluster: PlainCluster) -> None:
     """etcd issue 14253: repeated elections must not renew a lease to its full TTL each time."""
     lease = cluster.call(cluster.leader, GRANT, LeaseGrantRequest(TTL=20)).ID
     cluster.call(cluster.leader, PUT, PutRequest(key=b"k", lease=lease))
@@ -187,7 +187,7 @@ def test_streams_that_asked_for_a_leader_end_when_it_is_lost(cluster: PlainClust
     assert patient.status is None
 
 
-def test_a_request_that_a_lost_leader_left_open_says_so(cluster: PlainCluster) -> None:
+def test_pending_request_reports_the_lost_leader(cluster: PlainCluster) -> None:
     leader, (first, second) = cluster.leader, cluster.followers
     cluster.lost = lambda *_: True
     call = first.start(PUT, PutRequest(key=b"k"))
@@ -234,14 +234,14 @@ def test_a_member_far_behind_is_sent_the_state_and_its_watchers_miss_nothing() -
     assert len(hashes) == 1
 
 
-def test_a_question_whose_answer_is_lost_ends_by_its_time(cluster: PlainCluster) -> None:
+def test_peer_rpc_with_a_lost_response_times_out(cluster: PlainCluster) -> None:
     lease = cluster.call(cluster.leader, GRANT, LeaseGrantRequest(TTL=600)).ID
-    cluster.lost = lambda _sender, _to, message: isinstance(message, PeerRpc) and message.answers
+    cluster.lost = lambda _sender, _to, message: isinstance(message, PeerRpc) and message.is_response
     told = cluster.fails(cluster.followers[0], TIME_TO_LIVE, LeaseTimeToLiveRequest(ID=lease))
     assert told == (int(errors.Timeout.code), errors.Timeout.text)
 
 
-def test_what_is_to_be_forwarded_waits_until_the_leader_can_be_reached(cluster: PlainCluster) -> None:
+def test_forwarded_requests_wait_until_the_leader_is_reachable(cluster: PlainCluster) -> None:
     """A member that has just started receives the leader's messages before its own link to the leader is up."""
     follower, leader = cluster.followers[0], cluster.leader
     follower.member.link_down(leader.id)
@@ -259,7 +259,7 @@ def test_what_is_to_be_forwarded_waits_until_the_leader_can_be_reached(cluster: 
     assert isinstance(renewal[0], bytes)
 
 
-def test_an_answer_to_a_member_that_cannot_be_reached_now_is_sent_when_it_can(cluster: PlainCluster) -> None:
+def test_response_is_sent_when_the_member_is_reachable_again(cluster: PlainCluster) -> None:
     follower, leader = cluster.followers[0], cluster.leader
     leader.member.link_down(follower.id)
     answers = ask(follower, leader.id)
@@ -270,7 +270,7 @@ def test_an_answer_to_a_member_that_cannot_be_reached_now_is_sent_when_it_can(cl
     assert isinstance(answers[0], bytes)
 
 
-def test_a_letter_is_not_held_for_longer_than_anybody_waits_for_it(cluster: PlainCluster) -> None:
+def test_queued_peer_rpc_is_dropped_after_its_deadline(cluster: PlainCluster) -> None:
     follower, leader = cluster.followers[0], cluster.leader
     follower.member.link_down(leader.id)
     answers = ask(follower, leader.id)
@@ -282,13 +282,13 @@ def test_a_letter_is_not_held_for_longer_than_anybody_waits_for_it(cluster: Plai
     assert not [each for each in cluster.carried[heard:] if isinstance(each, PeerRpc)]
 
 
-def test_an_answer_from_somebody_else_is_not_taken(cluster: PlainCluster) -> None:
+def test_response_from_another_member_is_ignored(cluster: PlainCluster) -> None:
     asker, other = cluster.followers
     answers: list[object] = []
     cluster.lost = lambda _sender, _to, message: isinstance(message, PeerRpc)
     asker.member.peer_rpcs.call_leader(PeerMethod.LEASE_RENEW, b"", answers.append)
     (rpc,) = asker.member.take_rpcs()
-    forged = rpc._replace(to=asker.id, sender=other.id, answers=True, body=b"forged")
+    forged = rpc._replace(to=asker.id, sender=other.id, is_response=True, body=b"forged")
     asker.member.receive_rpc(forged)
     assert not answers
     asker.member.receive_rpc(forged._replace(sender=cluster.leader.id, body=b"right"))
@@ -296,7 +296,7 @@ def test_an_answer_from_somebody_else_is_not_taken(cluster: PlainCluster) -> Non
     assert answers == [b"right"]
 
 
-def test_a_log_of_many_bytes_is_cut_and_followers_keep_what_they_may_still_need(
+def test_large_log_is_truncated_but_keeps_entries_for_followers(
     cluster: PlainCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(replication, "LOG_BYTES_MAX", 10_000)
@@ -319,7 +319,7 @@ def test_a_log_of_many_bytes_is_cut_and_followers_keep_what_they_may_still_need(
     assert cluster.leader.member.replication.truncation_due(cluster.leader.member.machine) is None
 
 
-def test_reads_that_wait_are_bounded(cluster: PlainCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pending_reads_are_bounded(cluster: PlainCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reads, "READS_MAX", 3)
     cluster.lost = lambda *_: True
     calls = [cluster.followers[0].start(RANGE, RangeRequest(key=b"k")) for _ in range(5)]
@@ -330,7 +330,7 @@ def test_reads_that_wait_are_bounded(cluster: PlainCluster, monkeypatch: pytest.
     assert sum(call.status == (0, "") for call in calls) == 3
 
 
-def test_questions_that_wait_are_bounded(cluster: PlainCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pending_peer_rpcs_are_bounded(cluster: PlainCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(peer_rpcs, "CALLS_MAX", 2)
     cluster.lost = lambda *_: True
     calls = [cluster.followers[0].start(TIME_TO_LIVE, LeaseTimeToLiveRequest(ID=7)) for _ in range(3)]

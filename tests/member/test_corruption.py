@@ -8,7 +8,7 @@ from tests.member.plain_cluster import PlainCluster, PlainPeer
 from trimaran.api import errors
 from trimaran.api.messages import AlarmRequest, AlarmType, CompactionRequest, PutRequest
 from trimaran.member.config import MemberConfig
-from trimaran.member.corruption import UNREACHABLE_S, Comparison, judge
+from trimaran.member.corruption import UNREACHABLE_S, Comparison, dissenters
 from trimaran.member.peer_rpc import PeerRpc
 from trimaran.member.steps import Steps, run
 from trimaran.mvcc.revision import Revision
@@ -34,9 +34,11 @@ def hashed(value: int, compacted: int = -1) -> KeyValueHash:
         ({1: hashed(5)}, ()),
     ],
 )
-def test_who_differs_from_the_majority_is_named(hashes: dict[int, KeyValueHash], corrupt: tuple[int, ...]) -> None:
+def test_members_that_differ_from_the_majority_are_reported(
+    hashes: dict[int, KeyValueHash], corrupt: tuple[int, ...]
+) -> None:
     """Without a majority the asking member counts as right; only hashes of the same compaction revision count."""
-    assert judge(hashes, own=1) == corrupt
+    assert dissenters(hashes, own=1) == corrupt
 
 
 def compare(cluster: PlainCluster, peer: PlainPeer, within_s: float = 10.0) -> Comparison:
@@ -86,7 +88,7 @@ def test_members_that_agree_raise_nothing() -> None:
     assert not cluster.call(cluster.leader, ALARM, AlarmRequest()).alarms
 
 
-def test_a_member_that_does_not_answer_is_said_to_be_silent_and_not_corrupt() -> None:
+def test_unresponsive_member_is_reported_as_silent_not_corrupt() -> None:
     cluster = filled()
     silent = cluster.followers[0].id
     cluster.lost = lambda sender, _to, message: sender == silent and isinstance(message, PeerRpc)
@@ -94,7 +96,7 @@ def test_a_member_that_does_not_answer_is_said_to_be_silent_and_not_corrupt() ->
     assert (comparison.corrupt, comparison.silent) == ((), (silent,))
 
 
-def test_a_member_that_cannot_be_reached_is_not_waited_for_as_long_as_one_that_can() -> None:
+def test_unreachable_member_has_a_shorter_timeout() -> None:
     """A starting member compares its data before it serves clients, also while another member is down."""
     cluster = filled()
     gone = cluster.followers[0]
@@ -103,7 +105,7 @@ def test_a_member_that_cannot_be_reached_is_not_waited_for_as_long_as_one_that_c
     assert (comparison.corrupt, comparison.silent) == ((), (gone.id,))
 
 
-def test_the_leader_looks_by_itself() -> None:
+def test_leader_compares_hashes_periodically() -> None:
     """The check is on by default: etcd 3.5 lost data because differences between members were not detected."""
     assert MemberConfig().corrupt_check_s > 0
     cluster = PlainCluster(config=MemberConfig(corrupt_check_s=20.0))

@@ -68,7 +68,7 @@ def test_calls_that_require_a_leader_continue_through_a_handover(cluster):
     assert lookup.answer.grantedTTL == 30
 
 
-def test_without_a_quorum_a_call_that_requires_a_leader_is_refused_at_once(cluster):
+def test_without_a_quorum_a_call_that_requires_a_leader_is_refused_immediately(cluster):
     alone = cluster.followers[0]
     for peer in [peer for peer in cluster.alive if peer is not alone]:
         cluster.stop(peer)
@@ -79,7 +79,7 @@ def test_without_a_quorum_a_call_that_requires_a_leader_is_refused_at_once(clust
 
 @pytest.mark.parametrize("answers", [False, True], ids=["request", "response"])
 def test_a_renewal_is_repeated_if_a_message_is_lost(cluster, answers):
-    cluster.lost = lambda _sender, _to, message: isinstance(message, PeerRpc) and message.answers == answers
+    cluster.lost = lambda _sender, _to, message: isinstance(message, PeerRpc) and message.is_response == answers
     call = renew(cluster.followers[0])
     cluster.run(0.2)
     assert not call.sent

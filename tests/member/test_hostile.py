@@ -1,4 +1,4 @@
-"""Whatever bytes a client sends, a method ends the call or waits; it raises no exception, and the member goes on."""
+"""Whatever bytes a client sends, a method ends the call or waits; it raises no exception, and the member keeps running."""
 
 from __future__ import annotations
 

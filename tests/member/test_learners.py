@@ -41,7 +41,7 @@ def is_learner(cluster: PlainCluster, peer: PlainPeer) -> bool:
     return next(bool(member.isLearner) for member in listed.members if peer.id == member.ID)
 
 
-def test_a_policy_is_told_in_the_list_of_members() -> None:
+def test_member_list_includes_the_learner_policy() -> None:
     cluster, learner = with_learner(LearnerPolicy(LearnerMode.STANDBY, 10, 5_000))
     listed = cluster.call(cluster.followers[0], LIST, MemberListRequest(linearizable=True))
     policy = next(member.learnerPolicy for member in listed.members if learner.id == member.ID)
@@ -49,7 +49,7 @@ def test_a_policy_is_told_in_the_list_of_members() -> None:
     assert not any(member.HasField("learnerPolicy") for member in listed.members if learner.id != member.ID)
 
 
-def test_a_learner_is_promoted_by_itself_once_it_has_kept_up_for_its_time() -> None:
+def test_learner_is_promoted_automatically_after_keeping_up() -> None:
     cluster, learner = with_learner(LearnerPolicy(LearnerMode.AUTO_PROMOTE, 5, 10_000))
     cluster.run(6.0)
     assert is_learner(cluster, learner), "not before its time"
@@ -65,7 +65,7 @@ def test_a_learner_is_promoted_whenever_the_leader_was_elected(seed: int) -> Non
     assert not is_learner(cluster, learner)
 
 
-def test_a_learner_that_falls_behind_begins_its_time_anew() -> None:
+def test_promotion_delay_restarts_when_the_learner_falls_behind() -> None:
     cluster, learner = with_learner(LearnerPolicy(LearnerMode.AUTO_PROMOTE, 5, 10_000))
     cluster.run(6.0)
     cluster.lost = lambda _sender, to, message: to == learner.id and isinstance(message, Message)
@@ -79,7 +79,7 @@ def test_a_learner_that_falls_behind_begins_its_time_anew() -> None:
     assert not is_learner(cluster, learner)
 
 
-def test_a_standby_takes_part_once_a_voter_is_gone_for_its_time() -> None:
+def test_standby_is_promoted_after_a_voter_times_out() -> None:
     cluster, learner = with_learner(LearnerPolicy(LearnerMode.STANDBY, 5, 10_000))
     cluster.run(30.0)
     assert is_learner(cluster, learner), "everybody is there"
@@ -91,7 +91,7 @@ def test_a_standby_takes_part_once_a_voter_is_gone_for_its_time() -> None:
     cluster.call(learner, PUT, PutRequest(key=b"k"))
 
 
-def test_a_leader_does_not_take_its_own_pause_for_the_silence_of_a_voter() -> None:
+def test_leader_does_not_mistake_its_own_pause_for_a_silent_voter() -> None:
     cluster, learner = with_learner(LearnerPolicy(LearnerMode.STANDBY, 5, 10_000))
     cluster.run(5.0)
     cluster.now += 60.0
@@ -112,7 +112,7 @@ def test_a_leader_that_is_cut_off_promotes_nobody() -> None:
 def test_a_read_only_learner_reads_what_was_acknowledged_and_writes_nothing() -> None:
     cluster, learner = with_learner(LearnerPolicy(LearnerMode.READ_ONLY))
     cluster.run(30.0)
-    assert is_learner(cluster, learner), "it is never promoted by itself"
+    assert is_learner(cluster, learner), "it is never promoted automatically"
     watch, stream = learner.stream("/etcdserverpb.Watch/Watch")
     stream.on_message(WatchRequest(create_request=WatchCreateRequest(key=b"k")).SerializeToString())
     for n in range(5):
@@ -130,7 +130,7 @@ def test_a_read_only_learner_reads_what_was_acknowledged_and_writes_nothing() ->
         assert cluster.fails(learner, path, request)[1] == errors.NotSupportedForLearner.text
 
 
-def test_a_read_only_learner_that_is_cut_off_answers_old_reads_only_when_asked_for_them() -> None:
+def test_isolated_read_only_learner_serves_only_serializable_reads() -> None:
     cluster, learner = with_learner(LearnerPolicy(LearnerMode.READ_ONLY))
     cluster.call(cluster.leader, PUT, PutRequest(key=b"k", value=b"old"))
     cluster.lost = lambda sender, to, _message: learner.id in (sender, to)

@@ -40,7 +40,7 @@ def count(plain: PlainMember, key: bytes) -> int:
     return found
 
 
-def test_a_lease_that_runs_out_takes_its_keys_with_it_in_one_revision() -> None:
+def test_lease_expiry_deletes_its_keys_in_one_revision() -> None:
     plain = PlainMember()
     lease = granted(plain, 10)
     for key in (b"a", b"b", b"c"):
@@ -74,7 +74,7 @@ def test_a_lease_that_is_kept_alive_stays_and_costs_no_log_entries() -> None:
     assert call.status == (0, "")
 
 
-def test_renewals_wait_for_a_client_that_does_not_read_their_answers() -> None:
+def test_renewals_wait_for_a_client_that_does_not_read_responses() -> None:
     """The order is kept, and no response is lost, even if the client has closed its side of the stream meanwhile."""
     plain = PlainMember()
     leases = [granted(plain, 10) for _ in range(6)]
@@ -102,7 +102,7 @@ def test_renewals_wait_for_a_client_that_does_not_read_their_answers() -> None:
         max_size=3,
     ).map(b"".join)
 )
-def test_a_renewal_of_any_bytes_is_read_as_protobuf_reads_it(data: bytes) -> None:
+def test_keepalive_parser_matches_protobuf(data: bytes) -> None:
     try:
         expected = LeaseKeepAliveRequest.FromString(data).ID
     except DecodeError:
@@ -112,7 +112,7 @@ def test_a_renewal_of_any_bytes_is_read_as_protobuf_reads_it(data: bytes) -> Non
         assert parse_renewal(data) == expected
 
 
-def test_a_renewal_of_a_lease_that_does_not_exist_is_answered_with_ttl_0() -> None:
+def test_renewal_of_an_unknown_lease_returns_ttl_0() -> None:
     plain = PlainMember()
     call, handler = plain.stream(KEEP_ALIVE)
     handler.on_message(LeaseKeepAliveRequest(ID=77).SerializeToString())
@@ -173,7 +173,7 @@ def test_leases_are_listed_and_errors_are_etcds() -> None:
     assert [lease.ID for lease in leases] == [7]
 
 
-def test_an_orderly_stop_writes_down_what_is_left_of_every_lease() -> None:
+def test_graceful_stop_checkpoints_every_lease() -> None:
     plain = PlainMember()
     lease = granted(plain, 100)
     plain.run(30)

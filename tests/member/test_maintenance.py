@@ -83,7 +83,7 @@ def port(plain: PlainMember) -> Port:
     return port
 
 
-def test_status_tells_sizes_places_and_quota() -> None:
+def test_status_reports_sizes_indices_and_quota() -> None:
     plain = PlainMember(MemberConfig(quota_bytes=12_345))
     plain.member.api_version = "3.6.0"
     plain.member.measured(8_000, 3_000)
@@ -107,7 +107,7 @@ def test_status_names_alarms_as_etcd_prints_them_and_unknown_ones_by_number(plai
     assert list(status.errors) == ["memberID:5 alarm:NOSPACE", "memberID:5 alarm:77"]
 
 
-def test_status_without_a_leader_says_so() -> None:
+def test_status_reports_a_missing_leader() -> None:
     plain = PlainMember(elect=False)
     status = plain.call(MAINTENANCE + "Status", StatusRequest())
     assert list(status.errors) == [errors.NoLeader.text]
@@ -124,7 +124,7 @@ def test_alarms_are_read_after_what_was_acknowledged(plain: PlainMember) -> None
     assert asked.status is None, "nobody leads: what this member knows may be old"
 
 
-def test_defragment_answers_without_a_header_or_says_why_not(plain: PlainMember, port: Port) -> None:
+def test_defragment_responds_without_a_header_or_reports_its_error(plain: PlainMember, port: Port) -> None:
     """etcd v3rpc/maintenance.go: DefragmentResponse has no header."""
     done = plain.start(MAINTENANCE + "Defragment", DefragmentRequest())
     failed = plain.start(MAINTENANCE + "Defragment", DefragmentRequest())
@@ -134,7 +134,7 @@ def test_defragment_answers_without_a_header_or_says_why_not(plain: PlainMember,
     port.defragments.pop(0)(OSError("no space left"))
     assert failed.status == (
         int(StatusCode.UNKNOWN),
-        "defragmentation failed, nothing has changed: no space left",
+        "defragmentation failed and changed nothing: no space left",
     )
 
 
@@ -155,7 +155,7 @@ def test_a_snapshot_waits_for_its_reader_and_is_closed_at_its_end(plain: PlainMe
     assert spool.closed == 1
 
 
-def test_a_snapshot_nobody_waits_for_any_more_is_closed(plain: PlainMember, port: Port) -> None:
+def test_abandoned_snapshot_is_closed(plain: PlainMember, port: Port) -> None:
     early = plain.start(MAINTENANCE + "Snapshot", SnapshotRequest())
     early.cancel()
     late = Spool(b"x" * 100)
@@ -173,7 +173,7 @@ def test_a_snapshot_nobody_waits_for_any_more_is_closed(plain: PlainMember, port
     assert len(halfway.sent) == 1
 
 
-def test_a_snapshot_that_fails_says_why(plain: PlainMember, port: Port) -> None:
+def test_failed_snapshot_reports_the_cause(plain: PlainMember, port: Port) -> None:
     taken = plain.start(MAINTENANCE + "Snapshot", SnapshotRequest())
     port.snapshots.pop()(OSError("no space left"))
     assert taken.status == (int(StatusCode.UNKNOWN), "snapshot failed: no space left")
@@ -210,7 +210,7 @@ def test_a_hash_of_a_compacted_or_future_revision_is_refused(plain: PlainMember)
     assert [text for _, text in refused] == [errors.Compacted.text, errors.FutureRev.text]
 
 
-def test_a_hash_goes_on_under_a_compaction_and_is_of_the_new_history(plain: PlainMember) -> None:
+def test_hash_restarts_on_the_new_history_after_a_compaction(plain: PlainMember) -> None:
     for n in range(4_500):
         plain.start(PUT, PutRequest(key=b"%d" % (n % 10)))
     plain.settle()
@@ -244,7 +244,7 @@ def test_a_physical_compaction_waits_for_its_batch_to_be_committed(plain: PlainM
     assert asked.answer.header.revision == 13
 
 
-def test_leadership_is_handed_to_members_by_the_leader_alone(plain: PlainMember) -> None:
+def test_only_the_leader_moves_leadership_and_only_to_members(plain: PlainMember) -> None:
     path = MAINTENANCE + "MoveLeader"
     assert not plain.call(path, MoveLeaderRequest(targetID=plain.member.id)).HasField("header")
     assert plain.fails(path, MoveLeaderRequest(targetID=5))[1] == errors.BadLeaderTransferee.text

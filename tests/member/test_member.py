@@ -44,7 +44,7 @@ def test_a_write_is_answered_when_it_is_durable_and_not_before() -> None:
     assert call.answer.header.revision == 2
 
 
-def test_what_is_proposed_during_a_write_goes_into_one_next_write() -> None:
+def test_proposals_during_a_write_share_the_next_write() -> None:
     plain = PlainMember()
     plain.disk = False
     first = plain.start(PUT, put(b"a"))
@@ -108,7 +108,7 @@ def test_a_client_that_asks_for_a_leader_is_refused_without_one() -> None:
     assert stream.status == (int(StatusCode.UNAVAILABLE), errors.NoLeader.text)
 
 
-def test_a_stopped_member_answers_everybody_who_waits_and_who_comes_later() -> None:
+def test_stopped_member_fails_pending_and_later_requests() -> None:
     plain = PlainMember()
     plain.disk = False
     waiting = plain.start(PUT, put())
@@ -118,7 +118,7 @@ def test_a_stopped_member_answers_everybody_who_waits_and_who_comes_later() -> N
     assert plain.fails(PUT, put())[1] == errors.Stopped.text
 
 
-def test_too_large_a_request_is_refused() -> None:
+def test_oversized_request_is_refused() -> None:
     plain = PlainMember(MemberConfig(max_request_bytes=1000))
     assert plain.fails(PUT, put(value=bytes(1000))) == (int(StatusCode.INVALID_ARGUMENT), errors.RequestTooLarge.text)
     plain.call(PUT, put(value=bytes(900)))
@@ -138,7 +138,7 @@ def test_too_many_waiting_proposals_are_refused(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_a_full_store_raises_the_alarm_and_refuses_writes_until_space_is_made_and_it_is_disarmed() -> None:
-    """etcd's quota: docs "Space quota"; reads, deletes and compaction go on."""
+    """etcd's quota: docs "Space quota"; reads, deletes and compaction continue."""
     plain = PlainMember(MemberConfig(quota_bytes=10_000))
     logged: list[object] = []
     plain.member.host.warn = lambda event, **shown: logged.append((event, shown["quota_bytes"]))
@@ -178,7 +178,7 @@ def test_a_physical_compaction_is_answered_when_the_records_are_gone() -> None:
     assert plain.fails(RANGE, RangeRequest(key=b"k1", revision=100))[1] == errors.Compacted.text
 
 
-def test_the_log_is_cut_behind_the_snapshot_count_and_keeps_the_newest_entries() -> None:
+def test_log_is_truncated_after_snapshot_count_entries() -> None:
     plain = PlainMember(MemberConfig(snapshot_count=10))
     assert plain.member.replication.truncation_due(plain.member.machine) is None
     for n in range(CATCH_UP_ENTRIES + 20):
@@ -194,7 +194,7 @@ def test_the_log_is_cut_behind_the_snapshot_count_and_keeps_the_newest_entries()
     assert plain.member.replication.truncation_due(plain.member.machine) is None
 
 
-def test_the_member_list_holds_this_member_under_etcds_own_ids() -> None:
+def test_member_list_uses_etcds_ids() -> None:
     """etcd's default member and cluster id, which follow from http://localhost:2380 and the default token."""
     plain = PlainMember()
     answer = plain.call("/etcdserverpb.Cluster/MemberList", MemberListRequest(linearizable=True))
@@ -215,7 +215,7 @@ def test_auto_compaction_by_revision_keeps_the_newest_revisions() -> None:
     assert plain.member.store.compact_revision == plain.member.store.revision - 10
 
 
-def test_periodic_auto_compaction_keeps_the_time_asked_for() -> None:
+def test_periodic_auto_compaction_keeps_the_retention_period() -> None:
     """Retention 100 s: no compaction for the first 100 s, then at the revision of 100 s ago."""
     plain = PlainMember(MemberConfig(auto_compaction_retention=100.0, heartbeat_s=1.0))
     auto_compaction.start(plain.member)
@@ -246,7 +246,7 @@ def test_a_proposal_that_timed_out_is_not_kept_for_a_later_leader() -> None:
     assert plain.call(RANGE, RangeRequest(key=b"first")).count == 0
 
 
-def test_proposals_that_wait_are_bounded_in_bytes_and_room_comes_back(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pending_proposal_bytes_are_bounded_and_released(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(proposals, "PROPOSAL_BYTES_MAX", 10_000)
     plain = PlainMember()
     for _ in range(3):
@@ -274,7 +274,7 @@ def test_a_write_that_would_just_fill_the_quota_is_refused() -> None:
     assert plain.machine.alarms.no_space
 
 
-def test_the_log_a_restart_finds_counts_towards_its_bound() -> None:
+def test_log_loaded_at_restart_counts_towards_the_limit() -> None:
     plain = PlainMember()
     plain.call(PUT, PutRequest(key=b"k", value=b"v" * 1_000))
     again = member_module.Member(MemberConfig(), plain.raft, plain.machine, random=plain.member.random, now=plain.now)

@@ -77,7 +77,7 @@ def test_a_watch_that_asked_for_a_leader_ends_with_it_and_leaves_no_watcher() ->
     assert watchers(plain) == 1
 
 
-def test_a_stream_that_has_ended_is_not_told_that_the_leader_is_lost() -> None:
+def test_ended_stream_is_not_failed_when_the_leader_is_lost() -> None:
     plain = PlainMember()
     call, handler = plain.stream(KEEP_ALIVE, NEEDS_LEADER)
     handler.on_message(LeaseKeepAliveRequest(ID=lease(plain)).SerializeToString())
@@ -129,7 +129,7 @@ def test_a_stopped_member_ends_every_call_that_waits() -> None:
     assert watchers(plain) == 0
 
 
-def test_a_read_cut_into_pieces_is_answered_when_the_member_stops() -> None:
+def test_sliced_read_fails_when_the_member_stops() -> None:
     plain = PlainMember()
     for n in range(1_500):
         plain.start(PUT, PutRequest(key=b"%d" % n))
@@ -187,7 +187,7 @@ def test_too_many_renewals_waiting_end_the_stream_once(monkeypatch: pytest.Monke
     assert len(call.sent) == 1
 
 
-def test_a_client_that_only_asks_and_never_reads_is_let_go(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_that_never_reads_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watch_module, "CONTROLS_HELD_MAX", 20)
     plain = PlainMember()
     call, handler = plain.stream(WATCH)
@@ -213,7 +213,7 @@ def test_progress_is_answered_once_the_watch_it_waited_for_is_compacted_away() -
     assert [(each.watch_id, each.canceled) for each in call.messages[2:]] == [(2, True), (-1, False)]
 
 
-def test_health_changes_are_told_and_a_cancelled_watch_is_not_looked_at_again() -> None:
+def test_health_watch_reports_changes_until_cancelled() -> None:
     """gRPC health checking protocol: the status now, then each change; an unknown service does not end the stream."""
     plain = PlainMember()
     call = plain.start(HEALTH_WATCH, HealthCheckRequest(service="etcdserverpb.KV"))
@@ -230,7 +230,7 @@ def test_health_changes_are_told_and_a_cancelled_watch_is_not_looked_at_again() 
     assert plain.member.timers.next_due() == float("inf")
 
 
-def test_a_cancelled_timer_lets_go_of_its_callback() -> None:
+def test_cancelled_timer_releases_its_callback() -> None:
     """A stream closed long before its timer is due must not stay in memory until then."""
 
     class Owner:
@@ -248,7 +248,7 @@ def test_a_cancelled_timer_lets_go_of_its_callback() -> None:
     timers.run(1_000.0)
 
 
-def test_an_answer_after_the_end_of_a_call_is_not_attempted() -> None:
+def test_no_response_is_sent_after_a_call_has_ended() -> None:
     """A Lock is cancelled while its entry is written: its steps are closed, and the entry's result is dropped."""
     plain = PlainMember()
     held = lease(plain)

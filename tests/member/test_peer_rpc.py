@@ -19,17 +19,17 @@ LETTERS = st.builds(
     method=st.sampled_from(PeerMethod),
     number=st.integers(0, 2**64 - 1),
     body=st.binary(),
-    answers=st.booleans(),
+    is_response=st.booleans(),
     refused=st.just(False),
-).flatmap(lambda rpc: st.sampled_from([rpc, rpc._replace(refused=rpc.answers)]))
+).flatmap(lambda rpc: st.sampled_from([rpc, rpc._replace(refused=rpc.is_response)]))
 
 
 @given(LETTERS)
-def test_a_letter_survives_the_wire(rpc: PeerRpc) -> None:
+def test_peer_rpc_round_trips(rpc: PeerRpc) -> None:
     assert decode_peer_message(rpc.encode(), Message.decode) == rpc
 
 
-def test_a_message_of_rafts_is_told_from_a_letter() -> None:
+def test_raft_messages_are_distinguished_from_peer_rpcs() -> None:
     message = Message(MessageKind.HEARTBEAT, to=1, sender=2, term=3)
     assert decode_peer_message(message.encode(), Message.decode) == message
 
@@ -43,13 +43,13 @@ def test_any_bytes_are_a_message_or_a_declared_error(data: bytes) -> None:
 
 
 @pytest.mark.parametrize("error", [errors.NoSpace(), errors.Timeout(), errors.LearnerNotReady()])
-def test_a_refusal_is_the_error_it_was(error: errors.ApiError) -> None:
+def test_refusal_decodes_to_the_original_error(error: errors.ApiError) -> None:
     told = _error(f"{type(error).__name__} {error.text}".encode())
     assert type(told) is type(error)
 
 
 @pytest.mark.parametrize("body", [b"Unheard new words", b"StatusError words", b"Exception words", b"", b"\xff\xfe"])
-def test_an_error_of_another_version_keeps_its_words(body: bytes) -> None:
+def test_unknown_error_keeps_its_text(body: bytes) -> None:
     told = _error(body)
     assert type(told) is errors.ApiError
     assert told.text in body.decode("utf-8", "replace")

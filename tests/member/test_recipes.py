@@ -57,7 +57,7 @@ def test_a_lock_without_a_lease_gets_one_of_a_minute() -> None:
     assert waiting.status == (0, "")
 
 
-def test_a_lock_held_already_is_given_again_to_the_same_lease() -> None:
+def test_lock_is_reentrant_for_the_same_lease() -> None:
     plain = PlainMember()
     owner = lease(plain)
     first = queued(plain, LOCK, LockRequest(name=b"l", lease=owner))
@@ -77,7 +77,7 @@ def test_a_waiter_that_goes_away_leaves_the_queue() -> None:
     assert third.status == (0, "")
 
 
-def test_a_waiter_whose_lease_ran_out_is_not_given_the_lock() -> None:
+def test_waiter_whose_lease_expired_does_not_get_the_lock() -> None:
     """Jepsen, etcd 3.4.3: the waiter must check that its own key is still there when its turn comes."""
     plain = PlainMember()
     first = queued(plain, LOCK, LockRequest(name=b"l", lease=lease(plain)))
@@ -109,7 +109,7 @@ def test_leadership_is_won_proclaimed_observed_and_resigned() -> None:
     assert plain.fails(ELECTION + "Proclaim", ProclaimRequest(leader=leader))[1] == errors.ElectionNotLeader.text
 
 
-def test_a_campaign_that_is_given_up_withdraws() -> None:
+def test_cancelled_campaign_is_withdrawn() -> None:
     plain = PlainMember()
     queued(plain, ELECTION + "Campaign", CampaignRequest(name=b"e", lease=lease(plain), value=b"one"))
     second = queued(plain, ELECTION + "Campaign", CampaignRequest(name=b"e", lease=lease(plain), value=b"two"))
@@ -118,7 +118,7 @@ def test_a_campaign_that_is_given_up_withdraws() -> None:
     assert plain.call("/etcdserverpb.KV/Range", RangeRequest(key=b"e/", range_end=b"e0")).count == 1
 
 
-def test_a_candidate_whose_lease_has_gone_is_told_so() -> None:
+def test_candidate_with_an_expired_lease_gets_an_error() -> None:
     """etcd reports that the candidate won, though its key is gone."""
     plain = PlainMember()
     first, second = lease(plain), lease(plain)

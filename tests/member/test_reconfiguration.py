@@ -39,7 +39,7 @@ def cluster() -> PlainCluster:
     return made
 
 
-def told(error: type[ApiError]) -> tuple[int, str]:
+def status(error: type[ApiError]) -> tuple[int, str]:
     return int(error.code), error.text
 
 
@@ -79,35 +79,35 @@ def test_a_member_is_added_through_any_member_and_takes_part(cluster: PlainClust
 @pytest.mark.parametrize(
     "urls", [[], ["ftp://m4:2380"], ["http://m4"], ["http://m4:2380/path"], ["http://m4:2380", "x"]]
 )
-def test_peer_urls_that_are_none_are_refused(cluster: PlainCluster, urls: list[str]) -> None:
-    assert cluster.fails(cluster.leader, ADD, MemberAddRequest(peerURLs=urls)) == told(errors.MemberBadURLs)
+def test_invalid_peer_urls_are_refused(cluster: PlainCluster, urls: list[str]) -> None:
+    assert cluster.fails(cluster.leader, ADD, MemberAddRequest(peerURLs=urls)) == status(errors.MemberBadURLs)
     own = cluster.leader.id
-    assert cluster.fails(cluster.leader, UPDATE, MemberUpdateRequest(ID=own, peerURLs=urls)) == told(
+    assert cluster.fails(cluster.leader, UPDATE, MemberUpdateRequest(ID=own, peerURLs=urls)) == status(
         errors.MemberBadURLs
     )
 
 
 def test_peer_urls_of_another_member_are_refused(cluster: PlainCluster) -> None:
     request = MemberAddRequest(peerURLs=["http://m2:2380"])
-    assert cluster.fails(cluster.followers[0], ADD, request) == told(errors.PeerURLExist)
+    assert cluster.fails(cluster.followers[0], ADD, request) == status(errors.PeerURLExist)
 
 
-def test_what_is_no_member_is_not_found(cluster: PlainCluster) -> None:
+def test_unknown_member_is_not_found(cluster: PlainCluster) -> None:
     for peer in cluster.peers.values():
-        assert cluster.fails(peer, REMOVE, MemberRemoveRequest(ID=7)) == told(errors.MemberNotFound)
-        assert cluster.fails(peer, PROMOTE, MemberPromoteRequest(ID=7)) == told(errors.MemberNotFound)
+        assert cluster.fails(peer, REMOVE, MemberRemoveRequest(ID=7)) == status(errors.MemberNotFound)
+        assert cluster.fails(peer, PROMOTE, MemberPromoteRequest(ID=7)) == status(errors.MemberNotFound)
         request = MemberUpdateRequest(ID=7, peerURLs=["http://x:1"])
-        assert cluster.fails(peer, UPDATE, request) == told(errors.MemberNotFound)
+        assert cluster.fails(peer, UPDATE, request) == status(errors.MemberNotFound)
 
 
 def test_an_unhealthy_cluster_does_not_grow() -> None:
     """etcd server.go mayAddMember: members connected for five seconds must be a majority, with the new one down."""
     cluster = PlainCluster()
     request = MemberAddRequest(peerURLs=["http://m4:2380"])
-    assert cluster.fails(cluster.leader, ADD, request) == told(errors.Unhealthy)
+    assert cluster.fails(cluster.leader, ADD, request) == status(errors.Unhealthy)
     cluster.run(6.0)
     cluster.stop(cluster.followers[0])
-    assert cluster.fails(cluster.leader, ADD, request) == told(errors.Unhealthy)
+    assert cluster.fails(cluster.leader, ADD, request) == status(errors.Unhealthy)
     four = PlainCluster(4)
     four.run(6.0)
     four.stop(four.followers[0])
@@ -116,7 +116,7 @@ def test_an_unhealthy_cluster_does_not_grow() -> None:
     assert len(loose.call(loose.leader, ADD, request).members) == 4
 
 
-def test_members_that_have_not_started_hold_up_further_ones(cluster: PlainCluster) -> None:
+def test_unstarted_members_block_further_additions(cluster: PlainCluster) -> None:
     """etcd server.go: of four members one has not started; a fifth would make the quorum three, and three run."""
     add(cluster, "m4")
     cluster.leader.member.link_up(next(m.id for m in cluster.leader.member.machine.members.all() if not m.name))
@@ -127,10 +127,10 @@ def test_members_that_have_not_started_hold_up_further_ones(cluster: PlainCluste
         cluster.leader.member.link_up(member)
     cluster.run(6.0)
     request = MemberAddRequest(peerURLs=["http://m6:2380"])
-    assert cluster.fails(cluster.leader, ADD, request) == told(errors.MemberNotEnoughStarted)
+    assert cluster.fails(cluster.leader, ADD, request) == status(errors.MemberNotEnoughStarted)
 
 
-def test_a_removed_member_knows_and_the_rest_goes_on(cluster: PlainCluster) -> None:
+def test_removed_member_stops_and_the_others_continue(cluster: PlainCluster) -> None:
     gone = cluster.followers[0]
     answer = cluster.call(cluster.leader, REMOVE, MemberRemoveRequest(ID=gone.id))
     assert gone.id not in [member.ID for member in answer.members]
@@ -141,7 +141,7 @@ def test_a_removed_member_knows_and_the_rest_goes_on(cluster: PlainCluster) -> N
     assert cluster.leader.member.consensus.term == term, "nobody was disturbed"
     cluster.stop(gone)
     assert cluster.call(cluster.leader, PUT, PutRequest(key=b"k")).header.revision == 2
-    assert cluster.fails(cluster.leader, REMOVE, MemberRemoveRequest(ID=gone.id)) == told(errors.MemberNotFound)
+    assert cluster.fails(cluster.leader, REMOVE, MemberRemoveRequest(ID=gone.id)) == status(errors.MemberNotFound)
 
 
 def test_a_leader_may_remove_itself(cluster: PlainCluster) -> None:
@@ -160,7 +160,7 @@ def test_a_removal_that_would_cost_the_quorum_is_refused(cluster: PlainCluster) 
     """etcd server.go mayRemoveMember: with one of three members down, removing another would leave one of two."""
     down, other = cluster.followers
     cluster.stop(down)
-    assert cluster.fails(cluster.leader, REMOVE, MemberRemoveRequest(ID=other.id)) == told(errors.Unhealthy)
+    assert cluster.fails(cluster.leader, REMOVE, MemberRemoveRequest(ID=other.id)) == status(errors.Unhealthy)
     answer = cluster.call(cluster.leader, REMOVE, MemberRemoveRequest(ID=down.id))
     assert len(answer.members) == 2
 
@@ -172,39 +172,39 @@ def test_a_member_moves_to_other_urls(cluster: PlainCluster) -> None:
     (found,) = [member for member in answer.members if moved == member.ID]
     assert list(found.peerURLs) == ["http://a:1", "http://b:2"]
     taken = MemberUpdateRequest(ID=cluster.leader.id, peerURLs=["http://a:1"])
-    assert cluster.fails(cluster.leader, UPDATE, taken) == told(errors.PeerURLExist)
+    assert cluster.fails(cluster.leader, UPDATE, taken) == status(errors.PeerURLExist)
 
 
-def test_changes_asked_at_once_are_made_one_after_the_other(cluster: PlainCluster) -> None:
+def test_concurrent_changes_are_serialized(cluster: PlainCluster) -> None:
     """Raft allows one change at a time; the others wait, and each is checked when its turn comes."""
     requests = [MemberAddRequest(peerURLs=[f"http://l{n}:2380"], isLearner=True) for n in range(3)]
     calls = [peer.start(ADD, request) for peer, request in zip(cluster.peers.values(), requests, strict=True)]
     cluster.finish(calls)
-    assert sorted(call.status or (-1, "") for call in calls) == [(0, ""), *[told(errors.TooManyLearners)] * 2]
+    assert sorted(call.status or (-1, "") for call in calls) == [(0, ""), *[status(errors.TooManyLearners)] * 2]
 
 
-def test_a_learner_is_promoted_once_its_log_is_there(cluster: PlainCluster) -> None:
+def test_learner_is_promoted_once_it_has_caught_up(cluster: PlainCluster) -> None:
     for n in range(20):
         cluster.call(cluster.leader, PUT, PutRequest(key=b"k%d" % n))
     added = add(cluster, "m4", learner=True)
     assert added.member.isLearner
     request = MemberPromoteRequest(ID=added.member.ID)
-    assert cluster.fails(cluster.leader, PROMOTE, request) == told(errors.LearnerNotReady)
+    assert cluster.fails(cluster.leader, PROMOTE, request) == status(errors.LearnerNotReady)
     voter = MemberPromoteRequest(ID=cluster.leader.id)
-    assert cluster.fails(cluster.leader, PROMOTE, voter) == told(errors.MemberNotLearner)
+    assert cluster.fails(cluster.leader, PROMOTE, voter) == status(errors.MemberNotLearner)
     learner = cluster.join("m4", added.member.ID)
-    assert cluster.fails(learner, PUT, PutRequest(key=b"k")) == told(errors.NotSupportedForLearner)
-    assert cluster.fails(learner, RANGE, RangeRequest(key=b"k1")) == told(errors.NotSupportedForLearner)
+    assert cluster.fails(learner, PUT, PutRequest(key=b"k")) == status(errors.NotSupportedForLearner)
+    assert cluster.fails(learner, RANGE, RangeRequest(key=b"k1")) == status(errors.NotSupportedForLearner)
     assert cluster.call(learner, RANGE, RangeRequest(key=b"k1", serializable=True)).count == 1
     assert cluster.call(learner, STATUS, StatusRequest()).isLearner
     watch, _ = learner.stream("/etcdserverpb.Watch/Watch")
-    assert watch.status == told(errors.NotSupportedForLearner)
+    assert watch.status == status(errors.NotSupportedForLearner)
     answer = cluster.call(cluster.followers[0], PROMOTE, request)
     assert not any(member.isLearner for member in answer.members)
     cluster.call(learner, PUT, PutRequest(key=b"k"))
 
 
-def test_a_change_whose_leader_is_lost_is_told_as_unknown(cluster: PlainCluster) -> None:
+def test_change_whose_leader_is_lost_has_an_unknown_outcome(cluster: PlainCluster) -> None:
     leader, asked = cluster.leader, cluster.followers[0]
     cluster.lost = lambda sender, _to, message: (
         sender == leader.id and isinstance(message, Message) and message.kind is MessageKind.APPEND
@@ -213,4 +213,4 @@ def test_a_change_whose_leader_is_lost_is_told_as_unknown(cluster: PlainCluster)
     cluster.settle()
     cluster.stop(leader)
     cluster.finish([call])
-    assert call.status == told(errors.LeaderChanged)
+    assert call.status == status(errors.LeaderChanged)

@@ -10,7 +10,7 @@ from trimaran.member.steps import Resume, Steps, run
 from trimaran.member.timers import Timers
 
 
-def test_steps_run_until_they_wait_and_go_on_with_the_value() -> None:
+def test_steps_run_until_they_wait_and_resume_with_the_value() -> None:
     seen: list[object] = []
     waiting: list[Resume] = []
 
@@ -26,7 +26,7 @@ def test_steps_run_until_they_wait_and_go_on_with_the_value() -> None:
     assert seen == ["started", "one", "two"]
 
 
-def test_a_wait_that_is_over_at_once_goes_on_at_once() -> None:
+def test_completed_wait_resumes_immediately() -> None:
     seen: list[int] = []
 
     def steps() -> Steps:
@@ -132,7 +132,7 @@ def test_a_cancelled_timer_does_not_run() -> None:
     assert not seen
 
 
-def test_a_long_row_of_waits_that_are_over_at_once_is_no_recursion() -> None:
+def test_many_completed_waits_do_not_recurse() -> None:
     def steps() -> Steps:
         for _ in range(50_000):
             yield lambda resume: resume(None)
@@ -140,7 +140,7 @@ def test_a_long_row_of_waits_that_are_over_at_once_is_no_recursion() -> None:
     assert run(steps()).done
 
 
-def test_steps_that_raise_are_over() -> None:
+def test_steps_end_when_they_raise() -> None:
     waiting: list[Resume] = []
 
     def steps() -> Steps:

@@ -10,7 +10,7 @@ from tests.member.plain import PlainMember
 from tests.member.plain_cluster import PlainCluster, PlainPeer
 from trimaran.api import errors
 from trimaran.api.messages import DowngradeRequest, StatusRequest
-from trimaran.api.services import RPCS, level_held
+from trimaran.api.services import RPCS, highest_level
 from trimaran.member.peer_rpc import PeerMethod, PeerRpc, decode_peer_message
 from trimaran.member.version_keeper import VersionKeeper
 from trimaran.mvcc.batch import WriteBatch
@@ -60,12 +60,12 @@ def refused(error: type[errors.ApiError]) -> tuple[int, str]:
 # Parsing and comparing versions.
 
 
-def test_the_versions_ascend_and_the_last_is_of_the_api_that_is_served() -> None:
+def test_versions_ascend_and_the_last_matches_the_served_api() -> None:
     assert list(VERSIONS) == sorted(set(VERSIONS))
-    assert level_held(RPCS) == str(VERSIONS[-1]._replace(level=0))
+    assert highest_level(RPCS) == str(VERSIONS[-1]._replace(level=0))
 
 
-def test_every_kind_that_is_young_came_with_a_version_that_is_listed() -> None:
+def test_every_new_entry_kind_has_a_listed_version() -> None:
     assert set(entry.SINCE.values()) <= set(VERSIONS[1:])
 
 
@@ -84,7 +84,7 @@ def test_every_kind_that_is_young_came_with_a_version_that_is_listed() -> None:
         (" 3.7", None),
     ],
 )
-def test_what_reads_as_a_version(text: str, version: Version | None) -> None:
+def test_version_parsing(text: str, version: Version | None) -> None:
     assert parse_version(text) == version
 
 
@@ -122,7 +122,7 @@ def test_the_version_waits_for_an_unreachable_member_only_if_it_has_ever_started
     assert versions(cluster) == {OLD if started else NEW}
 
 
-def test_a_step_that_the_cluster_has_overtaken_is_none() -> None:
+def test_outdated_version_change_is_ignored() -> None:
     version, batch = ClusterVersion((OLD, NEW, NEWER)), WriteBatch()
     version.step(Step(OLD, NEW), batch)
     version.step(Step(OLD, NEWER), batch)
@@ -134,14 +134,14 @@ def test_a_step_that_the_cluster_has_overtaken_is_none() -> None:
     assert version.current == NEW, "up, while it is to go down"
 
 
-def test_nothing_of_a_version_is_proposed_before_the_cluster_has_come_to_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_new_entry_kinds_wait_for_the_cluster_version(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(entry.SINCE, Kind.ALARM, NEW)
     plain = PlainMember(newest=False)
     plain.member.machine.version.understood = (OLD, NEW)
     outcomes: list[errors.ApiError | None] = []
     plain.member.propose(Kind.ALARM, b"", lambda outcome: outcomes.append(outcome.error))
     assert [str(error) for error in outcomes] == [
-        "etcdserver: ALARM came with version 3.7.1, and the cluster is at 3.7.0: it follows by itself once every member runs "
+        "etcdserver: ALARM needs version 3.7.1, but the cluster is at 3.7.0: it is upgraded once every member runs "
         "the newer build"
     ]
     VersionKeeper(plain.member).start()
@@ -151,12 +151,12 @@ def test_nothing_of_a_version_is_proposed_before_the_cluster_has_come_to_it(monk
     assert outcomes[1:] == [None]
 
 
-def test_a_build_that_does_not_understand_a_step_stops_before_it_and_nothing_counts() -> None:
+def test_build_stops_before_an_unsupported_version_change() -> None:
     machine = PlainMember(newest=False).member.machine
     machine.version.understood = (OLD,)
     before = machine.applied_index
     payload = encode_entry(Kind.CLUSTER_VERSION, 0, Step(OLD, NEW).encode())
-    with pytest.raises(EntryError, match=r"the cluster is at version 3\.7\.1, and this build is of version 3\.7\.0"):
+    with pytest.raises(EntryError, match=r"the cluster is at version 3\.7\.1, but this build has version 3\.7\.0"):
         machine.apply(before + 1, 1, payload)
     assert machine.applied_index == before
     with pytest.raises(EntryError, match="unknown kind 63: upgrade this member"):
@@ -167,7 +167,7 @@ def test_a_build_that_does_not_understand_a_step_stops_before_it_and_nothing_cou
 # Downgrades.
 
 
-def test_a_downgrade_goes_down_at_once_and_ends_when_every_build_is_the_older() -> None:
+def test_downgrade_starts_immediately_and_ends_when_all_builds_are_older() -> None:
     """etcd server/etcdserver/version/monitor.go: decideClusterVersion, CancelDowngradeIfNeeded."""
     cluster = cluster_of(*[(OLD, NEW)] * 3)
     assert versions(cluster) == {NEW}
@@ -186,7 +186,7 @@ def test_a_downgrade_goes_down_at_once_and_ends_when_every_build_is_the_older() 
     assert versions(cluster) == {OLD}
 
 
-def test_a_downgrade_that_is_called_off_goes_up_again() -> None:
+def test_cancelled_downgrade_restores_the_version() -> None:
     cluster = cluster_of(*[(OLD, NEW)] * 3)
     assert downgrade(cluster, ENABLE, "3.7") == "3.7.1"
     cluster.run(5.0)
@@ -214,7 +214,7 @@ def test_a_downgrade_goes_one_version_down_and_no_further(version: str, error: t
     assert downgrade(cluster, VALIDATE, "3.7.1") == "3.8"
 
 
-def test_where_there_is_no_version_below_there_is_no_downgrade() -> None:
+def test_oldest_version_cannot_be_downgraded() -> None:
     plain = PlainMember(newest=False)
     for action in (VALIDATE, ENABLE):
         request = DowngradeRequest(action=action, version="3.6")
@@ -235,7 +235,7 @@ def test_a_second_downgrade_waits_for_the_first() -> None:
 # Messages between members.
 
 
-def test_a_question_of_a_newer_build_is_answered_that_it_is_not_known() -> None:
+def test_unknown_peer_rpc_returns_an_error() -> None:
     """The link stays open: other peer RPCs and Raft's messages use it too."""
     cluster = PlainCluster(3)
     asker, asked = cluster.peers.values().__iter__(), cluster.leader
@@ -245,4 +245,4 @@ def test_a_question_of_a_newer_build_is_answered_that_it_is_not_known() -> None:
     asked.member.receive_rpc(rpc)
     (answer,) = asked.member.take_rpcs()
     assert answer.refused
-    assert answer.body.decode().endswith("does not know the peer RPC 200: upgrade it")
+    assert answer.body.decode().endswith("does not support the peer RPC 200: upgrade it")

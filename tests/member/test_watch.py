@@ -60,7 +60,7 @@ def put(plain: PlainMember, key: bytes, value: bytes = b"v") -> int:
     return revision
 
 
-def test_a_watch_is_announced_before_its_events_and_hears_every_change() -> None:
+def test_watch_is_created_before_its_events_and_gets_every_change() -> None:
     plain = PlainMember()
     watching = Watching(plain)
     watching.create(b"a")
@@ -124,7 +124,7 @@ def test_ids_are_given_in_order_or_taken_from_the_client_and_never_twice() -> No
     ]
 
 
-def test_an_empty_range_is_refused_and_the_stream_goes_on() -> None:
+def test_empty_range_is_refused_and_the_stream_continues() -> None:
     plain = PlainMember()
     watching = Watching(plain)
     watching.create(b"b", range_end=b"a")
@@ -135,7 +135,7 @@ def test_an_empty_range_is_refused_and_the_stream_goes_on() -> None:
     assert not second.canceled
 
 
-def test_a_cancelled_watch_hears_nothing_more() -> None:
+def test_cancelled_watch_gets_no_more_events() -> None:
     plain = PlainMember()
     watching = Watching(plain)
     watching.create(b"a")
@@ -144,7 +144,7 @@ def test_a_cancelled_watch_hears_nothing_more() -> None:
     assert [message.canceled for message in watching.call.messages] == [False, True]
 
 
-def test_a_watch_from_before_a_compaction_is_told_where_history_begins() -> None:
+def test_watch_before_a_compaction_gets_the_compact_revision() -> None:
     plain = PlainMember()
     for _ in range(5):
         put(plain, b"a")
@@ -157,7 +157,7 @@ def test_a_watch_from_before_a_compaction_is_told_where_history_begins() -> None
     assert not watching.revisions()
 
 
-def test_a_stream_that_is_not_read_is_held_and_loses_nothing() -> None:
+def test_unread_stream_is_paused_and_loses_nothing() -> None:
     """A slow client loses no event; the member also buffers nothing for it beyond what it has sent."""
     plain = PlainMember()
     watching = Watching(plain)
@@ -201,7 +201,7 @@ def test_progress_is_a_barrier() -> None:
     assert watching.revisions() == list(range(2, 52))
 
 
-def test_progress_waits_for_a_stream_that_is_held() -> None:
+def test_progress_waits_for_a_paused_stream() -> None:
     plain = PlainMember()
     watching = Watching(plain)
     watching.create(b"a")
@@ -217,7 +217,7 @@ def test_progress_waits_for_a_stream_that_is_held() -> None:
     assert watching.revisions() == [2, 3, 4, 5, 6]
 
 
-def test_a_watch_of_the_future_hears_nothing_before_its_time() -> None:
+def test_future_watch_gets_nothing_before_its_start_revision() -> None:
     """etcd issue 20221: neither events nor progress notifications below the start revision."""
     plain = PlainMember()
     watching = Watching(plain)
@@ -231,7 +231,7 @@ def test_a_watch_of_the_future_hears_nothing_before_its_time() -> None:
     assert watching.revisions() == [5, 6]
 
 
-def test_idle_watches_that_asked_hear_how_far_they_are() -> None:
+def test_idle_watches_get_requested_progress_notifications() -> None:
     plain = PlainMember(MemberConfig(progress_notify_s=10.0))
     watching = Watching(plain)
     watching.create(b"a", progress_notify=True)
@@ -245,7 +245,7 @@ def test_idle_watches_that_asked_hear_how_far_they_are() -> None:
     assert len(watching.call.messages) == 4, "an event was news enough"
 
 
-def test_large_answers_are_fragmented_for_those_who_asked() -> None:
+def test_large_responses_are_fragmented_on_request() -> None:
     plain = PlainMember(MemberConfig(max_request_bytes=10_000))
     for n in range(5):
         put(plain, b"k%d" % n, bytes(3_400))
@@ -275,7 +275,7 @@ def test_the_end_of_a_stream_ends_its_watches() -> None:
     assert not gone.revisions()
 
 
-def test_a_far_behind_watch_gets_large_history_in_bounded_portions() -> None:
+def test_lagging_watch_gets_history_in_bounded_batches() -> None:
     plain = PlainMember()
     for n in range(200):
         put(plain, b"k%d" % n, bytes(50_000))

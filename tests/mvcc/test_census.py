@@ -7,7 +7,7 @@ import random
 from trimaran.mvcc.key_counts import KeyCounts
 
 
-def test_gains_since_a_revision_are_births_less_deaths_in_the_range() -> None:
+def test_key_count_change_is_creations_minus_deletions() -> None:
     key_counts = KeyCounts(since=10)
     for main, key, birth in ((11, b"a", True), (12, b"b", True), (12, b"a", False), (13, b"a", True)):
         key_counts.record(main, key, birth=birth)
@@ -20,7 +20,7 @@ def test_gains_since_a_revision_are_births_less_deaths_in_the_range() -> None:
     assert key_counts.gained(b"a", None, 10) == 1
 
 
-def test_forgetting_raises_since_to_where_the_record_is_complete_again() -> None:
+def test_forgetting_advances_the_oldest_complete_revision() -> None:
     rng = random.Random(1)
     key_counts = KeyCounts(entries_kept=8)
     live: dict[int, set[bytes]] = {0: set()}

@@ -3,41 +3,19 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Container
 
-import google_crc32c
 import pytest
 
-from tests.mvcc.model import FakeView, Model, Op, Record
-from tests.mvcc.test_store import KEYS, Committer, apply, delete, flush, new_store, put
-from trimaran.api.wire import encode_kv
+from tests.mvcc.hashing import Position, compact, oracle, seven_model, seven_revisions
+from tests.mvcc.model import FakeView, Model, Op
+from tests.mvcc.stores import KEYS, Committer, apply, delete, flush, new_store, put
 from trimaran.mvcc.compaction import Compaction, resume
 from trimaran.mvcc.errors import CompactedRevision, FutureRevision
 from trimaran.mvcc.hash import HASHES_MAX, HashKV, hash_kv
-from trimaran.mvcc.revision import revision_key
-from trimaran.mvcc.store import KeyValueHash, Store
-
-Position = tuple[int, int]
+from trimaran.mvcc.store import KeyValueHash
 
 
-def seven_revisions() -> Store:
-    store = new_store()
-    apply(store, put(b"a", b"1"))
-    apply(store, put(b"b", b"2"))
-    apply(store, put(b"a", b"3"))
-    apply(store, delete(b"b"))
-    apply(store, put(b"c", b"x" * 300))
-    apply(store, put(b"d", b"4"), put(b"e", b"5"))
-    return store
-
-
-def compact(store: Store, revision: int) -> None:
-    compaction = Compaction(store, revision)
-    while not compaction.step(3):
-        pass
-
-
-def test_hashes_are_those_of_a_real_etcd() -> None:
+def test_hashes_match_etcd() -> None:
     """Hashes from etcd 3.4.23 (endpoint hashkv --rev) after the same requests, compactions with --physical."""
     store = new_store()
     assert hash_kv(store) == (1084519789, -1, 1)
@@ -155,49 +133,8 @@ def test_interrupted_compaction_is_resumed_and_leaves_no_hash() -> None:
 # -- etcd's rules for the model
 
 
-def seven_model() -> Model:
-    model = Model()
-    for ops in (
-        [put(b"a", b"1")],
-        [put(b"b", b"2")],
-        [put(b"a", b"3")],
-        [delete(b"b")],
-        [put(b"c", b"x" * 300)],
-        [put(b"d", b"4"), put(b"e", b"5")],
-    ):
-        model.apply(ops)
-    return model
-
-
 def stored(model: Model) -> list[Position]:
     return [(record.main, record.sub) for record in model.history]
-
-
-def oracle(
-    model: Model, positions: Container[Position], compact_revision: int, revision: int, *, for_compaction: bool = False
-) -> int:
-    """hash.go kvHasher over all stored records; the revisions to keep are from key_index.go keep, or compact."""
-    newest: dict[bytes, Record] = {}
-    for record in model.history:
-        if record.main <= revision:
-            newest[record.kv.key] = record
-    keep = {
-        (record.main, record.sub)
-        for record in newest.values()
-        if not record.tombstone or (for_compaction and record.main == revision)
-    }
-    data = b"key"
-    for record in model.history:
-        position = (record.main, record.sub)
-        if position not in positions or record.main > revision:
-            continue
-        if record.main <= compact_revision and keep and position not in keep:
-            continue
-        if record.main == compact_revision and record.tombstone:
-            continue
-        data += revision_key(*position, record.tombstone) + encode_kv(*record.kv)
-    value: int = google_crc32c.value(data)
-    return value
 
 
 def random_txn(rng: random.Random) -> list[Op]:

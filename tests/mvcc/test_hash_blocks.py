@@ -8,9 +8,9 @@ from collections import deque
 import google_crc32c
 import pytest
 
+from tests.mvcc.hashing import compact, oracle, seven_model, seven_revisions
 from tests.mvcc.model import FakeView, Model, Op
-from tests.mvcc.test_hash import compact, oracle, seven_model, seven_revisions
-from tests.mvcc.test_store import Committer, apply, delete, flush, new_store, put
+from tests.mvcc.stores import Committer, apply, delete, flush, new_store, put
 from trimaran.mvcc import crc
 from trimaran.mvcc.compaction import Compaction
 from trimaran.mvcc.hash_blocks import BLOCK_RECORDS, CompactionHash
@@ -43,7 +43,7 @@ def random_txn(rng: random.Random) -> list[Op]:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_the_hash_follows_etcd_beside_writes_commits_and_other_compactions(seed: int) -> None:
+def test_hash_matches_etcd_during_writes_commits_and_compactions(seed: int) -> None:
     rng, store, model = random.Random(seed), new_store(), Model()
     committer, compactions, expected = Committer(store), deque(), {}
 

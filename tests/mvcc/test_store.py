@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import random
-from collections import deque
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.mvcc.model import FakeView, Model, Op
+from tests.mvcc.stores import KEYS, Committer, apply, delete, flush, new_store, put, random_ops, run
 from trimaran.api.wire import Kv, decode_kv
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.compaction import Compaction, resume
@@ -20,74 +20,6 @@ from trimaran.mvcc.store import Store
 from trimaran.mvcc.txn import WriteTxn
 
 ALL = (b"\0", b"\0")
-
-
-def new_store(view: FakeView | None = None) -> Store:
-    store = Store(view or FakeView(), WriteBatch())
-    store.load()
-    return store
-
-
-def run(txn: WriteTxn, ops: list[Op]) -> None:
-    for kind, key, argument, lease in ops:
-        if kind == "put":
-            txn.put(key, argument, lease)
-        else:
-            txn.delete_range(key, argument)
-
-
-def apply(store: Store, *ops: Op) -> list[Revision]:
-    txn = store.write()
-    run(txn, list(ops))
-    txn.commit()
-    return txn.records
-
-
-def flush(store: Store) -> None:
-    """Commit the current batch to the fake view."""
-    Committer(store).settle()
-
-
-class Committer:
-    """Batches in three steps: handed over, then committed in the view, then reported as committed to the store."""
-
-    def __init__(self, store: Store) -> None:
-        assert isinstance(store.view, FakeView)
-        self.view = store.view
-        self.store = store
-        self.given: deque[WriteBatch] = deque()
-        self.stored: deque[WriteBatch] = deque()
-
-    def give(self) -> None:
-        self.given.append(self.store.batch)
-        self.store.batch = WriteBatch()
-
-    def step(self, rng: random.Random) -> None:
-        """Move one batch one step further."""
-        choice = rng.randrange(3)
-        if choice == 0:
-            self.give()
-        elif choice == 1 and self.given:
-            self.stored.append(self.given.popleft())
-            self.view.commit(self.stored[-1])
-        elif choice == 2 and self.stored:
-            self.store.committed(self.stored.popleft())
-
-    def settle(self) -> None:
-        self.give()
-        while self.given:
-            self.stored.append(self.given.popleft())
-            self.view.commit(self.stored[-1])
-        while self.stored:
-            self.store.committed(self.stored.popleft())
-
-
-def put(key: bytes, value: bytes = b"v", lease: int = 0) -> Op:
-    return ("put", key, value, lease)
-
-
-def delete(key: bytes, end: bytes = b"") -> Op:
-    return ("delete", key, end, 0)
 
 
 def read(store: Store | WriteTxn, key: bytes, end: bytes = b"", revision: int = 0, limit: int = 0) -> list[Kv]:
@@ -175,7 +107,7 @@ def test_only_one_transaction_is_open_at_a_time() -> None:
         txn.commit()
 
 
-def test_a_record_lost_below_is_reported_not_skipped() -> None:
+def test_missing_record_is_reported_not_skipped() -> None:
     store = new_store()
     apply(store, put(b"k"))
     apply(store, put(b"k"))
@@ -200,7 +132,7 @@ def test_large_delete_keeps_the_key_order_intact() -> None:
     assert len(store.range(*ALL, revision=2, limit=2600).kvs) == 2600
 
 
-def test_pinned_slices_see_their_revision_while_writes_go_on() -> None:
+def test_pinned_slices_see_their_revision_during_writes() -> None:
     store = new_store()
     apply(store, *(put(b"%04d" % n) for n in range(2500)))
     seen: list[bytes] = []
@@ -227,7 +159,7 @@ def test_pinned_slices_are_refused_once_compaction_overtakes_them() -> None:
         store.range_slices(*ALL, revision=9)
 
 
-def test_records_loaded_on_their_way_to_the_view_are_as_good_as_read() -> None:
+def test_loaded_uncommitted_records_are_readable() -> None:
     store = new_store()
     for n in range(250):
         apply(store, ("put", b"k%d" % (n % 40), b"v%d" % n, n % 3))
@@ -262,18 +194,6 @@ def test_leases_of_live_keys_are_known_after_load() -> None:
 
 
 # -- compared with the model
-
-KEYS = [b"a", b"ab", b"b", b"c", b"c\0", b"d", b"zz"]
-
-
-def random_ops(rng: random.Random) -> list[Op]:
-    ops: list[Op] = []
-    for _ in range(rng.choice((1, 1, 1, 2, 3))):
-        if rng.random() < 0.65:
-            ops.append(put(rng.choice(KEYS), b"%d" % rng.randrange(100), rng.choice((0, 0, 3, -4))))
-        else:
-            ops.append(delete(rng.choice(KEYS), rng.choice((b"", b"", b"c", b"\0"))))
-    return ops
 
 
 def check_reads(store: Store, model: Model, rng: random.Random | None = None) -> None:
@@ -347,7 +267,7 @@ def test_compaction_at_every_revision_leaves_what_the_model_keeps(history: list[
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_long_random_life_with_compactions_and_restarts_reads_as_the_model(seed: int) -> None:
+def test_random_history_with_compactions_and_restarts_matches_the_model(seed: int) -> None:
     """Writes, late commits, several unfinished compactions, and restarts in between."""
     rng = random.Random(seed)
     view = FakeView()

@@ -9,7 +9,7 @@ import pytest
 
 from tests.mvcc.messages import Event
 from tests.mvcc.model import FakeView, Model, Op, Record, within
-from tests.mvcc.test_store import KEYS, Committer, delete, flush, new_store, put, random_ops, run
+from tests.mvcc.stores import KEYS, Committer, delete, flush, new_store, put, random_ops, run
 from trimaran.api.wire import DELETE, read_varint, split_fields
 from trimaran.mvcc.compaction import Compaction
 from trimaran.mvcc.store import Store
@@ -62,7 +62,7 @@ def write(store: Store, *ops: Op) -> WriteTxn:
     return txn
 
 
-def test_synced_watcher_hears_of_its_key_only_and_from_now_on() -> None:
+def test_synced_watcher_gets_only_new_events_of_its_key() -> None:
     store = new_store()
     write(store, put(b"k"))
     hub, sink = WatchHub(store), Recorder()
@@ -133,7 +133,7 @@ def test_delete_at_the_compaction_revision_is_still_delivered() -> None:
     assert sink.events() == [("delete", b"k", 3), ("put", b"x", 4)]
 
 
-def test_watcher_below_the_compaction_is_told_and_forgotten() -> None:
+def test_watcher_below_the_compaction_is_notified_and_removed() -> None:
     store = new_store()
     for _ in range(4):
         write(store, put(b"k"))
@@ -167,7 +167,7 @@ def test_compaction_boundary_is_the_compaction_revision_itself() -> None:
     assert (at.events(), at.compact_revisions) == ([("put", b"k", 4), ("put", b"k", 5)], [])
 
 
-def test_quiet_watcher_held_across_a_compaction_of_what_it_had_goes_on() -> None:
+def test_paused_watcher_continues_after_its_past_events_are_compacted() -> None:
     """Its position is the last published revision, not the last event that it received."""
     store = new_store()
     hub, sink = WatchHub(store), Recorder()
@@ -182,7 +182,7 @@ def test_quiet_watcher_held_across_a_compaction_of_what_it_had_goes_on() -> None
     assert (sink.events(), sink.compact_revisions) == ([("put", b"k", 4)], [])
 
 
-def test_future_watcher_hears_nothing_below_its_start() -> None:
+def test_future_watcher_gets_nothing_below_its_start() -> None:
     """etcd 20221."""
     store = new_store()
     hub, sink = WatchHub(store), Recorder()
@@ -195,7 +195,7 @@ def test_future_watcher_hears_nothing_below_its_start() -> None:
     assert sink.events() == [("put", b"k", 4), ("put", b"k", 5)]
 
 
-def test_filters_leave_events_out_and_nothing_left_is_not_delivered() -> None:
+def test_filters_drop_events_and_empty_batches_are_not_delivered() -> None:
     store = new_store()
     hub, puts, deletes = WatchHub(store), Recorder(), Recorder()
     hub.add(1, b"k", b"", 0, no_delete=True, sink=puts)
@@ -218,7 +218,7 @@ def test_one_revision_is_never_split_over_slices_of_catching_up() -> None:
     assert [revision for _, revision, _ in sink.deliveries] == [2, 3]
 
 
-def test_watchers_that_get_the_same_share_the_same_bytes() -> None:
+def test_watchers_of_the_same_events_share_their_bytes() -> None:
     store = new_store()
     hub, sink = WatchHub(store), Recorder()
     for n in range(5):

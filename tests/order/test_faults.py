@@ -43,7 +43,7 @@ def finish(cluster: Cluster, load: Load) -> None:
 
 
 @pytest.mark.parametrize("nemesis", PROCESS_FAULTS, ids=lambda nemesis: nemesis.__name__)
-def test_nothing_that_was_promised_is_broken_by(three: Cluster, nemesis: Nemesis) -> None:
+def test_guarantees_hold_under_fault(three: Cluster, nemesis: Nemesis) -> None:
     chance = Random(SEED)
     sys.stderr.write(f"TRIMARAN_FAULT_SEED={SEED}\n")
     with Load(three, nemesis.__name__.encode(), chance) as load:

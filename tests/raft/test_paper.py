@@ -243,9 +243,7 @@ def test_a_vote_is_written_before_it_leaves(known_term: int) -> None:
         ((), 0, 0, True),
     ],
 )
-def test_a_vote_goes_only_to_a_log_that_has_everything_of_mine(
-    mine: tuple[int, ...], term: int, index: int, granted: bool
-) -> None:
+def test_vote_is_granted_only_to_an_up_to_date_log(mine: tuple[int, ...], term: int, index: int, granted: bool) -> None:
     """Paper 5.4.1: later last term, or the same one and at least as long."""
     raft = member(*mine, term=2)
     raft.step(Message(K.VOTE, to=1, sender=2, term=3, index=index, log_term=term))
@@ -382,7 +380,7 @@ def test_a_follower_commits_no_further_than_the_message_reaches() -> None:
     assert raft.commit == 1
 
 
-def test_a_refusal_is_overcome_in_one_step_a_term() -> None:
+def test_rejected_append_backs_up_one_term_per_step() -> None:
     """Paper 5.3, last paragraphs: conflicts are skipped by term, not by entry."""
     raft = leader(*[1] * 3, *[4] * 5, term=4)  # leads term 5
     # The follower has entries 1..3 of term 1 and then twenty of term 2.
@@ -406,7 +404,7 @@ def test_a_refusal_is_overcome_in_one_step_a_term() -> None:
     assert probes <= 4
 
 
-def test_an_append_answer_waits_for_its_entries_and_for_those_written_before() -> None:
+def test_append_response_waits_for_its_entries_and_earlier_writes() -> None:
     """Paper figure 2: log[] is persistent. This holds also for entries that an earlier Ready is still writing."""
     raft = member()
     append = Message(K.APPEND, to=1, sender=2, term=1, entries=entries(1, 1))
@@ -563,7 +561,7 @@ def test_a_transfer_refuses_learners_and_strangers_and_drops_proposals() -> None
 
 
 @pytest.mark.parametrize("conf", [THREE, ConfState((2, 3), (1,))], ids=["voter", "learner"])
-def test_what_others_propose_waits_for_the_next_leader_and_not_for_longer_than_an_election(conf: ConfState) -> None:
+def test_forwarded_proposals_wait_at_most_one_election_timeout(conf: ConfState) -> None:
     """Their clients give up, and a write must not take effect long after that."""
     for ticks, sent in ((0, [b"a"]), (100, [])):
         raft = member(conf=conf)
@@ -668,7 +666,7 @@ def test_a_snapshot_replaces_the_log_and_the_configuration() -> None:
     assert (raft.applied, raft.commit, raft.first_index, raft.conf) == (9, 9, 10, meta.conf)
 
 
-def test_a_snapshot_of_what_is_here_already_cuts_nothing() -> None:
+def test_snapshot_of_existing_entries_truncates_nothing() -> None:
     """Paper 7: a repeated snapshot covers only the beginning of the log; the entries after it are kept."""
     raft = member(1, 1, 1, term=1)
     raft.step(Message(K.SNAPSHOT, to=1, sender=2, term=1, snapshot=SnapshotMeta(2, 1, THREE)))
@@ -706,7 +704,7 @@ def test_a_second_snapshot_replaces_one_that_is_being_installed() -> None:
     ],
     ids=repr,
 )
-def test_what_no_correct_member_sends_is_a_protocol_error_and_changes_nothing(message: Message) -> None:
+def test_invalid_message_is_a_protocol_error_and_changes_nothing(message: Message) -> None:
     """An invalid message from a peer raises another error than wrong use of the API."""
     raft = member(1, 1, commit=2, applied=2)
     raft.step(Message(K.HEARTBEAT, to=1, sender=2, term=1))  # so 2 leads, and 3 cannot
@@ -716,7 +714,7 @@ def test_what_no_correct_member_sends_is_a_protocol_error_and_changes_nothing(me
     assert raft.status() == before
 
 
-def test_a_leader_refuses_an_answer_about_entries_it_never_sent() -> None:
+def test_leader_refuses_a_response_about_entries_it_never_sent() -> None:
     """A faulty peer must not make a member commit entries that its log does not have."""
     raft = leader(1)
     with pytest.raises(ProtocolError):

@@ -13,7 +13,7 @@ def leaders(cluster: Cluster) -> list[int]:
 
 
 @pytest.mark.parametrize(("members", "heartbeats"), [(3, 0), (5, 4)])
-def test_whoever_asks_for_a_read_index_is_a_witness(members: int, heartbeats: int) -> None:
+def test_read_index_requester_counts_towards_the_quorum(members: int, heartbeats: int) -> None:
     """Of three members, the leader and a follower that still follows it are a quorum."""
     cluster = Cluster(members)
     cluster.elect(1)
@@ -32,7 +32,7 @@ def test_a_read_index_of_another_term_proves_nothing() -> None:
         assert any(message.kind is MessageKind.HEARTBEAT for message in cluster.settle())
 
 
-def test_reads_are_confirmed_by_those_who_answered_last_and_by_anybody_when_they_are_lost() -> None:
+def test_reads_use_the_latest_responders_and_fall_back_to_all() -> None:
     cluster = Cluster(3)
     cluster.elect(1)
 
@@ -51,7 +51,7 @@ def test_reads_are_confirmed_by_those_who_answered_last_and_by_anybody_when_they
     assert [context for _, context in cluster.nodes[1].reads] == [b"first", b"second", b"third"]
 
 
-def test_after_a_start_most_of_the_time_out_may_be_skipped_and_a_leader_is_still_heard_first() -> None:
+def test_initial_tick_advance_leaves_time_to_hear_a_leader() -> None:
     """etcd's --initial-election-tick-advance: before its start, a member could not receive a heartbeat anyway."""
     cluster = Cluster(3)
     for node in cluster.nodes.values():

@@ -12,7 +12,7 @@ SCENARIOS = sorted((Path(__file__).parent / "scenarios").glob("*.txt"))
 
 
 @pytest.mark.parametrize("path", SCENARIOS, ids=lambda path: path.stem)
-def test_scenario_prints_what_its_file_says(path: Path, request: pytest.FixtureRequest) -> None:
+def test_scenario_matches_its_expected_output(path: Path, request: pytest.FixtureRequest) -> None:
     """The behaviour that etcd-io/raft's testdata shows, in scenarios of our own."""
     played = play(path)
     if request.config.getoption("--rewrite", default=False):

@@ -97,7 +97,7 @@ def test_passwords_are_checked_on_a_bounded_number_of_threads_and_a_bounded_numb
     assert threading.current_thread().name not in passwords.threads
 
 
-def test_nothing_to_check_against_is_checked_against_the_decoy() -> None:
+def test_missing_hash_is_checked_against_the_decoy() -> None:
     passwords = SlowPasswords()
     passwords.go.set()
     answers: list[bool | errors.ApiError] = []
@@ -145,7 +145,7 @@ def verified(directory: Directory, log: KeptLog, *asked: tuple[str, bytes | None
     return answers
 
 
-def test_a_user_without_a_hash_has_its_password_elsewhere_and_no_other_user_has() -> None:
+def test_only_users_without_a_hash_use_external_passwords() -> None:
     directory = Directory(ann=b"secret", bob=b"secret", empty=b"")
     answers = verified(
         directory,
@@ -164,7 +164,7 @@ def test_a_user_without_a_hash_has_its_password_elsewhere_and_no_other_user_has(
         assert password not in (b"secret", b"")
 
 
-def test_a_stored_hash_is_good_while_the_other_system_is_away() -> None:
+def test_stored_hash_works_while_the_external_system_is_down() -> None:
     log = KeptLog()
     right, wrong, elsewhere = verified(
         Directory(), log, ("root", b"terces", b"secret"), ("root", b"terces", b"wrong"), ("ann", b"", b"secret")
@@ -176,7 +176,7 @@ def test_a_stored_hash_is_good_while_the_other_system_is_away() -> None:
     assert "ldap.example.org does not answer" in str(log.lines)
 
 
-def test_a_plugin_of_users_passwords_leaves_the_hashes_to_the_default(tmp_path: Path) -> None:
+def test_external_password_plugin_leaves_hashing_to_the_default(tmp_path: Path) -> None:
     directory = Directory(ann=b"secret")
     plugin = AuthPlugin("mine", "", open_user_passwords=lambda _: directory)
 
@@ -199,7 +199,7 @@ class Badges(NoTokens):
         return Bearer(token[1:-1], 0) if token.startswith("<") else None
 
 
-def test_beside_tokens_from_elsewhere_users_can_sign_in_with_a_password(tmp_path: Path) -> None:
+def test_password_sign_in_works_alongside_external_tokens(tmp_path: Path) -> None:
     plugin = AuthPlugin("badges", "", open_tokens=lambda _: Badges(), issues_tokens=False)
 
     async def main() -> None:
@@ -210,14 +210,14 @@ def test_beside_tokens_from_elsewhere_users_can_sign_in_with_a_password(tmp_path
             token = await node.auth.authenticate("root", "stored")
             port = node.node.member.authorizer.port
             assert [port.resolve(each) for each in (token, "<ann>", "ann")] == [("root", 3), ("ann", 0), None]
-            assert port.tokens_local, "other members are told of issued tokens"
+            assert port.tokens_local, "other members are notified of issued tokens"
             await node.auth.user_change_password("root", "changed")
             assert [port.resolve(each) for each in (token, "<ann>")] == [None, ("ann", 0)]
 
     trio.run(main)
 
 
-def test_a_stop_does_not_wait_for_passwords_that_wait() -> None:
+def test_stop_does_not_wait_for_queued_password_checks() -> None:
     passwords = SlowPasswords()
     answers: list[bool | errors.ApiError] = []
 
@@ -237,7 +237,7 @@ def test_a_stop_does_not_wait_for_passwords_that_wait() -> None:
     assert sum(isinstance(each, errors.Stopped) for each in answers) >= 1
 
 
-def test_a_plugin_that_fails_is_no_wrong_password_and_its_words_go_nowhere() -> None:
+def test_plugin_failure_is_not_a_wrong_password_and_its_text_is_not_leaked() -> None:
     class Broken(SlowPasswords):
         def verify(self, kept: bytes, password: bytes) -> bool:
             raise RuntimeError(f"could not check {password!r}")
@@ -265,7 +265,7 @@ def test_a_plugin_that_fails_is_no_wrong_password_and_its_words_go_nowhere() -> 
     assert "secret" not in answer.text + str(log.__dict__)
 
 
-def test_a_member_without_the_private_key_says_so() -> None:
+def test_missing_private_key_is_reported() -> None:
     async def main() -> None:
         with pytest.raises(errors.ApiError, match="no private key") as refused:
             providers(SlowPasswords()).issue("u", 1)
@@ -285,7 +285,7 @@ def test_a_member_without_the_private_key_says_so() -> None:
         ),
     ],
 )
-def test_auth_token_is_read_as_etcds(setting: str, expected: tuple[str, dict[str, str]]) -> None:
+def test_auth_token_flag_is_parsed_as_in_etcd(setting: str, expected: tuple[str, dict[str, str]]) -> None:
     assert token_setting(setting) == expected
 
 
@@ -302,8 +302,8 @@ def opened(**settings: Any) -> None:
     trio.run(main)
 
 
-def test_a_plugin_that_gives_something_else_is_refused_by_name(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match="auth plugin simple has no passwords"):
+def test_plugin_without_the_needed_provider_is_refused(tmp_path: Path) -> None:
+    with pytest.raises(ConfigError, match="auth plugin simple does not provide passwords"):
         opened(data_dir=tmp_path, auth_passwords="simple")
     with pytest.raises(PluginError, match="no auth plugin is called 'nothing'"):
         opened(data_dir=tmp_path, auth_callers=["nothing"])
@@ -328,6 +328,6 @@ def test_the_options_of_the_flag_win_over_those_of_the_file(tmp_path: Path) -> N
         )
 
 
-def test_a_time_to_live_of_nothing_is_refused() -> None:
+def test_zero_token_ttl_is_refused() -> None:
     with pytest.raises(ConfigError, match="--auth-token-ttl is 0 s"):
         NodeConfig(auth_token_ttl_s=0)

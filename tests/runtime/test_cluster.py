@@ -59,7 +59,7 @@ class Log(QuietLog):
 
 
 @pytest.mark.parametrize("storage", ["memory", "sqlite"])
-def test_what_one_member_was_told_every_member_knows(storage: str, tmp_path: Path) -> None:
+def test_write_to_one_member_reaches_every_member(storage: str, tmp_path: Path) -> None:
     async def main() -> None:
         async with open_cluster(3, tmp_path, storage=storage, **QUICK) as cluster:
             for n, node in enumerate(cluster.nodes.values()):
@@ -128,7 +128,7 @@ def test_a_member_whose_data_is_gone_does_not_come_back_under_its_id(tmp_path: P
 
     with pytest.raises(BaseExceptionGroup) as raised:
         trio.run(main)
-    assert raised.group_contains(ConfigError, match="was started before, and its data is gone")
+    assert raised.group_contains(ConfigError, match="was started before, but its data is missing")
 
 
 def test_members_join_become_voters_and_leave(tmp_path: Path) -> None:
@@ -188,14 +188,14 @@ def test_members_of_different_clusters_refuse_each_other(tmp_path: Path) -> None
                 async with open_node(stranger, log=log):
                     raise AssertionError("it found a quorum among strangers")
             reasons = [str(values.get("reason")) for event, values in log.seen if event == "peer_unreachable"]
-            assert any("refuses this member: it is of cluster" in reason for reason in reasons), reasons
+            assert any("refused this member: cluster ID mismatch" in reason for reason in reasons), reasons
             assert await put(cluster.leader, b"k", b"v")
 
     trio.run(main)
 
 
 @pytest.mark.long
-def test_a_link_that_swallows_what_is_sent_is_made_anew(tmp_path: Path) -> None:
+def test_blackholed_link_is_redialed(tmp_path: Path) -> None:
     """A network that drops packets reports no error, and its links stay blocked long after it is repaired."""
 
     async def main() -> None:
@@ -216,7 +216,7 @@ def test_a_link_that_swallows_what_is_sent_is_made_anew(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("which", ["follower", "leader"])
-def test_a_removed_member_hears_of_it_before_it_is_cut_off(which: str, tmp_path: Path) -> None:
+def test_removed_member_is_notified_before_it_is_disconnected(which: str, tmp_path: Path) -> None:
     """If members identify each other by keys, none accepts its links after the removal: it must know before."""
 
     async def main() -> None:

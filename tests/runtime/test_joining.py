@@ -12,7 +12,7 @@ from trimaran.hooks.storage import StorageCorruptError
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.raft import ConfChange, ConfChangeKind, Entry, EntryKind, HardState
 from trimaran.runtime.config import ConfigError
-from trimaran.runtime.greeting import Greeting, GreetingAnswer, Purpose, decode_greeting, judge_greeting
+from trimaran.runtime.greeting import Greeting, GreetingResult, Purpose, check_greeting, decode_greeting
 from trimaran.runtime.identity import Identity, read_identity, write_identity
 from trimaran.runtime.join import Roster, decode_roster, encode_roster, place_in
 from trimaran.runtime.new_cluster import alone
@@ -36,7 +36,7 @@ def members(*infos: MemberInfo) -> Membership:
 
 
 @pytest.mark.parametrize("purpose", Purpose)
-def test_a_greeting_survives_the_wire(purpose: Purpose) -> None:
+def test_greeting_round_trips(purpose: Purpose) -> None:
     greeting = Greeting(purpose, 2**64 - 1, 1, 2**63, incarnation=2**64 - 1)
     assert decode_greeting(greeting.encode()[:-8]) == greeting._replace(incarnation=0), "as an older build sends it"
     assert decode_greeting(greeting.encode()) == greeting
@@ -48,8 +48,8 @@ def test_a_greeting_survives_the_wire(purpose: Purpose) -> None:
     [b"", b"\x02" + Greeting(Purpose.MESSAGES, 1, 2, 3).encode()[1:], b"\x01", Greeting(Purpose.MESSAGES, 1, 2, 3).encode()[:-9],
      b"\x01\x09" + bytes(24)],
 )  # fmt: skip
-def test_what_is_no_greeting_is_refused(data: bytes) -> None:
-    with pytest.raises(ValueError, match=r"greeting|Purpose"):
+def test_malformed_greeting_is_refused(data: bytes) -> None:
+    with pytest.raises(ValueError, match=r"greeting|protocol version|Purpose"):
         decode_greeting(data)
 
 
@@ -59,54 +59,56 @@ AT = Version(3, 7, 1)
 @pytest.mark.parametrize(
     ("greeting", "proved", "verdict", "told"),
     [
-        (Greeting(Purpose.MESSAGES, CLUSTER, 2, 1, AT), None, GreetingAnswer.WELCOME, ""),
-        (Greeting(Purpose.MESSAGES, CLUSTER, 2, 1, AT), frozenset({2}), GreetingAnswer.WELCOME, ""),
-        (Greeting(Purpose.MESSAGES, CLUSTER, 9, 1, AT), None, GreetingAnswer.WELCOME, ""),
-        (Greeting(Purpose.MESSAGES, CLUSTER, 2, 1, AT), frozenset({3}), GreetingAnswer.REFUSED, "without proof"),
-        (Greeting(Purpose.SNAPSHOT, CLUSTER, 2, 1, AT), frozenset(), GreetingAnswer.REFUSED, "without proof"),
+        (Greeting(Purpose.MESSAGES, CLUSTER, 2, 1, AT), None, GreetingResult.WELCOME, ""),
+        (Greeting(Purpose.MESSAGES, CLUSTER, 2, 1, AT), frozenset({2}), GreetingResult.WELCOME, ""),
+        (Greeting(Purpose.MESSAGES, CLUSTER, 9, 1, AT), None, GreetingResult.WELCOME, ""),
+        (Greeting(Purpose.MESSAGES, CLUSTER, 2, 1, AT), frozenset({3}), GreetingResult.REFUSED, "without proof"),
+        (Greeting(Purpose.SNAPSHOT, CLUSTER, 2, 1, AT), frozenset(), GreetingResult.REFUSED, "without proof"),
         (
             Greeting(Purpose.MESSAGES, 0xD, 2, 1, AT),
             None,
-            GreetingAnswer.REFUSED,
-            "it is of cluster d, this member of c",
+            GreetingResult.REFUSED,
+            "cluster ID mismatch: sender has d, receiver has c",
         ),
         (
             Greeting(Purpose.MESSAGES, CLUSTER, 2, 3),
             None,
-            GreetingAnswer.REFUSED,
-            "it wants to reach member 3, and this is 1",
+            GreetingResult.REFUSED,
+            "the sender dialed 3, but reached 1",
         ),
-        (Greeting(Purpose.MESSAGES, CLUSTER, 1, 1), None, GreetingAnswer.REFUSED, "it claims to be member 1"),
-        (Greeting(Purpose.MESSAGES, CLUSTER, 0, 1), None, GreetingAnswer.REFUSED, "it claims to be member 0"),
-        (Greeting(Purpose.MESSAGES, CLUSTER, 4, 1, AT), None, GreetingAnswer.REMOVED, "permanently removed"),
-        (Greeting(Purpose.MESSAGES, CLUSTER, 2, 1, Version(3, 8)), None, GreetingAnswer.WELCOME, ""),
+        (Greeting(Purpose.MESSAGES, CLUSTER, 1, 1), None, GreetingResult.REFUSED, "the sender claims to be member 1"),
+        (Greeting(Purpose.MESSAGES, CLUSTER, 0, 1), None, GreetingResult.REFUSED, "the sender claims to be member 0"),
+        (Greeting(Purpose.MESSAGES, CLUSTER, 4, 1, AT), None, GreetingResult.REMOVED, "permanently removed"),
+        (Greeting(Purpose.MESSAGES, CLUSTER, 2, 1, Version(3, 8)), None, GreetingResult.WELCOME, ""),
         (
             Greeting(Purpose.MESSAGES, CLUSTER, 2, 1, Version(3, 7)),
             None,
-            GreetingAnswer.OUTDATED,
-            "it is of version 3.7.0, and the cluster at",
+            GreetingResult.OUTDATED,
+            "the sender has version 3.7.0, but the cluster is at",
         ),
         (
             Greeting(Purpose.SNAPSHOT, CLUSTER, 2, 1, Version(2, 9, 9)),
             None,
-            GreetingAnswer.OUTDATED,
+            GreetingResult.OUTDATED,
             "start the newer build",
         ),
-        (Greeting(Purpose.MEMBERS, 0, 0, 0), frozenset(), GreetingAnswer.WELCOME, ""),
+        (Greeting(Purpose.MEMBERS, 0, 0, 0), frozenset(), GreetingResult.WELCOME, ""),
     ],
 )
-def test_who_is_let_in(greeting: Greeting, proved: frozenset[int] | None, verdict: GreetingAnswer, told: str) -> None:
+def test_greeting_is_accepted_or_refused(
+    greeting: Greeting, proved: frozenset[int] | None, verdict: GreetingResult, expected: str
+) -> None:
     cluster = members(*THREE, MemberInfo(4, "m4", ("http://m4:2380",)))
     cluster.apply(MemberChange(ChangeKind.REMOVE, 0, MemberInfo(4, "", ())), WriteBatch())
-    found, reason = judge_greeting(greeting, proved, 1, cluster, AT)
+    found, reason = check_greeting(greeting, proved, 1, cluster, AT)
     assert found is verdict
-    assert told in reason
+    assert expected in reason
 
 
 # Joining.
 
 
-def test_a_roster_survives_the_wire() -> None:
+def test_roster_round_trips() -> None:
     roster = decode_roster(encode_roster(members(), VERSIONS[-1]))
     assert roster == Roster(CLUSTER, THREE, VERSIONS[-1])
     with pytest.raises(ValueError, match="cannot be decoded"):
@@ -122,10 +124,10 @@ def test_a_member_finds_itself_by_its_peer_urls() -> None:
 @pytest.mark.parametrize(
     ("initial", "told"),
     [
-        ({"m1": ["http://m1:2380"]}, "names 1 members, and the cluster has 3"),
+        ({"m1": ["http://m1:2380"]}, "names 1 members, but the cluster has 3"),
         (
             {"m1": ["http://m1:2380"], "m2": ["http://m2:2380"], "m4": ["http://m4:2380"]},
-            "has m4=http://m4:2380, and the cluster has no member with these peer URLs",
+            "has m4=http://m4:2380, but the cluster has no member with these peer URLs",
         ),
         (
             {"m4": ["http://m1:2380"], "m2": ["http://m2:2380"], "m3": ["http://m3:2380"]},
@@ -133,32 +135,32 @@ def test_a_member_finds_itself_by_its_peer_urls() -> None:
         ),
     ],
 )
-def test_a_member_that_does_not_fit_is_told_why(initial: dict[str, list[str]], told: str) -> None:
-    with pytest.raises(ConfigError, match=told):
+def test_member_that_does_not_match_the_roster_gets_the_reason(initial: dict[str, list[str]], expected: str) -> None:
+    with pytest.raises(ConfigError, match=expected):
         place_in(Roster(CLUSTER, THREE, VERSIONS[-1]), initial, list(initial)[-1] if "m4" not in initial else "m4")
 
 
 @pytest.mark.parametrize(
     ("version", "told"),
     [
-        (Version(9, 0, 0), "the cluster is at version 9.0.0, and this build is of version .*: start the newer build"),
+        (Version(9, 0, 0), "the cluster is at version 9.0.0, but this build has version .*: start the newer build"),
         (
             Version(1, 0, 0),
-            "the cluster is at version 1.0.0, and this build .*: upgrade it by way of a build that understands",
+            "the cluster is at version 1.0.0, but this build .*: first upgrade with a build that supports",
         ),
     ],
 )
-def test_a_build_that_does_not_understand_the_clusters_version_does_not_join(version: Version, told: str) -> None:
+def test_a_build_that_does_not_understand_the_clusters_version_does_not_join(version: Version, expected: str) -> None:
     new = MemberInfo(9, "", ("http://m4:2380",))
     initial = {f"m{n}": [f"http://m{n}:2380"] for n in (1, 2, 3, 4)}
-    with pytest.raises(ConfigError, match=told):
+    with pytest.raises(ConfigError, match=expected):
         place_in(Roster(CLUSTER, [*THREE, new], version), initial, "m4")
 
 
 # Identity.
 
 
-def test_an_identity_is_found_again(tmp_path: Path) -> None:
+def test_identity_round_trips(tmp_path: Path) -> None:
     assert read_identity(tmp_path) is None
     for identity in (Identity(2**64 - 1, 1), Identity(7, 9)):
         write_identity(tmp_path, identity)
@@ -167,7 +169,7 @@ def test_an_identity_is_found_again(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "member 1\n", "member x\ncluster 1\n", "cluster 1\n", "garbage"])
-def test_an_identity_that_does_not_read_is_corruption(text: str, tmp_path: Path) -> None:
+def test_unreadable_identity_is_corruption(text: str, tmp_path: Path) -> None:
     (tmp_path / "member").write_text(text)
     with pytest.raises(StorageCorruptError, match=r"member cannot be read .* restore the directory"):
         read_identity(tmp_path)
@@ -232,16 +234,16 @@ def _alone_machine() -> Machine:
 @pytest.mark.parametrize(
     ("version", "incarnation", "target", "leads", "verdict"),
     [
-        (AT, 7, None, False, GreetingAnswer.WELCOME),
-        (AT, 8, None, False, GreetingAnswer.DATA_LOST),
-        (AT, 8, VERSIONS[0], False, GreetingAnswer.DATA_LOST),
-        (VERSIONS[0], 0, None, True, GreetingAnswer.OUTDATED),
+        (AT, 7, None, False, GreetingResult.WELCOME),
+        (AT, 8, None, False, GreetingResult.DATA_LOST),
+        (AT, 8, VERSIONS[0], False, GreetingResult.DATA_LOST),
+        (VERSIONS[0], 0, None, True, GreetingResult.OUTDATED),
         # A member that lags behind a downgrade must not stop the others, and needs their links to catch up.
-        (VERSIONS[0], 0, None, False, GreetingAnswer.REFUSED),
-        (VERSIONS[0], 0, VERSIONS[0], False, GreetingAnswer.WELCOME),
+        (VERSIONS[0], 0, None, False, GreetingResult.REFUSED),
+        (VERSIONS[0], 0, VERSIONS[0], False, GreetingResult.WELCOME),
     ],
 )
-def test_the_answer_to_a_member_with_a_recorded_incarnation(version, incarnation, target, leads, verdict) -> None:
+def test_greeting_is_checked_against_the_recorded_incarnation(version, incarnation, target, leads, verdict) -> None:
     cluster = members(THREE[0], THREE[1]._replace(incarnation=7))
     greeting = Greeting(Purpose.MESSAGES, CLUSTER, 2, 1, version, incarnation)
-    assert judge_greeting(greeting, None, 1, cluster, AT, target, leads=leads)[0] is verdict
+    assert check_greeting(greeting, None, 1, cluster, AT, target, leads=leads)[0] is verdict

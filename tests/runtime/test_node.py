@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import socket
 import threading
-from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -15,6 +14,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.durability.nodes import PUT, QUIET, RANGE, call
+from tests.runtime.nodes import FailingLog, config
 from trimaran.api import errors
 from trimaran.api.messages import LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest, SnapshotRequest
 from trimaran.hooks.auth import AuthError
@@ -22,25 +22,19 @@ from trimaran.hooks.frontend import FrontendError
 from trimaran.hooks.loader import PluginError, Plugins
 from trimaran.hooks.storage import (
     StorageCorruptError,
-    StorageError,
     StorageForeignError,
     StorageLockedError,
     StorageOptions,
     StoragePlugin,
 )
-from trimaran.raft import Entry, HardState
 from trimaran.runtime.config import NodeConfig
 from trimaran.runtime.node import NodeError, open_node
 from trimaran_snapshot.bolt import BoltFile
 from trimaran_snapshot.etcd_database import read_parts
 
 
-def config(folder: Path, storage: str | StoragePlugin = "sqlite", **settings: Any) -> NodeConfig:
-    return NodeConfig(data_dir=folder / "data", storage=storage, listen_client_urls=(), **settings)
-
-
 @pytest.mark.parametrize("storage", ["memory", "sqlite"])
-def test_a_node_answers_once_it_is_open(storage: str, tmp_path: Path) -> None:
+def test_node_serves_requests_once_it_is_open(storage: str, tmp_path: Path) -> None:
     async def main() -> None:
         async with open_node(config(tmp_path, storage), log=QUIET) as node:
             put = await call(node, PUT, PutRequest(key=b"k", value=b"v"))
@@ -75,7 +69,7 @@ def test_a_start_that_failed_for_its_port_or_its_keys_has_decided_nothing(tmp_pa
 
 
 @pytest.mark.parametrize("log_storage", ["", "sqlite", "segments"])
-def test_what_was_acknowledged_is_there_after_a_restart(log_storage: str, tmp_path: Path) -> None:
+def test_acknowledged_writes_survive_a_restart(log_storage: str, tmp_path: Path) -> None:
     settings = config(tmp_path, log_storage=log_storage)
 
     async def write() -> tuple[int, int]:
@@ -96,26 +90,6 @@ def test_what_was_acknowledged_is_there_after_a_restart(log_storage: str, tmp_pa
             assert len(left.answer.keys) == 7
 
     trio.run(read, *trio.run(write))
-
-
-class FailingLog:
-    """A log whose disk fails at an append."""
-
-    def __init__(self, log: Any, appends: int) -> None:
-        self._log = log
-        self._left = appends
-        self.failed = False
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._log, name)
-
-    def append(self, entries: Sequence[Entry], hard_state: HardState | None) -> None:
-        assert not self.failed, "a write that failed was followed by another"
-        self._left -= 1
-        if self._left < 0:
-            self.failed = True
-            raise StorageError("/disk/log: fsync failed: Input/output error; replace the disk")
-        self._log.append(entries, hard_state)
 
 
 def test_a_log_that_fails_stops_the_node_and_acknowledges_nothing(tmp_path: Path) -> None:
@@ -145,7 +119,7 @@ def test_a_log_that_fails_stops_the_node_and_acknowledges_nothing(tmp_path: Path
     assert set(refused) == {(int(errors.Stopped.code), errors.Stopped.text)}
 
 
-def test_a_data_directory_is_held_by_one_node_at_a_time(tmp_path: Path) -> None:
+def test_data_directory_is_locked_by_one_node_at_a_time(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_node(config(tmp_path), log=QUIET):
             with pytest.raises(StorageLockedError):
@@ -193,7 +167,7 @@ def test_a_log_without_its_state_is_refused(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_a_plugin_that_keeps_no_state_is_told_where_it_belongs(tmp_path: Path) -> None:
+def test_log_only_plugin_is_refused_as_state_storage(tmp_path: Path) -> None:
     async def main() -> None:
         with pytest.raises(PluginError, match="--log-storage"):
             async with open_node(config(tmp_path, "segments"), log=QUIET):
@@ -213,7 +187,7 @@ def test_a_mistake_in_a_plugins_options_leaves_no_data_directory(plugin: str, tm
     assert not list(tmp_path.iterdir())
 
 
-def test_what_the_body_raises_comes_out_as_it_is(tmp_path: Path) -> None:
+def test_exception_from_the_body_propagates_unchanged(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_node(config(tmp_path, "memory"), log=QUIET):
             raise LookupError("mine")
@@ -222,7 +196,7 @@ def test_what_the_body_raises_comes_out_as_it_is(tmp_path: Path) -> None:
         trio.run(main)
 
 
-def test_a_bug_in_a_turn_that_another_thread_caused_comes_out_of_the_block(tmp_path: Path) -> None:
+def test_bug_in_a_turn_started_by_another_thread_propagates(tmp_path: Path) -> None:
     def bug() -> None:
         raise LookupError("a bug")
 
@@ -234,12 +208,12 @@ def test_a_bug_in_a_turn_that_another_thread_caused_comes_out_of_the_block(tmp_p
     async def main() -> None:
         with pytest.raises(LookupError, match="a bug"):
             await run()
-        await trio.lowlevel.checkpoint()  # the program goes on
+        await trio.lowlevel.checkpoint()  # the program continues
 
     trio.run(main)
 
 
-def test_work_of_another_thread_that_ends_after_the_node_is_let_go(tmp_path: Path) -> None:
+def test_thread_result_after_the_node_has_closed_is_dropped(tmp_path: Path) -> None:
     ended = threading.Event()
 
     async def main() -> None:
@@ -257,7 +231,7 @@ def test_work_of_another_thread_that_ends_after_the_node_is_let_go(tmp_path: Pat
     trio.run(main)
 
 
-def test_two_nodes_in_one_process_stay_apart(tmp_path: Path) -> None:
+def test_two_nodes_in_one_process_are_independent(tmp_path: Path) -> None:
     async def main() -> None:
         async with (
             open_node(config(tmp_path / "a"), log=QUIET) as first,
@@ -270,7 +244,7 @@ def test_two_nodes_in_one_process_stay_apart(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_the_log_is_cut_once_the_state_is_durable_and_a_restart_goes_on_from_there(tmp_path: Path) -> None:
+def test_log_is_truncated_once_the_state_is_durable_and_a_restart_resumes(tmp_path: Path) -> None:
     settings = config(tmp_path, snapshot_count=1)
 
     async def main() -> None:
@@ -322,7 +296,7 @@ def test_a_write_after_a_long_computation_of_the_program_does_not_time_out(tmp_p
 
 
 @pytest.mark.parametrize("orderly", [True, False])
-def test_what_is_left_of_a_lease_survives_a_restart(orderly: bool, tmp_path: Path) -> None:
+def test_remaining_lease_ttl_survives_a_restart(orderly: bool, tmp_path: Path) -> None:
     """A lease without renewal gets a checkpoint at half its TTL; at a normal stop, every lease gets one."""
     settings = config(tmp_path)
     clock = MockClock(rate=1.0)

@@ -25,7 +25,7 @@ class Taking:
         return True
 
 
-def test_a_member_that_is_removed_hears_what_could_have_waited() -> None:
+def test_removed_member_receives_deferred_messages() -> None:
     """The commit of its removal is the last message to a member: no later one would carry it."""
 
     async def main() -> None:

@@ -40,6 +40,6 @@ def test_an_empty_store_is_raised_from_revision_1() -> None:
     assert dict(pairs["meta"])[SCHEDULED] == revision_key(11, 0, False)
 
 
-def test_a_revision_that_leaves_no_room_is_refused() -> None:
+def test_revision_overflow_is_refused() -> None:
     with pytest.raises(RestoreError, match="revision 1 cannot be raised"):
         read_bumped(lambda: ({}, iter([])), REVISION_MAX)

@@ -14,7 +14,7 @@ async def _count(signal: Signal, wakes: list[None]) -> None:
         wakes.append(None)
 
 
-def test_what_is_set_in_a_hold_is_taken_and_wakes_nobody() -> None:
+def test_signal_set_during_a_hold_is_taken_without_a_wakeup() -> None:
     async def main() -> None:
         signal, wakes = Signal(), list[None]()
         async with trio.open_nursery() as nursery:

@@ -51,7 +51,7 @@ async def write(node: EmbeddedNode, mib: int) -> None:
         await node.put(f"k{n}", bytes([n]) * MIB)
 
 
-def test_a_member_alone_starts_without_the_log_of_what_it_has_applied(tmp_path: Path) -> None:
+def test_single_member_truncates_applied_entries_at_start(tmp_path: Path) -> None:
     """No other member needs them. The state is synced before the log is cut, or a power cut would lose both."""
     done: list[str] = []
 

@@ -14,7 +14,7 @@ import trio
 
 from tests.durability.nodes import PUT, QUIET, RANGE, Waiting, call
 from tests.member.plain import PlainCall
-from tests.runtime.test_node import FailingLog, config
+from tests.runtime.nodes import FailingLog, config
 from trimaran.api import errors
 from trimaran.api.messages import (
     DefragmentRequest,
@@ -103,7 +103,7 @@ def test_a_node_under_load_stops_and_keeps_what_it_acknowledged(tmp_path: Path) 
 
 
 @pytest.mark.parametrize("appends", [0, 1])
-def test_a_log_that_fails_during_the_start_is_told_once(tmp_path: Path, appends: int) -> None:
+def test_log_failure_during_the_start_is_reported_once(tmp_path: Path, appends: int) -> None:
     """The member was publishing its name and URLs; after its stop it must not retry this for ever."""
 
     async def main() -> None:
@@ -146,7 +146,7 @@ def test_a_frontend_that_crashes_ends_the_node_with_its_error(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("how", ["orderly", "raises", "cancelled"])
-def test_everybody_who_waits_is_answered_however_a_node_ends(tmp_path: Path, how: str) -> None:
+def test_pending_requests_end_however_the_node_stops(tmp_path: Path, how: str) -> None:
     waiting: list[Waiting] = []
 
     async def body(node: Any) -> None:
@@ -174,7 +174,7 @@ def test_everybody_who_waits_is_answered_however_a_node_ends(tmp_path: Path, how
     assert waiting[0].status == STOPPED
 
 
-def test_a_write_goes_on_while_a_snapshot_is_written_down(tmp_path: Path) -> None:
+def test_writes_continue_while_a_snapshot_is_written(tmp_path: Path) -> None:
     """A large snapshot is not read in the thread that commits the state."""
     plugin = Plugins().storage("memory")
     assert plugin.open_state is not None
@@ -228,7 +228,7 @@ def test_a_write_goes_on_while_a_snapshot_is_written_down(tmp_path: Path) -> Non
     trio.run(main)
 
 
-def test_a_snapshot_given_up_leaves_no_file(tmp_path: Path) -> None:
+def test_abandoned_snapshot_leaves_no_file(tmp_path: Path) -> None:
     """An unclosed file would fail this test by its ResourceWarning; open snapshot files have no name."""
 
     async def main() -> None:
@@ -245,7 +245,7 @@ def test_a_snapshot_given_up_leaves_no_file(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_status_shows_what_a_defragmentation_gave_back(tmp_path: Path) -> None:
+def test_status_shows_the_space_freed_by_defragmentation(tmp_path: Path) -> None:
     """`etcdctl defrag`, then `endpoint status`, without a write in between."""
 
     async def main() -> None:
@@ -261,7 +261,7 @@ def test_status_shows_what_a_defragmentation_gave_back(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_a_job_that_panics_is_reported_and_the_thread_goes_on() -> None:
+def test_job_that_raises_is_reported_and_the_thread_continues() -> None:
     class Panic(BaseException):
         """Like the exception that pyo3 raises for a panic in Rust."""
 

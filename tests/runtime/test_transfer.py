@@ -51,7 +51,7 @@ async def linked(body: Callable[[Link, Link], Awaitable[None]]) -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1, transfer.PART_BYTES, 3 * transfer.PART_BYTES + 5])
-def test_a_snapshot_arrives_as_it_was(size: int, tmp_path: Path) -> None:
+def test_snapshot_arrives_unchanged(size: int, tmp_path: Path) -> None:
     async def body(here: Link, there: Link) -> None:
         spooled, worker = Spooled(size), Worker("test")
         got: list[transfer.ReceivedSnapshot] = []
@@ -79,7 +79,7 @@ def altered(messages: list[bytes]) -> list[bytes]:
 
 
 BROKEN: dict[str, tuple[Callable[[list[bytes]], list[bytes]], str]] = {
-    "cut off": (lambda messages: messages[:2], "was cut off after"),
+    "cut off": (lambda messages: messages[:2], "was truncated after"),
     "altered": (altered, "does not match its hash"),
     "a part left out": (lambda messages: [messages[0], *messages[2:]], "does not match its hash"),
     "parts exchanged": (lambda messages: [messages[0], messages[2], messages[1], *messages[3:]], "not match its hash"),
@@ -94,7 +94,7 @@ BROKEN: dict[str, tuple[Callable[[list[bytes]], list[bytes]], str]] = {
 
 
 @pytest.mark.parametrize("case", BROKEN)
-def test_what_is_not_a_whole_snapshot_is_refused(case: str, tmp_path: Path) -> None:
+def test_incomplete_snapshot_is_refused(case: str, tmp_path: Path) -> None:
     change, told = BROKEN[case]
 
     async def body(here: Link, there: Link) -> None:
@@ -123,7 +123,7 @@ def test_what_is_not_a_whole_snapshot_is_refused(case: str, tmp_path: Path) -> N
     assert not list(tmp_path.iterdir())
 
 
-def test_a_receiver_that_takes_nothing_is_told_by_the_sender(tmp_path: Path) -> None:
+def test_sender_detects_a_receiver_that_does_not_read(tmp_path: Path) -> None:
     async def body(here: Link, there: Link) -> None:
         worker = Worker("test")
         spooled: Any = Spooled(10)

@@ -98,7 +98,7 @@ def test_a_disk_that_turns_slow_sends_jobs_to_the_thread_until_it_is_quick_again
     trio.run(main)
 
 
-def test_what_a_job_raises_in_place_is_its_result() -> None:
+def test_exception_of_an_inline_job_is_its_result() -> None:
     async def main() -> None:
         worker, results = Worker("away"), []  # type: ignore[var-annotated]
 

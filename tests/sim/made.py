@@ -194,7 +194,7 @@ class Made:
                     at = max(1, at - self.chance.randrange(4))
                 if revision and revision < self.compacted:
                     return errors.Compacted()
-                return at, model.answer(self.states[revision or at], request, at).result
+                return at, model.execute(self.states[revision or at], request, at).result
             case Put(lease=lease) if lease and lease not in self.lessor:
                 return errors.LeaseNotFound()
             case Compact(revision):
@@ -215,7 +215,7 @@ class Made:
             case Revoke(number):
                 if self.lessor.pop(number, None) is None:
                     return errors.LeaseNotFound()
-        answered = model.answer(self.states[-1], request, self.revision + 1)
+        answered = model.execute(self.states[-1], request, self.revision + 1)
         self._commit(answered.changes)
         return self.revision, answered.result
 

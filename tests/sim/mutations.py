@@ -77,19 +77,19 @@ MUTATIONS: Final = (
     # Elections.
     Mutation(
         "a member votes twice in a term",
-        Raft._vote_asked,
+        Raft._handle_vote_request,
         "self.vote == message.sender\n",
         "True or self.vote == message.sender\n",
     ),
     Mutation(
         "a vote goes to a log that lacks entries (paper 5.4.1)",
-        Raft._vote_asked,
+        Raft._handle_vote_request,
         "free and self._log.has_all_of(message.index, message.log_term)",
         "free",
     ),
     Mutation(
         "a vote is sent before it is on disk",
-        Raft._answer_vote,
+        Raft._respond_to_vote,
         "self._send_durably(Message(kind, to=message.sender, sender=self.id, term=message.term))",
         "self._send(Message(kind, to=message.sender, sender=self.id, term=message.term))",
     ),

@@ -23,7 +23,7 @@ from trimaran_client.values import (
     RangePage,
     TxnResult,
 )
-from trimaran_testing.sim.checks import judge
+from trimaran_testing.sim.checks import check_history
 from trimaran_testing.sim.history import (
     Batch,
     CallOutcome,
@@ -73,7 +73,7 @@ EVENTS = {
 }
 
 
-def told(story: Sequence[tuple[Request, Result, int]] = STORY) -> Recorder:
+def recorded(story: Sequence[tuple[Request, Result, int]] = STORY) -> Recorder:
     recorder = Recorder()
     for number, (request, result, revision) in enumerate(story):
         operation = recorder.invoke(0, 0, request, 100 * number)
@@ -83,7 +83,7 @@ def told(story: Sequence[tuple[Request, Result, int]] = STORY) -> Recorder:
 
 def watched(*seen: Seen, request: WatchFrom | None = None, quiet: bool = True) -> History:
     """The history, with one watch from its beginning."""
-    history = told().history()
+    history = recorded().history()
     asked = request or WatchFrom(b"\0", b"\0", start_revision=1, prev_kv=True)
     watch = WatchRecord(0, 9, 0, asked, Moment(0, 0), (Created(Moment(0, 0), 1), *seen))
     return replace(history, watches=(watch,), quiet=Moment(10_000, 10_000) if quiet else None)
@@ -95,19 +95,19 @@ def batch(*revisions: int, at: int = 5_000, fragment: bool = False) -> Batch:
 
 
 def names(history: History) -> set[str]:
-    return {violation.invariant for violation in judge(history).violations}
+    return {violation.invariant for violation in check_history(history).violations}
 
 
-def test_the_story_keeps_every_promise() -> None:
-    assert not judge(told().history()).violations
-    assert not judge(watched(batch(2, 3), batch(4, 5), ProgressNotice(Moment(6_000, 6_000), 5))).violations
+def test_valid_history_passes_every_check() -> None:
+    assert not check_history(recorded().history()).violations
+    assert not check_history(watched(batch(2, 3), batch(4, 5), ProgressNotice(Moment(6_000, 6_000), 5))).violations
 
 
 # -- Transactions
 
 
 def changed(number: int, **what: object) -> History:
-    history = told().history()
+    history = recorded().history()
     operations = [*history.operations]
     operations[number] = replace(operations[number], **what)  # type: ignore[arg-type]
     return History(tuple(operations))
@@ -128,11 +128,11 @@ def changed(number: int, **what: object) -> History:
         (changed(7, result=found(J5._replace(version=2), L5)), "serializability"),
     ],
 )
-def test_an_answer_that_is_not_that_of_its_revision_is_found(history: History, invariant: str) -> None:
+def test_response_that_does_not_match_its_revision_is_detected(history: History, invariant: str) -> None:
     assert invariant in names(history)
 
 
-def test_a_change_that_nobody_asked_for_is_found() -> None:
+def test_unrequested_change_is_detected() -> None:
     history = watched(
         batch(2, 3), batch(4, 5), Batch(Moment(7_000, 7_000), 6, (Event(PUT, K3._replace(mod_revision=6)),))
     )
@@ -163,7 +163,7 @@ def test_a_change_that_nobody_asked_for_is_found() -> None:
         (watched(batch(2, 3, 4, 5), request=WatchFrom(b"\0", b"\0", 1)), "watch: prev_kv"),
     ],
 )
-def test_a_broken_promise_of_a_watch_is_found_by_its_name(history: History, invariant: str) -> None:
+def test_watch_violation_is_reported_by_name(history: History, invariant: str) -> None:
     assert invariant in names(history)
 
 
@@ -175,17 +175,17 @@ def test_a_revision_in_two_messages_is_not_atomic() -> None:
 
 
 @pytest.mark.parametrize("prev", [None, K2])
-def test_what_was_there_before_is_shown_as_it_was(prev: KeyValue | None) -> None:
+def test_previous_value_is_checked(prev: KeyValue | None) -> None:
     wrong = Batch(Moment(1, 1), 5, (replace(EVENTS[4][0], prev_kv=prev), *EVENTS[5]))
     assert names(watched(batch(2, 3), wrong)) == {"watch: prev_kv"}
 
 
-def test_an_event_that_tells_another_value_is_found() -> None:
+def test_event_with_a_wrong_value_is_detected() -> None:
     wrong = Batch(Moment(1, 1), 5, (replace(EVENTS[5][0], kv=J5._replace(value=b"y")), EVENTS[5][1]))
     assert "watch: true" in names(watched(batch(2, 3, 4), wrong))
 
 
-def test_a_watch_that_goes_on_does_not_go_back() -> None:
+def test_resumed_watch_does_not_go_back() -> None:
     history = watched(batch(2, 3, 4, 5))
     second = replace(
         history.watches[0],
@@ -211,19 +211,19 @@ def once(error: ApiError, *revisions: int) -> History:
     return recorder.history()
 
 
-def test_a_write_is_there_once() -> None:
+def test_write_is_applied_once() -> None:
     assert not names(once(errors.Timeout(), 2))
     assert "at most once" in names(once(errors.Timeout(), 2, 3))
 
 
-def test_a_write_whose_error_was_safe_to_retry_is_not_there() -> None:
+def test_write_with_a_retry_safe_error_is_not_applied() -> None:
     assert not names(once(errors.NoLeader()))
     assert "at most once" in names(once(errors.NoLeader(), 2))
 
 
 def test_a_deletion_whose_error_was_safe_to_retry_has_deleted_nothing() -> None:
     def deleted(error: ApiError) -> History:
-        recorder = told()
+        recorder = recorded()
         recorder.failed(recorder.invoke(1, 0, Delete(b"j"), 900), 1_000, error)
         recorder.ok(recorder.invoke(0, 0, Get(b"j"), 2_000), 2_001, 6, found())
         return recorder.history()
@@ -264,7 +264,7 @@ def gone_at(at_us: int) -> Callable[[Recorder], object]:
 LEASED = kv(b"k", b"a", 2, 2, 1, 7)
 
 
-def test_a_lease_that_ends_after_its_time_is_well() -> None:
+def test_lease_that_ends_after_its_ttl_is_accepted() -> None:
     assert not names(leased(gone_at(16 * S)))
 
 
@@ -286,7 +286,7 @@ def test_a_lease_that_a_client_ended_has_not_ended_early() -> None:
     assert not names(leased(deleted))
 
 
-def test_a_lease_that_does_not_end_is_found_once_no_fault_falls() -> None:
+def test_lease_that_never_expires_is_detected_without_faults() -> None:
     def there(recorder: Recorder) -> None:
         recorder.now_calm(6 * S)
         ask(recorder, 60 * S, Get(b"k"), 2, found(LEASED))
@@ -294,7 +294,7 @@ def test_a_lease_that_does_not_end_is_found_once_no_fault_falls() -> None:
     assert names(leased(there)) == {"lease: ended"}
 
 
-def test_a_revoked_lease_takes_its_keys_along_and_is_not_renewed() -> None:
+def test_revoked_lease_deletes_its_keys_and_is_not_renewed() -> None:
     def there(recorder: Recorder) -> None:
         ask(recorder, 6 * S, Revoke(7), 2, None)
         ask(recorder, 7 * S, Get(b"k"), 2, found(LEASED))
@@ -312,8 +312,8 @@ def test_a_revoked_lease_takes_its_keys_along_and_is_not_renewed() -> None:
 
 @given(seed=st.integers(0, 2**32), clients=st.integers(1, 5), unknown=st.sampled_from([0.0, 0.15, 0.4]))
 @settings(max_examples=60, deadline=None)
-def test_what_an_honest_cluster_tells_breaks_nothing(seed: int, clients: int, unknown: float) -> None:
-    verdict = judge(made(seed, operations=50, clients=clients, unknown_share=unknown), steps_max=20_000)
+def test_correct_cluster_history_has_no_violations(seed: int, clients: int, unknown: float) -> None:
+    verdict = check_history(made(seed, operations=50, clients=clients, unknown_share=unknown), steps_max=20_000)
     assert not verdict.violations
 
 
@@ -325,7 +325,7 @@ def _stale(operation: Operation) -> bool:
 
 @given(seed=st.integers(0, 2**32), which=st.integers(0, 1000))
 @settings(max_examples=30, deadline=None)
-def test_a_read_made_to_lie_is_found_wherever_it_is(seed: int, which: int) -> None:
+def test_falsified_read_is_detected_at_any_position(seed: int, which: int) -> None:
     history = made(seed, operations=50)
     reads = [operation for operation in history.operations if _stale(operation)]
     if not reads:
@@ -333,12 +333,12 @@ def test_a_read_made_to_lie_is_found_wherever_it_is(seed: int, which: int) -> No
     lie = reads[which % len(reads)]
     operations = [*history.operations]
     operations[lie.id] = replace(lie, result=found())
-    assert judge(replace(history, operations=tuple(operations))).violations
+    assert check_history(replace(history, operations=tuple(operations))).violations
 
 
 @given(seed=st.integers(0, 2**32), which=st.integers(0, 1000))
 @settings(max_examples=30, deadline=None)
-def test_an_event_that_is_left_out_is_found_wherever_it_is(seed: int, which: int) -> None:
+def test_missing_event_is_detected_at_any_position(seed: int, which: int) -> None:
     history = made(seed, operations=50)
     places = [
         (watch.id, number)
@@ -353,4 +353,4 @@ def test_an_event_that_is_left_out_is_found_wherever_it_is(seed: int, which: int
     watch = history.watches[at]
     short = replace(watch, seen=watch.seen[:number] + watch.seen[number + 1 :])
     watches = tuple(short if each.id == at else each for each in history.watches)
-    assert judge(replace(history, watches=watches)).violations
+    assert check_history(replace(history, watches=watches)).violations

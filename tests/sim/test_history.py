@@ -37,11 +37,11 @@ def test_an_operation_ends_once() -> None:
     recorder = Recorder()
     operation = recorder.invoke(0, 1, Get(b"k"), 1)
     recorder.failed(operation, 2, errors.NoLeader())
-    with pytest.raises(AssertionError, match="ended already"):
+    with pytest.raises(AssertionError, match="already ended"):
         recorder.ok(operation, 3, 2, None)
 
 
-def test_a_watch_is_kept_with_all_it_saw() -> None:
+def test_watch_is_recorded_with_all_its_events() -> None:
     recorder = Recorder()
     watch = recorder.watch(3, 1, WatchFrom(b"k", start_revision=4), 1)
     recorder.created(watch, 2, 3)
@@ -53,7 +53,7 @@ def test_a_watch_is_kept_with_all_it_saw() -> None:
     assert [event.revision for event in seen.events] == [5]
 
 
-def test_what_was_surely_not_done_is_told_from_what_may_have_been() -> None:
+def test_definite_failures_are_distinguished_from_unknown_outcomes() -> None:
     recorder = Recorder()
     for error in (errors.NoLeader(), NotSent("m1", "refused"), errors.Timeout(), ConnectionLost("m1", "reset")):
         recorder.failed(recorder.invoke(0, 1, Get(b"k"), 1), 1, error)
@@ -61,7 +61,7 @@ def test_what_was_surely_not_done_is_told_from_what_may_have_been() -> None:
     assert outcomes == [CallOutcome.FAILED, CallOutcome.FAILED, CallOutcome.UNKNOWN, CallOutcome.UNKNOWN]
 
 
-def test_the_revision_of_an_answer_is_recorded_once() -> None:
+def test_response_revision_is_recorded_once() -> None:
     """etcd and trimaran also put the revision into the responses inside a transaction."""
     header = pb.ResponseHeader(revision=9)
     put = pb.ResponseOp(response_put=pb.PutResponse(header=header))

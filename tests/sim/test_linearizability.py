@@ -8,50 +8,17 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.sim.histories import Line, delete, history, kv, put, read
 from tests.sim.made import made
-from trimaran_client.requests import Compare, Delete, Get, Put, Relation, Target, Txn
-from trimaran_client.values import DeleteResult, KeyValue, PutResult, RangePage, TxnResult
-from trimaran_testing.sim.history import CallOutcome, History, Moment, Operation
+from trimaran_client.requests import Compare, Put, Relation, Target, Txn
+from trimaran_client.values import KeyValue, PutResult, TxnResult
 from trimaran_testing.sim.linearizability import check
-from trimaran_testing.sim.rpc import Request, Result
-
-#: Time of the call, time of the response (None: no response), request, result, revision.
-Line = tuple[int, int | None, Request, Result, int]
-
-
-def put(called: int, returned: int | None, value: bytes, revision: int = 0, key: bytes = b"k") -> Line:
-    return called, returned, Put(key, value), PutResult(0), revision
-
-
-def read(called: int, returned: int, seen: KeyValue | None, revision: int = 0, key: bytes = b"k") -> Line:
-    kvs = () if seen is None else (seen,)
-    return called, returned, Get(key), RangePage(0, kvs, len(kvs)), revision
-
-
-def delete(called: int, returned: int | None, deleted: int, revision: int = 0) -> Line:
-    return called, returned, Delete(b"k"), DeleteResult(0, deleted), revision
 
 
 def swap(called: int, returned: int, old: bytes, new: bytes, succeeded: bool, revision: int = 0) -> Line:
     compare = Compare(b"k", None, Target.VALUE, Relation.EQUAL, old)
     result = TxnResult(0, succeeded, (PutResult(0),) if succeeded else ())
     return called, returned, Txn((compare,), (Put(b"k", new),)), result, revision
-
-
-def kv(value: bytes, version: int, mod: int = 0, create: int = 2, key: bytes = b"k") -> KeyValue:
-    return KeyValue(key, value, create, mod, version)
-
-
-def history(lines: Sequence[Line]) -> History:
-    operations = []
-    for number, (called, returned, request, result, revision) in enumerate(sorted(lines, key=lambda line: line[0])):
-        end = None if returned is None else Moment(returned, returned)
-        operations.append(
-            Operation(number, number, 0, request, Moment(called, called), end, CallOutcome.OK, revision, result)
-            if end is not None
-            else Operation(number, number, 0, request, Moment(called, called))
-        )
-    return History(tuple(operations))
 
 
 A, B = kv(b"a", 1, 2), kv(b"b", 2, 3)
@@ -157,14 +124,14 @@ def test_a_history_that_has_no_order_is_refused(lines: Sequence[Line], revisions
     assert "none of these can follow" in violation.text
 
 
-def test_with_revisions_the_order_is_theirs() -> None:
+def test_revisions_determine_the_order() -> None:
     """The values alone are correct, but the write that returned first has the higher revision."""
     lines = [put(0, 1, b"a", 3), put(2, 3, b"b", 2)]
     assert not check(history(lines), revisions=False).violations
     assert check(history(lines), revisions=True).violations
 
 
-def test_keys_are_judged_apart() -> None:
+def test_keys_are_checked_independently() -> None:
     other = kv(b"x", 1, 3, 3, b"other")
     lines = [put(0, 1, b"a", 2), read(2, 3, A, 2), put(4, 5, b"x", 3, b"other"), read(6, 7, None, 3, b"other")]
     (violation,) = check(history(lines)).violations
@@ -172,7 +139,7 @@ def test_keys_are_judged_apart() -> None:
     assert not check(history([*lines[:3], read(6, 7, other, 3, b"other")])).violations
 
 
-def test_a_search_without_end_is_given_up() -> None:
+def test_search_stops_at_its_step_limit() -> None:
     """Twenty writes without a response, and a read that none of them explains: half a million orders to try."""
     lines = [put(n, None, b"%d" % n) for n in range(20)] + [read(50, 51, kv(b"z", 21, 99), 99)]
     verdict = check(history(lines), revisions=False, steps_max=500)
@@ -182,7 +149,7 @@ def test_a_search_without_end_is_given_up() -> None:
 
 @given(seed=st.integers(0, 2**32), clients=st.integers(1, 5), revisions=st.booleans())
 @settings(max_examples=30, deadline=None)
-def test_what_an_honest_cluster_tells_is_accepted(seed: int, clients: int, revisions: bool) -> None:
+def test_correct_cluster_history_is_accepted(seed: int, clients: int, revisions: bool) -> None:
     verdict = check(made(seed, operations=30, clients=clients), revisions=revisions)
     assert not verdict.violations
     assert not verdict.gave_up

@@ -22,7 +22,7 @@ SEEDS = int(os.environ.get("TRIMARAN_SIM_SEEDS", "8"))
 
 
 @pytest.mark.parametrize("seed", seeds(2, SEEDS))
-def test_a_cluster_under_faults_breaks_no_promise(seed: int) -> None:
+def test_cluster_under_faults_has_no_violations(seed: int) -> None:
     settings = RunSettings(members=(5, 3, 4, 1)[seed % 4])
     report = run(seed, settings)
     assert report.violation is None, f"{report.violation}\ntrimaran sim --seed {seed} --members {settings.members}"
@@ -36,16 +36,16 @@ def _digests(hash_seed: str) -> str:
 
 
 @pytest.mark.long
-def test_a_seed_is_one_run_in_every_process_and_everywhere() -> None:
+def test_seed_gives_the_same_run_in_every_process() -> None:
     first = _digests("1")
     assert first == _digests("2"), "something in a run depends on hash order, on an address or on the time of day"
     assert first == RECORDED.read_text(), (
         "the runs are others than those recorded. Where a change of the kernel or the simulator explains it, record them "
-        "anew: trimaran sim --seeds 2 --digest > tests/sim/digests.txt"
+        "again: trimaran sim --seeds 2 --digest > tests/sim/digests.txt"
     )
 
 
-def test_what_is_kept_of_a_plan_is_told_and_read() -> None:
+def test_replay_filter_round_trips() -> None:
     kept = Kept(faults=frozenset({0, 1, 2, 7}), clients=frozenset({1}), until_us=5_000_000)
     assert str(kept) == "faults=0-2,7;clients=1;until=5000000"
     assert Kept.parse(str(kept)) == kept
@@ -54,13 +54,13 @@ def test_what_is_kept_of_a_plan_is_told_and_read() -> None:
     assert [fault.number for fault in plan.only(kept).faults] == [n for n in (0, 1, 2, 7) if n < len(plan.faults)]
 
 
-def test_what_is_not_to_be_kept_of_a_plan_is_refused() -> None:
+def test_invalid_replay_filter_is_refused() -> None:
     with pytest.raises(ValueError, match="'members=3' is not one of faults="):
         Kept.parse("members=3")
 
 
 @pytest.mark.parametrize(("storage", "why"), [("memory", "is not persistent"), ("nope", "no storage plugin is called")])
-def test_a_storage_that_cannot_be_used_is_no_broken_promise(storage: str, why: str) -> None:
+def test_unusable_storage_is_not_a_violation(storage: str, why: str) -> None:
     result = CliRunner().invoke(main, ["sim", "--seed", "1", "--storage", storage])
     assert result.exit_code == 1
     assert result.output.startswith("Error: ")

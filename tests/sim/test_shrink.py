@@ -25,7 +25,7 @@ def failing() -> RunReport:
 
 
 @pytest.mark.long
-def test_a_disk_that_skips_its_syncs_is_found_and_the_run_made_short_and_repeated() -> None:
+def test_disk_that_skips_syncs_is_detected_shrunk_and_replayed() -> None:
     failed = failing()
     seed = failed.plan.seed
     assert failed.violation is not None
@@ -41,7 +41,7 @@ def test_a_disk_that_skips_its_syncs_is_found_and_the_run_made_short_and_repeate
 
 
 @pytest.mark.long
-def test_the_command_tells_what_is_broken_and_how_to_see_it_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_command_reports_the_violation_and_how_to_replay_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(command, "run", partial(run, make_disk=lying))
     options = ["--members", "3", "--seconds", "60"]
     done = CliRunner().invoke(main, ["sim", "--seeds", str(len(SEEDS)), "--shrink", "4", *options])
@@ -73,7 +73,7 @@ def test_the_command_runs_seeds_in_processes_of_their_own() -> None:
         (["--seed", "1", "--storage", "nowhere"], "nowhere"),
     ],
 )
-def test_what_cannot_be_run_is_refused(options: list[str], said: str) -> None:
+def test_invalid_run_settings_are_refused(options: list[str], said: str) -> None:
     done = CliRunner().invoke(main, ["sim", *options])
     assert done.exit_code != 0
     assert said in done.output

@@ -85,7 +85,7 @@ def permission(kind: int, key: bytes, end: bytes = b"") -> pb.Permission:
     return pb.Permission(permType=kind, key=key, range_end=end)
 
 
-def test_every_change_raises_the_revision_and_what_changes_nothing_does_not(bench: Bench) -> None:
+def test_only_effective_changes_raise_the_auth_revision(bench: Bench) -> None:
     add_user = pb.AuthUserAddRequest(name="u")
     grant = pb.AuthUserGrantRoleRequest(user="u", role="r")
     perm = pb.AuthRoleGrantPermissionRequest(name="r", perm=permission(READ, b"k"))
@@ -113,7 +113,7 @@ def test_every_change_raises_the_revision_and_what_changes_nothing_does_not(benc
         assert bench.auth.revision == revision, kind.name
 
 
-def test_a_change_that_cannot_be_is_refused_with_etcds_error(bench: Bench) -> None:
+def test_invalid_change_is_refused_with_etcds_error(bench: Bench) -> None:
     bench.user("u")
     bench.role("r")
     cases: list[tuple[Kind, Any, type]] = [
@@ -167,7 +167,7 @@ def test_root_stays_root_while_auth_is_on(bench: Bench) -> None:
             bench.do(kind, request)
 
 
-def test_a_role_that_goes_is_taken_from_its_users(bench: Bench) -> None:
+def test_deleted_role_is_revoked_from_its_users(bench: Bench) -> None:
     for role in ("a", "b"):
         bench.role(role)
     bench.user("u", "b", "a")
@@ -195,7 +195,7 @@ def test_a_user_without_a_password_keeps_none(bench: Bench) -> None:
     assert user.options.no_password
 
 
-def test_tokens_die_with_what_they_rest_on(bench: Bench) -> None:
+def test_tokens_are_invalidated_with_their_credentials(bench: Bench) -> None:
     bench.user("u")
     bench.role("r")
     bench.do(Kind.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest(user="u", role="r"))
@@ -207,7 +207,7 @@ def test_tokens_die_with_what_they_rest_on(bench: Bench) -> None:
     assert bench.auth.take_dead_tokens() == ["u", "u", None, None]
 
 
-def test_everything_is_there_again_after_a_start(bench: Bench) -> None:
+def test_auth_state_survives_a_restart(bench: Bench) -> None:
     bench.role("r", permission(READWRITE, b"a", b"c"))
     bench.user("u", "r")
     bench.enable()
@@ -221,7 +221,7 @@ def test_everything_is_there_again_after_a_start(bench: Bench) -> None:
     assert content[ROLES_BUCKET]
 
 
-def test_an_entry_is_judged_as_of_its_place_in_the_log(bench: Bench) -> None:
+def test_entry_is_authorized_at_its_log_position(bench: Bench) -> None:
     """A request that was accepted may still be refused: permissions are checked again when the entry is applied."""
     bench.role("r", permission(READWRITE, b"k"))
     bench.user("u", "r")
@@ -238,7 +238,7 @@ def test_an_entry_is_judged_as_of_its_place_in_the_log(bench: Bench) -> None:
     assert bench.refused(Kind.PUT, put, bench.who("u")) is errors.PermissionDenied
 
 
-def test_a_client_from_before_auth_was_on_is_nobody_after(bench: Bench) -> None:
+def test_request_from_before_auth_was_enabled_is_anonymous(bench: Bench) -> None:
     bench.do(Kind.PUT, pb.PutRequest(key=b"k"), NOBODY)
     bench.enable()
     for kind, request in (
@@ -260,7 +260,7 @@ def test_a_client_from_before_auth_was_on_is_nobody_after(bench: Bench) -> None:
         bench.do(Kind.ALARM, pb.AlarmRequest(action=pb.AlarmRequest.DEACTIVATE, alarm=1, memberID=1))
 
 
-def test_every_kind_of_the_auth_store_is_for_root_alone(bench: Bench) -> None:
+def test_every_auth_change_requires_root(bench: Bench) -> None:
     bench.role("r", permission(READWRITE, b"\0", b"\0"))
     bench.user("u", "r")
     bench.enable()
@@ -271,7 +271,7 @@ def test_every_kind_of_the_auth_store_is_for_root_alone(bench: Bench) -> None:
     assert bench.refused(Kind.ROLE_ADD, pb.AuthRoleAddRequest(name="x"), bench.who("gone")) is errors.UserNotFound
 
 
-def test_a_lease_with_keys_of_others_is_theirs(bench: Bench) -> None:
+def test_lease_operations_need_permission_for_its_keys(bench: Bench) -> None:
     bench.role("r", permission(READWRITE, b"mine"))
     bench.user("u", "r")
     bench.enable()
@@ -288,7 +288,7 @@ def test_a_lease_with_keys_of_others_is_theirs(bench: Bench) -> None:
     bench.do(Kind.LEASE_REVOKE, pb.LeaseRevokeRequest(ID=7), bench.who("root"))
 
 
-def test_what_no_change_can_have_left_behind_is_named(bench: Bench) -> None:
+def test_inconsistent_auth_state_is_reported(bench: Bench) -> None:
     bench.role("r")
     bench.user("u", "r", "root")
     bench.enable()

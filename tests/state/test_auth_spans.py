@@ -42,7 +42,7 @@ def members(span: KeyRange) -> set[bytes]:
 
 @given(st.lists(ranges, max_size=6), ranges)
 @settings(max_examples=500, deadline=None)
-def test_a_range_is_covered_where_every_key_of_it_is(granted: list[KeyRange], asked: KeyRange) -> None:
+def test_range_is_covered_if_every_key_is(granted: list[KeyRange], asked: KeyRange) -> None:
     if asked.is_empty:
         return
     allowed = set().union(*map(members, granted))
@@ -50,7 +50,7 @@ def test_a_range_is_covered_where_every_key_of_it_is(granted: list[KeyRange], as
 
 
 @given(st.lists(ranges, max_size=6), keys, keys)
-def test_a_range_the_wrong_way_round_is_covered_where_all_between_its_bounds_is(
+def test_reversed_range_is_covered_if_all_keys_between_its_bounds_are(
     granted: list[KeyRange], low: bytes, high: bytes
 ) -> None:
     low, high = min(low, high), max(low, high)
@@ -59,7 +59,7 @@ def test_a_range_the_wrong_way_round_is_covered_where_all_between_its_bounds_is(
     assert Spans(granted).cover(high, low) == Spans(granted).cover(low, high + b"\0")
 
 
-def test_a_look_does_not_grow_with_the_number_of_spans() -> None:
+def test_lookup_cost_does_not_grow_with_the_number_of_spans() -> None:
     """A user with 10,000 separate keys has as many spans; they are searched by bisection."""
     spans = Spans([KeyRange(b"%05d" % n) for n in range(0, 20_000, 2)])
     assert len(spans) == 10_000
@@ -168,7 +168,7 @@ def made(roles: list[list[tuple[int, KeyRange]]], grants: list[set[int]]) -> Aut
 @pytest.mark.long
 @given(_ROLES, _GRANTS, _LEASED, st.lists(_request, min_size=1, max_size=6))
 @settings(max_examples=200, deadline=None)
-def test_who_may_do_what_is_what_going_through_every_key_says(
+def test_permissions_match_a_key_by_key_check(
     roles: list[list[tuple[int, KeyRange]]], grants: list[set[int]], leased: set[bytes], requests: list[pb.RequestOp]
 ) -> None:
     auth = made(roles, grants)

@@ -43,7 +43,7 @@ def nested(success: list[pb.RequestOp], failure: list[pb.RequestOp] | None = Non
     return pb.RequestOp(request_txn=pb.TxnRequest(success=success, failure=failure or []))
 
 
-def judged(check: Callable[[], None]) -> type[ApiError] | None:
+def error_of(check: Callable[[], None]) -> type[ApiError] | None:
     try:
         check()
     except ApiError as error:
@@ -63,7 +63,7 @@ def judged(check: Callable[[], None]) -> type[ApiError] | None:
     ],
 )
 def test_range_needs_a_key_and_a_known_order(request_: pb.RangeRequest, error: type[ApiError] | None) -> None:
-    assert judged(lambda: checks.check_range(parsed.range_(request_))) is error
+    assert error_of(lambda: checks.check_range(parsed.range_(request_))) is error
 
 
 @pytest.mark.parametrize(
@@ -79,7 +79,7 @@ def test_range_needs_a_key_and_a_known_order(request_: pb.RangeRequest, error: t
     ],
 )
 def test_range_stream_takes_neither_sort_nor_filter(request_: pb.RangeRequest, error: type[ApiError] | None) -> None:
-    assert judged(lambda: checks.check_range_stream(parsed.range_(request_))) is error
+    assert error_of(lambda: checks.check_range_stream(parsed.range_(request_))) is error
 
 
 @pytest.mark.parametrize(
@@ -92,12 +92,12 @@ def test_range_stream_takes_neither_sort_nor_filter(request_: pb.RangeRequest, e
         (pb.PutRequest(key=b"k", value=b"v", lease=-5), None),
     ],
 )
-def test_put_gives_what_it_does_not_ignore(request_: pb.PutRequest, error: type[ApiError] | None) -> None:
-    assert judged(lambda: checks.check_put(parsed.put(request_))) is error
+def test_put_must_not_set_fields_that_it_ignores(request_: pb.PutRequest, error: type[ApiError] | None) -> None:
+    assert error_of(lambda: checks.check_put(parsed.put(request_))) is error
 
 
 def test_delete_needs_a_key() -> None:
-    assert judged(lambda: checks.check_delete_range(pb.DeleteRangeRequest(range_end=b"x"))) is EmptyKey
+    assert error_of(lambda: checks.check_delete_range(pb.DeleteRangeRequest(range_end=b"x"))) is EmptyKey
 
 
 @pytest.mark.parametrize(
@@ -121,7 +121,7 @@ def test_delete_needs_a_key() -> None:
 )
 def test_txn_of_three_operations_at_most(txn: pb.TxnRequest, error: type[ApiError] | None) -> None:
     """A nested transaction has the operations left that its parent does not use (checkTxnRequest)."""
-    assert judged(lambda: checks.check_txn(parsed.txn(txn), 3)) is error
+    assert error_of(lambda: checks.check_txn(parsed.txn(txn), 3)) is error
 
 
 @pytest.mark.parametrize(
@@ -159,7 +159,7 @@ def test_txn_of_three_operations_at_most(txn: pb.TxnRequest, error: type[ApiErro
 def test_no_path_through_a_txn_writes_a_key_twice(ops: list[pb.RequestOp], collide: bool, branch: str) -> None:
     """checkIntervals, for both branches."""
     txn = pb.TxnRequest(success=ops) if branch == "success" else pb.TxnRequest(failure=ops)
-    assert judged(lambda: checks.check_txn(parsed.txn(txn), 128)) is (DuplicateKey if collide else None)
+    assert error_of(lambda: checks.check_txn(parsed.txn(txn), 128)) is (DuplicateKey if collide else None)
 
 
 _SMALL_KEY = st.sampled_from([bytes(key) for n in (1, 2) for key in itertools.product(b"\x00ab\xff", repeat=n)])
@@ -170,13 +170,13 @@ _SMALL_KEY = st.sampled_from([bytes(key) for n in (1, 2) for key in itertools.pr
     st.lists(st.tuples(_SMALL_KEY, st.one_of(st.just(b""), _SMALL_KEY)), max_size=6),
     st.lists(_SMALL_KEY, max_size=4, unique=True),
 )
-def test_overlap_of_deletes_and_puts_is_found_like_one_by_one(
+def test_overlap_of_deletes_and_puts_matches_a_pairwise_check(
     deletes: list[tuple[bytes, bytes]], puts: list[bytes]
 ) -> None:
     """Compares the check's merged ranges with the plain rule. An end of "" means the single key."""
     txn = pb.TxnRequest(success=[delete(*span) for span in deletes] + [put(key) for key in puts])
     collide = any(key == start if not end else start <= key < end for start, end in deletes for key in puts)
-    assert judged(lambda: checks.check_txn(parsed.txn(txn), 128)) is (DuplicateKey if collide else None)
+    assert error_of(lambda: checks.check_txn(parsed.txn(txn), 128)) is (DuplicateKey if collide else None)
 
 
 @pytest.mark.parametrize(
@@ -215,7 +215,7 @@ def test_peer_urls_are_kept_trimmed_and_sorted(urls: list[str], kept: tuple[str,
         "unix://",
     ],
 )
-def test_what_is_no_peer_url_is_refused_beside_good_ones_too(url: str) -> None:
+def test_invalid_peer_url_is_refused_among_valid_ones(url: str) -> None:
     for urls in ([url], ["http://h:1", url]):
         with pytest.raises(MemberBadURLs):
             checks.peer_urls(urls)
@@ -226,5 +226,5 @@ def test_member_without_peer_urls_is_refused() -> None:
         checks.peer_urls([])
 
 
-def test_a_transport_of_somebody_else_s_has_its_scheme() -> None:
+def test_third_party_transport_scheme_is_accepted() -> None:
     assert checks.peer_urls(["quic://h:1", "queue://a/b"], {"queue", "quic"}) == ("queue://a/b", "quic://h:1")

@@ -23,7 +23,7 @@ from trimaran_sqlite import trimaran_storage
 
 ENTRIES = 1_500
 #: The parts of an outcome: revision, body, type of error, request id.
-Told = tuple[int, bytes, type, int]
+Result = tuple[int, bytes, type, int]
 KEYS = [b"k%02d" % n for n in range(30)]
 #: (user, auth revision) of the entries: the member itself, no user, users with a current and with an old revision.
 CALLERS = [(b"", 2**64 - 1), (b"", 0), (b"root", 10_000), (b"u1", 10_000), (b"u2", 10_000), (b"u2", 3)]
@@ -104,17 +104,17 @@ def some_auth(chance: random.Random) -> list[tuple[Kind, bytes]]:
 
 def run(
     log: list[tuple[bytes | None, bytes]], store: StateStore, pace: Callable[[], int]
-) -> tuple[list[Told], int, bytes]:
+) -> tuple[list[Result], int, bytes]:
     """Returns the outcomes, the hash of the history, and all stored data. `pace` gives the number of entries until the
     next commit, and how much compaction is done before it: each member may choose both for itself.
     """
     machine = loaded(store)
     machine.bootstrap([MemberInfo(1, "m1", ("http://m1:0",))], 7)
-    outcomes: list[Told] = []
+    outcomes: list[Result] = []
     left = pace()
     for index, (payload, context) in enumerate(log, 1):
         if payload is None:
-            refused = machine.judge_config(context)
+            refused = machine.check_config(context)
             outcome = machine.apply_config(
                 index, 1, context, ConfState(voters=(1,)) if refused is None else machine.conf_state
             )

@@ -82,7 +82,7 @@ def test_leases_are_found_again_after_a_restart() -> None:
     assert (found.ttl, found.remaining) == (60, 12)
 
 
-def test_key_hangs_on_one_lease_at_most() -> None:
+def test_key_is_attached_to_at_most_one_lease() -> None:
     lessor = primary((1, 10), (2, 10))
     one, two = lessor.get(1), lessor.get(2)
     assert one is not None
@@ -119,7 +119,7 @@ def test_only_the_primary_keeps_time() -> None:
         ttl(lessor, 1)
 
 
-def test_lease_runs_out_at_its_ttl_and_not_before() -> None:
+def test_lease_expires_at_its_ttl_and_not_before() -> None:
     lessor = primary((1, 10), (2, 20))
     lessor.now = 109.999
     assert lessor.expired(10) == []
@@ -159,7 +159,7 @@ def test_renewed_lease_lasts_its_ttl_again() -> None:
     assert lessor.expired(10) == [1]
 
 
-def test_renewal_of_a_lease_that_ran_out_has_to_wait_for_the_revocation() -> None:
+def test_renewal_of_an_expired_lease_waits_for_the_revocation() -> None:
     """No keep-alive may succeed once the lease is being revoked (etcd issue 20813)."""
     lessor = primary((1, 10))
     lessor.now = 110.0
@@ -182,7 +182,7 @@ def test_kept_alive_lease_costs_no_log_entry_and_no_heap_growth() -> None:
     assert len(lessor._checkpoints) == 100
 
 
-def test_lease_granted_anew_under_an_old_id_leaves_nothing_of_the_old_in_the_heaps() -> None:
+def test_reused_lease_id_leaves_no_old_heap_entries() -> None:
     lessor = primary((1, 10))
     for _ in range(50):
         lessor.drop(1, WriteBatch())

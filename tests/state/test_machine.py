@@ -97,7 +97,7 @@ def test_refused_request_changes_the_index_alone() -> None:
 # Leases.
 
 
-def test_revoked_lease_takes_its_keys_along_in_one_revision_and_in_key_order() -> None:
+def test_revoked_lease_deletes_its_keys_in_one_revision_and_in_key_order() -> None:
     world = World()
     world.grant(7)
     for key in (b"c", b"a", b"b", b"kept"):
@@ -184,7 +184,7 @@ def test_alarms_are_raised_listed_and_cleared_per_member() -> None:
     assert ask(A.GET, 0, pb.AlarmType.NONE) == [(NOSPACE, 1 << 63), (CORRUPT, 3)]
 
 
-def test_store_without_space_takes_nothing_new_and_lets_everything_go() -> None:
+def test_full_store_refuses_new_data_and_allows_deletes() -> None:
     """applierV3Capped."""
     world = World()
     world.grant(1)
@@ -230,17 +230,17 @@ def test_corrupt_cluster_refuses_every_change_of_data() -> None:
 # Compaction.
 
 
-def test_compaction_is_judged_by_revision() -> None:
+def test_compaction_revision_is_validated() -> None:
     """Up to the last compaction: "compacted"; above the store's revision: "future"; 0 works once, as in etcd."""
     world = World()
     for _ in range(5):
         world.put(b"a")
 
-    def judged(revision: int) -> type[ApiError] | None:
+    def error_of(revision: int) -> type[ApiError] | None:
         error = world.send(pb.CompactionRequest(revision=revision)).error
         return None if error is None else type(error)
 
-    assert [judged(revision) for revision in (-1, 0, 0, 3, 3, 2, 7, 6)] == [
+    assert [error_of(revision) for revision in (-1, 0, 0, 3, 3, 2, 7, 6)] == [
         Compacted,
         None,
         Compacted,
@@ -252,8 +252,8 @@ def test_compaction_is_judged_by_revision() -> None:
     ]
 
 
-def test_compaction_goes_on_after_a_restart() -> None:
-    """The scheduled compaction is durable with its entry; after a restart the work goes on."""
+def test_compaction_continues_after_a_restart() -> None:
+    """The scheduled compaction is durable with its entry; after a restart the work continues."""
     world = World()
     for n in range(20):
         world.put(b"a", b"%d" % n)
@@ -297,7 +297,7 @@ def bootstrapped(count: int = 1) -> World:
 def config(world: World, change: MemberChange, conf: ConfState) -> tuple[type[ApiError] | None, pb.MemberAddResponse]:
     """Change the membership as a member does: check, change Raft, record. After a refusal, Raft stays as it was."""
     machine = world.machine
-    error = machine.judge_config(change.encode())
+    error = machine.check_config(change.encode())
     told = machine.conf_state if error else conf
     outcome = machine.apply_config(machine.applied_index + 1, world.term, change.encode(), told)
     assert type(outcome.error) is type(error)
@@ -358,7 +358,7 @@ def test_refused_change_of_members_leaves_the_configuration() -> None:
 
 def test_leaving_a_joint_configuration_is_recorded_alone() -> None:
     world = bootstrapped()
-    assert world.machine.judge_config(b"") is None
+    assert world.machine.check_config(b"") is None
     outcome = world.machine.apply_config(1, 1, b"", ConfState(voters=(1, 2)))
     assert _is_empty(outcome)
     world.restart()

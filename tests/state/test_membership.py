@@ -96,9 +96,9 @@ def test_initial_members_with_the_same_urls_are_refused() -> None:
         (change(ChangeKind.REMOVE, 5), MemberNotFound),
     ],
 )
-def test_change_is_judged_against_the_members(asked: MemberChange, error: type[ApiError] | None) -> None:
+def test_change_is_validated_against_the_members(asked: MemberChange, error: type[ApiError] | None) -> None:
     """ValidateConfigurationChange."""
-    assert kind_of(membership(A, B, C).judge(asked)) is error
+    assert kind_of(membership(A, B, C).check_change(asked)) is error
 
 
 @pytest.mark.parametrize("kind", list(ChangeKind))
@@ -107,7 +107,7 @@ def test_removed_member_never_comes_back(kind: ChangeKind) -> None:
     members = membership(A, B)
     members.apply(change(ChangeKind.REMOVE, 2), WriteBatch())
     assert members.is_removed(2)
-    assert kind_of(members.judge(change(kind, 2, "http://new:1"))) is MemberNotFound
+    assert kind_of(members.check_change(change(kind, 2, "http://new:1"))) is MemberNotFound
 
 
 def test_members_change_and_are_found_again_after_a_restart() -> None:
@@ -170,7 +170,7 @@ def test_change_that_would_leave_no_started_majority_is_refused(
     count: int, of: int, kind: ChangeKind, member: int, allowed: bool
 ) -> None:
     """IsReadyToAddVotingMember, IsReadyToRemoveVotingMember, IsReadyToPromoteMember."""
-    error = started(count, of).judge_quorum(change(kind, member, "http://new:1"))
+    error = started(count, of).check_quorum(change(kind, member, "http://new:1"))
     assert kind_of(error) is (None if allowed else MemberNotEnoughStarted)
 
 

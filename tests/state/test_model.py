@@ -59,7 +59,7 @@ def same_leases(world: World, model: Model) -> None:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_every_answer_is_the_models(seed: int) -> None:
+def test_every_response_matches_the_model(seed: int) -> None:
     """Every kind of request and read, with commits, compaction steps and restarts between."""
     world, model, requests, rng = World(), Model(), Requests(seed), Random(seed)
     for _ in range(150):
@@ -196,7 +196,7 @@ def _readable(world: World) -> range:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_member_that_nobody_asks_ends_in_the_same_state(seed: int) -> None:
+def test_member_without_waiting_clients_ends_in_the_same_state(seed: int) -> None:
     """Without a client to answer, the response body may be left out, but every change must be made."""
     log = entries(seed, 150)
     asked, unasked = World(), World()

@@ -46,7 +46,7 @@ def test_any_bytes_are_read_as_protobuf_reads_them(data: bytes) -> None:
 
 @given(st.binary(min_size=1, max_size=400), st.binary(min_size=1, max_size=400))
 @example(b"k" * 16_384, b"v" * 2_097_152)
-def test_what_is_encoded_by_hand_is_protobufs(key: bytes, value: bytes) -> None:
+def test_hand_written_encoding_matches_protobuf(key: bytes, value: bytes) -> None:
     data = encode_put(key, value)
     assert data == pb.PutRequest(key=key, value=value).SerializeToString()
     assert (parse_put(data).key, parse_put(data).value) == (key, value)

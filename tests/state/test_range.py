@@ -30,7 +30,7 @@ def read(world: World, **fields: object) -> pb.RangeResponse:
     return pb.RangeResponse.FromString(kv.range_body(world.machine.store, parsed.range_(R(**fields))))  # type: ignore[arg-type]
 
 
-def test_limit_cuts_and_count_does_not(world: World) -> None:
+def test_limit_truncates_the_keys_but_not_the_count(world: World) -> None:
     response = read(world, limit=2)
     assert (keys(response.kvs), response.more, response.count) == ([b"a", b"b"], True, 5)
     assert not read(world, limit=5).more
@@ -71,7 +71,7 @@ def test_negative_revision_reads_the_newest(world: World) -> None:
     assert read(world, key=b"b", range_end=b"", revision=-3).kvs[0].version == 3
 
 
-def test_absent_key_is_an_empty_answer(world: World) -> None:
+def test_absent_key_gives_an_empty_response(world: World) -> None:
     assert kv.range_body(world.machine.store, parsed.range_(R(key=b"nope"))) == b""
 
 
@@ -162,7 +162,7 @@ def test_stream_carries_what_a_range_would(large: World, limit: int, keys_only: 
     assert [chunk.revision for chunk in chunks] == [0] * (len(chunks) - 1) + [large.revision]
 
 
-def test_stream_starts_small_and_grows_to_its_aim(large: World) -> None:
+def test_stream_starts_small_and_grows_to_its_target_size(large: World) -> None:
     """initialStreamChunkLimit and adjustChunkLimit: doubled below half the target size, halved above twice."""
     request = R(key=b"0", range_end=b"\x00")
     sizes = [

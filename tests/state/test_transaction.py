@@ -121,7 +121,7 @@ def test_a_range_of_any_bytes_is_read_as_protobuf_reads_it(data: bytes) -> None:
     assert _read(lambda: _fields(parse_range(data), _RANGE)) == expected
 
 
-def test_transactions_may_be_as_deep_as_protobuf_lets_them() -> None:
+def test_transaction_depth_limit_matches_protobuf() -> None:
     """If one member accepted a request that another refuses, their data would differ."""
 
     def nested(depth: int) -> bytes:

@@ -75,7 +75,7 @@ def test_comparison(world: World, condition: C, true: bool) -> None:
     assert compare.holds(world.machine.store, read) is true
 
 
-def test_answer_has_the_shape_etcd_sends(world: World) -> None:
+def test_response_has_the_shape_etcd_sends(world: World) -> None:
     """The headers of inner responses have the revision at that point; a nested transaction's header is empty."""
     request = pb.TxnRequest(
         success=[
@@ -138,7 +138,7 @@ def test_nested_comparisons_see_the_state_before_the_transaction(world: World) -
         (nested(nested(put(b"z", lease=404))), LeaseNotFound),
     ],
 )
-def test_one_bad_operation_leaves_nothing_done(world: World, last: pb.RequestOp, error: type[ApiError]) -> None:
+def test_one_invalid_operation_aborts_the_transaction(world: World, last: pb.RequestOp, error: type[ApiError]) -> None:
     """checkTxn; the revision that a Range asks for must exist before the transaction (etcd issue 18667)."""
     world.compact(3)
     world.flush()
@@ -220,7 +220,7 @@ def test_sliced_transaction_reads_one_revision_while_others_write() -> None:
     assert yields > 5
 
 
-def test_sliced_transaction_reads_anew_what_compaction_has_overtaken() -> None:
+def test_sliced_transaction_restarts_after_a_compaction() -> None:
     world = World()
     for n in range(2500):
         world.put(b"%05d" % n)

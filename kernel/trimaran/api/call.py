@@ -1,7 +1,7 @@
 """The interface between frontends and members: `Call` is one RPC, and `Method` an entry in the table of served RPCs.
 
 Owns these Protocols. Knows no HTTP/2, gRPC framing or trio. A frontend creates `Call` objects and passes message bytes;
-the member answers with message bytes. Everything runs on the member's thread.
+the member responds with message bytes. Everything runs on the member's thread.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class Call(Protocol):
         """Queue one message of a streaming answer.
 
         False means that the buffer is above its limit. The message is queued anyway, and `on_writable` is called once
-        there is room again. If the caller goes on sending, the buffer grows.
+        there is space again. If the caller keeps sending, the buffer grows.
         """
         ...
 
@@ -90,7 +90,7 @@ class Method:
 
     `start(call, message)` begins a call whose client sends one message. `start(call)` begins one whose client sends a
     stream, and returns a `StreamHandler`. `start` never raises for bad input: it ends the call. `served` is False for a
-    method that only answers UNIMPLEMENTED.
+    method that only returns UNIMPLEMENTED.
     """
 
     path: str

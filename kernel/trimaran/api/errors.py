@@ -214,7 +214,7 @@ class MemberNotFound(ApiError):
 
 
 class MemberNotLearner(ApiError):
-    """After a lost answer, an etcd follower asks the leader again: the first request may have promoted the member."""
+    """After a lost response, an etcd follower asks the leader again: the first request may have promoted the member."""
 
     code = StatusCode.FAILED_PRECONDITION
     text = "etcdserver: can only promote a learner member"
@@ -609,14 +609,14 @@ def bad_compression(reason: str) -> ApiError:
 
 def not_by_hand(what: str) -> ApiError:
     """For a change of members or leader in a cluster whose entries are ordered by something outside."""
-    text = f"etcdserver: {what} by hand: the members of this cluster are the processes that run"
+    text = f"etcdserver: {what} manually: the members of this cluster are its running processes"
     return _refused(StatusCode.FAILED_PRECONDITION, text)
 
 
 def not_before(what: str, version: str, current: str) -> ApiError:
     """For a request that members at the current cluster version could not read from the log."""
     text = (
-        f"etcdserver: {what} came with version {version}, and the cluster is at {current}: it follows by itself once every "
+        f"etcdserver: {what} needs version {version}, but the cluster is at {current}: it is upgraded once every "
         "member runs the newer build"
     )
     return _refused(StatusCode.FAILED_PRECONDITION, text)

@@ -32,7 +32,7 @@ MANUAL = LearnerPolicy()
 
 
 def learner_policy(message: pb.Member) -> LearnerPolicy:
-    """The policy of a member. An unknown mode counts as none: such a learner is promoted by hand."""
+    """The policy of a member. An unknown mode counts as none: such a learner is promoted manually."""
     policy = message.learnerPolicy
     known = {int(mode): mode for mode in LearnerMode}
     return LearnerPolicy(known.get(int(policy.mode), LearnerMode.MANUAL), policy.lagMax, policy.waitMs)

@@ -55,7 +55,7 @@ _ALL = [
 ]
 #: {path: RPC}, in the order of the .proto text.
 RPCS: Mapping[str, Rpc] = MappingProxyType({rpc.path: rpc for rpc in _ALL})
-#: Full names of the services. For a path with another name, the server answers "unknown service".
+#: Full names of the services. For a path with another name, the server returns "unknown service".
 SERVICES = frozenset(rpc.service for rpc in RPCS.values())
 
 
@@ -98,15 +98,15 @@ LEVELS: Mapping[int, Collection[str]] = MappingProxyType(
 )
 
 
-def level_held(implemented: Collection[str]) -> str | None:
+def highest_level(implemented: Collection[str]) -> str | None:
     """The highest "3.N.0" such that every RPC of that level and all lower ones is implemented; None if 3.0 is
     incomplete.
 
     `implemented` has paths; those of no level are ignored.
     """
-    held = None
+    level = None
     for minor in sorted(LEVELS):
         if any(path not in implemented for path in LEVELS[minor]):
             break
-        held = f"3.{minor}.0"
-    return held
+        level = f"3.{minor}.0"
+    return level

@@ -1,6 +1,6 @@
 """The data directory: its lock, and its owner.
 
-Owns two small files beside the stores. `lock` is locked with flock while the directory is in use, and names the
+Owns two small files next to the stores. `lock` is locked with flock while the directory is in use, and names the
 process. `format` marks the directory as trimaran's, and names the plugins whose stores are in it. Knows nothing of the
 stores' files. The runtime opens the directory before any store, and closes it after the last one.
 Invariants: a foreign directory stays unchanged; `format` is replaced atomically, never edited.
@@ -61,23 +61,23 @@ class DataDir:
     def claim(self, log: str, state: str) -> None:
         """Record the plugins whose stores are here; refuse if others are recorded. Call this before opening any store.
 
-        A new, empty log beside an old state would be a member that has forgotten its votes. Stores from before plugin
+        A new, empty log next to an old state would be a member that has forgotten its votes. Stores from before plugin
         names were recorded are accepted.
         Raises StorageForeignError, with nothing changed.
         """
         wanted = {"log": log, "state": state}
         try:
-            held = _read_format(self.path)
+            found = _read_format(self.path)
             used = in_use(set(os.listdir(self.path)) - {_FORMAT})
         except OSError as error:
             raise StorageError(f"data directory {self.path} cannot be read: {error.strerror or error}") from error
         for role, name in wanted.items():
-            if held.get(role, name) != name:
+            if found.get(role, name) != name:
                 raise StorageForeignError(
-                    f"{self.path} holds a {role} written by storage {held[role]!r}, not {name!r}: "
-                    f"choose {held[role]!r} again, by flags or --config-file, or start with an empty directory"
+                    f"{self.path} has a {role} written by storage {found[role]!r}, not {name!r}: "
+                    f"select {found[role]!r} with a flag or in --config-file, or start with an empty directory"
                 )
-        if held == wanted or used:
+        if found == wanted or used:
             return
         try:
             _write_format(self.path, wanted)
@@ -94,7 +94,7 @@ class DataDir:
         link = self.path / _LOG_LINK
         chosen = os.path.lexists(link)
         if chosen and not link.exists():
-            # An empty log beside an old state would be a member that has forgotten its votes.
+            # An empty log next to an old state would be a member that has forgotten its votes.
             raise StorageError(f"the log of this member is in {os.readlink(link)}, which is missing: mount its disk")
         if wal_dir is None and not chosen:
             return self.path
@@ -106,12 +106,12 @@ class DataDir:
             if chosen or in_use(set(os.listdir(self.path)) - {_FORMAT}):
                 raise StorageForeignError(
                     f"the log of this member is in {link.resolve() if chosen else self.path}, not in --wal-dir {wal_dir}: "
-                    "leave --wal-dir out, or see docs/configuration.md for how to move the log"
+                    "omit --wal-dir, or see docs/configuration.md for how to move the log"
                 )
             make_dirs(wal_dir)
-            if held := in_use(os.listdir(wal_dir)):
+            if found := in_use(os.listdir(wal_dir)):
                 raise StorageForeignError(
-                    f"--wal-dir {wal_dir} is not empty (it holds {held[0]!r}), and this member is new: choose another one"
+                    f"--wal-dir {wal_dir} is not empty (it contains {found[0]!r}), but this member is new: choose another directory"
                 )
             link.symlink_to(wal_dir.resolve())
             _write_format(self.path, _read_format(self.path))
@@ -192,11 +192,11 @@ def _hold(path: Path, settle: Callable[[Path], None]) -> DataDir:
 
 
 def check_no_etcd(path: Path) -> None:
-    """Raises StorageForeignError if the directory has an etcd's data. The text says how to migrate it."""
+    """Raises StorageForeignError if the directory contains etcd's data. The text says how to migrate it."""
     if any((path / "member" / part).is_dir() for part in ("snap", "wal")):
         raise StorageForeignError(
-            f"{path} is the data directory of an etcd (it holds 'member'), which trimaran does not start from: start etcd "
-            "there again and move it into a new directory with `trimaran migrate`, or save a snapshot of it and use "
+            f"{path} is an etcd data directory (it contains 'member'), which trimaran cannot open: start etcd "
+            "on it again and copy the data to a new directory with `trimaran migrate`, or save a snapshot and use "
             "`trimaran snapshot restore`; see docs/move-from-etcd.md"
         )
 
@@ -207,8 +207,8 @@ def check_finished(path: Path) -> None:
     left = sorted(name for name in names if name.startswith(UNFINISHED_PREFIX))
     if left and _FORMAT not in names:
         raise StorageForeignError(
-            f"{path} is being filled, or was when a restore or a migration was interrupted (it holds {left[0]!r}): if "
-            "none is running, remove everything in it and begin that again"
+            f"{path} is the target of a running or interrupted restore or migration (it contains {left[0]!r}): if "
+            "none is running, empty the directory and try again"
         )
 
 
@@ -219,7 +219,7 @@ def _mark_ours(path: Path) -> None:
 
 def _check_unused(path: Path) -> None:
     if not _check_ours(path):
-        raise StorageForeignError(f"{path} is a trimaran data directory already: choose another directory")
+        raise StorageForeignError(f"{path} is already a trimaran data directory: choose another directory")
 
 
 def make_dirs(path: Path, mode: int = 0o700) -> None:
@@ -239,12 +239,12 @@ def _check_ours(path: Path) -> bool:
     if _FORMAT in names:
         _read_format(path)
         return False
-    strange = in_use(names)
-    if strange:
+    foreign = in_use(names)
+    if foreign:
         check_finished(path)
         check_no_etcd(path)
         raise StorageForeignError(
-            f"{path} is not empty and not a trimaran data directory (it holds {strange[0]!r}): choose another directory"
+            f"{path} is not empty and not a trimaran data directory (it contains {foreign[0]!r}): choose another directory"
         )
     return True
 
@@ -261,19 +261,19 @@ def _read_format(path: Path) -> dict[str, str]:
         raise StorageForeignError(f"{path / _FORMAT} was not written by trimaran: choose another directory")
     if int(version) > FORMAT_VERSION:
         raise StorageForeignError(
-            f"{path} has format {version}, this trimaran knows up to {FORMAT_VERSION}: use the newer release"
+            f"{path} has format {version}, but this release supports up to {FORMAT_VERSION}: use a newer release"
         )
-    held = {}
+    found = {}
     for line in lines[1:]:
         role, _, name = line.partition(" ")
-        held[role] = name
-    return held
+        found[role] = name
+    return found
 
 
-def _write_format(path: Path, held: dict[str, str]) -> None:
+def _write_format(path: Path, found: dict[str, str]) -> None:
     """Write `format` durably, and all names in the directory. Does nothing if the content is the same."""
     version = FORMAT_VERSION if os.path.lexists(path / _LOG_LINK) else _FORMAT_COMMON
-    text = f"{_MAGIC} {version}\n" + "".join(f"{role} {name}\n" for role, name in sorted(held.items()))
+    text = f"{_MAGIC} {version}\n" + "".join(f"{role} {name}\n" for role, name in sorted(found.items()))
     if (path / _FORMAT).exists() and (path / _FORMAT).read_text(encoding="utf-8") == text:
         return
     fd = os.open(path / _FORMAT_NEW, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)

@@ -75,7 +75,7 @@ class UserPasswords(Protocol):
 
         Each name is another user, also if only its case differs. Any name may come, also one that trimaran does not
         know. The call must take equally long for right and wrong passwords, and for unknown users. Raises AuthError if
-        the password cannot be checked now; its text is logged, and the client is told to try later.
+        the password cannot be checked now; its text is logged, and the client is asked to retry later.
         """
         ...
 

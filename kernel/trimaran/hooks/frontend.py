@@ -152,7 +152,7 @@ class FrontendOptions:
 
 @dataclass(frozen=True, slots=True)
 class FrontendPlugin:
-    """The declaration of a frontend plugin. `open` binds the listeners and returns at once; `serve` then answers on
+    """The declaration of a frontend plugin. `open` binds the listeners and returns immediately; `serve` then accepts on
     them.
 
     `check` raises the FrontendErrors of `open`, and leaves nothing open. It is called before a new member makes any

@@ -6,7 +6,7 @@ A plugin provides one of two kinds:
   in.
 * a **shared log**: the entries are in one place that all members reach, such as a database. Members need no links, no
   storage of their own, and no configuration of each other. The log also elects a leader, relays messages between members
-  and stores their snapshot. The kernel does the rest (runtime/shared): it batches proposals, serves linearizable reads,
+  and stores their snapshot. trimaran_shared_log does the rest: it batches proposals, serves linearizable reads,
   and decides when to save a snapshot and trim the log.
 
 Source: docs/plugins/order.md.
@@ -154,7 +154,7 @@ class SharedLog(Protocol):
         ...
 
     def leave(self, member: int) -> None:
-        """This member stops. If it leads, another may lead at once."""
+        """This member stops. If it leads, another may take over immediately."""
         ...
 
     def post(self, letters: Sequence[tuple[int, bytes]]) -> None:
@@ -198,7 +198,7 @@ class PendingCall(Protocol):
     """A call that has been sent to the log's server."""
 
     def fileno(self) -> int:
-        """The socket that becomes readable with the answer.
+        """The socket that becomes readable with the response.
 
         The kernel calls `view` only then, so the socket must also become readable when the call's deadline passes: shut it
         down from a timer, for example.
@@ -206,7 +206,7 @@ class PendingCall(Protocol):
         ...
 
     def view(self) -> View | None:
-        """The answer, or None until it is complete. Never waits. Raises what the call raises."""
+        """The response, or None until it is complete. Never waits. Raises what the call raises."""
         ...
 
 
@@ -219,8 +219,8 @@ class AskableLog(SharedLog, Protocol):
     """What a log on a server may have in addition: its two frequent calls without a thread, which costs more than they do.
 
     Both return None if the call cannot be sent without waiting, for example before there is a connection. The kernel then
-    calls `append` or `read` on their threads. Otherwise the same call does not come again before its answer is complete; any
-    other may.
+    calls `append` or `read` on their threads. Otherwise the same call does not come again before its response is
+    complete; any other may.
     """
 
     def ask_append(self, after: int, mark: int, count: int, data: bytes) -> PendingCall | None: ...

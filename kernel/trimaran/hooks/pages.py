@@ -1,4 +1,4 @@
-"""The pages plugin interface: files for browsers on a member's client port, beside the API.
+"""The pages plugin interface: files for browsers on a member's client port, alongside the API.
 
 A plugin provides complete files by path, and the `methods` that their scripts may call. Every call that a browser makes
 from this member's own pages uses these instead of the member's methods. So a read-only page cannot write, whatever
@@ -27,7 +27,7 @@ class PagesError(Exception):
 
 
 class Page(NamedTuple):
-    """A complete answer to GET. `fields` are header fields besides content-type and content-length, with lower-case
+    """A complete response to GET. `fields` are header fields besides content-type and content-length, with lower-case
     names.
 
     No other header is added. So the plugin itself must add those that let scripts of other origins read the page, or

@@ -171,7 +171,7 @@ class TransportOptions:
     `listen_urls` are the `--listen-peer-urls` with this transport's scheme; empty for a member that only dials.
     `own_urls` are the URLs of this scheme that the others use for this member, if already known; a transport may check
     that they fit its keys. `known` returns the current members at each call, so that every handshake uses the current
-    membership. `page` returns the answer to an HTTP client for a path on a peer port, to be sent as JSON; None for an
+    membership. `page` returns the response to an HTTP client for a path on a peer port, to be sent as JSON; None for an
     unknown path.
     """
 
@@ -204,8 +204,8 @@ class PeerKeys:
 
 @dataclass(frozen=True, slots=True)
 class TransportPlugin:
-    """The declaration of a transport plugin. `open` binds the listeners and returns at once, also where a killed process
-    has left its address behind; `serve` then answers on them.
+    """The declaration of a transport plugin. `open` binds the listeners and returns immediately, also where a killed
+    process has left its address behind; `serve` then accepts on them.
 
     `name` is the scheme of its URLs.
     """

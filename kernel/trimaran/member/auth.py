@@ -57,7 +57,7 @@ ACCESS: Final[Mapping[str, Access]] = {
 
 
 class Guarded(Protocol):
-    """A long-lived reader, such as a watch stream. It is told when users or permissions have changed."""
+    """A long-lived reader, such as a watch stream. It is notified when users or permissions have changed."""
 
     def auth_changed(self) -> None: ...
 

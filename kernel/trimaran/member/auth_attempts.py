@@ -21,7 +21,7 @@ FREE_FAILURES = 10
 #: The first wait, which doubles with each further failure, and the longest wait. etcdctl gives up after two seconds.
 FIRST_WAIT_S = 0.1
 LONGEST_WAIT_S = 1.5
-#: Attempts of one user, or from one address, that may wait at once. This allows about three guesses a second.
+#: Attempts of one user, or from one address, that may wait concurrently. This allows about three guesses a second.
 WAITING_MAX = 5
 #: Failures are forgotten after this time without a new one.
 FORGOTTEN_AFTER_S = 600.0

@@ -15,7 +15,7 @@ from trimaran.api.errors import ApiError, StatusCode, StatusError
 class AuthPort(Protocol):
     """Attributes:
     tokens_survive: a token stays valid after changes of users, roles or permissions.
-    tokens_local: only the member that issued a token knows it, so the others must be told (`adopt`).
+    tokens_local: only the member that issued a token knows it, so the others must be notified (`adopt`).
     passwords_elsewhere: users without a stored hash can have a password outside trimaran.
     """
 

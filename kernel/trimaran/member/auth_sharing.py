@@ -1,7 +1,7 @@
 """Shares tokens between members, so that a token issued by one member is valid at all of them.
 
 etcd writes its simple tokens into the log. Here members send them to each other and never store them. The client gets
-its token once the other members know it, or after WAIT_S if some do not answer. A member that does not know a token
+its token once the other members know it, or after WAIT_S if some do not respond. A member that does not know a token
 refuses it, and the client signs in again.
 
 Invariant: a member never accepts a token that is void by a change it has already applied. The message has the auth
@@ -24,7 +24,7 @@ from trimaran.member.steps import Resume, Wait
 if TYPE_CHECKING:
     from trimaran.member.member import Member
 
-#: How long a sign-in waits for members that do not answer, in seconds.
+#: How long a sign-in waits for members that do not respond, in seconds.
 WAIT_S = 0.5
 
 _HEAD = Struct(">Q32sHH")  # auth revision, digest of the stored password hash, lengths of user and token
@@ -36,7 +36,7 @@ class TokenSharing:
         serve_peers(member, PeerMethod.TOKEN_GIVEN, self._learn)
 
     def share(self, token: str, user: str, revision: int) -> Generator[Wait, Any, None]:
-        """Send a new token to the other members, and wait for their answers."""
+        """Send a new token to the other members, and wait for their responses."""
         member = self._member
         others = [each.id for each in member.machine.members.all() if each.id in member.linked_since]
         if not others or not member.authorizer.port.tokens_local:

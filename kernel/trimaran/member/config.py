@@ -16,7 +16,7 @@ QUOTA_BYTES = 2 * 1024**3
 MAX_TXN_OPS = 128
 #: etcd 3.6's default for `--snapshot-count`.
 SNAPSHOT_COUNT = 10_000
-#: Entries kept behind the applied index when the log is cut, for followers that lag a little.
+#: Entries kept behind the applied index when the log is truncated, for followers that lag a little.
 CATCH_UP_ENTRIES = 5_000
 #: etcd's default for `--max-learners`.
 LEARNERS_MAX = 1
@@ -49,7 +49,7 @@ class MemberConfig:
     auto_compaction_retention: float = 0
     #: Refuse membership changes that would endanger the quorum.
     strict_reconfig_check: bool = True
-    #: How many learners a cluster may have at once.
+    #: How many learners a cluster may have at a time.
     learners_max: int = LEARNERS_MAX
     #: Allowed schemes of peer URLs: etcd's, and those of the installed transports.
     peer_schemes: Container[str] = PEER_SCHEMES

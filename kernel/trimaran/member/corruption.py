@@ -49,21 +49,21 @@ def hash_kv(member: Member, revision: int, *, fresh: bool = False) -> Generator[
     return work.result
 
 
-def hash_answer(hashed: KeyValueHash) -> bytes:
+def hash_response(hashed: KeyValueHash) -> bytes:
     """HashKVResponse without its header."""
-    answer = HashKVResponse(hash=hashed.hash, compact_revision=hashed.compact_revision, hash_revision=hashed.revision)
-    return answer.SerializeToString()
+    response = HashKVResponse(hash=hashed.hash, compact_revision=hashed.compact_revision, hash_revision=hashed.revision)
+    return response.SerializeToString()
 
 
 class Comparison(NamedTuple):
-    """Result of a round. `silent`: no answer, or not comparable (compacted differently, or lagging behind)."""
+    """Result of a round. `silent`: no response, or not comparable (compacted differently, or lagging behind)."""
 
     revision: int
     corrupt: tuple[int, ...]
     silent: tuple[int, ...]
 
 
-def judge(hashes: dict[int, KeyValueHash], own: int) -> tuple[int, ...]:
+def dissenters(hashes: dict[int, KeyValueHash], own: int) -> tuple[int, ...]:
     """Members whose hash differs from the majority's; without a majority, from `own`. In ascending order."""
     compact_revision = hashes[own].compact_revision
     comparable = {member: each.hash for member, each in hashes.items() if each.compact_revision == compact_revision}
@@ -105,41 +105,41 @@ class CorruptionCheck:
             raise error
         own = yield from hash_kv(member, 0, fresh=True)
         peers = [each.id for each in member.machine.members.all() if each.id != member.id]
-        answers: dict[int, bytes | ApiError] = yield lambda resume: self._ask_all(peers, own.revision, resume)
+        responses: dict[int, bytes | ApiError] = yield lambda resume: self._ask_all(peers, own.revision, resume)
         hashes = {member.id: own}
-        for peer, answer in answers.items():
-            if not isinstance(answer, ApiError):
-                told = HashKVResponse.FromString(answer)
-                hashes[peer] = KeyValueHash(told.hash, told.compact_revision, told.hash_revision)
+        for peer, response in responses.items():
+            if not isinstance(response, ApiError):
+                decoded = HashKVResponse.FromString(response)
+                hashes[peer] = KeyValueHash(decoded.hash, decoded.compact_revision, decoded.hash_revision)
         comparable = [peer for peer, each in hashes.items() if each.compact_revision == own.compact_revision]
         silent = tuple(peer for peer in peers if peer not in comparable)
-        comparison = self.last = Comparison(own.revision, judge(hashes, member.id), silent)
+        comparison = self.last = Comparison(own.revision, dissenters(hashes, member.id), silent)
         self.on_round(comparison)
         yield from self._raise(comparison.corrupt)
         return comparison
 
     def _ask_all(self, peers: Iterable[int], revision: int, resume: Resume) -> None:
-        answers: dict[int, bytes | ApiError] = {}
+        responses: dict[int, bytes | ApiError] = {}
         waiting = set(peers)
         if not waiting:
-            resume(answers)
+            resume(responses)
 
-        def hear(peer: int, answer: bytes | ApiError) -> None:
+        def received(peer: int, response: bytes | ApiError) -> None:
             if peer not in waiting:
                 return
-            answers[peer] = answer
+            responses[peer] = response
             waiting.discard(peer)
             if not waiting:
-                resume(answers)
+                resume(responses)
 
         def give_up() -> None:
             for peer in sorted(waiting):
                 if peer not in member.linked_since:
-                    hear(peer, errors.TimeoutDueToConnectionLost())
+                    received(peer, errors.TimeoutDueToConnectionLost())
 
         member = self._member
         for peer in sorted(waiting):
-            member.peer_rpcs.call(peer, PeerMethod.HASH_KV, _REVISION.pack(revision), partial(hear, peer))
+            member.peer_rpcs.call(peer, PeerMethod.HASH_KV, _REVISION.pack(revision), partial(received, peer))
         member.timers.call_after(UNREACHABLE_S, give_up)
 
     def _raise(self, corrupt: Iterable[int]) -> Steps:
@@ -151,14 +151,14 @@ class CorruptionCheck:
                 raise outcome.error
 
 
-def answer_hash(member: Member, body: bytes) -> Generator[Wait, Any, bytes]:
+def serve_hash(member: Member, body: bytes) -> Generator[Wait, Any, bytes]:
     """Answer the peer RPC HASH_KV. A member that lags waits until it has the revision, up to the request timeout."""
     (revision,) = _REVISION.unpack(body)
     deadline = member.deadline()
     while member.store.revision < revision and member.timers.now < deadline:
         yield partial(_later, member)
     hashed = yield from hash_kv(member, revision, fresh=True)
-    return hash_answer(hashed)
+    return hash_response(hashed)
 
 
 def _later(member: Member, resume: Resume) -> None:

@@ -1,8 +1,8 @@
-"""Learners: which requests a learner answers, and when the leader promotes it automatically.
+"""Learners: which requests a learner serves, and when the leader promotes it automatically.
 
-As in etcd, a learner answers serializable reads and little else, and is promoted by hand. Its own policy
+As in etcd, a learner serves serializable reads and little else, and is promoted manually. Its own policy
 (state/membership.py) may add to that, as etcd's learner design proposes: promotion once its log has kept up for a
-while, promotion as a standby after a voter has failed, or answering reads permanently. Only the leader promotes,
+while, promotion as a standby after a voter has failed, or serving reads permanently. Only the leader promotes,
 through the log, so a leader without a quorum cannot promote.
 Source: etcd server/etcdserver/api/v3rpc/util.go isRPCSupportedForLearner; docs "Learner", "Features in the future".
 """
@@ -24,13 +24,13 @@ if TYPE_CHECKING:
     from trimaran.member.member import Member
 
 #: Interval of the leader's checks, in seconds.
-LOOK_S: Final = 0.5
-#: The share of the leader's log that a learner needs for a promotion by hand; etcd's readyPercent.
+CHECK_INTERVAL_S: Final = 0.5
+#: The share of the leader's log that a learner needs for a manual promotion; etcd's readyPercent.
 READY_SHARE: Final = 0.9
 
 _KV_RANGE: Final = "/etcdserverpb.KV/Range"
 _KV_TXN: Final = "/etcdserverpb.KV/Txn"
-#: RPCs that any learner answers: about itself, or without a need for current data.
+#: RPCs that any learner serves: about itself, or without a need for current data.
 _ALWAYS: Final = frozenset(
     {
         "/etcdserverpb.Maintenance/Status",
@@ -39,7 +39,7 @@ _ALWAYS: Final = frozenset(
         "/etcdserverpb.Cluster/MemberList",
     }
 )
-#: RPCs that a read-only learner answers in addition: reads. Linearizable ones use the leader's read index.
+#: RPCs that a read-only learner serves in addition: reads. Linearizable ones use the leader's read index.
 _READS: Final = frozenset(
     {
         _KV_RANGE,
@@ -79,7 +79,7 @@ def _only_reads(request: TxnFields) -> bool:
 
 
 def ready_by_share(consensus: Consensus, learner: int) -> bool:
-    """Whether a learner's log is close enough to the leader's for a promotion by hand. Only valid on the leader."""
+    """Whether a learner's log is close enough to the leader's for a manual promotion. Only valid on the leader."""
     status = consensus.status()
     match = next((progress.match for progress in status.progress if progress.id == learner), 0)
     return match >= READY_SHARE * status.last_index
@@ -91,23 +91,23 @@ class Promoter:
     def __init__(self, member: Member) -> None:
         self._member = member
         self._near_since: dict[int, float] = {}
-        self._looked_at = member.timers.now
+        self._checked_at = member.timers.now
         self._asked = False
 
     def start(self) -> None:
-        self._looked_at = self._member.timers.now
-        self._member.timers.call_after(LOOK_S, self._look)
+        self._checked_at = self._member.timers.now
+        self._member.timers.call_after(CHECK_INTERVAL_S, self._check)
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         member = self._member
         if member.is_leader:
-            self._judge()
+            self._promote_due()
         else:
             self._near_since.clear()
         if member.stopped is None:
             self.start()
 
-    def _judge(self) -> None:
+    def _promote_due(self) -> None:
         learners = [member for member in self._member.machine.members.all() if member.is_learner]
         if not learners:
             return
@@ -135,7 +135,7 @@ class Promoter:
             return now - near_since >= wait_s
         # Silence counts up to the previous check: since then, this member itself may have been paused.
         voters = self._member.machine.members.voters()
-        return any(self._looked_at - self._heard_at(voter) >= wait_s for voter in voters)
+        return any(self._checked_at - self._heard_at(voter) >= wait_s for voter in voters)
 
     def _heard_at(self, voter: MemberInfo) -> float:
         """When the voter last sent something; for one that never did, when this member became the leader."""

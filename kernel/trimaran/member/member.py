@@ -8,7 +8,7 @@ runtime feeds it (`pump`, `log_written`, `tick`, `background`, `step`, `receive_
 inside those methods.
 
 Invariants: every callback given to `propose` or `read` is called exactly once; only entries that are durable here are
-applied; watchers receive a transaction's events before its client gets the answer.
+applied; watchers receive a transaction's events before its client gets the response.
 Source: docs/design.md "Order and durability"; etcd server/etcdserver/v3_server.go and raft.go (behaviour).
 """
 
@@ -50,12 +50,12 @@ from trimaran.state.version import Version
 #: Watches of all streams; a watch with long bounds counts as several (services/watch.py). When the limit is reached,
 #: streams with more than an equal share are refused.
 WATCHES_MAX: Final = 262_144
-#: Keepalives of all streams that may wait for an answer; 10,000 of one stream (services/lease.py).
+#: Keepalives of all streams that may wait for a response; 10,000 of one stream (services/lease.py).
 RENEWALS_ALL_MAX: Final = 100_000
 #: Bytes of new records that count as one more unsaved change.
 CHANGE_BYTES: Final = 512
-#: Reads of more than one slice that run at once; later ones wait, and hold only their request meanwhile. One turn runs
-#: as many slices: more reads at once would not be faster, and each holds what it has read so far.
+#: Reads of more than one slice that run concurrently; later ones wait, and hold only their request meanwhile. One turn
+#: runs as many slices: more concurrent reads would not be faster, and each holds what it has read so far.
 LONG_READS_MAX: Final = 8
 #: Slices of long work per turn: a hundred large Ranges must not make the turn a hundred times as long.
 PIECES_PER_TURN: Final = 8
@@ -71,7 +71,7 @@ class MemberRandomness(Protocol):
 
 
 class OpenCall(Protocol):
-    """A call that stays open after its request: a stream, or an answer that takes several turns."""
+    """A call that stays open after its request: a stream, or a response that takes several turns."""
 
     def fail(self, error: ApiError) -> None: ...
 
@@ -116,7 +116,7 @@ class Member:
         self.used_bytes = 0
         self.stored_bytes = 0
         self.stopped: ApiError | None = None
-        #: Whether this member is a learner, which does not vote; learners.py says what it answers.
+        #: Whether this member is a learner, which does not vote; learners.py says what it serves.
         self.is_learner = False
         #: Whether this member was removed from the cluster: it must stop, permanently.
         self.removed = False
@@ -134,7 +134,7 @@ class Member:
         self.reads = Reads(self, serial)
         self._write: LogWrite | None = None
         self._messages: list[Message] = []
-        self._held: list[Entry] = []
+        self._deferred: list[Entry] = []
         self._leader_before = 0
         self._leader_term = 0
         self._leaderless_ticks = 0
@@ -156,7 +156,7 @@ class Member:
         #: Number of batches that the state store has committed; see `save_mark`.
         self.batches_saved = 0
         machine.lessor.now = now
-        self._look_at_self()
+        self._update_own_status()
 
     # Called by services.
 
@@ -165,7 +165,7 @@ class Member:
         return self.host.now() + self._timeout_s
 
     def header(self, revision: int) -> bytes:
-        """The response header (field 1 of every answer) as of `revision`, encoded."""
+        """The response header (field 1 of every response) as of `revision`, encoded."""
         term = self.order.term
         if revision != self._header_revision or term != self._header_term:
             self._header_revision, self._header_term = revision, term
@@ -211,7 +211,7 @@ class Member:
 
     @property
     def is_current(self) -> bool:
-        """Whether a read may run at once, without asking others."""
+        """Whether a read may run immediately, without asking others."""
         return self.machine.applied_index >= self.order.index_at_once() and self.stopped is None
 
     def read(self, done: Callable[[ApiError | None], None]) -> None:
@@ -233,11 +233,11 @@ class Member:
         self._next_turn.append(resume)
         self.host.wake()
 
-    def keep(self, call: OpenCall, *, needs_leader: bool) -> None:
+    def register(self, call: OpenCall, *, needs_leader: bool) -> None:
         """Register a call that stays open, to fail it when this member stops or the required leader is lost."""
         self._open_calls[call] = needs_leader
 
-    def let_go(self, call: OpenCall) -> None:
+    def unregister(self, call: OpenCall) -> None:
         """Unregister a call that has ended."""
         self._open_calls.pop(call, None)
 
@@ -249,9 +249,9 @@ class Member:
         If a follower also receives entries to write, committed entries are applied in the next call: the leader waits
         for the write.
         """
-        if self._held:
-            held, self._held = self._held, []
-            self._apply(held)
+        if self._deferred:
+            deferred, self._deferred = self._deferred, []
+            self._apply(deferred)
         if self.proposals.entries:
             self.proposals.hand_over()
         if self.reads.new:
@@ -267,8 +267,8 @@ class Member:
                 self._write.collect(ready)
             self._messages.extend(ready.messages)
             if ready.committed:
-                if self._held or (ready.entries and not self.is_leader):
-                    self._held.extend(ready.committed)
+                if self._deferred or (ready.entries and not self.is_leader):
+                    self._deferred.extend(ready.committed)
                 else:
                     self._apply(ready.committed)
             for state in ready.reads:
@@ -297,7 +297,7 @@ class Member:
     @property
     def holds(self) -> bool:
         """Whether the last `pump` has left committed entries to apply."""
-        return bool(self._held)
+        return bool(self._deferred)
 
     @property
     def has_messages(self) -> bool:
@@ -417,7 +417,7 @@ class Member:
         self._versions_taken.clear()
         self.saved_version = machine.version.current
         self.replication.log_replaced()
-        self._look_at_self()
+        self._update_own_status()
         self.reads.restored(machine.applied_index)
 
     def end_streams(self, error: ApiError) -> None:
@@ -478,7 +478,7 @@ class Member:
     def _apply_config(self, entry: Entry) -> Outcome:
         consensus = self.replication.consensus_for(CHANGING_MEMBERS)
         change = ConfChange.decode(entry.data)
-        refused = self.machine.judge_config(change.context)
+        refused = self.machine.check_config(change.context)
         conf = consensus.conf if refused is not None else consensus.apply_conf_change(change)
         outcome = self.machine.apply_config(entry.index, entry.term, change.context, conf)
         if change.context:
@@ -486,10 +486,10 @@ class Member:
             if member not in self.machine.members:
                 self.linked_since.pop(member, None)
                 self.heard_at.pop(member, None)
-        self._look_at_self()
+        self._update_own_status()
         return outcome
 
-    def _look_at_self(self) -> None:
+    def _update_own_status(self) -> None:
         own = self.machine.members.get(self.id)
         self.is_learner = own is not None and own.is_learner
         self.removed = self.removed or self.machine.members.is_removed(self.id)

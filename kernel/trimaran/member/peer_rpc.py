@@ -1,4 +1,4 @@
-"""Peer RPCs: requests between members besides the messages of their consensus, and their answers.
+"""Peer RPCs: requests between members besides the messages of their consensus, and their responses.
 
 Owns their binary form; the first byte tells them from those. They are for data that only the leader has (the
 remaining time of a lease, the progress of a learner) or only the member itself (the hash of its state). Everything else
@@ -15,13 +15,13 @@ from typing import Final, NamedTuple
 from trimaran.order import Message
 
 #: First bytes. A message of the consensus begins with its version, 1.
-_REQUEST, _ANSWER, _REFUSAL = 0x61, 0x62, 0x63
+_REQUEST, _RESPONSE, _REFUSAL = 0x61, 0x62, 0x63
 
 _HEAD: Final = Struct(">BBQQQ")  # type, method, receiver, sender, number
 
 
 class PeerMethod(IntEnum):
-    """The comments give the bodies of request and answer. The numbers are part of the protocol and never change."""
+    """The comments give the bodies of request and response. The numbers are part of the protocol and never change."""
 
     LEASE_RENEW = 1  # lease id, signed 64 bits -> its remaining seconds, signed 64 bits; 0: no such lease
     LEASE_TIME_TO_LIVE = 2  # LeaseTimeToLiveRequest -> LeaseTimeToLiveResponse without its header
@@ -33,7 +33,7 @@ class PeerMethod(IntEnum):
 
 
 class PeerRpc(NamedTuple):
-    """A request or its answer. `number` is chosen by the caller.
+    """A request or its response. `number` is chosen by the caller.
 
     `method` is a PeerMethod, or an unknown number from a newer build, which is refused. A refusal's body is an error
     class, a space, and its text.
@@ -44,16 +44,16 @@ class PeerRpc(NamedTuple):
     method: int
     number: int
     body: bytes
-    answers: bool = False
+    is_response: bool = False
     refused: bool = False
 
     def encode(self) -> bytes:
-        which = _REQUEST if not self.answers else _REFUSAL if self.refused else _ANSWER
+        which = _REQUEST if not self.is_response else _REFUSAL if self.refused else _RESPONSE
         return _HEAD.pack(which, self.method, self.to, self.sender, self.number) + self.body
 
 
 _METHODS: Final = {int(method): method for method in PeerMethod}
-_WHICH: Final = {_REQUEST: (False, False), _ANSWER: (True, False), _REFUSAL: (True, True)}
+_WHICH: Final = {_REQUEST: (False, False), _RESPONSE: (True, False), _REFUSAL: (True, True)}
 
 
 def decode_peer_message(data: bytes, decode: Callable[[bytes], Message]) -> Message | PeerRpc:
@@ -64,5 +64,5 @@ def decode_peer_message(data: bytes, decode: Callable[[bytes], Message]) -> Mess
         which, method, to, sender, number = _HEAD.unpack_from(data)
     except error as exc:
         raise ValueError(f"malformed peer RPC of {len(data)} bytes: {exc!r}") from exc
-    answers, refused = _WHICH[which]
-    return PeerRpc(to, sender, _METHODS.get(method, method), number, data[_HEAD.size :], answers, refused)
+    is_response, refused = _WHICH[which]
+    return PeerRpc(to, sender, _METHODS.get(method, method), number, data[_HEAD.size :], is_response, refused)

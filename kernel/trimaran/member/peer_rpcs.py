@@ -1,8 +1,9 @@
-"""Calls between members: outgoing calls that wait for an answer, and the handlers of incoming ones.
+"""Calls between members: outgoing calls that wait for a response, and the handlers of incoming ones.
 
 Owns call numbers, deadlines and limits. No I/O: messages come in by `receive` and go out by `take`. Messages for a
 member that cannot be reached are kept until the link is up, at most for the request timeout: after a start, links come
-up one by one. A request that is safe to repeat is sent again while it has no answer: a lease cannot wait for a timeout.
+up one by one. A request that is safe to repeat is sent again while it has no response: a lease cannot wait for a
+timeout.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from trimaran.member.peer_rpc import PeerMethod, PeerRpc
 if TYPE_CHECKING:
     from trimaran.member.member import Member
 
-#: Calls that may wait for an answer at once.
+#: Calls that may wait for a response concurrently.
 CALLS_MAX = 100_000
 #: Messages kept for one unreachable member; further ones are dropped.
 HELD_MAX: Final = 10_000
@@ -30,7 +31,7 @@ REPEAT_S: Final = 0.5
 #: Requests that are cheap, and harmless if they arrive twice.
 _REPEATABLE: Final = (PeerMethod.LEASE_RENEW, PeerMethod.LEASE_TIME_TO_LIVE, PeerMethod.STATUS, PeerMethod.VERSION)
 
-#: Called with the answer's body, or the error.
+#: Called with the response's body, or the error.
 Done = Callable[["bytes | ApiError"], None]
 #: Handles a request's body, and calls `done` once, immediately or later.
 Handler = Callable[[bytes, Done], None]
@@ -55,7 +56,7 @@ class PeerRpcs:
         self._calls: dict[int, _Call] = {}
         self._outgoing: list[PeerRpc] = []
         # By member: messages in order, each with its deadline.
-        self._held: dict[int, deque[tuple[float, PeerRpc]]] = {}
+        self._queued: dict[int, deque[tuple[float, PeerRpc]]] = {}
         self._handlers: dict[int, Handler] = {}
 
     def serve(self, method: PeerMethod, handler: Handler) -> None:
@@ -85,8 +86,8 @@ class PeerRpcs:
             self.call(member.order.leader, method, body, done)
 
     def receive(self, rpc: PeerRpc) -> None:
-        """Handle a request or an answer. Answers to calls that have ended are dropped."""
-        if rpc.answers:
+        """Handle a request or a response. Responses to calls that have ended are dropped."""
+        if rpc.is_response:
             call = self._calls.get(rpc.number)
             if call is not None and call.to == rpc.sender:
                 del self._calls[rpc.number]
@@ -94,7 +95,7 @@ class PeerRpcs:
             return
         handler = self._handlers.get(rpc.method)
         if handler is None:
-            text = f"member {self._member.id:x} does not know the peer RPC {rpc.method}: upgrade it"
+            text = f"member {self._member.id:x} does not support the peer RPC {rpc.method}: upgrade it"
             self._answer(rpc, ApiError(text))
         else:
             handler(rpc.body, partial(self._answer, rpc))
@@ -103,7 +104,7 @@ class PeerRpcs:
         refused = isinstance(result, ApiError)
         body = f"{type(result).__name__} {result.text}".encode() if isinstance(result, ApiError) else result
         self._send(
-            request._replace(to=request.sender, sender=self._member.id, body=body, answers=True, refused=refused)
+            request._replace(to=request.sender, sender=self._member.id, body=body, is_response=True, refused=refused)
         )
 
     def _send(self, rpc: PeerRpc) -> None:
@@ -112,14 +113,14 @@ class PeerRpcs:
             self._outgoing.append(rpc)
             member.host.wake()
             return
-        held = self._held.setdefault(rpc.to, deque())
-        if len(held) < HELD_MAX:
-            held.append((member.deadline(), rpc))
+        queued = self._queued.setdefault(rpc.to, deque())
+        if len(queued) < HELD_MAX:
+            queued.append((member.deadline(), rpc))
 
     def link_up(self, peer: int) -> None:
         """Send the messages kept for this member, except requests whose callers have timed out."""
-        for _, rpc in self._held.pop(peer, ()):
-            if rpc.answers or rpc.number in self._calls:
+        for _, rpc in self._queued.pop(peer, ()):
+            if rpc.is_response or rpc.number in self._calls:
                 self._outgoing.append(rpc)
 
     @property
@@ -134,9 +135,9 @@ class PeerRpcs:
 
     def tick(self, now: float) -> None:
         """End calls that timed out, repeat unanswered requests, and drop kept messages past their deadline."""
-        for held in self._held.values():
-            while held and held[0][0] <= now:
-                held.popleft()
+        for queued in self._queued.values():
+            while queued and queued[0][0] <= now:
+                queued.popleft()
         self._end([number for number, call in self._calls.items() if call.deadline <= now], errors.Timeout)
         for call in self._calls.values():
             if call.repeat_at <= now and call.to in self._member.linked_since:
@@ -159,7 +160,7 @@ class PeerRpcs:
         for call in calls.values():
             call.done(error)
         self._outgoing.clear()
-        self._held.clear()
+        self._queued.clear()
 
 
 def _error(body: bytes) -> ApiError:

@@ -22,11 +22,11 @@ from trimaran.state.machine import Outcome
 if TYPE_CHECKING:
     from trimaran.member.member import Member
 
-#: Proposals that may wait at once. Further ones get "too many requests", as etcd answers when it is 5,000 entries
+#: Proposals that may wait concurrently. Further ones get "too many requests", as in etcd when it is 5,000 entries
 #: behind. The limit is higher here because one turn may bring the requests of hundreds of connections.
 PROPOSALS_MAX = 20_000
-#: Bytes of proposals that may wait at once; the number alone would allow 30 GB. Enough for 42 of the largest. Each is
-#: in memory twice until it is written (here, and in the log's tail).
+#: Bytes of proposals that may wait concurrently; the number alone would allow 30 GB. Enough for 42 of the largest. Each
+#: is in memory twice until it is written (here, and in the log's tail).
 PROPOSAL_BYTES_MAX = 64 * 1024 * 1024
 
 Done = Callable[[Outcome], None]
@@ -86,7 +86,7 @@ class Proposals:
             "no_space",
             used_bytes=member.used_bytes,
             quota_bytes=member.config.quota_bytes,
-            next_step="make room: `trimaran compaction REVISION`, `trimaran defrag`, then `trimaran alarm disarm`",
+            next_step="free disk space: `trimaran compaction REVISION`, `trimaran defrag`, then `trimaran alarm disarm`",
         )
 
         def raised(_: Outcome) -> None:
@@ -139,7 +139,7 @@ class Proposals:
             done(Outcome(member.store.revision, b"", self._timeout(deadline - member.config.request_timeout_s)))
 
     def _timeout(self, began: float) -> ApiError:
-        """The most likely reason why a request that began at this time got no answer."""
+        """The most likely reason why a request that began at this time got no response."""
         member = self._member
         if began <= member.leader_lost_at:
             return errors.TimeoutDueToLeaderFail()

@@ -20,20 +20,20 @@ class FairQuota:
         self.total = 0
         self.users = 0
 
-    def refuses(self, held: int, more: int) -> bool:
-        """Whether a user that holds `held` is refused `more`. A single user never is."""
+    def refuses(self, used: int, more: int) -> bool:
+        """Whether a user that holds `used` is refused `more`. A single user never is."""
         if self.total + more <= self.limit or self.total == 0:
             return False
-        return (held + more) * (self.users + (held == 0)) > self.limit
+        return (used + more) * (self.users + (used == 0)) > self.limit
 
-    def change(self, held: int, now: int) -> None:
-        """A user's share has changed from `held` to `now`."""
-        self.total += now - held
-        self.users += (now > 0) - (held > 0)
+    def change(self, used: int, now: int) -> None:
+        """A user's share has changed from `used` to `now`."""
+        self.total += now - used
+        self.users += (now > 0) - (used > 0)
 
 
 class Semaphore:
-    """Lets `count` tasks run at once; others wait in order. For steps: `yield from take()`, then `give_back`."""
+    """Lets `count` tasks run concurrently; others wait in order. For steps: `yield from take()`, then `give_back`."""
 
     __slots__ = ("_count", "_free", "_waiting")
 

@@ -19,9 +19,9 @@ from trimaran.order import LeaderUnknown, ReadState
 if TYPE_CHECKING:
     from trimaran.member.member import Member
 
-#: Reads that may wait at once.
+#: Reads that may wait concurrently.
 READS_MAX = 100_000
-#: A read index request without an answer is repeated after this time; etcd's readIndexRetryTime.
+#: A read index request without a response is repeated after this time; etcd's readIndexRetryTime.
 READ_RETRY_S: Final = 0.5
 
 _CONTEXT: Final = Struct(">QQ")
@@ -112,7 +112,7 @@ class Reads:
         }
 
     def tick(self, now: float) -> None:
-        """Repeat requests without an answer, and end reads that timed out."""
+        """Repeat requests without a response, and end reads that timed out."""
         metrics = self._member.metrics
         for context, (asked_at, deadline, reads) in list(self._asked.items()):
             if deadline <= now:

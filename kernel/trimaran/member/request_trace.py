@@ -64,7 +64,7 @@ class RequestTraces:
         return RequestTrace(self.clock)
 
     def proposed(self, request_id: int) -> None:
-        """A call proposes once: what the member proposes by itself in the same turn is not the call's."""
+        """A call proposes once: what the member proposes on its own in the same turn is not the call's."""
         trace, self.current = self.current, None
         if trace is not None:
             trace.enter(PROPOSE)

@@ -33,19 +33,19 @@ class Running:
 
     @property
     def done(self) -> bool:
-        """Whether the generator has ended, by itself or by `cancel`."""
+        """Whether the generator has ended, normally or by `cancel`."""
         return self._steps is None
 
     def advance(self, value: Any) -> None:
         """Run until the generator ends or has to wait for a value."""
         steps = self._steps
-        there = [value]
-        # If the value is there at once, this loop continues. A recursive call could overflow the stack after a thousand
-        # waits.
-        while steps is not None and there:
-            wait = self._send(steps, there.pop())
+        ready = [value]
+        # If the value is available immediately, this loop continues. A recursive call could overflow the stack after a
+        # thousand waits.
+        while steps is not None and ready:
+            wait = self._send(steps, ready.pop())
             if wait is not None:
-                self._wait(wait, there)
+                self._wait(wait, ready)
             steps = self._steps
 
     def _send(self, steps: Steps, value: Any) -> Wait | None:
@@ -64,8 +64,8 @@ class Running:
             return None
         return wait
 
-    def _wait(self, wait: Wait, there: list[Any]) -> None:
-        """Put the awaited value into `there` if it is available at once; otherwise continue when it arrives."""
+    def _wait(self, wait: Wait, ready: list[Any]) -> None:
+        """Put the awaited value into `ready` if it is available immediately; otherwise continue when it arrives."""
         self._ticket += 1
         ticket = self._ticket
         waiting = True
@@ -76,7 +76,7 @@ class Running:
                 return
             self._ticket += 1
             if waiting:
-                there.append(result)
+                ready.append(result)
             else:
                 self.advance(result)
 

@@ -1,14 +1,14 @@
 """The versions that a member reports.
 
 The API version is the newest etcd minor version whose RPCs are all served. It is computed from the methods, so it never
-promises an RPC that answers UNIMPLEMENTED. Clients decide by it which RPCs to send.
+promises an RPC that returns UNIMPLEMENTED. Clients decide by it which RPCs to send.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection
 
-from trimaran.api.services import level_held
+from trimaran.api.services import highest_level
 from trimaran.state.version import VERSIONS
 
 #: Reported if not even etcd 3.0's RPCs are all served.
@@ -20,5 +20,5 @@ def api_version(served: Collection[str]) -> str:
 
     The last number is this build's, if it has that level.
     """
-    held, own = level_held(served) or NO_LEVEL, VERSIONS[-1]
-    return str(own) if held == str(own._replace(level=0)) else held
+    level, own = highest_level(served) or NO_LEVEL, VERSIONS[-1]
+    return str(own) if level == str(own._replace(level=0)) else level

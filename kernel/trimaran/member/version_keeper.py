@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from trimaran.state.machine import Outcome
 
 #: Interval between two rounds of asking; etcd's monitorVersionInterval is 4 s.
-LOOK_S = 1.0
+CHECK_INTERVAL_S = 1.0
 
 
 class VersionKeeper:
@@ -32,7 +32,7 @@ class VersionKeeper:
 
     def __init__(self, member: Member) -> None:
         self._member = member
-        self._answers: dict[int, Version] = {}
+        self._responses: dict[int, Version] = {}
         self._waiting: set[int] = set()
         self._proposed = False
         self._asked_at = -inf
@@ -42,9 +42,9 @@ class VersionKeeper:
         member.peer_rpcs.serve(PeerMethod.VERSION, lambda _body, done: done(str(member.machine.version.own).encode()))
 
     def start(self) -> None:
-        self._member.timers.call_after(0.0, self._look)  # at each tick: a new cluster must not wait
+        self._member.timers.call_after(0.0, self._check)  # at each tick: a new cluster must not wait
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         member = self._member
         if member.stopped is not None:
             return
@@ -57,16 +57,16 @@ class VersionKeeper:
         self.start()
 
     def _ask_all(self) -> None:
-        """Ask all members; the last answer triggers the decision. Does nothing while earlier answers are missing."""
+        """Ask all members; the last response triggers the decision. Does nothing while a round is open."""
         member = self._member
         others, now = self._others(), member.timers.now
-        if self._waiting or now < self._asked_at + LOOK_S or not others <= set(member.linked_since):
+        if self._waiting or now < self._asked_at + CHECK_INTERVAL_S or not others <= set(member.linked_since):
             return
         self._asked_at = now
-        self._answers = {member.id: member.machine.version.own}
+        self._responses = {member.id: member.machine.version.own}
         self._waiting = others
         for other in sorted(others):
-            member.peer_rpcs.call(other, PeerMethod.VERSION, b"", partial(self._answered, other))
+            member.peer_rpcs.call(other, PeerMethod.VERSION, b"", partial(self._responded, other))
         if not others:
             self._decide()
 
@@ -76,21 +76,21 @@ class VersionKeeper:
         started = {each.id for each in member.machine.members.all() if each.published or each.id in member.linked_since}
         return started - {member.id}
 
-    def _answered(self, other: int, answer: bytes | ApiError) -> None:
+    def _responded(self, other: int, response: bytes | ApiError) -> None:
         self._waiting = self._waiting - {other}
-        version = None if isinstance(answer, ApiError) else parse_version(answer.decode("ascii", "replace"))
+        version = None if isinstance(response, ApiError) else parse_version(response.decode("ascii", "replace"))
         if version is not None:
-            self._answers[other] = version
+            self._responses[other] = version
         if not self._waiting:
             self._decide()
 
     def _decide(self) -> None:
         """Propose at most one step. A later check sees its result."""
         member = self._member
-        if not member.is_leader or not self._others() <= set(self._answers):
+        if not member.is_leader or not self._others() <= set(self._responses):
             return
         version = member.machine.version
-        lowest, highest = min(self._answers.values()), max(self._answers.values())
+        lowest, highest = min(self._responses.values()), max(self._responses.values())
         if version.target is not None:
             if version.current > version.target:
                 self._propose(Kind.CLUSTER_VERSION, Step(version.current, version.target).encode())

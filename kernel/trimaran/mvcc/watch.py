@@ -5,7 +5,7 @@ history in bounded slices) or held (its sink accepts no events; only its positio
 time or users.
 
 Invariants: all events of a revision come in one delivery; a synced watcher has every event up to `revision`, and gets
-all later ones from its next_revision on; a watcher whose events were compacted is told so, and never skips any
+all later ones from its next_revision on; a watcher whose events were compacted is notified, and never skips any
 silently. `revision`, the last published one, is at most the store's.
 Source: etcd server/storage/mvcc/watchable_store.go, watcher_group.go (behaviour).
 """

@@ -67,13 +67,13 @@ class ConfChange(NamedTuple):
         try:
             version, transition, count, context_bytes = _HEAD.unpack_from(data)
             if version != CONF_CHANGE_VERSION:
-                raise ValueError(f"configuration change of version {version}; this one reads {CONF_CHANGE_VERSION}")
+                raise ValueError(f"unsupported configuration change version {version}; expected {CONF_CHANGE_VERSION}")
             end = _HEAD.size + count * _CHANGE.size
             if len(data) != end + context_bytes:
-                raise ValueError(f"configuration change of {len(data)} bytes; its head says {end + context_bytes}")
+                raise ValueError(f"configuration change of {len(data)} bytes; its header says {end + context_bytes}")
             changes = tuple(
                 (ConfChangeKind(kind), member) for kind, member in _CHANGE.iter_unpack(data[_HEAD.size : end])
             )
             return cls(changes, data[end:], ConfChangeTransition(transition))
         except error as exc:
-            raise ValueError(f"configuration change cut short: {exc}") from exc
+            raise ValueError(f"truncated configuration change: {exc}") from exc

@@ -55,14 +55,14 @@ class Order(Protocol):
     def propose(self, payloads: Sequence[bytes]) -> None:
         """Add `payloads` to the order, all or none. Each gets at most one place.
 
-        Raises ProposalDropped if nothing was added. Success is no guarantee.
+        Raises ProposalDropped if nothing was added. Success is not a guarantee.
         """
         ...
 
     def read_index(self, context: bytes) -> None:
         """Ask for the index that must be applied before a read that starts now.
 
-        Ready.reads has the answer with `context`, which must be unique, even after restarts. Raises LeaderUnknown.
+        Ready.reads has the response with `context`, which must be unique, even after restarts. Raises LeaderUnknown.
         """
         ...
 

@@ -23,7 +23,7 @@ class Message(Protocol):
 
     @property
     def heartbeat(self) -> bool:
-        """Whether the receiver answers at once, so that the way there and back can be measured."""
+        """Whether the receiver responds immediately, so that the round trip can be measured."""
         ...
 
     @property
@@ -44,7 +44,7 @@ class Ready:
         snapshot: install it first; it replaces the whole log. Then write `entries`.
         entries: write them in order. If the first one's index is already in the written log, they replace everything
             from there on.
-        messages: send them at once.
+        messages: send them immediately.
         messages_after_persist: send them once this Ready, and all earlier ones, are durable.
         committed: apply them in order; they are already durable here.
         reads: these reads are linearizable once their index is applied.

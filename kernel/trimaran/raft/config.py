@@ -16,12 +16,12 @@ class Config:
         heartbeat_ticks: interval of a leader's heartbeats; below election_ticks.
         pre_vote: before an election, ask whether it could be won, so that a member that was disconnected does not
             replace a healthy leader when it returns (thesis 9.6).
-        check_quorum: a leader without answers from a quorum for election_ticks steps down, and a member that received a
-            message from its leader within election_ticks ignores candidates (thesis 6.2).
+        check_quorum: a leader without responses from a quorum for election_ticks steps down, and a member that received
+            a message from its leader within election_ticks ignores candidates (thesis 6.2).
         append_bytes_max: payload bytes of one append; a single larger entry is still sent, alone.
         inflight_messages_max: unanswered appends to one member.
-        inflight_bytes_max: their payload bytes; 0 is no limit.
-        uncommitted_bytes_max: payload bytes of a leader's uncommitted entries; 0 is no limit.
+        inflight_bytes_max: their payload bytes; 0 means no limit.
+        uncommitted_bytes_max: payload bytes of a leader's uncommitted entries; 0 means no limit.
         apply_entries_max: committed entries per Ready, so that the owner can do other work between.
         step_down_on_removal: a leader that is removed, or made a learner, transfers its leadership before that change
             is committed. If it leaves by a joint configuration, it steps down when it applies the change.
@@ -42,7 +42,7 @@ class Config:
     def __post_init__(self) -> None:
         """Raises ValueError for an impossible combination."""
         if not 0 < self.id < 1 << 64:
-            raise ValueError(f"member id {self.id} is not within 1 and 2**64 - 1")
+            raise ValueError(f"member id {self.id} is not between 1 and 2**64 - 1")
         if not 0 < self.heartbeat_ticks < self.election_ticks:
             raise ValueError(
                 f"heartbeat_ticks {self.heartbeat_ticks} must be above 0 and below election_ticks {self.election_ticks}"

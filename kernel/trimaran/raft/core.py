@@ -6,10 +6,10 @@ Readys; they may be lost, late, repeated or reordered). Not thread-safe.
 
 The owner must do this, in order:
 1. Feed inputs; whenever `has_ready()`, take `ready()`.
-2. Send `messages` at once. Write `hard_state` + `entries` (after installing `snapshot`) durably in one step. Then call
-   `persisted(number)` and send `messages_after_persist`. Write in the order of the Readys. Further Readys may be taken
-   during a write, and several may be written together and reported by the newest number. Never report a number before
-   its write, and all earlier ones, are durable.
+2. Send `messages` immediately. Write `hard_state` + `entries` (after installing `snapshot`) durably in one step. Then
+   call `persisted(number)` and send `messages_after_persist`. Write in the order of the Readys. Further Readys may be
+   taken during a write, and several may be written together and reported by the newest number. Never report a number
+   before its write, and all earlier ones, are durable.
 3. Apply `committed`: for a CONFIG entry call `apply_conf_change` (or refuse it, if every member decides the same), and
    after the entries call `applied_to`.
 4. If a write fails, stop: make no further call.
@@ -87,7 +87,7 @@ class Raft:
         self._random = random
         self._log = Log(log_start, entries, hard_state.commit, applied)
         if self._log.last_term > self.term:
-            raise ValueError(f"the log ends in term {self._log.last_term}, but the hard state is of term {self.term}")
+            raise ValueError(f"the log ends in term {self._log.last_term}, but the hard state has term {self.term}")
         self._membership = ConfHistory(conf, applied)
         self._leadership: LeaderState | None = None
         self._votes: dict[int, bool] = {}
@@ -169,7 +169,7 @@ class Raft:
     def term_at(self, index: int) -> int:
         """The term of an entry within [first_index - 1, last_index]. Raises ValueError for other indices."""
         if not self._log.start_index <= index <= self._log.last_index:
-            raise ValueError(f"entry {index} is not within {self._log.start_index} and {self._log.last_index}")
+            raise ValueError(f"entry {index} is not between {self._log.start_index} and {self._log.last_index}")
         return self._log.term(index)
 
     def tail(self, after: int, last: int) -> list[Entry]:
@@ -266,7 +266,7 @@ class Raft:
     def propose(self, payloads: Sequence[bytes]) -> None:
         """Append `payloads` to the log in order, all or none. A follower forwards them to its leader.
 
-        Raises ProposalDropped if nothing was appended or sent. Success is no guarantee: a forwarded proposal may be
+        Raises ProposalDropped if nothing was appended or sent. Success is not a guarantee: a forwarded proposal may be
         lost, and an appended one may be replaced by another leader's. Cost: about 0.3 us per payload on the leader.
         """
         if not payloads:
@@ -289,16 +289,16 @@ class Raft:
         self._send(Message(MessageKind.PROPOSE, to=self.leader, sender=self.id, entries=entries))
 
     def read_index(self, context: bytes) -> None:
-        """Ask for the index that must be applied before a read that starts now. Ready.reads has the answer, with
+        """Ask for the index that must be applied before a read that starts now. Ready.reads has the response, with
         `context`.
 
-        `context` must be unique, even after restarts; otherwise a late answer may be taken for that of another read. On
-        a leader, every read appears in reads or reads_dropped; one that a follower forwards may be lost. Raises
+        `context` must be unique, even after restarts; otherwise a late response may be taken for that of another read.
+        On a leader, every read appears in reads or reads_dropped; one that a follower forwards may be lost. Raises
         NoLeader.
         """
         if self._leadership is not None:
             self._leadership.read((self.id, context))
-            self._take_answers(self._leadership)
+            self._take_confirmed_reads(self._leadership)
         elif self.leader:
             self._send(Message(MessageKind.READ_INDEX, to=self.leader, sender=self.id, term=self.term, context=context))
         else:
@@ -343,11 +343,11 @@ class Raft:
         Numbers may be skipped, since each includes all before it. A number that was already reported is ignored.
         """
         if number > self._number:
-            raise ValueError(f"Ready {number} is reported durable; the newest one given out is {self._number}")
+            raise ValueError(f"Ready {number} is reported durable; the latest one issued is {self._number}")
         hard_state = self._log.write_done(number)
         if self._leadership is not None:
             self._leadership.entries_durable()
-            self._take_answers(self._leadership)
+            self._take_confirmed_reads(self._leadership)
         elif (
             hard_state is not None
             and self.role is Role.CANDIDATE
@@ -374,7 +374,7 @@ class Raft:
                 self._become_follower(self.term, 0)
             else:
                 self._leadership.conf_changed()
-                self._take_answers(self._leadership)
+                self._take_confirmed_reads(self._leadership)
         return conf
 
     def compact(self, index: int) -> None:
@@ -409,7 +409,7 @@ class Raft:
         """Take everything new since the last call."""
         if self._leadership is not None and self._leadership.dirty:
             self._leadership.flush()
-            self._take_answers(self._leadership)
+            self._take_confirmed_reads(self._leadership)
         self._number += 1
         ready = Ready(self._number)
         self._take_write(ready)
@@ -456,10 +456,10 @@ class Raft:
             ready.messages = [*ready.messages, *self._messages_after_persist]
             self._messages_after_persist = []
 
-    def _take_answers(self, leadership: LeaderState) -> None:
-        if leadership.answers:
-            self._reads += leadership.answers
-            leadership.answers.clear()
+    def _take_confirmed_reads(self, leadership: LeaderState) -> None:
+        if leadership.confirmed_reads:
+            self._reads += leadership.confirmed_reads
+            leadership.confirmed_reads.clear()
 
     def _send(self, message: Message) -> None:
         self._messages.append(message)
@@ -477,7 +477,7 @@ class Raft:
         """Process a message from another member. Raises ProtocolError for one that no correct member sends."""
         kind, term = message.kind, message.term
         if message.to != self.id or message.sender in (0, self.id):
-            raise ProtocolError(f"{message!r} came to member {self.id}")
+            raise ProtocolError(f"{message!r} was delivered to member {self.id}")
         if kind in TERMLESS:
             self._step_request(message)
             return
@@ -490,7 +490,7 @@ class Raft:
             self._older_term(message)
             return
         if kind in _VOTES:
-            self._vote_asked(message)
+            self._handle_vote_request(message)
         elif kind in _FROM_LEADER:
             self._step_from_leader(message)
         elif self._leadership is not None:
@@ -519,7 +519,7 @@ class Raft:
         """Ignore the message, but answer if the sender cannot learn the current term otherwise.
 
         With pre-vote or check-quorum, a member with a newer term does not replace a leader by asking for votes. It
-        would be stuck: it and the leader would ignore each other. The term in the answer makes the leader step down.
+        would be stuck: it and the leader would ignore each other. The term in the response makes the leader step down.
         """
         if message.kind in _FROM_LEADER:
             if self._config.check_quorum or self._config.pre_vote:
@@ -527,7 +527,7 @@ class Raft:
                     Message(MessageKind.APPEND_RESPONSE, to=message.sender, sender=self.id, term=self.term)
                 )
         elif message.kind is MessageKind.PRE_VOTE:
-            self._answer_vote(message, MessageKind.PRE_VOTE_RESPONSE, granted=False)
+            self._respond_to_vote(message, MessageKind.PRE_VOTE_RESPONSE, granted=False)
 
     def _step_request(self, message: Message) -> None:
         """A request to the leader. If leadership has moved, some kinds are forwarded once more."""
@@ -596,7 +596,7 @@ class Raft:
             leadership.append_response(message)
         elif message.kind is MessageKind.HEARTBEAT_RESPONSE:
             leadership.heartbeat_response(message)
-        self._take_answers(leadership)
+        self._take_confirmed_reads(leadership)
 
     def _step_follower(self, message: Message) -> None:
         if message.kind is MessageKind.READ_INDEX_RESPONSE:
@@ -630,7 +630,7 @@ class Raft:
             self._refuse_append(message, 0, 0, force=True)
         elif message.index < log.commit:
             self._check_agreement(message)
-            self._answer_append(message, log.commit)  # a late message: all its entries are committed
+            self._respond_to_append(message, log.commit)  # a late message: all its entries are committed
         elif log.matches(message.index, message.log_term):
             log.accept(entries)
             last = message.index + len(entries)
@@ -638,7 +638,7 @@ class Raft:
             if message.reject_hint:
                 self._vouched = min(message.reject_hint, last)
                 self._commit_with_leader()
-            self._answer_append(message, last)
+            self._respond_to_append(message, last)
         else:
             hint, term = log.find_conflict(min(message.index, log.last_index), message.log_term)
             self._refuse_append(message, hint, term, force=False)
@@ -670,12 +670,12 @@ class Raft:
         for entry in message.entries:
             index += 1
             if entry.index != index or entry.term < term:
-                raise ProtocolError(f"an append after {message.log_term}/{message.index} holds {entry!r}")
+                raise ProtocolError(f"an append after {message.log_term}/{message.index} contains {entry!r}")
             term = entry.term
         if term > message.term:
-            raise ProtocolError(f"an append of term {message.term} holds entries of term {term}")
+            raise ProtocolError(f"an append in term {message.term} contains entries of term {term}")
 
-    def _answer_append(self, message: Message, index: int) -> None:
+    def _respond_to_append(self, message: Message, index: int) -> None:
         if message.force:
             return
         self._send_durably(
@@ -709,9 +709,9 @@ class Raft:
         """Source: paper 7."""
         meta, log = message.snapshot, self._log
         if meta is None:
-            raise ProtocolError(f"{message!r} holds no snapshot")
+            raise ProtocolError(f"{message!r} contains no snapshot")
         if meta.term > message.term or not meta.conf.voters or 0 in meta.conf.members():
-            raise ProtocolError(f"{message!r} describes no state of this term")
+            raise ProtocolError(f"{message!r} does not describe a valid state for its term")
         known = log.commit
         if meta.index > known:
             if log.matches(meta.index, meta.term):
@@ -721,11 +721,11 @@ class Raft:
                 log.restore(meta)
                 self._membership.restore(meta.conf, meta.index)
                 known = meta.index
-        self._answer_append(message, known)
+        self._respond_to_append(message, known)
 
     # Elections.
 
-    def _vote_asked(self, message: Message) -> None:
+    def _handle_vote_request(self, message: Message) -> None:
         """Source: paper 5.2, 5.4.1; thesis 9.6 for pre-votes.
 
         A learner votes when asked, because a change that it has not applied yet may have made it a voter.
@@ -738,14 +738,14 @@ class Raft:
         )
         granted = free and self._log.has_all_of(message.index, message.log_term)
         if pre_vote:
-            self._answer_vote(message, MessageKind.PRE_VOTE_RESPONSE, granted=granted)
+            self._respond_to_vote(message, MessageKind.PRE_VOTE_RESPONSE, granted=granted)
             return
-        self._answer_vote(message, MessageKind.VOTE_RESPONSE, granted=granted)
+        self._respond_to_vote(message, MessageKind.VOTE_RESPONSE, granted=granted)
         if granted:
             self._elapsed_ticks = 0
             self.vote = message.sender
 
-    def _answer_vote(self, message: Message, kind: MessageKind, *, granted: bool) -> None:
+    def _respond_to_vote(self, message: Message, kind: MessageKind, *, granted: bool) -> None:
         """A granted vote has the term of the request; a refusal has this member's own term."""
         if granted:
             self._send_durably(Message(kind, to=message.sender, sender=self.id, term=message.term))

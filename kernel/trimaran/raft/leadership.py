@@ -34,7 +34,7 @@ _NORMAL: Final = EntryKind.NORMAL
 class LeaderState:
     """Attributes:
     dirty: `flush` may have something to send.
-    answers: confirmed reads of this member; the owner takes them.
+    confirmed_reads: the confirmed reads of this member; the owner takes them.
     transferee: the member that leadership is being transferred to; 0 for none.
     """
 
@@ -42,7 +42,7 @@ class LeaderState:
         """Appends the term's no-op. Messages are added to `outbox`, which belongs to the owner."""
         self.term = term
         self.dirty = True
-        self.answers: list[ReadState] = []
+        self.confirmed_reads: list[ReadState] = []
         self.transferee = 0
         self._config = config
         self._id = config.id
@@ -149,16 +149,16 @@ class LeaderState:
             progress.active_before, progress.active = progress.active, False
         return conf_active(self._membership.conf, active)
 
-    # Answers from members.
+    # Responses from members.
 
     def append_response(self, message: Message) -> None:
-        """Raises ProtocolError if the answer acknowledges an entry that was never sent."""
+        """Raises ProtocolError if the response acknowledges an entry that was never sent."""
         progress = self._progress.get(message.sender)
         if progress is None:
             return
         if not message.reject and message.index > self._log.last_index:
             raise ProtocolError(
-                f"{message.sender:x} acknowledges entry {message.index}, the log here ends at {self._log.last_index}"
+                f"{message.sender:x} acknowledges entry {message.index}, but the leader's log ends at {self._log.last_index}"
             )
         progress.active = True
         if message.reject:
@@ -198,15 +198,15 @@ class LeaderState:
             return
         progress.active = True
         if progress.retry:
-            # An append or its answer may have been lost, so send another one. Only once per interval: heartbeats for
-            # reads are frequent, and a message without an answer yet is not lost.
+            # An append or its response may have been lost, so send another one. Only once per interval: heartbeats for
+            # reads are frequent, and a message without a response yet is not lost.
             progress.retry = False
             progress.paused = False
             if progress.match < self._log.last_index or progress.state is ProgressState.PROBE:
                 progress.forced = self.dirty = True
         if message.index:
             self._reads.ack(message.sender, message.index)
-            if self._answer_reads() and self._witnesses is None:
+            if self._respond_to_reads() and self._witnesses is None:
                 votes, confirmed = self._membership.conf.votes, self._reads.has_confirmed
                 self._witnesses = tuple([peer for peer in self._peers if votes(peer.id) and confirmed(peer.id)])
 
@@ -219,12 +219,12 @@ class LeaderState:
             progress.become_probe()
         if self._witnesses is not None and progress in self._witnesses:
             self._witnesses = None
-            self._beat_due = self.dirty = True  # waiting reads can no longer rely on its answer: ask all members
+            self._beat_due = self.dirty = True  # waiting reads can no longer rely on its response: ask all members
 
     def snapshot_reported(self, member: int, *, ok: bool) -> None:
         """The transfer of a snapshot has ended.
 
-        Probing continues after its next answer, or that of the next heartbeat.
+        Probing continues after its next response, or that of the next heartbeat.
         """
         progress = self._progress.get(member)
         if progress is None or progress.state is not ProgressState.SNAPSHOT:
@@ -280,7 +280,7 @@ class LeaderState:
             self._serve(read, follows=follows)
 
     def _serve(self, read: Read, *, follows: bool = False) -> None:
-        """Answer at once if a quorum is already known to follow this leader."""
+        """Respond immediately if a quorum is already known to follow this leader."""
         index = max(self._log.commit, self._vouched)
         if conf_active(self._membership.conf, {read[0]: follows, self._id: True}):
             self._answer(index, read)
@@ -288,7 +288,7 @@ class LeaderState:
         self._reads.add(read, index)
         self.dirty = True
 
-    def _answer_reads(self) -> bool:
+    def _respond_to_reads(self) -> bool:
         """Answer the confirmed reads. Returns whether there were any."""
         confirmed = self._reads.advance(self._membership.conf, self._id)
         for index, read in confirmed:
@@ -298,12 +298,12 @@ class LeaderState:
     def _answer(self, index: int, read: Read) -> None:
         sender, context = read
         if sender == self._id:
-            self.answers.append(ReadState(index, context))
+            self.confirmed_reads.append(ReadState(index, context))
         else:
             self._send(Message(MessageKind.READ_INDEX_RESPONSE, to=sender, sender=0, index=index, context=context))
 
     def abandon_reads(self) -> list[Read]:
-        """Take the reads that will get no answer because leadership ends."""
+        """Take the reads that will get no response because leadership ends."""
         return self._reads.abandon()
 
     # Transfer.
@@ -362,8 +362,8 @@ class LeaderState:
         if not self._membership.conf.votes(self.transferee):
             self.transferee = 0
         self.dirty = True
-        self._advance()  # with fewer voters, earlier answers may already form a quorum
-        self._answer_reads()
+        self._advance()  # with fewer voters, earlier responses may already form a quorum
+        self._respond_to_reads()
 
     def _follow_conf(self, next_index: int, *, active: bool) -> None:
         """Update the progress entries to the configuration. The dicts are filled in sorted order."""
@@ -421,7 +421,7 @@ class LeaderState:
             self._send(Message(MessageKind.HEARTBEAT, to=progress.id, sender=0, commit=known, index=newest))
             progress.sent_commit = max(progress.sent_commit, known)
         self._reads.sent()
-        self._answer_reads()
+        self._respond_to_reads()
 
     def _send_append(self, progress: Progress) -> bool:
         """Send one append, or a snapshot if the entries are compacted.
@@ -440,10 +440,10 @@ class LeaderState:
             entries, size = log.slice(progress.next, self._config.append_bytes_max)
         vouched = self._vouch(progress, previous + len(entries))
         if log.commit <= min(progress.vouched, progress.match):
-            progress.sent_commit = log.commit  # the follower knows of the commit by itself
+            progress.sent_commit = log.commit  # the follower knows of the commit already
         if not entries and not progress.forced and not progress.owes_commit(log.commit) and not vouched:
             return False
-        # The follower has already answered for the entries. An answer to the new commit index alone would be useless.
+        # The follower has already answered for the entries. A response to the new commit index alone would be useless.
         news_only = not entries and not progress.forced and progress.state is ProgressState.REPLICATE
         awaited = progress.awaits > progress.sent_commit and not progress.suffices
         self._send(

@@ -27,7 +27,7 @@ class MessageKind(IntEnum):
     """
 
     PROPOSE = 1  # entries (kind and data only; the leader sets term and index); term is 0
-    APPEND = 2  # entries after (index, log_term); commit; force: only a refusal needs an answer;
+    APPEND = 2  # entries after (index, log_term); commit; force: only a refusal needs a response;
     # reject_hint: entries up to here are on the leader's disk; 0 if not stated
     APPEND_RESPONSE = 3  # index: the log matches up to here; or reject, requested index, reject_hint, log_term;
     # force with reject: the member has no configuration and needs a snapshot
@@ -38,7 +38,7 @@ class MessageKind(IntEnum):
     HEARTBEAT = 8  # commit, at most the last entry known to be there; index: newest waiting read, 0 for none
     HEARTBEAT_RESPONSE = 9  # index of the heartbeat
     SNAPSHOT = 10  # snapshot; the state itself is sent separately
-    TIMEOUT_NOW = 11  # campaign at once: leadership is transferred to the receiver
+    TIMEOUT_NOW = 11  # campaign immediately: leadership is transferred to the receiver
     TRANSFER_LEADER = 12  # index: id of the new leader; term is 0
     READ_INDEX = 13  # context; term is the sender's, which proves that it follows this leader, or 0
     READ_INDEX_RESPONSE = 14  # context, index to wait for; or reject: ask again
@@ -189,7 +189,7 @@ def _decode(data: bytes) -> Message:
         data
     )
     if version != MESSAGE_VERSION:
-        raise ValueError(f"message of version {version}; this one reads {MESSAGE_VERSION}")
+        raise ValueError(f"unsupported message version {version}; expected {MESSAGE_VERSION}")
     if flags & ~(_REJECT | _FORCE | _SNAPSHOT):
         raise ValueError(f"message with unknown flags {flags:#x}")
     # index is a member id in TRANSFER_LEADER, and ids use all 64 bits.
@@ -241,7 +241,7 @@ def _encode_meta(meta: SnapshotMeta) -> bytes:
 
 def _decode_meta(data: bytes, at: int) -> tuple[SnapshotMeta, int]:
     if len(data) < at + _META.size:
-        raise ValueError("snapshot metadata cut short")
+        raise ValueError("truncated snapshot metadata")
     if data[at + 16] > 1:
         raise ValueError(f"snapshot metadata with {data[at + 16]} as a boolean")
     index, term, auto_leave, *lengths = _META.unpack_from(data, at)
@@ -249,7 +249,7 @@ def _decode_meta(data: bytes, at: int) -> tuple[SnapshotMeta, int]:
         raise ValueError("snapshot metadata with a term or index out of range")
     at += _META.size
     if len(data) < at + 8 * sum(lengths):
-        raise ValueError("snapshot metadata cut short")
+        raise ValueError("truncated snapshot metadata")
     groups: list[tuple[int, ...]] = []
     for length in lengths:
         groups.append(Struct(f">{length}Q").unpack_from(data, at))

@@ -1,7 +1,7 @@
 """What a leader knows of one member's log, and what it may send to it.
 
 PROBE: the last matching entry is unknown; one append per heartbeat interval. REPLICATE: the logs match; appends are
-sent without waiting for answers, within the inflight limits. SNAPSHOT: the member needs compacted entries; nothing is
+sent without waiting for responses, within the inflight limits. SNAPSHOT: the member needs compacted entries; nothing is
 sent until it has installed the state.
 Invariant: match < next.
 Source: etcd-io/raft tracker/progress.go, tracker/inflights.go, design.md (behaviour).
@@ -20,7 +20,7 @@ class Inflights:
     __slots__ = ("_bytes", "_bytes_max", "_count_max", "_sent")
 
     def __init__(self, count_max: int, bytes_max: int) -> None:
-        """`bytes_max` of 0 is no limit. An append may start below a limit and exceed it."""
+        """`bytes_max` of 0 means no limit. An append may start below a limit and exceed it."""
         self._count_max = count_max
         self._bytes_max = bytes_max
         self._bytes = 0
@@ -54,12 +54,12 @@ class Progress:
         match: the last entry known to be durable there.
         next: the first entry of the next append.
         sent_commit: the highest commit index sent to it.
-        paused: no append is sent until an answer, or that of the next heartbeat, arrives.
+        paused: no append is sent until a response, or that of the next heartbeat, arrives.
         bare: it has no configuration yet, so it cannot use entries and needs a snapshot.
         forced: one append is sent even if it is empty, to compare the logs.
-        retry: the next heartbeat's answer may force an append; once per heartbeat interval.
+        retry: the next heartbeat's response may force an append; once per heartbeat interval.
         suffices: this member and the leader are a quorum.
-        awaits: the last entry whose commit it waits for, and must be told of immediately.
+        awaits: the last entry whose commit it waits for, and must be notified of immediately.
         vouched: up to this index, it was told that entries are on the leader's disk.
         active: it has sent a message since the last quorum check.
         pending_snapshot: the index of the snapshot sent to it; 0 outside SNAPSHOT.
@@ -111,7 +111,7 @@ class Progress:
         self.inflights.clear()
 
     def become_probe(self) -> None:
-        # After a snapshot it has at least these entries, even if its answer has not arrived yet.
+        # After a snapshot it has at least these entries, even if its response has not arrived yet.
         self._enter(ProgressState.PROBE, max(self.match, self.pending_snapshot) + 1)
 
     def become_replicate(self) -> None:

@@ -26,7 +26,7 @@ class _Draft:
 
     def change(self, kind: ConfChangeKind, member: int) -> None:
         if member == 0:
-            raise ConfChangeError("0 is no member's id")
+            raise ConfChangeError("0 is not a valid member id")
         self.voters.discard(member)
         self.learners.discard(member)
         self.learners_next.discard(member)

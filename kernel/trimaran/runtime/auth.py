@@ -37,7 +37,7 @@ from trimaran.runtime.worker import Worker
 
 T = TypeVar("T")
 
-#: Passwords checked at once.
+#: Passwords checked concurrently.
 THREADS = 2
 #: Passwords that wait for a thread; further ones get "too many requests". At 50 ms each, about 3 s of work.
 WAITING_MAX = 128
@@ -58,7 +58,7 @@ class OpenedPlugins(NamedTuple):
     elsewhere: UserPasswords | None = None
 
 
-class TokensBeside:
+class CombinedTokens:
     """Tokens from elsewhere, and those that this cluster issues to users with a password."""
 
     def __init__(self, foreign: Tokens, issued: LocalTokens) -> None:
@@ -94,7 +94,7 @@ class AuthProviders:
         self._passwords, self._tokens, self._callers, self._elsewhere = opened
         self._log = log
         self._threads = _Threads("auth", turns, self._failed)
-        # Of their own: another system may take seconds to answer, and stored passwords must not wait for it.
+        # Of their own: another system may take seconds to respond, and stored passwords must not wait for it.
         self._asking = _Threads("auth-elsewhere", turns, self._failed)
 
     # On the threads.
@@ -106,7 +106,7 @@ class AuthProviders:
         """Every failure takes a check of a hash and, if there are passwords elsewhere, a question there.
 
         So the time shows neither which users exist, nor where their passwords are. A right password of a stored hash is
-        accepted at once: it works also while the other system does not.
+        accepted immediately, so it works even while the other system is down.
         """
 
         def checked(matches: bool | ApiError) -> None:
@@ -130,7 +130,7 @@ class AuthProviders:
         except AuthError as error:
             self._log.error("password_not_checked", reason=str(error))
             return StatusError(
-                StatusCode.UNAVAILABLE, "trimaran: passwords cannot be checked now; the member's log says why"
+                StatusCode.UNAVAILABLE, "trimaran: passwords cannot be checked now; see the member's log"
             )
         return found and kept == b"" and bool(password)
 
@@ -140,7 +140,7 @@ class AuthProviders:
         The client does not get its text, which may quote a password.
         """
         self._log.error("auth_plugin_failed", error=type(error).__name__, next_step="see the plugin's documentation")
-        return StatusError(StatusCode.INTERNAL, "trimaran: the auth plugin failed; the member's log says more")
+        return StatusError(StatusCode.INTERNAL, "trimaran: the auth plugin failed; see the member's log")
 
     async def close(self) -> None:
         """Stop the threads. Waiting passwords are not checked any more."""
@@ -271,7 +271,7 @@ class _Opening:
     def give_tokens(self, wanted: str | AuthPlugin, options: Mapping[str, Any]) -> Tokens:
         plugin = self._plugins.auth(wanted)
         tokens: Tokens = self.give(plugin, "tokens", options)
-        return tokens if plugin.issues_tokens else TokensBeside(tokens, self.give(AUTH_TOKENS, "tokens"))
+        return tokens if plugin.issues_tokens else CombinedTokens(tokens, self.give(AUTH_TOKENS, "tokens"))
 
     def give_passwords(self, wanted: str | AuthPlugin) -> tuple[Passwords, UserPasswords | None]:
         """If the plugin has only passwords that are kept elsewhere, the default one checks the stored hashes."""
@@ -287,7 +287,9 @@ class _Opening:
         plugin = self._plugins.auth(wanted)
         opener: Callable[[AuthOptions], Any] | None = getattr(plugin, f"open_{what}")
         if opener is None:
-            raise ConfigError(f"auth plugin {plugin.name} has no {what}: `trimaran plugins` lists what is installed")
+            raise ConfigError(
+                f"auth plugin {plugin.name} does not provide {what}: `trimaran plugins` lists what is installed"
+            )
         table = {**config.plugin_options.get(f"auth.{plugin.name}", {}), **(options or {})}
         return opener(
             AuthOptions(

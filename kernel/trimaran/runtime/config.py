@@ -147,7 +147,9 @@ class NodeConfig:
         if self.client_tls.client_cert_auth and not self.client_tls.trusted_ca_file:
             raise ConfigError("--client-cert-auth needs --trusted-ca-file: the CA that signs the clients' certificates")
         if self.initial_cluster_state not in (NEW, EXISTING):
-            raise ConfigError(f"--initial-cluster-state is {self.initial_cluster_state!r}; it is {NEW} or {EXISTING}")
+            raise ConfigError(
+                f"--initial-cluster-state is {self.initial_cluster_state!r}; it must be {NEW} or {EXISTING}"
+            )
         if self.corrupt_check_time_s < 0:
             raise ConfigError(f"--corrupt-check-time is {self.corrupt_check_time_s:g} s; 0 turns the check off")
         for setting, urls in (
@@ -162,9 +164,7 @@ class NodeConfig:
             _check_address("initial-advertise-peer-urls", url)
         members = self.initial_peer_urls()
         if len(members) > 1 and not self.listen_peer_urls:
-            raise ConfigError(
-                f"--initial-cluster names {len(members)} members; --listen-peer-urls must say where to listen for them"
-            )
+            raise ConfigError(f"--initial-cluster names {len(members)} members, so --listen-peer-urls is required")
 
     @property
     def order_options(self) -> Mapping[str, Any]:
@@ -188,12 +188,12 @@ class NodeConfig:
             members.setdefault(name, []).append(url)
         if self.name not in members:
             raise ConfigError(
-                f"--initial-cluster names {', '.join(members)}, and not this member, --name {self.name}: make them agree"
+                f"--initial-cluster names {', '.join(members)}, but not this member, --name {self.name}: they must match"
             )
         if sorted(members[self.name]) != sorted(self.initial_advertise_peer_urls):
             raise ConfigError(
-                f"--initial-cluster gives this member, {self.name}, the peer URLs {', '.join(members[self.name])}, and "
-                f"--initial-advertise-peer-urls has {', '.join(self.initial_advertise_peer_urls)}: make them agree"
+                f"--initial-cluster gives this member, {self.name}, the peer URLs {', '.join(members[self.name])}, but "
+                f"--initial-advertise-peer-urls has {', '.join(self.initial_advertise_peer_urls)}: they must match"
             )
         for name, urls in members.items():
             for url in urls:
@@ -213,7 +213,7 @@ class NodeConfig:
                 "https (or tls), nacl, unix"
             )
         if "/" in rest.removesuffix("/") and scheme in HOST_SCHEMES:
-            raise ConfigError(f"--{setting} has {url!r}, with a path: write scheme://host:port alone")
+            raise ConfigError(f"--{setting} has {url!r}, with a path: write only scheme://host:port")
 
     @property
     def election_ticks(self) -> int:
@@ -248,7 +248,7 @@ def _check_timers(heartbeat_s: float, election_s: float) -> None:
             "raise it, or a lost heartbeat or two will depose a healthy leader"
         )
     if election_s > 50:
-        raise ConfigError(f"--election-timeout is {election_s * 1000:g} ms; at most 50000, as in etcd")
+        raise ConfigError(f"--election-timeout is {election_s * 1000:g} ms; the maximum is 50000, as in etcd")
 
 
 def _check_address(setting: str, url: str) -> None:
@@ -261,7 +261,7 @@ def _check_address(setting: str, url: str) -> None:
         leads = False
     if not leads:
         raise ConfigError(
-            f"--{setting} has {url!r}, which cannot be reached; write scheme://host:port, with a host that others reach"
+            f"--{setting} has {url!r}, which cannot be reached; write scheme://host:port, with a host that others can reach"
         )
 
 

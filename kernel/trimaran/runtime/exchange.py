@@ -17,7 +17,7 @@ from trimaran.member.member import Member
 from trimaran.member.peer_rpc import PeerRpc, decode_peer_message
 from trimaran.order import Consensus, LeaderUnknown, Message, ProgressState, ProtocolError, SnapshotMeta
 from trimaran.runtime.debug_vars import members_page
-from trimaran.runtime.greeting import Greeting, GreetingAnswer, judge_greeting
+from trimaran.runtime.greeting import Greeting, GreetingResult, check_greeting
 from trimaran.runtime.host import TrioHost
 from trimaran.runtime.join import encode_roster
 from trimaran.runtime.offers import Received
@@ -133,10 +133,10 @@ class Exchange:
     def cluster_version(self) -> Version:
         return self._member.machine.version.current
 
-    def judge(self, greeting: Greeting, proved: frozenset[int] | None) -> tuple[GreetingAnswer, str]:
+    def check_sender(self, greeting: Greeting, proved: frozenset[int] | None) -> tuple[GreetingResult, str]:
         member, version = self._member, self._member.machine.version
         leads = member.is_leader and member.machine.applied_term == member.order.term
-        return judge_greeting(greeting, proved, member.id, self.members, version.current, version.target, leads=leads)
+        return check_greeting(greeting, proved, member.id, self.members, version.current, version.target, leads=leads)
 
     def roster(self) -> bytes:
         return encode_roster(self.members, self.cluster_version)
@@ -156,7 +156,7 @@ class Exchange:
         if message.answers_heartbeat:
             self._owner.host.slowness.answered(message.sender, trio.current_time())
         if message.snapshot is not None:
-            raise ProtocolError("a snapshot must come over its own link")
+            raise ProtocolError("a snapshot must be sent over its own link")
         self._member.step(message)
 
     def linked(self, peer: int, up: bool) -> None:

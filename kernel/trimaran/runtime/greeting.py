@@ -1,4 +1,4 @@
-"""The greeting: the first message on a link between members, and the answer to it.
+"""The greeting: the first message on a link between members, and the response to it.
 
 Owns the greeting's binary form, and the decision whether to accept it. The transport carries the greeting, and may have
 authenticated the sender. Each link has one purpose, so urgent messages never wait behind large ones.
@@ -46,8 +46,8 @@ class Greeting(NamedTuple):
         return head + _INCARNATION.pack(self.incarnation)
 
 
-class GreetingAnswer(IntEnum):
-    """First byte of the answer to a greeting; a text may follow."""
+class GreetingResult(IntEnum):
+    """First byte of the response to a greeting; a text may follow."""
 
     WELCOME = 0
     REFUSED = 1
@@ -60,17 +60,17 @@ def decode_greeting(data: bytes) -> Greeting:
     """Raises ValueError. Extra bytes at the end, from a newer build, are ignored."""
     if data[:1] != bytes([PROTOCOL_VERSION]):
         raise ValueError(
-            f"a greeting of protocol version {data[:1].hex() or 'none'}; this member speaks {PROTOCOL_VERSION}"
+            f"unsupported peer protocol version {data[:1].hex() or 'none'}; this member uses {PROTOCOL_VERSION}"
         )
     try:
         _, purpose, cluster, sender, to, *version = _HEAD.unpack_from(data)
     except error as exc:
-        raise ValueError(f"a greeting of {len(data)} bytes: {exc}") from exc
+        raise ValueError(f"malformed greeting of {len(data)} bytes: {exc}") from exc
     (incarnation,) = _INCARNATION.unpack_from(data, _HEAD.size) if len(data) >= _HEAD.size + _INCARNATION.size else (0,)
     return Greeting(Purpose(purpose), cluster, sender, to, Version(*version), incarnation)
 
 
-def judge_greeting(
+def check_greeting(
     greeting: Greeting,
     proved: frozenset[int] | None,
     own: int,
@@ -79,34 +79,37 @@ def judge_greeting(
     target: Version | None = None,
     *,
     leads: bool = True,
-) -> tuple[GreetingAnswer, str]:
+) -> tuple[GreetingResult, str]:
     """Whether to accept the link, and the reason if not. An unknown sender is accepted: this member may lag behind.
 
     `version` is the cluster's, `target` that of a downgrade in progress. Only a member that `leads` tells an older build
     to stop: any other may have missed a downgrade.
     """
     if greeting.purpose is Purpose.MEMBERS:
-        return GreetingAnswer.WELCOME, ""
+        return GreetingResult.WELCOME, ""
     if greeting.cluster != members.cluster_id:
-        return GreetingAnswer.REFUSED, f"it is of cluster {greeting.cluster:x}, this member of {members.cluster_id:x}"
+        return (
+            GreetingResult.REFUSED,
+            f"cluster ID mismatch: sender has {greeting.cluster:x}, receiver has {members.cluster_id:x}",
+        )
     if members.is_removed(greeting.sender):
-        return GreetingAnswer.REMOVED, f"member {greeting.sender:x} has been permanently removed from the cluster"
+        return GreetingResult.REMOVED, f"member {greeting.sender:x} has been permanently removed from the cluster"
     if greeting.to != own:
-        return GreetingAnswer.REFUSED, f"it wants to reach member {greeting.to:x}, and this is {own:x}"
+        return GreetingResult.REFUSED, f"member ID mismatch: the sender dialed {greeting.to:x}, but reached {own:x}"
     if greeting.sender in (0, own):
-        return GreetingAnswer.REFUSED, f"it claims to be member {greeting.sender:x}"
+        return GreetingResult.REFUSED, f"the sender claims to be member {greeting.sender:x}"
     if proved is not None and greeting.sender not in proved:
-        return GreetingAnswer.REFUSED, f"it claims to be member {greeting.sender:x}, without proof"
+        return GreetingResult.REFUSED, f"the sender claims to be member {greeting.sender:x}, without proof"
     if greeting.version < version:
         if target is not None and greeting.version >= target:
-            return GreetingAnswer.WELCOME, ""  # this member may need the link to hear of the downgrade's next step
+            return GreetingResult.WELCOME, ""  # this member may need the link to hear of the downgrade's next step
         return (
-            GreetingAnswer.OUTDATED if leads else GreetingAnswer.REFUSED,
-            f"it is of version {greeting.version}, and the cluster at {version}: start the newer build",
+            GreetingResult.OUTDATED if leads else GreetingResult.REFUSED,
+            f"the sender has version {greeting.version}, but the cluster is at {version}: start the newer build",
         )
     if members.is_other_incarnation(greeting.sender, greeting.incarnation):
         return (
-            GreetingAnswer.DATA_LOST,
+            GreetingResult.DATA_LOST,
             f"member {own:x} has recorded another data directory for member {greeting.sender:x}",
         )
-    return GreetingAnswer.WELCOME, ""
+    return GreetingResult.WELCOME, ""

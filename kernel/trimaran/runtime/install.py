@@ -44,7 +44,7 @@ def install(
         yield lambda resume: turns.in_turn(partial(resume, None))
     if (machine.applied_index, machine.applied_term) != (snapshot.index, snapshot.term):
         raise StorageCorruptError(
-            f"a snapshot of entry {snapshot.index} holds the state as of {machine.applied_index}: its sender is broken"
+            f"a snapshot of entry {snapshot.index} contains the state as of {machine.applied_index}: its sender is faulty"
         )
     return machine
 
@@ -57,8 +57,8 @@ def replace_state(
 ) -> None:
     """`passing` sees each record on its way."""
     pairs, revisions = read_parts(file)
-    told = dict(pairs.get(meta.BUCKET, [])).get(VERSION_KEY)
-    if told is not None and (reason := objection(decode_version(told))):
+    version = dict(pairs.get(meta.BUCKET, [])).get(VERSION_KEY)
+    if version is not None and (reason := objection(decode_version(version))):
         raise DumpError(reason)
     kept = [(key, value) for key, value in pairs.get(meta.BUCKET, []) if key != meta.INSTALLED_KEY]
     kept.append((meta.INSTALLED_KEY, meta.encode_applied(snapshot.index, snapshot.term)))

@@ -20,7 +20,7 @@ class Jobs(Protocol):
     def submit(self, job: Callable[[], T], done: Callable[[T | Exception], None], *, short: bool = False) -> None:
         """Run `job` after all earlier ones. Calls `done` with its result, or with the exception it raised.
 
-        `done` is called on the member's thread, between its turns. `short`: the job may run at once on the calling
+        `done` is called on the member's thread, between its turns. `short`: the job may run immediately on the calling
         thread; `done` is then called before this returns.
         """
         ...

@@ -21,7 +21,7 @@ from trimaran.state.cluster_version import objection
 from trimaran.state.membership import MemberInfo, Membership, member_info
 from trimaran.state.version import Version
 
-#: Interval between attempts, and how long members have to answer in total.
+#: Interval between attempts, and how long members have to respond in total.
 _ASK_AGAIN_S = 1.0
 ASK_FOR_S = 30.0
 
@@ -50,7 +50,7 @@ def decode_roster(data: bytes) -> Roster:
 
 
 async def ask_members(peers: Peers, urls: Sequence[str], log: Logger) -> Roster | None:
-    """The first roster that one of these peer URLs returns; None if none answers."""
+    """The first roster that one of these peer URLs returns; None if none responds."""
     for url in urls:
         try:
             return decode_roster(await peers.ask_roster(url))
@@ -75,7 +75,7 @@ async def ask_each_member(peers: Peers, urls: Sequence[str], within_s: float, lo
 
 
 async def find_cluster(peers: Peers, urls: Sequence[str], log: Logger) -> Roster:
-    """Like `ask_members`, with repeated attempts. Raises ConfigError if no member answers within ASK_FOR_S."""
+    """Like `ask_members`, with repeated attempts. Raises ConfigError if no member responds within ASK_FOR_S."""
     with trio.move_on_after(ASK_FOR_S):
         while True:
             roster = await ask_members(peers, urls, log)
@@ -83,7 +83,7 @@ async def find_cluster(peers: Peers, urls: Sequence[str], log: Logger) -> Roster
                 return roster
             await trio.sleep(_ASK_AGAIN_S)
     raise ConfigError(
-        f"no member of --initial-cluster answers at {', '.join(urls) or 'any other URL'} within {ASK_FOR_S:g} s: start "
+        f"no member of --initial-cluster responded at {', '.join(urls) or 'any other URL'} within {ASK_FOR_S:g} s: start "
         "them first, or use --initial-cluster-state new for a new cluster"
     )
 
@@ -95,14 +95,14 @@ def place_in(roster: Roster, initial: Mapping[str, Sequence[str]], own_name: str
     wanted = {frozenset(member.peer_urls): member for member in roster.members}
     if len(initial) != len(roster.members):
         raise ConfigError(
-            f"--initial-cluster names {len(initial)} members, and the cluster has {len(roster.members)}: "
-            f"{_listed(roster)}. Take the line that `member add` printed"
+            f"--initial-cluster names {len(initial)} members, but the cluster has {len(roster.members)}: "
+            f"{_listed(roster)}. Use the line that `member add` printed"
         )
     for name, urls in initial.items():
         if frozenset(urls) not in wanted:
             raise ConfigError(
-                f"--initial-cluster has {name}={','.join(urls)}, and the cluster has no member with these peer URLs: "
-                f"{_listed(roster)}. Add this member first (`member add`), and take the line that it printed"
+                f"--initial-cluster has {name}={','.join(urls)}, but the cluster has no member with these peer URLs: "
+                f"{_listed(roster)}. Add this member first (`member add`), and use the line that it prints"
             )
     own = wanted[frozenset(initial[own_name])]
     if own.name and own.name != own_name:

@@ -91,7 +91,7 @@ class Node:
         self._failure: NodeError | None = None
         self._nursery: trio.Nursery | None = None
         self._publication: Publication | None = None
-        self._removal_said = False
+        self._removal_logged = False
         self.now = host.now
         spool_dir = config.data_dir if stores.data_dir is not None else None
         self._persistence = Persistence(member, stores, self)
@@ -230,7 +230,7 @@ class Node:
     def log_written(self, took_s: float, entries: int, at: float) -> None:
         self.host.slowness.written(took_s, entries, at)
 
-    def log_cut(self, index: int) -> None:
+    def log_truncated(self, index: int) -> None:
         self.log.debug("log_cut", index=index)
 
     def installed(self, index: int) -> None:
@@ -242,7 +242,7 @@ class Node:
         """A failed write must never be retried."""
         if self._fail(NodeError(f"the {which} store failed, so this member stops: {error}"), error):
             self.log.error(
-                "store_failed", store=which, error=str(error), next_step="remove the cause, then start again"
+                "store_failed", store=which, error=str(error), next_step="fix the cause, then restart the member"
             )
 
     def _fail(self, failure: NodeError, cause: Exception | None = None) -> bool:
@@ -263,7 +263,7 @@ class Node:
     def not_understood(self, reason: str) -> None:
         """The log has, or will have, entries that this build does not know.
 
-        Going on without them would corrupt the state.
+        Continuing without them would corrupt the state.
         """
         if self._fail(NodeError(f"this member stops: {reason}")):
             self.log.error("not_understood", reason=reason, next_step="start the newer build again")
@@ -276,7 +276,7 @@ class Node:
             self._publication.again()
 
     def data_lost(self, reason: str) -> None:
-        """Stop at once: a vote of this member could elect a leader that lacks acknowledged writes."""
+        """Stop immediately: a vote of this member could elect a leader that lacks acknowledged writes."""
         if self._fail(
             NodeError(
                 f"{self.config.name} does not have the data that the cluster expects ({reason}): {REPLACE_ADVICE}"
@@ -300,7 +300,7 @@ class Node:
             self.log.error("diverged", reason=reason, next_step=_SPLIT_ADVICE)
 
     def order_failed(self, error: Exception) -> None:
-        if self._fail(NodeError(f"the order of entries failed, so this member stops: {error}"), error):
+        if self._fail(NodeError(f"the replication backend failed, so this member stops: {error}"), error):
             self.log.error("order_failed", error=repr(error))
 
     def after(self, seconds: float, work: Callable[[], None]) -> None:
@@ -313,17 +313,19 @@ class Node:
 
     def start_soon(self, task: Callable[..., Awaitable[None]], *args: object) -> None:
         """Run a task until it ends or the node does."""
-        assert self._nursery is not None, "the node does not run yet"
+        assert self._nursery is not None, "the node is not running yet"
         self._nursery.start_soon(task, *args)
 
     def removed(self, why: str) -> None:
         """Stop after one election timeout, so that requests in progress can be answered first."""
-        if self._removal_said:
+        if self._removal_logged:
             return
-        self._removal_said = True
+        self._removal_logged = True
         self.member.removed = True
         self.log.warning(
-            "removed", reason=why, next_step="move the data directory aside; to return, add it again (`member add`)"
+            "removed",
+            reason=why,
+            next_step="move the data directory aside; to rejoin, add the member again (`member add`)",
         )
         self.member.timers.call_after(self.config.election_timeout_s, self._stop_removed)
 
@@ -331,7 +333,7 @@ class Node:
         self._fail(
             NodeRemovedError(
                 f"member {self.member.id:x} has been permanently removed from the cluster, so it stops: move its data "
-                f"directory {self.config.data_dir} aside; to return, it must be added again, with `member add`"
+                f"directory {self.config.data_dir} aside; to rejoin, it must be added again with `member add`"
             )
         )
 
@@ -393,7 +395,7 @@ class Node:
         comparison = found[0]
         if isinstance(comparison, Comparison) and self.member.id in comparison.corrupt:
             raise NodeError(
-                f"member {self.member.id:x} has other data than the others at revision {comparison.revision}: "
+                f"member {self.member.id:x} has different data from the other members at revision {comparison.revision}: "
                 f"{_SPLIT_ADVICE}"
             )
 
@@ -460,9 +462,9 @@ async def open_node(
 ) -> AsyncIterator[Node]:
     """Open the data directory, load the member, wait for a leader, serve; at the end, stop in order and close.
 
-    The body runs once the member has a leader and its listeners answer. StorageError, PluginError and FrontendError are
-    raised before the body. If a store fails, the body is cancelled and NodeError is raised. Exceptions of the body are
-    raised unchanged.
+    The body runs once the member has a leader and its listeners accept calls. StorageError, PluginError and
+    FrontendError are raised before the body. If a store fails, the body is cancelled and NodeError is raised.
+    Exceptions of the body are raised unchanged.
     """
     plugins = plugins or Plugins()
     if log is None:

@@ -36,7 +36,7 @@ from trimaran.member.peer_rpc import PeerRpc
 from trimaran.metrics.peer import PeerMetrics
 from trimaran.order import LogDivergedError, LogLostError, Message, ProtocolError
 from trimaran.runtime.config import ConfigError, NodeConfig
-from trimaran.runtime.greeting import Greeting, GreetingAnswer, Purpose, decode_greeting
+from trimaran.runtime.greeting import Greeting, GreetingResult, Purpose, decode_greeting
 from trimaran.runtime.signal import Signal
 from trimaran.state.membership import MemberInfo
 
@@ -61,7 +61,7 @@ REFUSALS_KEPT_MAX = 1_000
 WAIT_S = 0.002
 #: Limit for a handshake. Shorter with short timers, because a lost packet is only sent again after seconds.
 HANDSHAKE_S = 5.0
-#: How long a greeting may wait for its answer.
+#: How long a greeting may wait for its response.
 _VERDICT_S = 5.0
 
 
@@ -80,8 +80,8 @@ class DataLostError(LinkError):
 class Inbox(Protocol):
     """The node, as its links see it. Nothing here is called before `Peers.attach`."""
 
-    def judge(self, greeting: Greeting, proved: frozenset[int] | None) -> tuple[GreetingAnswer, str]:
-        """See greeting.judge_greeting."""
+    def check_sender(self, greeting: Greeting, proved: frozenset[int] | None) -> tuple[GreetingResult, str]:
+        """See greeting.check_greeting."""
         ...
 
     def decode(self, data: bytes) -> Message | PeerRpc:
@@ -119,7 +119,7 @@ class Inbox(Protocol):
         ...
 
     def roster(self) -> bytes:
-        """The answer to a member that wants to join: cluster and members (join.py)."""
+        """The response to a member that wants to join: cluster and members (join.py)."""
         ...
 
     def page(self, path: str) -> Any:
@@ -139,7 +139,7 @@ class Peers:
         self._own = self._cluster = 0
         #: That of this member's data; the start sets it.
         self.incarnation = 0
-        #: A link without any answer for this long is closed and dialed again.
+        #: A link without any response for this long is closed and dialed again.
         self.patience_s = 2 * config.election_timeout_s
         self._peers: dict[int, _Peer] = {}
         self._unflushed: dict[_Peer, None] = {}
@@ -284,7 +284,7 @@ class Peers:
         try:
             with trio.move_on_after(_VERDICT_S):
                 return link, await _hear_verdict(link)
-            raise LinkError(f"{url} did not answer the greeting within {_VERDICT_S:g} s")
+            raise LinkError(f"{url} did not respond to the greeting within {_VERDICT_S:g} s")
         except BaseException:
             with trio.CancelScope(shield=True):
                 await link.aclose()
@@ -306,7 +306,7 @@ class Peers:
         """Try a member's URLs, one after the other. Raises RemovedError, OutdatedError, or the last LinkError."""
         peer = self._peers.get(member)
         if peer is None or not peer.urls:
-            raise LinkError(f"member {member:x} has no peer URL here")
+            raise LinkError(f"member {member:x} has no known peer URL")
         failure: LinkError | None = None
         for url in peer.urls:
             try:
@@ -329,14 +329,14 @@ class Peers:
             greeting = decode_greeting(link.greeting)
         except ValueError as error:
             raise LinkError(f"{link.remote}: {error}") from error
-        verdict, reason = inbox.judge(greeting, link.proved)
-        asked = verdict is GreetingAnswer.WELCOME and greeting.purpose is Purpose.MEMBERS
+        verdict, reason = inbox.check_sender(greeting, link.proved)
+        asked = verdict is GreetingResult.WELCOME and greeting.purpose is Purpose.MEMBERS
         await link.send([bytes([verdict]) + (inbox.roster() if asked else reason.encode())])
-        if verdict is not GreetingAnswer.WELCOME:
+        if verdict is not GreetingResult.WELCOME:
             self._say_refused(link.remote, greeting.sender, reason)
             raise LinkError(f"{link.remote}: {reason}")
         if asked:
-            await link.receive()  # the other side closes after reading the answer
+            await link.receive()  # the other side closes after reading the response
             return
         if greeting.sender in self._peers:
             self._peers[greeting.sender].nudge()
@@ -476,22 +476,22 @@ class _Peer:
         return messages
 
     async def run(self) -> None:
-        wait_s, told, attempt = REDIAL_S, "", 0
+        wait_s, logged, attempt = REDIAL_S, "", 0
         with self._scope:
             while True:
                 url = self.urls[attempt % len(self.urls)] if self.urls else ""
                 attempt += 1
                 try:
                     link = await self._peers.dial(url, self._peers.greeting(Purpose.MESSAGES, self.id))
-                    wait_s, told = REDIAL_S, ""
+                    wait_s, logged = REDIAL_S, ""
                     await self._keep(link, url)
                 except DataLostError as error:
                     self._peers.data_lost(error)
                 except LinkError as error:
                     # Report each reason once: a peer that is down is dialed many times.
-                    if str(error) != told:
-                        told = str(error)
-                        self._peers.unreachable(self.id, url, told)
+                    if str(error) != logged:
+                        logged = str(error)
+                        self._peers.unreachable(self.id, url, logged)
                 except RemovedError as error:
                     self._peers.removed(error)
                 except OutdatedError as error:
@@ -532,7 +532,7 @@ class _Peer:
                 self._metrics.sent_bytes += sum(map(len, messages))
 
     async def _watch(self, link: Link, scope: trio.CancelScope) -> None:
-        """Receive the answers to pings, the only data on this link, and notice when it closes."""
+        """Receive the responses to pings, the only data on this link, and notice when it closes."""
         while await link.receive():
             self._answered_at = now = trio.current_time()
             if self._asked_at is not None:
@@ -541,38 +541,38 @@ class _Peer:
         scope.cancel()
 
     async def _ping(self, url: str) -> None:
-        """Send pings, and raise LinkError if the peer does not answer.
+        """Send pings, and raise LinkError if the peer does not respond.
 
         A network that drops packets does not close a link. When it works again, TCP may still wait many seconds before
-        it retries. So a link without answers is closed and dialed again.
+        it retries. So a link without responses is closed and dialed again.
         """
         patience_s = self._peers.patience_s
         self._answered_at = trio.current_time()
         self._asked_at = None
         while (now := trio.current_time()) - self._answered_at <= patience_s:
-            # Time of the oldest ping without an answer.
+            # Time of the oldest ping without a response.
             self._asked_at = now if self._asked_at is None else self._asked_at
             self._queue.append(PING)
             self._signal.set()
             await trio.sleep(patience_s / PINGS_PER_PATIENCE)
-        raise LinkError(f"{url} has not answered for {patience_s:g} s")
+        raise LinkError(f"{url} has not responded for {patience_s:g} s")
 
 
 async def _hear_verdict(link: Link) -> bytes:
     """The data that came with the acceptance. The peer sends nothing else before this side has sent something."""
-    answer = await link.receive()
-    if not answer or not answer[0]:
-        raise LinkError(f"{link.remote} closed without answering the greeting")
-    verdict, said = answer[0][0], answer[0][1:]
-    if verdict == GreetingAnswer.REMOVED:
-        raise RemovedError(said.decode("utf-8", "replace"))
-    if verdict == GreetingAnswer.OUTDATED:
-        raise OutdatedError(said.decode("utf-8", "replace"))
-    if verdict == GreetingAnswer.DATA_LOST:
-        raise DataLostError(said.decode("utf-8", "replace"))
-    if verdict != GreetingAnswer.WELCOME:
-        raise LinkError(f"{link.remote} refuses this member: {said.decode('utf-8', 'replace')}")
-    return said
+    response = await link.receive()
+    if not response or not response[0]:
+        raise LinkError(f"{link.remote} closed the connection without responding to the greeting")
+    verdict, reason = response[0][0], response[0][1:]
+    if verdict == GreetingResult.REMOVED:
+        raise RemovedError(reason.decode("utf-8", "replace"))
+    if verdict == GreetingResult.OUTDATED:
+        raise OutdatedError(reason.decode("utf-8", "replace"))
+    if verdict == GreetingResult.DATA_LOST:
+        raise DataLostError(reason.decode("utf-8", "replace"))
+    if verdict != GreetingResult.WELCOME:
+        raise LinkError(f"{link.remote} refused this member: {reason.decode('utf-8', 'replace')}")
+    return reason
 
 
 def _open_transport(

@@ -6,7 +6,7 @@ written. Knows no trio, thread or clock: jobs.py runs the work, and `Persistence
 both use this.
 
 Invariants: one write of the log at a time; the state is saved in order, with its applied index, and is synced before
-the log is cut; nothing is saved while a snapshot is being installed; after a failure no store is written again.
+the log is truncated; nothing is saved while a snapshot is being installed; after a failure no store is written again.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class PersistenceOwner(Protocol):
         """Called after each log write, to detect slow disks."""
         ...
 
-    def log_cut(self, index: int) -> None: ...
+    def log_truncated(self, index: int) -> None: ...
 
     def installed(self, index: int) -> None:
         """A snapshot was installed, and the member uses it."""
@@ -145,7 +145,7 @@ class Persistence:
             self._start_save()
 
     def in_turn(self, job: Callable[[], None]) -> None:
-        """Run a job in the next turn. There, an error ends the node, and answers are flushed."""
+        """Run a job in the next turn. There, an error ends the node, and responses are flushed."""
         self._jobs.append(job)
         self._owner.wake()
 
@@ -187,7 +187,8 @@ class Persistence:
         done = partial(self._log_written, write, self._owner.now())
         if self._member.has_messages:
             self._owner.send()  # the other members write the same entries meanwhile
-        # During a long write the loop goes on with requests and applying. A short write may run on the loop's thread.
+        # During a long write the loop continues to take requests and apply entries. A short write may run on the loop's
+        # thread.
         self._stores.log_worker.submit(job, done, short=write.entry_bytes <= _SHORT_BYTES)
 
     def _append(self, write: LogWrite) -> None:
@@ -208,22 +209,22 @@ class Persistence:
         if not self._advancing:
             self._owner.wake()
 
-    def _cut_log(self, index: int, term: int) -> None:
-        def cut(result: Exception | None) -> None:
+    def _truncate_log(self, index: int, term: int) -> None:
+        def truncation(result: Exception | None) -> None:
             if isinstance(result, Exception):
                 self._fail("log", result)
             else:
                 self._member.replication.truncate(index)
-                self._owner.log_cut(index)
+                self._owner.log_truncated(index)
 
-        self._stores.log_worker.submit(partial(self._stores.log.compact, index, term), cut)
+        self._stores.log_worker.submit(partial(self._stores.log.compact, index, term), truncation)
 
     # The state.
 
     def _start_save(self) -> None:
-        """Commit the gathered changes. If the log has grown long, also sync the state, so that the log may be cut."""
+        """Commit the gathered changes. If the log is long, also sync the state, so that the log can be truncated."""
         batch = self._member.take_batch()
-        cut = self._member.replication.truncation_due(self._member.machine)
+        truncation = self._member.replication.truncation_due(self._member.machine)
         state = self._stores.state
 
         metrics, stopwatch = self.metrics, self._member.host.stopwatch
@@ -232,24 +233,24 @@ class Persistence:
         def job() -> StoreSize:
             began = stopwatch()
             state.commit(batch)
-            if cut is not None:
+            if truncation is not None:
                 state.sync()
             metrics.backend_commit_s.observe(stopwatch() - began)
             return state.size()
 
         self._saves += 1
         self._unsaved_since = inf
-        self._stores.state_worker.submit(job, partial(self._saved, batch, cut))
+        self._stores.state_worker.submit(job, partial(self._saved, batch, truncation))
 
-    def _saved(self, batch: WriteBatch, cut: tuple[int, int] | None, result: StoreSize | Exception) -> None:
+    def _saved(self, batch: WriteBatch, truncation: tuple[int, int] | None, result: StoreSize | Exception) -> None:
         self._saves -= 1
         if isinstance(result, Exception):
             self._fail("state", result)
         else:
             self._member.batch_committed(batch)
             self.measured(result)
-            if cut is not None:
-                self._cut_log(*cut)
+            if truncation is not None:
+                self._truncate_log(*truncation)
         if not self._saves:
             waiting, self._waiting_for_saves = self._waiting_for_saves, []
             for resume in waiting:

@@ -16,7 +16,7 @@ class Signal:
         self._task: trio.lowlevel.Task | None = None
 
     def set(self) -> None:
-        """Wake the waiting task, or let the next wait return at once. Only call this on the trio thread."""
+        """Wake the waiting task, or let the next wait return immediately. Only call this on the trio thread."""
         self._is_set = True
         if not self._held:
             self._wake()

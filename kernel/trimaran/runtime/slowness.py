@@ -16,7 +16,7 @@ QUIET_S: Final = 10.0
 
 
 @dataclass(slots=True)
-class _Complaints:
+class _Warnings:
     """Of one kind: when it was last logged, and what has happened since."""
 
     at: float = float("-inf")
@@ -28,7 +28,7 @@ class Slowness:
     """The limits follow from the timers: a delay of half an election timeout can make the leader lose its leadership.
 
     Attributes:
-        round_trips: seconds between the last answered heartbeat and its answer, by member. Only on the leader.
+        round_trips: seconds between the last answered heartbeat and its response, by member. Only on the leader.
     """
 
     def __init__(self, log: Logger, heartbeat_s: float, election_s: float) -> None:
@@ -37,7 +37,7 @@ class Slowness:
         self._trip_max_s = election_s / 2
         self._late_max_s = heartbeat_s
         self._beats: dict[int, float] = {}
-        self._said: dict[str, _Complaints] = {}
+        self._warnings: dict[str, _Warnings] = {}
         self._now = 0.0
         self.round_trips: dict[int, float] = {}
 
@@ -45,12 +45,12 @@ class Slowness:
         """A log write is durable."""
         self._now = now
         if seconds > self._write_max_s:
-            self._complain(
-                "slow_disk", seconds, self._write_max_s, entries=entries, next_step="give the log a disk of its own"
+            self._warn(
+                "slow_disk", seconds, self._write_max_s, entries=entries, next_step="put the log on a dedicated disk"
             )
 
     def beat(self, peer: int, now: float) -> None:
-        """A heartbeat is being sent. If an earlier one has no answer yet, its time is kept."""
+        """A heartbeat is being sent. If an earlier one has no response yet, its time is kept."""
         self._now = now
         self._beats.setdefault(peer, now)
 
@@ -61,7 +61,7 @@ class Slowness:
             return
         self.round_trips[peer] = now - sent
         if now - sent > self._trip_max_s:
-            self._complain(
+            self._warn(
                 "slow_network", now - sent, self._trip_max_s, peer=f"{peer:x}", next_step="raise --election-timeout"
             )
 
@@ -70,26 +70,31 @@ class Slowness:
         self._now = now
         too_late = late_s > self._late_max_s
         if too_late:
-            self._complain("slow_turn", late_s, self._late_max_s, next_step="give the process more processor time")
+            self._warn("slow_turn", late_s, self._late_max_s, next_step="give the process more CPU time")
         return too_late
 
     def forget(self, peer: int) -> None:
-        """The peer is unreachable: its missing answers do not count as a slow network."""
+        """The peer is unreachable: its missing responses do not count as a slow network."""
         self._beats.pop(peer, None)
         self.round_trips.pop(peer, None)
 
     def forget_all(self) -> None:
-        """This member no longer leads: its heartbeats get no more answers."""
+        """This member no longer leads: its heartbeats get no more responses."""
         self._beats.clear()
         self.round_trips.clear()
 
-    def _complain(self, kind: str, seconds: float, limit_s: float, **shown: object) -> None:
-        said = self._said.setdefault(kind, _Complaints())
-        said.count += 1
-        said.worst_s = max(said.worst_s, seconds)
-        if self._now - said.at < QUIET_S:
+    def _warn(self, kind: str, seconds: float, limit_s: float, **shown: object) -> None:
+        warnings = self._warnings.setdefault(kind, _Warnings())
+        warnings.count += 1
+        warnings.worst_s = max(warnings.worst_s, seconds)
+        if self._now - warnings.at < QUIET_S:
             return
         self._log.warning(
-            kind, seconds=round(seconds, 3), limit=limit_s, worst=round(said.worst_s, 3), times=said.count, **shown
+            kind,
+            seconds=round(seconds, 3),
+            limit=limit_s,
+            worst=round(warnings.worst_s, 3),
+            times=warnings.count,
+            **shown,
         )
-        self._said[kind] = _Complaints(self._now)
+        self._warnings[kind] = _Warnings(self._now)

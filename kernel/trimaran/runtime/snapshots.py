@@ -114,7 +114,7 @@ class Snapshots:
             received = await transfer.receive_snapshot(link, self._consensus.decode, self._spool_dir, self._worker)
             if (received.message.sender, received.message.to) != (sender, self._owner.member.id):
                 received.close()
-                raise LinkError(f"{link.remote}: the snapshot has another sender or receiver than the link")
+                raise LinkError(f"{link.remote}: the snapshot's sender or receiver does not match the link")
             self._owner.log.info(
                 "snapshot_received", peer=f"{sender:x}", index=received.meta.index, bytes=received.size_bytes
             )

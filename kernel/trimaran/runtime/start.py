@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 _PROGRESS_RECORDS = 250_000
 #: How long a member of a new cluster asks the others whether it was started before.
 _ASK_S = 2.0
-#: A single member cuts its log at the start if it has more applied bytes than this: less is not worth two syncs.
+#: A single member truncates its log at the start if it has more applied bytes than this: less is not worth two syncs.
 _APPLIED_BYTES_MAX = 1024 * 1024
 
 
@@ -102,7 +102,7 @@ async def _load(resources: Resources) -> tuple[Consensus, Machine]:
             "cluster_forced", member=f"{own_id:x}", next_step="restart without --force-new-cluster, then `member add`"
         )
     if machine.conf_state.members() == (own_id,):
-        contents = await _cut_applied(contents, machine, stores)
+        contents = await _truncate_applied(contents, machine, stores)
     try:
         consensus = open_consensus(
             ConsensusOptions(
@@ -118,7 +118,7 @@ async def _load(resources: Resources) -> tuple[Consensus, Machine]:
             )
         )
     except ValueError as error:
-        raise StorageCorruptError(f"the log in {config.data_dir} contradicts itself: {error}") from error
+        raise StorageCorruptError(f"the log in {config.data_dir} is inconsistent: {error}") from error
     return consensus, machine
 
 
@@ -148,10 +148,10 @@ async def _begin(config: NodeConfig, stores: Stores, peers: Peers, machine: Mach
         return await _join(config, stores, peers, machine, wanted, log)
     if known is not None:
         raise ConfigError(
-            f"{config.data_dir} is of member {known.member:x} of cluster {known.cluster:x}, whose data is not there. If the "
-            "storage's options name another place, correct them. If the member was about to join the cluster, start it with "
+            f"{config.data_dir} belongs to member {known.member:x} of cluster {known.cluster:x}, but its data is missing. If the "
+            "storage options point to the wrong location, correct them. If the member was about to join the cluster, start it with "
             "--initial-cluster-state existing. If the data is lost, replace the member or restore a snapshot "
-            "(docs/disaster-recovery.md). For a new cluster, give another --data-dir"
+            "(docs/disaster-recovery.md). For a new cluster, use another --data-dir"
         )
     initial = initial_members(wanted, config.initial_cluster_token)
     own = next(member for member in initial if member.name == config.name)
@@ -176,7 +176,9 @@ async def _join(
     roster = await find_cluster(peers, others, log)
     own = place_in(roster, wanted, config.name)
     if own.published:
-        raise ConfigError(f"member {own.id:x} ({own.name}) was started before, and its data is gone: {REPLACE_ADVICE}")
+        raise ConfigError(
+            f"member {own.id:x} ({own.name}) was started before, but its data is missing: {REPLACE_ADVICE}"
+        )
     _remember(stores, Identity(own.id, roster.cluster), peers.incarnation)
     # Not saved in a batch: the state comes with the leader's snapshot.
     machine.members.cluster_id = roster.cluster
@@ -190,7 +192,7 @@ async def _check_not_here_before(
 ) -> None:
     """Refuse to start a member of a new cluster if the others know it as started: it has lost its data and its votes.
 
-    At the very first start no other member may answer, so a missing answer is accepted: the others check this member's
+    At the very first start no other member may be up, so silence is accepted: the others check this member's
     incarnation at every connection. This check also covers a cluster that has not recorded one. Raises ConfigError.
     Source: etcd server/etcdserver/cluster_util.go isMemberBootstrapped (behaviour).
     """
@@ -206,7 +208,7 @@ async def _check_not_here_before(
             )
         if found.published:
             raise ConfigError(
-                f"member {own.id:x} ({own.name}) was started before, and its data is gone: {REPLACE_ADVICE}"
+                f"member {own.id:x} ({own.name}) was started before, but its data is missing: {REPLACE_ADVICE}"
             )
 
 
@@ -226,8 +228,8 @@ async def load_machine(stores: Stores, log: Logger) -> Machine:
     return machine
 
 
-async def _cut_applied(contents: LogContents, machine: Machine, stores: Stores) -> LogContents:
-    """Cut the log at the applied index.
+async def _truncate_applied(contents: LogContents, machine: Machine, stores: Stores) -> LogContents:
+    """Truncate the log at the applied index.
 
     A single member has no followers that need it; this saves memory and later starts.
     """
@@ -235,7 +237,7 @@ async def _cut_applied(contents: LogContents, machine: Machine, stores: Stores) 
     if sum(len(entry.data) for entry in contents.entries[:count]) <= _APPLIED_BYTES_MAX:
         return contents
     index, term = machine.applied_index, machine.applied_term
-    await stores.state_worker.run(stores.state.sync)  # after the cut, only the state has these entries
+    await stores.state_worker.run(stores.state.sync)  # after the truncation, only the state has these entries
     await stores.log_worker.run(lambda: stores.log.compact(index, term))
     return contents._replace(start_index=index, start_term=term, entries=contents.entries[count:])
 
@@ -264,14 +266,14 @@ def _own_id(config: NodeConfig, stores: Stores, machine: Machine) -> int:
         own_id, cluster = next(m.id for m in initial if m.name == config.name), machine.members.cluster_id
     if machine.members.is_removed(own_id):
         raise StorageForeignError(
-            f"member {own_id:x} has been permanently removed from the cluster: move {config.data_dir} aside; to return, it "
-            "must be added again, with `member add`"
+            f"member {own_id:x} has been permanently removed from the cluster: move {config.data_dir} aside; to rejoin, it "
+            "must be added again with `member add`"
         )
     if own_id not in machine.members or cluster != machine.members.cluster_id:
         raise StorageForeignError(
             f"{config.data_dir} belongs to another member of cluster {machine.members.cluster_id:x}: start with the "
-            "--name, --initial-cluster and --initial-cluster-token it was created with, or give another --data-dir; if its "
-            "storage is on a server, give another place there too"
+            "--name, --initial-cluster and --initial-cluster-token it was created with, or use another --data-dir; if its "
+            "storage is on a server, use another location there too"
         )
     _check_not_another(config, machine, own_id)
     return own_id
@@ -298,7 +300,7 @@ def _check_not_another(config: NodeConfig, machine: Machine, own_id: int) -> Non
         if member.id != own_id and member.name == config.name:
             own = machine.members.get(own_id)
             raise StorageForeignError(
-                f"{config.data_dir} belongs to member {own_id:x} ({own.name if own else ''}), and --name {config.name} is "
+                f"{config.data_dir} belongs to member {own_id:x} ({own.name if own else ''}), but --name {config.name} is "
                 f"member {member.id:x}: give each its own --data-dir"
             )
 
@@ -307,8 +309,8 @@ def _check_empty(contents: LogContents) -> None:
     """A joining member may have voted before it received the state, but it cannot have entries."""
     if contents.entries or contents.start_index:
         raise StorageForeignError(
-            "the log has entries and the state store is empty: a part of the data is missing, or the two are not of one member. "
-            "Restore both as they were at one time, or move both away to start without data"
+            "the log has entries, but the state store is empty: data is missing, or they belong to different members. "
+            "Restore both from the same backup, or move both away to start without data"
         )
 
 
@@ -317,6 +319,6 @@ def check_contents(contents: LogContents, machine: Machine) -> None:
     last = contents.start_index + len(contents.entries)
     if machine.applied_index < contents.start_index or machine.applied_index > last:
         raise StorageForeignError(
-            f"the state store has applied entry {machine.applied_index}, and the log holds {contents.start_index + 1} "
-            f"to {last}: the two do not belong together. Restore both as they were at one time"
+            f"the state store has applied entry {machine.applied_index}, but the log covers positions {contents.start_index} "
+            f"to {last}: the two do not belong together. Restore both from the same backup"
         )

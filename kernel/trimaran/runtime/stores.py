@@ -127,7 +127,7 @@ class StoresOwner(Protocol):
         ...
 
     def in_turn(self, job: Callable[[], None]) -> None:
-        """Run a job in the next turn of the loop. There, an error ends the node, and answers are flushed."""
+        """Run a job in the next turn of the loop. There, an error ends the node, and responses are flushed."""
         ...
 
     def measured(self, size: StoreSize) -> None: ...
@@ -262,5 +262,5 @@ def _write_dump(snapshot: StateSnapshot, file: IO[bytes]) -> Iterator[None]:
 def _unless_closing(stores: StoreJobs, steps: Iterator[None]) -> Iterator[None]:
     for step in steps:
         if stores.closing:
-            raise StorageError("the node stops")
+            raise StorageError("the node is stopping")
         yield step

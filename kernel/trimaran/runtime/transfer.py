@@ -42,7 +42,7 @@ async def send_snapshot(link: Link, message: Message, snapshot: SpooledSnapshot,
         await link.send([_PART + part])
     await link.send([_END + digest.digest()])
     if await link.receive() != [_RECEIVED]:
-        raise LinkError(f"{link.remote} did not take the snapshot")
+        raise LinkError(f"{link.remote} did not accept the snapshot")
 
 
 class ReceivedSnapshot:
@@ -77,8 +77,8 @@ async def receive_snapshot(
                 await worker.run(lambda: file.seek(0))
                 return ReceivedSnapshot(message, message.snapshot, file, size)
             else:
-                raise LinkError(f"{link.remote}: the snapshot does not match its hash: it was altered on the way")
-        raise LinkError(f"{link.remote}: the snapshot was cut off after {size} bytes")
+                raise LinkError(f"{link.remote}: the snapshot does not match its hash: it was corrupted in transit")
+        raise LinkError(f"{link.remote}: the snapshot was truncated after {size} bytes")
     except BaseException:
         file.close()
         raise

@@ -1,4 +1,4 @@
-"""A node's turn: write and apply new input, answer clients, send messages to other members, then save the state.
+"""A node's turn: write and apply new input, respond to clients, send messages to other members, then save the state.
 
 Owns that order, and where a turn runs: directly in the code that brings input, or in the task that waits for the
 signal. Knows no trio, thread or socket. Hot: it runs for every message and every request that arrives alone.
@@ -56,7 +56,7 @@ class Turn:
         self._serial = 0
 
     def at_end(self, flush: Callable[[], None]) -> None:
-        """Register `flush`, which is called whenever answers must be sent to clients."""
+        """Register `flush`, which is called whenever responses must be sent to clients."""
         self._flushes.append(flush)
 
     def with_work(self, work: Callable[[], None]) -> None:
@@ -89,7 +89,7 @@ class Turn:
         except EntryError as error:
             owner.not_understood(str(error))
             return
-        self._flush()  # before messages to other members: a client waits for each answer
+        self._flush()  # before messages to other members: a client waits for each response
         if member.has_messages or member.peer_rpcs.waiting:
             owner.send()
         members = member.machine.members

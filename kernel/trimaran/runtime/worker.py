@@ -34,7 +34,7 @@ _Job = tuple[Callable[[], Any], Callable[[Any], None]]
 
 
 class Arrivals:
-    """How results come to the trio thread. A node sets `run` to run the turn that they need at once."""
+    """How results come to the trio thread. A node sets `run` to run the turn that they need immediately."""
 
     def __init__(self) -> None:
         self.run: Callable[[Callable[[], None]], None] = _directly
@@ -61,7 +61,7 @@ class Worker:
         self._thread.start()
 
     def submit(self, job: Callable[[], T], done: Callable[[T | Exception], None], *, short: bool = False) -> None:
-        """`short`: the job may run at once on this thread if none is before it.
+        """`short`: the job may run immediately on this thread if none is before it.
 
         Then `done` is called before this returns.
         """

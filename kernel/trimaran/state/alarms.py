@@ -22,7 +22,7 @@ _NONE: Final = int(pb.AlarmType.NONE)
 _NOSPACE: Final = int(pb.AlarmType.NOSPACE)
 _CORRUPT: Final = int(pb.AlarmType.CORRUPT)
 
-_KEY: Final = Struct(">iQ")  # alarm type, member id: the order of the answers to GET
+_KEY: Final = Struct(">iQ")  # alarm type, member id: the order of the responses to GET
 
 _REFUSED_WHEN_CORRUPT: Final = frozenset(
     {
@@ -59,19 +59,19 @@ class Alarms:
     def apply(self, request: pb.AlarmRequest, batch: WriteBatch) -> bytes:
         """Process an AlarmRequest; return the AlarmResponse without its header."""
         entry = (int(request.alarm), int(request.memberID))
-        answer: list[tuple[int, int]] = []
+        affected: list[tuple[int, int]] = []
         if request.action == pb.AlarmRequest.GET:
-            answer = self.active(entry[0])
+            affected = self.active(entry[0])
         elif request.action == pb.AlarmRequest.ACTIVATE and entry[0] != _NONE:
             self._active[entry] = None
             batch.put(BUCKET, _KEY.pack(*entry), b"")
-            answer = [entry]
+            affected = [entry]
         elif request.action == pb.AlarmRequest.DEACTIVATE and entry in self._active:
             del self._active[entry]
             batch.delete(BUCKET, _KEY.pack(*entry))
-            answer = [entry]
+            affected = [entry]
         self._sum_up()
-        members = [pb.AlarmMember(memberID=member, alarm=alarm) for alarm, member in answer]
+        members = [pb.AlarmMember(memberID=member, alarm=alarm) for alarm, member in affected]
         return pb.AlarmResponse(alarms=members).SerializeToString()
 
     def refusal(self, kind: Kind, adds_data: bool) -> ApiError | None:

@@ -40,7 +40,7 @@ class Step(NamedTuple):
 def decode_step(body: bytes) -> Step:
     """Raises EntryError."""
     if len(body) != 2 * _VERSION.size:
-        raise EntryError(f"a step between versions of {len(body)} bytes")
+        raise EntryError(f"malformed version change of {len(body)} bytes")
     return Step(decode_version(body[: _VERSION.size]), decode_version(body[_VERSION.size :]))
 
 
@@ -53,7 +53,7 @@ def decode_version(data: bytes) -> Version:
     try:
         return Version(*_VERSION.unpack(data))
     except StructError as error:
-        raise EntryError(f"a version of {len(data)} bytes: {error}") from error
+        raise EntryError(f"malformed version of {len(data)} bytes: {error}") from error
 
 
 class ClusterVersion:
@@ -125,7 +125,7 @@ def objection(version: Version, understood: Sequence[Version] = VERSIONS) -> str
     """Why a build that supports these versions cannot join a cluster at `version`; "" if it can."""
     if version in understood:
         return ""
-    own = f"this build is of version {understood[-1]} and understands {', '.join(map(str, understood))}"
+    own = f"this build has version {understood[-1]} and supports {', '.join(map(str, understood))}"
     if version > understood[-1]:
-        return f"the cluster is at version {version}, and {own}: start the newer build, or downgrade the cluster first"
-    return f"the cluster is at version {version}, and {own}: upgrade it by way of a build that understands both"
+        return f"the cluster is at version {version}, but {own}: start the newer build, or downgrade the cluster first"
+    return f"the cluster is at version {version}, but {own}: first upgrade with a build that supports both"

@@ -153,7 +153,7 @@ def _read_frame(stream: ByteReader, offset: int) -> tuple[int, bytes]:
     kind, size, checksum = _FRAME.unpack(head)
     payload = stream.read(size)
     if len(payload) < size:
-        raise DumpError(f"offset {offset}: a frame of {size} bytes is cut off after {len(payload)}")
+        raise DumpError(f"offset {offset}: a frame of {size} bytes is truncated after {len(payload)}")
     if google_crc32c.value(payload) != checksum:
         raise DumpError(f"offset {offset}: checksum of a frame of {size} bytes does not match")
     return kind, payload
@@ -163,7 +163,7 @@ def _check_end_frame(kind: int, payload: bytes, read: tuple[int, int]) -> None:
     if kind != _END:
         raise ValueError(f"unknown frame kind {kind}; written by a newer trimaran?")
     if _COUNTS.unpack(payload) != read:
-        raise ValueError(f"counts {_COUNTS.unpack(payload)}, and {read} were read")
+        raise ValueError(f"the end frame has the counts {_COUNTS.unpack(payload)}, but {read} were read")
 
 
 def _read_pairs(payload: bytes) -> Iterator[tuple[bytes, bytes]]:

@@ -143,5 +143,5 @@ def decode_expiry(body: bytes) -> tuple[int, list[int]]:
         raise EntryError(f"expiry of {len(body)} bytes, shorter than its header of {_EXPIRY.size}")
     term, count = _EXPIRY.unpack_from(body)
     if len(body) != _EXPIRY.size + count * _LEASE_ID.size:
-        raise EntryError(f"expiry of {len(body)} bytes does not hold the {count} leases it announces")
+        raise EntryError(f"expiry of {len(body)} bytes does not contain the {count} leases it announces")
     return term, [lease for (lease,) in _LEASE_ID.iter_unpack(body[_EXPIRY.size :])]

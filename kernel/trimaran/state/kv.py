@@ -213,7 +213,7 @@ def _read(
 
 
 def _assemble(request: RangeFields, wires: list[bytes], count: int, header: bytes = b"") -> bytes:
-    """Filter, sort, cut and join. `count` is the number of keys in the range, before the filters."""
+    """Filter, sort, limit and join. `count` is the number of keys in the range, before the filters."""
     if has_revision_filters(request):
         wires = [wire for wire in wires if _passes(request, decode_kv(wire))]
     order = _ASCEND if is_sorted_by_target(request) else request.sort_order

@@ -336,7 +336,7 @@ class Lessor:
             lease.checkpoint_due = lease.checkpoint_at
             heappush(self._checkpoints, (lease.checkpoint_at, lease.id))
 
-    # -- answers
+    # -- responses
 
     def time_to_live_body(self, request: pb.LeaseTimeToLiveRequest) -> bytes:
         """LeaseTimeToLiveResponse without its header. For an unknown lease, the TTL is -1.

@@ -203,25 +203,25 @@ class Machine:
         if step.before == self.version.current and (reason := self.version.objection(step.after)):
             raise EntryError(reason)
 
-    def judge_config(self, context: bytes) -> ApiError | None:
+    def check_config(self, context: bytes) -> ApiError | None:
         """Why a configuration change is refused now, or None. Call this before Raft applies the change.
 
         `context` is that of the change, an encoded MemberChange. An empty one (leaving a joint configuration) is always
         allowed.
         """
-        return self.members.judge(decode_change(context)) if context else None
+        return self.members.check_change(decode_change(context)) if context else None
 
     def apply_config(self, index: int, term: int, context: bytes, conf_state: ConfState) -> Outcome:
         """Apply the next entry, of kind CONFIG: store the membership and Raft's resulting configuration.
 
-        `conf_state` is Raft's configuration after the change, or the unchanged one if `judge_config` refused it.
+        `conf_state` is Raft's configuration after the change, or the unchanged one if `check_config` refused it.
         """
         self._step_to(index, term)
         self._record_conf(conf_state)
         if not context:
             return Outcome(self.store.revision, b"")
         change = decode_change(context)
-        error = self.members.judge(change)
+        error = self.members.check_change(change)
         if error is not None:
             return Outcome(self.store.revision, b"", error, change.request_id)
         self.members.apply(change, self.store.batch)

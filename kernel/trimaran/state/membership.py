@@ -1,7 +1,7 @@
 """Membership: the members of the cluster, as decided by the log.
 
 Owns the buckets "members" and "removed_members" and the keys of "meta" named below. Raft's own view (voters, learners,
-joint halves) is a ConfState, stored beside it. `judge` refuses changes that would make the two differ.
+joint halves) is a ConfState, stored next to it. `check_change` refuses changes that would make the two differ.
 Invariants: the id of a removed member is never used again; no two members share a peer URL; a member's first
 recorded incarnation is its only one. The apply loop is the only writer.
 Source: etcd server/etcdserver/api/membership/{member,cluster}.go (behaviour).
@@ -210,7 +210,7 @@ class Membership:
 
     # -- changes of the configuration
 
-    def judge(self, change: MemberChange) -> ApiError | None:
+    def check_change(self, change: MemberChange) -> ApiError | None:
         """Why a change is refused now; None if it is allowed. All members decide the same at the same entry."""
         member = change.member
         known = self._members.get(member.id)
@@ -232,7 +232,7 @@ class Membership:
         return None
 
     def apply(self, change: MemberChange, batch: WriteBatch) -> None:
-        """Apply a change that `judge` has allowed."""
+        """Apply a change that `check_change` has allowed."""
         member = change.member
         if change.kind == ChangeKind.REMOVE:
             del self._members[member.id]
@@ -245,7 +245,7 @@ class Membership:
         else:
             self._put(member._replace(is_learner=change.kind == ChangeKind.ADD_LEARNER), batch)
 
-    # -- members that come and go by themselves, in a shared log
+    # -- members of a shared log, which join and leave automatically
 
     def arrive(self, member: MemberInfo, batch: WriteBatch) -> None:
         self._put(member._replace(published=True), batch)
@@ -263,11 +263,11 @@ class Membership:
         known = self._members.get(published.id)
         if known is None:
             return MemberNotFound()
-        told = known._replace(
+        updated = known._replace(
             name=published.name, client_urls=published.client_urls, policy=published.policy, published=True
         )
-        if told != known:
-            self._put(told, batch)
+        if updated != known:
+            self._put(updated, batch)
         return None
 
     def record_incarnation(self, member: int, incarnation: int, batch: WriteBatch) -> None:
@@ -282,21 +282,21 @@ class Membership:
             if member.incarnation:
                 self._put(member._replace(incarnation=0), batch)
 
-    def judge_update(self, member: int, peer_urls: Iterable[str]) -> ApiError | None:
+    def check_update(self, member: int, peer_urls: Iterable[str]) -> ApiError | None:
         if member not in self._members:
             return MemberNotFound()
         return PeerURLExist() if self._taken(peer_urls, but=member) else None
 
     def update(self, member: int, peer_urls: Iterable[str], batch: WriteBatch) -> ApiError | None:
         """Change the peer URLs of a member."""
-        error = self.judge_update(member, peer_urls)
+        error = self.check_update(member, peer_urls)
         if error is None:
             self._put(self._members[member]._replace(peer_urls=tuple(peer_urls)), batch)
         return error
 
     # -- checks before a proposal (etcd's strict reconfiguration check)
 
-    def judge_quorum(self, change: MemberChange) -> ApiError | None:
+    def check_quorum(self, change: MemberChange) -> ApiError | None:
         """MemberNotEnoughStarted if the change would leave fewer started voters than a majority of the new voters."""
         voters = self.voters()
         started = sum(bool(voter.name) for voter in voters)
@@ -318,7 +318,7 @@ class Membership:
             started -= bool(leaving.name)
         return MemberNotEnoughStarted() if started < count // 2 + 1 else None
 
-    # -- answers
+    # -- responses
 
     def messages(self) -> list[pb.Member]:
         return [member.message() for member in self.all()]

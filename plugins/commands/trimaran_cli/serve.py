@@ -1,4 +1,4 @@
-"""`trimaran serve`: one member, with etcd's flags, until it is told to stop."""
+"""`trimaran serve`: one member, with etcd's flags, until it gets a signal."""
 
 from __future__ import annotations
 
@@ -238,8 +238,8 @@ async def _serve(config: NodeConfig, discovery: Discovery, log: Logger) -> None:
             log.info("stopping", signal=signal.Signals(number).name)
             supervisor.stopping()
             stopping.set()
-            # Before it has started, a member may wait long for the others, so a signal ends it at once; later it stops
-            # in order.
+            # Before it has started, a member may wait long for the others, so a signal ends it immediately; later it
+            # stops in order.
             if not started:
                 starting.cancel()
 
@@ -254,7 +254,7 @@ async def _serve(config: NodeConfig, discovery: Discovery, log: Logger) -> None:
                     if sys.stdout.isatty() and sys.stderr.isatty():
                         _greet(node)
                     log.info("ready", urls=urls, version=__version__, build=str(running_build()))
-                    supervisor.ready(f"answers clients on {', '.join(urls)}")
+                    supervisor.ready(f"serving clients on {', '.join(urls)}")
                     await stopping.wait()
                     async with trio.open_nursery() as draining:
                         for frontend in node.frontends:

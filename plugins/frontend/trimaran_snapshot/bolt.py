@@ -70,7 +70,7 @@ class BoltFile:
         self._meta = _newest_meta(read)
         self.total_bytes = self._meta.total_bytes
         if self.total_bytes > size:
-            raise BoltError(f"the file is cut off: it has {size} bytes of {self.total_bytes}")
+            raise BoltError(f"the file is truncated: it has {size} of {self.total_bytes} bytes")
         self._roots = dict(self._read_buckets())
 
     @property
@@ -133,7 +133,7 @@ class BoltFile:
         seen[page:end] = bytes([1]) * (end - page)
         data = self._read(page * size, (end - page) * size)
         if len(data) < (end - page) * size:
-            raise BoltError(f"page {page} is cut off after {len(data)} bytes of {(end - page) * size}")
+            raise BoltError(f"page {page} is truncated after {len(data)} bytes of {(end - page) * size}")
         return data
 
 
@@ -197,9 +197,7 @@ def _leaf_elements(page: int, data: bytes) -> Iterator[tuple[bytes, bytes, bool]
         start, middle = at + place, at + place + key_bytes
         end = middle + value_bytes
         if start < free or end > len(data) or flags > IS_BUCKET:
-            raise BoltError(
-                f"page {page}: element {n} has flags {flags:#x} and lies at {start} to {end} of {len(data)}"
-            )
+            raise BoltError(f"page {page}: element {n} has flags {flags:#x} and spans {start} to {end} of {len(data)}")
         free = end
         yield data[start:middle], data[middle:end], flags == IS_BUCKET
 

@@ -1,11 +1,11 @@
 """Writes a complete bbolt file from sorted pairs, in one pass and with bounded memory.
 
 Pure: returns pages and their offsets; the caller writes them. Knows pages, not the meaning of buckets. The tree is
-built from the leaves up. A full leaf or branch is returned at once, after the children that it references. So only one
-unfinished page per level is in memory. bbolt's metas are at the beginning of the file, but they name the root, which is
-only known at the end. So they are returned last, and the output must be a file. A snapshot needs a file anyway, because
-its size is announced before the first byte is sent. The alternative, to measure first and then write, would read the
-store twice and keep its transaction open for twice as long.
+built from the leaves up. A full leaf or branch is returned immediately, after the children that it references. So only
+one unfinished page per level is in memory. bbolt's metas are at the beginning of the file, but they name the root,
+which is only known at the end. So they are returned last, and the output must be a file. A snapshot needs a file
+anyway, because its size is announced before the first byte is sent. The alternative, to measure first and then write,
+would read the store twice and keep its transaction open for twice as long.
 Invariants: keys of a bucket strictly ascend; every page is in the tree, or is a meta or the (empty) list of free pages;
 a branch has at least two children; a bucket is stored inside its parent's value exactly if bbolt would do so. Both
 metas name the same root, as in bbolt's own snapshots.

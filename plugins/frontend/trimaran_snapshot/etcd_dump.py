@@ -3,8 +3,8 @@
 The reverse of etcd_database.py, which can read the result. So one format serves both: it lacks only data that
 every restore drops anyway (the members and their learner policies, the cluster's id, the position in the log). Between
 members, the state is sent in the format of dump.py. Members are left out although etcd has buckets for them. etcd 3.4
-does not clear these when it restores, and 3.6 uses what it finds there, so an etcd that is upgraded later would see the
-old cluster's members. "storageVersion" is the oldest version that has such a key: 3.4 and 3.5 ignore it, 3.6 and 3.7
+does not clear these when it restores, and 3.6 uses what it finds there, so an etcd cluster that is upgraded later would
+see the old cluster's members. "storageVersion" is the oldest version that has such a key: 3.4 and 3.5 ignore it, 3.6 and 3.7
 start from it.
 Invariants: nothing is left out silently: an unknown bucket or key raises DumpError; the same state gives the same pairs
 on every member, except for the position in the log.
@@ -58,7 +58,7 @@ def dump_database(source: DumpSource) -> Iterator[Piece]:
     """
     for bucket in source.buckets():
         if bucket not in _BUCKETS and bucket not in _LEFT_BEHIND:
-            raise DumpError(f"bucket {bucket!r} has no place in an etcd's database")
+            raise DumpError(f"bucket {bucket!r} cannot be stored in an etcd database")
     writer = BoltWriter()
     for bucket, (name, convert) in _BUCKETS.items():
         yield from writer.bucket(name, convert(source.scan(bucket)))
@@ -93,7 +93,7 @@ def _meta_pairs(key: bytes, value: bytes) -> Iterator[_Pair]:
     elif key == meta.CONF_STATE_KEY:
         yield b"confState", _conf_state(value)
     elif key not in _LEFT_BEHIND_META:
-        raise DumpError(f"bucket {meta.BUCKET!r}, key {key!r} has no place in an etcd's database")
+        raise DumpError(f"bucket {meta.BUCKET!r}, key {key!r} cannot be stored in an etcd database")
 
 
 def _conf_state(value: bytes) -> bytes:
@@ -105,16 +105,16 @@ def _conf_state(value: bytes) -> bytes:
         "voters_outgoing": conf.voters_outgoing,
         "learners_next": conf.learners_next,
     }
-    told = {name: list(members) for name, members in groups.items() if members}
-    return json.dumps({**told, "auto_leave": conf.auto_leave}, separators=(",", ":")).encode()
+    fields = {name: list(members) for name, members in groups.items() if members}
+    return json.dumps({**fields, "auto_leave": conf.auto_leave}, separators=(",", ":")).encode()
 
 
 def _leases(pairs: Iterable[_Pair]) -> Iterator[_Pair]:
     """leasepb.Lease: id, granted, remaining. There may be millions; they are already in etcd's order."""
     for key, value in pairs:
         granted, remaining = _LEASE.unpack(value)
-        told = b"\x08" + varint(_ID.unpack(key)[0]) + b"\x10" + varint(granted)
-        yield key, told + (b"\x18" + varint(remaining) if remaining else b"")
+        fields = b"\x08" + varint(_ID.unpack(key)[0]) + b"\x10" + varint(granted)
+        yield key, fields + (b"\x18" + varint(remaining) if remaining else b"")
 
 
 def _alarms(pairs: Iterable[_Pair]) -> Iterator[_Pair]:

@@ -21,8 +21,8 @@ from trimaran_shared_log.calls import Calls
 #: Limits of a batch. A single larger payload is still added, alone.
 ENTRIES_MAX: Final = 10_000
 BATCH_BYTES_MAX: Final = 1024 * 1024
-#: So many requests at a time are a crowd: then a batch waits for the clients that were just answered.
-CROWD: Final = 16
+#: With this many concurrent requests, a batch waits for the clients that were just answered.
+GATHER_THRESHOLD: Final = 16
 #: How long at most, in seconds.
 GATHER_S: Final = 0.003
 
@@ -43,7 +43,7 @@ class AppenderOwner(Protocol):
 
     def call_failed(self, error: Exception) -> None: ...
 
-    def appender_rests(self) -> None:
+    def appender_idle(self) -> None:
         """No call is in progress or near: what others add is not noticed by the way any more."""
         ...
 
@@ -72,8 +72,8 @@ class Appender:
         calls: Calls,
         random: MarkRandomness,
         patience_ticks: int,
-        pause: Backoff,
-        crowd: int,
+        backoff: Backoff,
+        gather_threshold: int,
         owner: AppenderOwner,
     ) -> None:
         """A payload that has waited for `patience_ticks` is dropped: its client has had a timeout."""
@@ -86,8 +86,8 @@ class Appender:
         self._waiting: deque[tuple[int, bytes]] = deque()
         self._sent: _Sent | None = None
         self._calling = False
-        self._pause = pause
-        self._crowd = crowd
+        self._backoff = backoff
+        self._gather_threshold = gather_threshold
         #: The next batch waits until it has so many payloads, or until `_gathered` is called with its number.
         self._gathering = 0
         self._number = 0
@@ -99,7 +99,7 @@ class Appender:
 
     @property
     def busy(self) -> bool:
-        """Whether a batch is on its way, or soon. Its answer has what others have added before it."""
+        """Whether a batch is on its way, or soon. Its response has what others have added before it."""
         return self._calling or self._gathering > 0
 
     @property
@@ -131,7 +131,7 @@ class Appender:
         self._next()
 
     def _next(self) -> None:
-        if self._calling or not self._pause.over(self._now):
+        if self._calling or not self._backoff.over(self._now):
             return
         if self._sent is None:
             if not self._waiting or len(self._waiting) < self._gathering:
@@ -163,23 +163,23 @@ class Appender:
             self._sent = None
             if sent.attempts == 1:
                 self._waiting.extendleft([(sent.since, payload) for payload in reversed(sent.payloads)])
-            self._pause.failed(self._now)
+            self._backoff.failed(self._now)
         elif isinstance(result, Exception):
-            self._pause.failed(self._now)
+            self._backoff.failed(self._now)
             self._owner.call_failed(result)
         else:
             self._sent = None
             self.added_at = self._now
-            self._pause.end()
+            self._backoff.end()
             together = len(sent.payloads) + len(self._waiting)
-            if together >= self._crowd:
+            if together >= self._gather_threshold:
                 self._gathering = together * 4 // 5  # some come late, or not at all
                 self._owner.after(GATHER_S, partial(self._gathered, self._number))
             self._owner.added(sent.end, sent.mark, sent.payloads, result)
         self._go_on()
 
     def _gathered(self, number: int) -> None:
-        """Those that were answered have had their time."""
+        """The wait for the clients that were just answered is over."""
         if self._gathering and number == self._number:
             self._gathering = 0
             self._go_on()
@@ -187,4 +187,4 @@ class Appender:
     def _go_on(self) -> None:
         self._next()
         if not self.busy:
-            self._owner.appender_rests()
+            self._owner.appender_idle()

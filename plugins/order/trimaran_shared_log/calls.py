@@ -10,21 +10,21 @@ from trimaran.hooks.order import AskableLog, PendingCall, SharedLog, View
 from trimaran.runtime.jobs import Jobs
 
 
-class Answers(Protocol):
+class Poller(Protocol):
     def expect(self, asked: PendingCall, done: Callable[[View | Exception], None]) -> None:
-        """Call `done` with the answer, or with the exception it raises, between the member's turns."""
+        """Call `done` with the response, or with the exception it raises, between the member's turns."""
         ...
 
 
 class Calls:
-    """`answers` is None where every call needs its thread."""
+    """`poller` is None where every call needs its thread."""
 
-    def __init__(self, log: SharedLog, appending: Jobs, reading: Jobs, answers: Answers | None) -> None:
+    def __init__(self, log: SharedLog, appending: Jobs, reading: Jobs, poller: Poller | None) -> None:
         self._log = log
         self._appending = appending
         self._reading = reading
-        self._answers = answers
-        self._askable = log if answers is not None and isinstance(log, AskableLog) else None
+        self._poller = poller
+        self._askable = log if poller is not None and isinstance(log, AskableLog) else None
 
     def append(self, after: int, mark: int, count: int, data: bytes, done: Callable[[View | Exception], None]) -> None:
         asked = None if self._askable is None else self._askable.ask_append(after, mark, count, data)
@@ -39,6 +39,6 @@ class Calls:
     def _expected(self, asked: PendingCall | None, done: Callable[[View | Exception], None]) -> bool:
         if asked is None:
             return False
-        assert self._answers is not None, "otherwise nothing is asked"
-        self._answers.expect(asked, done)
+        assert self._poller is not None, "a pending call needs a poller"
+        self._poller.expect(asked, done)
         return True

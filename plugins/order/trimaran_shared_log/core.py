@@ -37,10 +37,10 @@ from trimaran.order import (
     SoftState,
 )
 from trimaran.runtime.jobs import Jobs
-from trimaran_shared_log.appender import CROWD, Appender, MarkRandomness
+from trimaran_shared_log.appender import GATHER_THRESHOLD, Appender, MarkRandomness
 from trimaran_shared_log.backoff import Backoff
 from trimaran_shared_log.batch import decode_batch
-from trimaran_shared_log.calls import Answers, Calls
+from trimaran_shared_log.calls import Calls, Poller
 from trimaran_shared_log.snapshot import LoadedSnapshot, load_snapshot, save_snapshot
 
 #: The log is read at least this often, in seconds: its notifications may be lost.
@@ -74,13 +74,13 @@ class SharedJobs(NamedTuple):
 
 
 class SharedOwner(Protocol):
-    """The member's surroundings, as the order sees them."""
+    """The node, as the order sees them."""
 
     def wake(self) -> None:
         """Run a turn soon."""
         ...
 
-    def letters(self, letters: Sequence[bytes]) -> None:
+    def messages(self, messages: Sequence[bytes]) -> None:
         """Messages from other members have arrived."""
         ...
 
@@ -141,10 +141,10 @@ class SharedOrder:
         config: MemberConfig,
         random: MarkRandomness,
         pace: SnapshotPace = PACE,
-        answers: Answers | None = None,
-        crowd: int = CROWD,
+        poller: Poller | None = None,
+        gather_threshold: int = GATHER_THRESHOLD,
     ) -> None:
-        """The member has the state of the snapshot `loaded`. `answers` as in calls.py, `crowd` as in appender.py."""
+        """The member has the state of the snapshot `loaded`. calls.py and appender.py explain the last arguments."""
         start = loaded.position
         self.id = member
         self.term = start.term
@@ -162,8 +162,10 @@ class SharedOrder:
         self._leaderless_at = 0
         self._election_ticks = config.election_ticks + self._read_ticks
         patience_ticks = round(config.request_timeout_s / config.heartbeat_s)
-        self._calls = Calls(log, jobs.append, jobs.read, answers)
-        self._appender = Appender(self._calls, random, patience_ticks, Backoff(self._read_ticks), crowd, self)
+        self._calls = Calls(log, jobs.append, jobs.read, poller)
+        self._appender = Appender(
+            self._calls, random, patience_ticks, Backoff(self._read_ticks), gather_threshold, self
+        )
         #: The last entry received.
         self.end = self._applied = start
         # The positions of batches that are not completely applied.
@@ -171,21 +173,21 @@ class SharedOrder:
         self._entries: list[Entry] = []
         # Reading.
         self._reading = self._read_again = False
-        self._read_pause = Backoff(self._read_ticks)
+        self._read_backoff = Backoff(self._read_ticks)
         #: Others have added something, and an append on its way may bring it.
-        self._news = False
+        self._log_changed = False
         self._contexts: list[bytes] = []
         self._reads: list[ReadState] = []
         self._ticks = self._read_at = self._reached_at = 0
         self._attending = self._waiting = self.ended = False
-        self._wait_pause = Backoff(self._read_ticks)
+        self._wait_backoff = Backoff(self._read_ticks)
         # Ready.
         self._number = 0
         self._given_soft = SoftState(0, Role.FOLLOWER)
         self._given_term = 0
         # Snapshots.
         self._loading = self._load_again = False
-        self._load_pause = Backoff(self._read_ticks)
+        self._load_backoff = Backoff(self._read_ticks)
         self._loaded: LoadedSnapshot | None = None
         self._installing = 0
         self._pace = pace
@@ -238,7 +240,7 @@ class SharedOrder:
         if self._ticks % self._attend_ticks == 0:
             self._attend()
         self._wait()
-        if self._load_again and self._load_pause.over(self._ticks):
+        if self._load_again and self._load_backoff.over(self._ticks):
             self._load()
         if self._snapshot_due:
             self._saving = True
@@ -275,7 +277,7 @@ class SharedOrder:
         return self._loaded
 
     def persisted(self, number: int) -> None:
-        """The snapshot is installed: go on after it."""
+        """The snapshot is installed: continue after it."""
         if self._loaded is None or not 0 < self._installing <= number:
             return
         self.end = self._applied = position = self._loaded.position
@@ -329,8 +331,8 @@ class SharedOrder:
         if waited_ticks >= 2 * self._probe_ticks:
             self._owner.probe_overdue()
 
-    def appender_rests(self) -> None:
-        if self._news:
+    def appender_idle(self) -> None:
+        if self._log_changed:
             self._read()
         self._wait()
 
@@ -349,10 +351,10 @@ class SharedOrder:
 
     def _read(self) -> None:
         """Read what is new. If a call is in progress, there will be another one."""
-        if self._reading or self._loading or not self._read_pause.over(self._ticks):
+        if self._reading or self._loading or not self._read_backoff.over(self._ticks):
             self._read_again = True
             return
-        self._reading, self._read_again, self._news = True, False, False
+        self._reading, self._read_again, self._log_changed = True, False, False
         self._read_at = self._ticks
         contexts, self._contexts = self._contexts, []
         self._calls.read(self.end.index, partial(self._have_read, self.end, contexts))
@@ -361,10 +363,10 @@ class SharedOrder:
         self._reading = False
         if isinstance(view, Exception):
             self._contexts = contexts + self._contexts
-            self._read_pause.failed(self._ticks)
+            self._read_backoff.failed(self._ticks)
             self.call_failed(view)
             return
-        self._read_pause.end()
+        self._read_backoff.end()
         self._lead(view.term, view.leader)
         self._have_view(end, view)
         if self._loading:  # the present state may have what is lost: read again when it is replaced
@@ -378,7 +380,7 @@ class SharedOrder:
         self._owner.reached(None)
         try:
             if not self._loading:
-                self._go_on(end, view, mark, payloads)
+                self._continue_from(end, view, mark, payloads)
         except ValueError as error:
             self._owner.order_failed(error)
             return
@@ -386,7 +388,7 @@ class SharedOrder:
         if self._contexts or self._read_again or self.end.index < view.last:
             self._read()
 
-    def _go_on(self, end: Position, view: View, mark: int, payloads: Sequence[bytes]) -> None:
+    def _continue_from(self, end: Position, view: View, mark: int, payloads: Sequence[bytes]) -> None:
         """Take the new entries of `view`, if it continues from `end`. Raises ValueError for a malformed batch."""
         batches = view.batches
         if end.index > self.end.index:
@@ -399,8 +401,8 @@ class SharedOrder:
         else:
             for batch in batches:
                 if batch.last > self.end.index:
-                    all_of_it = payloads if batch.mark == mark else decode_batch(batch.data, batch.count)
-                    new = all_of_it[self.end.index - batch.last :]
+                    entries = payloads if batch.mark == mark else decode_batch(batch.data, batch.count)
+                    new = entries[self.end.index - batch.last :]
                     self._take(new, Position(batch.last, batch.term, batch.mark))
             self.commit = max(self.commit, view.last)
 
@@ -421,22 +423,23 @@ class SharedOrder:
     # Other calls.
 
     def _wait(self) -> None:
-        if not self._waiting and self._wait_pause.over(self._ticks):
+        if not self._waiting and self._wait_backoff.over(self._ticks):
             self._waiting = True
             self._jobs.wait.submit(partial(self._log.wait, self.id, READ_S), self._have_waited)
 
-    def _have_waited(self, letters: Sequence[bytes] | Exception) -> None:
+    def _have_waited(self, messages: Sequence[bytes] | Exception) -> None:
         self._waiting = False
-        if isinstance(letters, Exception):  # a tick tries again
-            self._wait_pause.failed(self._ticks)
-            self.call_failed(letters)
+        if isinstance(messages, Exception):  # a tick tries again
+            self._wait_backoff.failed(self._ticks)
+            self.call_failed(messages)
             return
-        self._wait_pause.end()
-        if letters:
-            self._owner.letters(letters)
+        self._wait_backoff.end()
+        if messages:
+            self._owner.messages(messages)
         if self._appender.busy:
-            # Its answer will have the news. Waiting begins again then: not once for each batch that others add.
-            self._news = True
+            # Its response will include the new entries. The next wait starts then, not once for each batch that others
+            # add.
+            self._log_changed = True
         else:
             self._read()
             self._wait()
@@ -455,16 +458,16 @@ class SharedOrder:
         if not self.leader or self.leader not in members:
             self._read()
 
-    def post(self, letters: Sequence[tuple[int, bytes]]) -> None:
+    def post(self, messages: Sequence[tuple[int, bytes]]) -> None:
         """Send messages to other members: (member, message)."""
-        self._jobs.read.submit(partial(self._log.post, letters), self._have_done)
+        self._jobs.read.submit(partial(self._log.post, messages), self._have_done)
 
     def _have_done(self, result: Exception | None) -> None:
         if isinstance(result, Exception):
             self.call_failed(result)
 
     def leave(self, done: Callable[[], None]) -> None:
-        """This member stops: another one may lead at once. Calls `done` even if the log cannot be reached."""
+        """This member stops: another one may take over immediately. Calls `done` even if the log cannot be reached."""
 
         def left(result: Exception | None) -> None:
             self._have_done(result)
@@ -488,12 +491,12 @@ class SharedOrder:
     def _have_loaded(self, loaded: LoadedSnapshot | Exception | None) -> None:
         if isinstance(loaded, Exception):
             self._load_again = True
-            self._load_pause.failed(self._ticks)
+            self._load_backoff.failed(self._ticks)
             self.call_failed(loaded)
         elif loaded is None:
             self._owner.order_failed(SharedLogError("the log has lost its snapshot: restore a backup of it"))
         else:
-            self._load_pause.end()
+            self._load_backoff.end()
             self._loaded = loaded
             self._owner.wake()
 

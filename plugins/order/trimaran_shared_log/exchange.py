@@ -53,7 +53,7 @@ class SharedExchange:
         self._store_work = store_work
         self._absent: dict[int, int] = {}
         self._away = self._refused = self._leaving = False
-        self._said: dict[str, float] = {}
+        self._logged_at: dict[str, float] = {}
         self._snapshot_began = 0.0
         self.wake = owner.wake
         self.order_failed = owner.order_failed
@@ -63,9 +63,9 @@ class SharedExchange:
     # For the node's turn.
 
     def send(self) -> None:
-        letters = [(rpc.to, rpc.encode()) for rpc in self._member.take_rpcs()]
-        if letters:
-            self._order.post(letters)
+        messages = [(rpc.to, rpc.encode()) for rpc in self._member.take_rpcs()]
+        if messages:
+            self._order.post(messages)
 
     def follow(self, members: Membership) -> None:
         member = self._member
@@ -81,7 +81,7 @@ class SharedExchange:
         return self._order.claim()
 
     async def hand_over(self, patience_s: float) -> None:
-        """Leave the list of members, and let another one lead at once."""
+        """Leave the list of members, and let another one take over immediately."""
         self._leaving = True
         left = trio.Event()
         self._member.propose(Kind.DEPART, _departure(self._member.id), lambda _: left.set())
@@ -93,8 +93,8 @@ class SharedExchange:
 
     # For the order (order.SharedOwner).
 
-    def letters(self, letters: Sequence[bytes]) -> None:
-        for data in letters:
+    def messages(self, messages: Sequence[bytes]) -> None:
+        for data in messages:
             try:
                 message = decode_peer_message(data, _refuse)
             except ValueError as error:
@@ -142,7 +142,7 @@ class SharedExchange:
             index=position.index,
             reason="the log does not have the last entry that this member has applied: it was restored from a backup, or "
             "failed over to a copy that lagged behind",
-            next_step="make the log's copies synchronous; this member starts again from what the log has",
+            next_step="use synchronous replication for the log; this member now reloads its state from the log",
         )
         self._member.end_streams(HistoryLost())
 
@@ -153,8 +153,8 @@ class SharedExchange:
                 self._owner.log.info("order_reached")
             return
         text, now = str(error), self._member.timers.now
-        if now - self._said.get(text, -_QUIET_S) >= _QUIET_S:
-            self._said = {known: at for known, at in self._said.items() if now - at < _QUIET_S} | {text: now}
+        if now - self._logged_at.get(text, -_QUIET_S) >= _QUIET_S:
+            self._logged_at = {known: at for known, at in self._logged_at.items() if now - at < _QUIET_S} | {text: now}
             self._owner.log.warning("order_not_reached", reason=text)
             self._away = self._away or isinstance(error, AwayError)
             self._refused = self._refused or not isinstance(error, AwayError)
@@ -165,7 +165,7 @@ class SharedExchange:
             propose_nothing(self._member)
 
     def written(self) -> None:
-        """Reads go on while writes are refused, so only a write shows that this is over."""
+        """Reads continue while writes are refused, so only a write shows that this is over."""
         if self._refused:
             self._refused = False
             self._owner.log.info("order_accepts_writes")
@@ -176,4 +176,4 @@ def _departure(member: int) -> bytes:
 
 
 def _refuse(data: bytes) -> Message:
-    raise ValueError(f"a message of {len(data)} bytes that is no peer RPC")
+    raise ValueError(f"a message of {len(data)} bytes is not a valid peer RPC")

@@ -1,4 +1,4 @@
-"""Waits on the trio thread for the answers of a shared log, all sockets at once."""
+"""Waits on the trio thread for the responses of a shared log, on all its sockets."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from trimaran.hooks.order import PendingCall, View
 from trimaran.runtime.worker import Arrivals
 
 
-class LogAnswers:
-    """Implements calls.Answers. `run` is its task."""
+class SocketPoller:
+    """Implements calls.Poller. `run` is its task."""
 
     def __init__(self, arrivals: Arrivals) -> None:
         self._arrivals = arrivals

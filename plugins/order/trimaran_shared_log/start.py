@@ -32,7 +32,7 @@ from trimaran_shared_log.core import SharedJobs, SharedOrder
 from trimaran_shared_log.exchange import SharedExchange
 from trimaran_shared_log.initial_state import FirstState
 from trimaran_shared_log.replication import RemoteLog
-from trimaran_shared_log.responses import LogAnswers
+from trimaran_shared_log.responses import SocketPoller
 from trimaran_shared_log.snapshot import LoadedSnapshot, load_snapshot
 
 T = TypeVar("T")
@@ -59,8 +59,8 @@ class SharedLogEngine:
         """Waits until the log can be reached. Raises SharedLogError, PluginError."""
         config, plugin, stores, random = resources.config, resources.order, resources.stores, resources.random
         log = resources.host.log
-        answers = LogAnswers(stores.arrivals)
-        nursery.start_soon(answers.run)
+        poller = SocketPoller(stores.arrivals)
+        nursery.start_soon(poller.run)
         names = ("append", "read", "wait", "load")
         workers = [Worker(f"trimaran-{work}-{config.name}", stores.arrivals) for work in names]
         shared: SharedLog | None = None
@@ -72,7 +72,7 @@ class SharedLogEngine:
             loaded = await _reached(workers[3], partial(first_load, shared), log)
             await stores.state_worker.run(partial(install_snapshot, stores, loaded))
             own_id = random.getrandbits(63) | 1
-            order = SharedOrder(own_id, shared, SharedJobs(*workers), loaded, config.member(), random, answers=answers)
+            order = SharedOrder(own_id, shared, SharedJobs(*workers), loaded, config.member(), random, poller=poller)
             self._order = order
             yield await _member(resources, order)
         finally:
@@ -90,14 +90,14 @@ class SharedLogEngine:
 
 async def _reached(worker: Worker, job: Callable[[], T], log: Logger) -> T:
     """The job's result, once the log can be reached. Raises SharedLogError."""
-    said = ""
+    logged = ""
     while True:
         try:
             return await worker.run(job)
         except AwayError as error:
-            if str(error) != said:
-                said = str(error)
-                log.warning("order_not_reached", reason=said, next_step="it is tried again every second")
+            if str(error) != logged:
+                logged = str(error)
+                log.warning("order_not_reached", reason=logged, next_step="the member retries every second")
         await trio.sleep(_AGAIN_S)
 
 
@@ -105,7 +105,7 @@ async def _member(resources: Resources, order: SharedOrder) -> Member:
     log = resources.host.log
     machine = await load_machine(resources.stores, log)
     if reason := machine.version.objection(machine.version.current):
-        raise SharedLogError(f"the shared log is of a newer build: {reason}")
+        raise SharedLogError(f"the shared log was written by a newer build: {reason}")
     cluster = machine.members.cluster_id
     log.info("started_from_snapshot", cluster_id=f"{cluster:x}", member_id=f"{order.id:x}", index=order.end.index)
     return await start_member(resources, order, machine, RemoteLog())

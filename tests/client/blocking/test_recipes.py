@@ -327,7 +327,7 @@ def test_a_block_that_did_not_come_to_be_leaves_nothing(end: End, tmp_path: Path
         until(lambda: opened.client.get_prefix(opened.key("lock")).count == 1)
 
 
-def test_what_the_body_raises_comes_out_as_it_is(threads_end: BlockingEnd) -> None:
+def test_exception_from_the_body_propagates_unchanged(threads_end: BlockingEnd) -> None:
     client, name = threads_end.client, threads_end.key("lock")
     with pytest.raises(LookupError, match="mine") as raised, client.lock(name):
         raise LookupError("mine")

@@ -27,7 +27,7 @@ async def test_a_session_and_its_keys_live_as_long_as_its_block(end: End) -> Non
         assert session.lease_id not in await client.leases()
 
 
-async def test_what_the_body_raises_comes_out_as_it_is(end: End) -> None:
+async def test_exception_from_the_body_propagates_unchanged(end: End) -> None:
     async with clients(end, 1) as [client]:
         with pytest.raises(ZeroDivisionError):
             async with client.session() as session:

@@ -23,5 +23,5 @@ def all_methods(member: Member, port: StorePort) -> dict[str, Method]:
 
 
 def served_paths(table: Mapping[str, Method]) -> frozenset[str]:
-    """The paths that do more than answer UNIMPLEMENTED. The reported API level is computed from them."""
+    """The paths that do more than return UNIMPLEMENTED. The reported API level is computed from them."""
     return frozenset(path for path, method in table.items() if method.served)

@@ -40,12 +40,12 @@ from trimaran.api.messages import (
 from trimaran.member.auth_attempts import Attempts
 from trimaran.member.auth_sharing import TokenSharing
 from trimaran.member.services.base import (
-    answer,
     current,
     later,
     proposal,
     propose,
     reply_now,
+    respond_with,
     run_for,
     when_current,
     with_request,
@@ -59,7 +59,7 @@ if TYPE_CHECKING:
     from trimaran.state.machine import Outcome
 
 SERVICE = "/etcdserverpb.Auth/"
-#: Sign-ins in progress at once, including waiting ones; each holds a name and a password.
+#: Sign-ins in progress at a time, including waiting ones; each holds a name and a password.
 SIGN_INS_MAX = 1_000
 
 #: Requests that are proposed unchanged.
@@ -151,7 +151,7 @@ class AuthService:
                 raise kept
             decided.hashedPassword = b64encode(kept).decode()
         outcome: Outcome = yield proposal(member, kind, decided.SerializeToString(), who)
-        answer(member, call, outcome)
+        respond_with(member, call, outcome)
 
     # Reads.
 
@@ -255,7 +255,7 @@ class AuthService:
                 user=name if member.machine.auth.user(name) else "unknown",  # what is unknown may be a password
                 client=call.peer,
                 reason="many failed",
-                next_step="look there for a program with an old password",
+                next_step="check that client for a program with an outdated password",
             )
 
     def _kept(self, name: str) -> bytes | None:

@@ -1,4 +1,4 @@
-"""What all services share: decoding a request, handling it, and answering with header and body or with an error."""
+"""What all services share: decoding a request, handling it, and responding with header and body or with an error."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ COMPACTED_POLL_S: Final = 0.02
 
 
 class Encodable(Protocol):
-    """The part of an API message that a service needs in order to answer with it."""
+    """The part of an API message that a service needs in order to respond with it."""
 
     def SerializeToString(self) -> bytes: ...  # noqa: N802 - protobuf's name
 
@@ -42,7 +42,7 @@ def fail(call: Call, error: ApiError) -> None:
     call.fail(int(error.code), error.text)
 
 
-def answer(member: Member, call: Call, outcome: Outcome) -> None:
+def respond_with(member: Member, call: Call, outcome: Outcome) -> None:
     """End a unary call with the outcome of its proposal."""
     error = outcome.error
     if error is None:
@@ -156,7 +156,7 @@ class Open:
         self._call = call
         self._release: Callable[[], None] | None = release
         call.on_cancel = self.end
-        member.keep(self, needs_leader=streaming and wants_leader(call))
+        member.register(self, needs_leader=streaming and wants_leader(call))
 
     @property
     def ended(self) -> bool:
@@ -180,9 +180,9 @@ class Open:
             release()
 
     def forget(self) -> None:
-        """The call has ended by itself: unregister it without calling `release`."""
-        self._release = None  # its owner refers to this object: without a cycle, both are freed at once
-        self._member.let_go(self)
+        """The call has ended normally: unregister it without calling `release`."""
+        self._release = None  # its owner refers to this object: without a cycle, both are freed immediately
+        self._member.unregister(self)
 
 
 class EndedStream:
@@ -207,7 +207,9 @@ def require_leader(member: Member, call: Call) -> None:
 
 def propose(member: Member, call: Call, kind: Kind, body: bytes, added_bytes: int = 0) -> None:
     """Put a request in the log on behalf of the caller, and answer the call with its outcome."""
-    member.propose(kind, body, partial(answer, member, call), added_bytes=added_bytes, who=member.authorizer.who(call))
+    member.propose(
+        kind, body, partial(respond_with, member, call), added_bytes=added_bytes, who=member.authorizer.who(call)
+    )
 
 
 def when_current(member: Member, call: Call, handle: Callable[[], None]) -> None:
@@ -253,7 +255,7 @@ def compacted(member: Member, revision: int) -> Steps:
 
 
 def writable(call: Call) -> Wait:
-    """Wait for room in a call's send buffer, after `send` has returned False."""
+    """Wait for space in a call's send buffer, after `send` has returned False."""
 
     def wait(resume: Resume) -> None:
         call.on_writable = lambda: resume(None)
@@ -262,7 +264,7 @@ def writable(call: Call) -> Wait:
 
 
 def called_at_leader(member: Member, method: PeerMethod, body: bytes) -> Wait:
-    """Call the leader and wait for its answer: bytes, or an ApiError."""
+    """Call the leader and wait for its response: bytes, or an ApiError."""
     return lambda resume: member.peer_rpcs.call_leader(method, body, resume)
 
 
@@ -283,7 +285,7 @@ def ask_any_leader(member: Member, method: PeerMethod, body: bytes) -> Generator
 
 
 def serve_peers(member: Member, method: PeerMethod, steps: Callable[[bytes], Generator[Wait, Any, bytes]]) -> None:
-    """Register steps as the handler of a peer RPC. They return the answer's body, or raise ApiError."""
+    """Register steps as the handler of a peer RPC. They return the response's body, or raise ApiError."""
 
     def respond(body: bytes, done: Done) -> None:
         def guarded() -> Steps:

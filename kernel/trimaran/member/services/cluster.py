@@ -55,7 +55,7 @@ SERVICE = "/etcdserverpb.Cluster/"
 #: A peer counts as connected after this many seconds of connection; etcd's HealthInterval.
 HEALTH_S = 5.0
 
-#: The leader's answer to a change: the index up to which it had applied when the change took effect.
+#: The leader's response to a change: the index up to which it had applied when the change took effect.
 _APPLIED = Struct(">Q")
 
 _CONF_KINDS = {
@@ -80,7 +80,7 @@ def methods(member: Member) -> Mapping[str, Method]:
 
 
 class ClusterService:
-    """Answers have no revision, as in etcd: membership is not part of the key-value store."""
+    """Responses have no revision, as in etcd: membership is not part of the key-value store."""
 
     def __init__(self, member: Member) -> None:
         self._member = member
@@ -199,7 +199,7 @@ class Reconfiguration:
         member = self._member
         deadline = member.deadline()
         while True:
-            self._judge(change)
+            self._validate(change)
             proposed = self._propose(change)
             if proposed is not None:
                 outcome: Outcome = yield proposed
@@ -210,14 +210,14 @@ class Reconfiguration:
                 raise errors.Timeout
             yield later(member, member.config.heartbeat_s)
 
-    def _judge(self, change: MemberChange) -> None:
+    def _validate(self, change: MemberChange) -> None:
         member = self._member
         if member.stopped is not None:
             raise member.stopped
         if not member.is_leader:
             raise errors.LeaderChanged
         members = member.machine.members
-        error = members.judge(change)
+        error = members.check_change(change)
         if (
             error is None
             and change.kind is ChangeKind.PROMOTE
@@ -225,11 +225,11 @@ class Reconfiguration:
         ):
             error = errors.LearnerNotReady()
         if error is None and member.config.strict_reconfig_check:
-            error = members.judge_quorum(change) or self._judge_health(change)
+            error = members.check_quorum(change) or self._check_health(change)
         if error is not None:
             raise error
 
-    def _judge_health(self, change: MemberChange) -> ApiError | None:
+    def _check_health(self, change: MemberChange) -> ApiError | None:
         """An error if too few connected voters would remain for a quorum.
 
         A new leader needs HEALTH_S to count them, as in etcd.

@@ -21,13 +21,13 @@ from trimaran.api.transaction import parse_transaction
 from trimaran.api.wire import field_bytes
 from trimaran.member import learners
 from trimaran.member.services.base import (
-    answer,
     authorize_then,
     compacted,
     decode,
     fail,
     propose,
     require_leader,
+    respond_with,
     run_for,
     run_slices,
     when_current,
@@ -100,8 +100,8 @@ class KvService:
     def _write(self, call: Call, kind: Kind, data: bytes, request: Any, added_bytes: int = 0) -> None:
         member = self._member
         if member.authorizer.enabled:
-            go_on = partial(propose, member, call, kind, data, added_bytes)
-            authorize_then(member, call, partial(self._check, call, kind, request), go_on)
+            write = partial(propose, member, call, kind, data, added_bytes)
+            authorize_then(member, call, partial(self._check, call, kind, request), write)
         else:
             propose(member, call, kind, data, added_bytes)
 
@@ -155,7 +155,7 @@ class KvService:
             call.reply(member.header(member.store.revision) + body)
 
     def _is_long(self, request: RangeFields) -> bool:
-        """Whether the read may need more than one slice, judged by the number of keys. O(log n)."""
+        """Whether the read may need more than one slice, estimated from the number of keys. O(log n)."""
         if not request.range_end or request.count_only:
             return False
         limited = kv.is_default_order(request) and not kv.has_revision_filters(request) and request.revision <= 0
@@ -167,7 +167,7 @@ class KvService:
     def _reply_sliced(
         self, call: Call, who: Who, read: Callable[[], Generator[None, None, bytes]], *, long: bool
     ) -> None:
-        """Run a read in slices and answer. A short read runs at once, without waiting.
+        """Run a read in slices and answer. A short read runs immediately, without waiting.
 
         A long read runs one slice per turn. If LONG_READS_MAX are running already, it waits, holds only its request,
         and costs no time in the turn in which it arrives.
@@ -197,7 +197,7 @@ class KvService:
         run_for(member, call, rest())
 
     def range_stream(self, call: Call, request: RangeFields) -> None:
-        """The answer of a Range in parts. Requests that need sorting or filtering are refused, as in etcd 3.7."""
+        """The response of a Range in parts. Requests that need sorting or filtering are refused, as in etcd 3.7."""
         checks.check_range_stream(request)
         member = self._member
 
@@ -238,12 +238,12 @@ class KvService:
 
         def applied(outcome: Outcome) -> None:
             if outcome.error is not None or not request.physical:
-                answer(member, call, outcome)
+                respond_with(member, call, outcome)
             else:
                 run_for(member, call, finished(outcome))
 
         def finished(outcome: Outcome) -> Steps:
             yield from compacted(member, request.revision)
-            answer(member, call, outcome)
+            respond_with(member, call, outcome)
 
         member.propose(Kind.COMPACT, data, applied, who=member.authorizer.who(call))

@@ -132,10 +132,10 @@ class LeaseService:
 
 
 class KeepAliveStream:
-    """One LeaseKeepAlive call: one answer per request, in order. TTL 0 means that the lease does not exist.
+    """One LeaseKeepAlive call: one response per request, in order. TTL 0 means that the lease does not exist.
 
     If one renewal has to wait (for the log, or for a revocation in progress), those behind it wait too. They also wait
-    while the client does not read its answers.
+    while the client does not read its responses.
     """
 
     def __init__(self, member: Member, call: Call, primary: Primary) -> None:
@@ -154,9 +154,9 @@ class KeepAliveStream:
         try:
             lease_id = decode(parse_renewal, message)
             if not self._busy:
-                answer = self._answer_at_once(lease_id)
-                if answer is not None:
-                    if not self._call.send(answer):
+                response = self._immediate_response(lease_id)
+                if response is not None:
+                    if not self._call.send(response):
                         self._renewing = run(self._renew_all(full=True))
                     return
         except ApiError as error:
@@ -192,13 +192,13 @@ class KeepAliveStream:
             return
         full = False
         try:
-            answer = self._answer_at_once(self._asked[0], confirmed=True)
+            response = self._immediate_response(self._asked[0], confirmed=True)
         except ApiError as refused:
             self._open.fail(refused)
             return
-        if answer is not None:
+        if response is not None:
             self._take()
-            full = not self._call.send(answer)
+            full = not self._call.send(response)
         if full or self._asked:
             self._renewing = run(self._renew_all(full=full))
         elif self._half_closed:
@@ -230,24 +230,24 @@ class KeepAliveStream:
                 yield writable(call)
             while self._asked:
                 lease_id = self._take()
-                answer = self._answer_at_once(lease_id)
-                if answer is None:
+                response = self._immediate_response(lease_id)
+                if response is None:
                     header = member.header(member.store.revision)
                     body = yield from ask_any_leader(member, PeerMethod.LEASE_RENEW, _NUMBER.pack(lease_id))
-                    answer = header + _renewed(lease_id, *_NUMBER.unpack(body))
-                if not call.send(answer):
+                    response = header + _renewed(lease_id, *_NUMBER.unpack(body))
+                if not call.send(response):
                     yield writable(call)
         except ApiError as error:
             self._open.fail(error)
         if self._half_closed:
             self._open.finish()
 
-    def _answer_at_once(self, lease_id: int, *, confirmed: bool = False) -> bytes | None:
-        """The answer, or None if the renewal has to wait. Raises ApiError if the caller may not renew the lease."""
+    def _immediate_response(self, lease_id: int, *, confirmed: bool = False) -> bytes | None:
+        """The response, or None if the renewal has to wait. Raises ApiError if the caller may not renew the lease."""
         member = self._member
         if member.authorizer.enabled:
             self._check(lease_id)
-        # Make the header before renewing: the answer must not name a revision at which the lease was already gone.
+        # Make the header before renewing: the response must not name a revision at which the lease was already gone.
         header = member.header(member.store.revision)
         ttl = self._primary.renew_at_once(lease_id, confirmed)
         return None if ttl is None else header + _renewed(lease_id, ttl)
@@ -275,7 +275,7 @@ def _renewed(lease_id: int, ttl: int) -> bytes:
 
 
 class Primary:
-    """Answers that only the leader can give: the remaining time of leases."""
+    """Requests that only the leader can serve: the remaining time of leases."""
 
     def __init__(self, member: Member) -> None:
         self._member = member

@@ -33,15 +33,15 @@ from trimaran.api.messages import (
     StatusRequest,
     StatusResponse,
 )
-from trimaran.member.corruption import answer_hash, hash_answer, hash_kv
+from trimaran.member.corruption import hash_kv, hash_response, serve_hash
 from trimaran.member.peer_rpc import PeerMethod
 from trimaran.member.replication import MOVING_LEADER
 from trimaran.member.services.base import (
-    answer,
     compacted,
     later,
     propose,
     reply_now,
+    respond_with,
     run_for,
     serve_peers,
     when_current,
@@ -65,9 +65,9 @@ SERVICE = "/etcdserverpb.Maintenance/"
 _ID = re.compile(r"[0-9]{1,20}")
 #: Bytes of one SnapshotResponse; etcd's snapshotSendBufferSize.
 SNAPSHOT_CHUNK_BYTES = 32 * 1024
-#: Snapshots that may be open at once. Each is a file as large as the state, kept until its client has read it.
+#: Snapshots that may be open at a time. Each is a file as large as the state, kept until its client has read it.
 SNAPSHOTS_MAX = 4
-#: Defragmentations that may wait at once. Commits wait for each of them.
+#: Defragmentations that may wait concurrently. Commits wait for each of them.
 DEFRAGMENTS_MAX = 4
 #: Metadata of a Status call: the id (decimal) of the member whose status is wanted. An extension: etcd's clients dial
 #: each member themselves, but a web page can only reach the member that served it.
@@ -76,7 +76,7 @@ STATUS_OF = "trimaran-member"
 
 def methods(member: Member, port: StorePort) -> Mapping[str, Method]:
     service = MaintenanceService(member, port)
-    serve_peers(member, PeerMethod.HASH_KV, partial(answer_hash, member))
+    serve_peers(member, PeerMethod.HASH_KV, partial(serve_hash, member))
     member.peer_rpcs.serve(PeerMethod.STATUS, lambda _body, done: done(service.own_status()))
     handlers: dict[str, Callable[[Call, Any], None]] = {
         "Alarm": service.alarm,
@@ -122,19 +122,19 @@ class MaintenanceService:
         if asked.id not in member.linked_since:
             raise errors.TimeoutDueToConnectionLost  # the peer RPC would wait for the link
 
-        def answered(answer: bytes | errors.ApiError) -> None:
-            if isinstance(answer, errors.ApiError):
-                call.fail(int(answer.code), answer.text)
+        def responded(response: bytes | errors.ApiError) -> None:
+            if isinstance(response, errors.ApiError):
+                call.fail(int(response.code), response.text)
             else:
-                call.reply(answer)
+                call.reply(response)
 
-        member.peer_rpcs.call(asked.id, PeerMethod.STATUS, b"", answered)
+        member.peer_rpcs.call(asked.id, PeerMethod.STATUS, b"", responded)
 
     def own_status(self) -> bytes:
         """A complete StatusResponse."""
         member = self._member
         order = member.order
-        answer = StatusResponse(
+        response = StatusResponse(
             version=self._member.api_version,
             dbSize=member.stored_bytes,
             dbSizeInUse=min(member.used_bytes, member.stored_bytes),
@@ -146,15 +146,15 @@ class MaintenanceService:
             storageVersion=str(self._member.saved_version),
             dbSizeQuota=member.config.quota_bytes,
             downgradeInfo=_downgrade_info(member.machine.version.target),
-            errors=self._complaints(),
+            errors=self._errors(),
         )
-        return member.header(member.store.revision) + answer.SerializeToString()
+        return member.header(member.store.revision) + response.SerializeToString()
 
-    def _complaints(self) -> list[str]:
+    def _errors(self) -> list[str]:
         member = self._member
-        complaints = [] if member.has_leader else [errors.NoLeader().text]
+        problems = [] if member.has_leader else [errors.NoLeader().text]
         # Formatted like Go's message: etcdctl and dashboards show this text unchanged.
-        return complaints + [
+        return problems + [
             f"memberID:{member_id} alarm:{_alarm_name(alarm)}" for alarm, member_id in member.machine.alarms.active()
         ]
 
@@ -167,10 +167,10 @@ class MaintenanceService:
             if failure is None:
                 call.reply(DefragmentResponse().SerializeToString())
             else:
-                call.fail(int(errors.StatusCode.UNKNOWN), f"defragmentation failed, nothing has changed: {failure}")
+                call.fail(int(errors.StatusCode.UNKNOWN), f"defragmentation failed and changed nothing: {failure}")
 
         def steps() -> Steps:
-            # Operators often compact and then defragment at once, to free the space of the compacted revisions.
+            # Operators often compact and immediately defragment, to free the space of the compacted revisions.
             begun = False
             try:
                 yield from compacted(member, member.store.compact_revision)
@@ -200,7 +200,7 @@ class MaintenanceService:
 
         def steps() -> Steps:
             hashed = yield from hash_kv(member, request.revision)
-            call.reply(member.header(member.store.revision) + hash_answer(hashed))
+            call.reply(member.header(member.store.revision) + hash_response(hashed))
 
         run_for(member, call, steps())
 
@@ -324,7 +324,7 @@ class MaintenanceService:
         body = DowngradeResponse(version=member.machine.version.current.short).SerializeToString()
 
         def done(outcome: Outcome) -> None:
-            answer(member, call, outcome if outcome.error else Outcome(outcome.revision, body))
+            respond_with(member, call, outcome if outcome.error else Outcome(outcome.revision, body))
 
         member.propose(Kind.DOWNGRADE, encode_version(target), done, who=who)
 

@@ -1,9 +1,9 @@
 """Watch: many watches on one stream, each for a range of keys from a revision on.
 
-Owns the stream's part of a watch: ids, control answers, progress, fragments, and pausing while the client does not
+Owns the stream's part of a watch: ids, control responses, progress, fragments, and pausing while the client does not
 read. Which events a watcher gets, and in which order, is decided by the hub (mvcc/watch.py).
 
-Invariants: a watch is announced before its first event; after a progress answer at revision R no event at or below R
+Invariants: a watch is announced before its first event; after a progress response at revision R no event at or below R
 follows on the stream; a stream that is not read uses no memory beyond its send buffer.
 Source: etcd server/etcdserver/api/v3rpc/watch.go and server/storage/mvcc/watcher.go (behaviour).
 """
@@ -35,11 +35,11 @@ if TYPE_CHECKING:
 
 PATH: Final = "/etcdserverpb.Watch/Watch"
 
-#: Control answers that may wait for the client to read; beyond this limit the stream ends.
+#: Control responses that may wait for the client to read; beyond this limit the stream ends.
 CONTROLS_HELD_MAX = 10_000
 #: Bytes of a watch's bounds that count as one more watch.
 UNIT_BYTES: Final = 1024
-#: The watch id of answers that belong to no single watch.
+#: The watch id of responses that belong to no single watch.
 NO_WATCH: Final = -1
 _DUPLICATE_ID: Final = "mvcc: duplicate watch ID provided on the WatchStream"
 _EMPTY_RANGE: Final = "mvcc: watcher range is empty"
@@ -74,7 +74,7 @@ class ServedWatch:
         self._progress_asked = False
         self._next_id = 0
         self._held = False
-        # Control answers since the client stopped reading.
+        # Control responses since the client stopped reading.
         self._controls_held = 0
         self._open = Open(member, call, self._close)
         # The user of the last watch request, and the user's permissions then. If they stay the same, no watch has to
@@ -215,9 +215,9 @@ class ServedWatch:
             return error
         return None
 
-    def _end_forbidden(self, judge: Callable[[Watcher], ApiError | None]) -> None:
+    def _end_forbidden(self, check: Callable[[Watcher], ApiError | None]) -> None:
         for watch_id, watcher in list(self._watchers.items()):
-            error = judge(watcher)
+            error = check(watcher)
             if error is not None and not self._open.ended:
                 self._hub.remove(watcher)
                 self._forget(watch_id)
@@ -258,7 +258,7 @@ class ServedWatch:
     def _is_synced(self, watcher: Watcher, revision: int) -> bool:
         """Whether the watcher has all events up to `revision`.
 
-        One with a future start revision must get no answer before it.
+        One with a future start revision must get no response before it.
         """
         return self._hub.synced(watcher) and watcher.start_revision <= revision
 
@@ -278,7 +278,7 @@ class ServedWatch:
             self._hold()
 
     def _send_fragments(self, head: bytes, fields: bytes, limit: int) -> None:
-        """Send the events in several answers.
+        """Send the events in several responses.
 
         Each is below the limit unless a single event exceeds it; all but the last are marked.
         """
@@ -311,7 +311,7 @@ class ServedWatch:
     def _start_progress_timer(self) -> None:
         if self._progress_timer is None:
             interval = self._member.config.progress_notify_s
-            # Up to a tenth more, so that streams opened together do not all send at once; etcd's jitter.
+            # Up to a tenth more, so that streams opened together do not all send together; etcd's jitter.
             jitter = interval / 10 * self._member.random.randrange(1_000) / 1_000
             self._progress_timer = self._member.timers.call_after(interval + jitter, self._progress_due)
 

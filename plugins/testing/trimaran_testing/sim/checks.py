@@ -12,7 +12,7 @@ from trimaran_testing.sim.timeline import Timeline
 from trimaran_testing.sim.verdict import Verdict
 
 
-def judge(
+def check_history(
     history: History,
     *,
     drift: float = leases.DRIFT,

@@ -1,7 +1,7 @@
 """The clients of a run: their requests, and the record of the responses.
 
 A role is a generator that yields requests and receives the responses. `Client` sends them to a member, one at a time,
-and uses another member if its own does not answer, as client libraries do. Requests that certainly had no effect are
+and uses another member if its own does not respond, as client libraries do. Requests that certainly had no effect are
 repeated at another member. If the result is unknown, the client continues with its next request. All values are unique,
 so that a checker can tell which write a read returns.
 """
@@ -119,15 +119,15 @@ class SimulatedClient:
     def _answered(self, operation: int, request: Request, message: bytes) -> None:
         if not self._is_open(operation):
             return
-        answer = rpc.decode(request, message)
+        response = rpc.decode(request, message)
         self._open = False
         if isinstance(request, KeepAlive) and self._call is not None:
             self._call.abandon()
         world = self.world
-        world.recorder.ok(operation, world.loop.now_us, answer.revision, answer.result)
+        world.recorder.ok(operation, world.loop.now_us, response.revision, response.result)
         if world.tracing:
-            world.trace("answers", None, f"client {self.number}: {rpc.brief(request)} -> {rpc.brief(answer)}")
-        self._go_on(answer.result)
+            world.trace("answers", None, f"client {self.number}: {rpc.brief(request)} -> {rpc.brief(response)}")
+        self._resume(response.result)
 
     def _ended(self, operation: int, error: ApiError) -> None:
         if not self._is_open(operation):
@@ -140,7 +140,7 @@ class SimulatedClient:
         if not error.retry_safe:
             self._home = None
         world.trace("fails", None, f"client {self.number}: {error!r}")
-        self._go_on(None)
+        self._resume(None)
 
     def _give_up(self, operation: int) -> None:
         if not self._is_open(operation):
@@ -152,17 +152,17 @@ class SimulatedClient:
         if self._call is not None:
             self._call.abandon()
         self._home = None
-        self._go_on(None)
+        self._resume(None)
 
     def _timed_out(self, operation: int) -> None:
         world = self.world
         if world.calm_since_us is not None and self._asked_us > world.calm_since_us + GRACE_US:
             waited_s = (world.loop.now_us - self._asked_us) / SECOND_US
             raise Violation(
-                "liveness", f"operation {operation} got no answer in {waited_s:g} s of calm from {self._home}"
+                "liveness", f"operation {operation} got no response from {self._home} in {waited_s:g} s without faults"
             )
 
-    def _go_on(self, result: Result) -> None:
+    def _resume(self, result: Result) -> None:
         self.world.loop.after(self.rest_us(), self._next, result)
 
 
@@ -223,7 +223,7 @@ def _leases(client: SimulatedClient) -> Script:
     """A lease, keys with it, renewals for some time, and then a revocation or nothing."""
     random = client.random
     for n in range(1, 1_000_000):
-        # The client chooses the ID, so it knows the lease even if the answer is lost.
+        # The client chooses the ID, so it knows the lease even if the response is lost.
         granted = yield Grant(random.randint(2, 6), client.number * 1_000_000 + n + 1)
         if not isinstance(granted, LeaseGrant):
             yield client.rest_us()
@@ -345,22 +345,22 @@ class WatchingClient:
             return
         world = self.world
         recorder, now_us = world.recorder, world.loop.now_us
-        answer: Any = pb.WatchResponse.FromString(message)
-        revision = answer.header.revision
-        if answer.created:
+        response: Any = pb.WatchResponse.FromString(message)
+        revision = response.header.revision
+        if response.created:
             recorder.created(watch, now_us, revision)
             if not self._next_revision:
                 self._next_revision = revision + 1
             if self.random.random() < 0.2:
                 world.loop.after(self.random.randint(1, 4_000_000), self._ask_progress, watch)
-        elif answer.canceled:
-            if answer.compact_revision:
-                recorder.compacted(watch, now_us, answer.compact_revision)
-                self._next_revision = max(self._next_revision, answer.compact_revision)
-            self._ended(watch, answer.cancel_reason)
-        elif answer.events:
-            recorder.events(watch, now_us, revision, wire.watch_batch(answer).events, fragment=answer.fragment)
-            self._next_revision = answer.events[-1].kv.mod_revision + 1
+        elif response.canceled:
+            if response.compact_revision:
+                recorder.compacted(watch, now_us, response.compact_revision)
+                self._next_revision = max(self._next_revision, response.compact_revision)
+            self._ended(watch, response.cancel_reason)
+        elif response.events:
+            recorder.events(watch, now_us, revision, wire.watch_batch(response).events, fragment=response.fragment)
+            self._next_revision = response.events[-1].kv.mod_revision + 1
         else:
             recorder.progress(watch, now_us, revision)
             self._next_revision = max(self._next_revision, revision + 1)
@@ -402,8 +402,8 @@ class Administrator:
         def answered(message: bytes) -> None:
             nonlocal ended
             ended = True
-            answer = rpc.decode(request, message)
-            world.recorder.ok(operation, world.loop.now_us, answer.revision, answer.result)
+            response = rpc.decode(request, message)
+            world.recorder.ok(operation, world.loop.now_us, response.revision, response.result)
 
         def failed(error: ApiError) -> None:
             if not ended:

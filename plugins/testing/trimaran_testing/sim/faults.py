@@ -136,7 +136,7 @@ class Faults:
 
     def _mend(self, sender: int, to: int, epoch: int) -> None:
         if self._world.heals == epoch:
-            self._world.network.mend(sender, to)
+            self._world.network.repair(sender, to)
 
     def _isolate(self, fault: Fault) -> None:
         host = self._host(fault)
@@ -161,7 +161,7 @@ class Faults:
         world = self._world
         if world.heals != epoch:
             return
-        change = world.network.cut if cut else world.network.mend
+        change = world.network.cut if cut else world.network.repair
         change(one.id, other.id)
         change(other.id, one.id)
         if world.loop.now_us < fault.until_us or cut:

@@ -29,7 +29,7 @@ def narrowed(history: History, stored: Iterable[Revision]) -> History:
     state: dict[bytes, KeyValue] = {}
     for revision, changed in _changes_by_revision(stored):
         if revision not in answered:
-            causes = (each for each in unknown if model.answer(state, each.request, revision).changes == changed)
+            causes = (each for each in unknown if model.execute(state, each.request, revision).changes == changed)
             if (cause := next(causes, None)) is not None:
                 unknown.remove(cause)
                 operations[cause.id] = replace(cause, revision=revision)

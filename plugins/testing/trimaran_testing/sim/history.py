@@ -197,7 +197,7 @@ class Recorder:
 
     def _end(self, operation: int, at_us: int, **what: Any) -> None:
         before = self._operations[operation]
-        assert before.returned is None, f"it has ended already: {before}"
+        assert before.returned is None, f"it has already ended: {before}"
         self._operations[operation] = replace(before, returned=self.moment(at_us), **what)
 
     def watch(self, client: int, member: int, request: WatchFrom, at_us: int, resumes: int | None = None) -> int:

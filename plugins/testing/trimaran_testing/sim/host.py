@@ -49,8 +49,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: A turn is repeated at once if more work was requested. Above this number, the member never becomes idle, which is an
-#: error.
+#: A turn is repeated immediately if more work was requested. Above this number, the member never becomes idle, which is
+#: an error.
 _TURNS_MAX: Final = 1_000
 #: Long work continues in its own turn, after this time.
 _BACKGROUND_US: Final = 300
@@ -177,13 +177,13 @@ class Host:
 
     def start(self) -> None:
         """Start from the data on the disk. Raises the errors of a start; each of them is a violation."""
-        assert not self.alive, f"{self} runs already"
+        assert not self.alive, f"{self} is already running"
         self.life += 1
         self.alive, self.paused = True, False
         self._stores = stores = self._open()
         self.member = self._load(stores)
         stores.state.sync()
-        self._surround()
+        self._assemble()
         self._publication.propose()
         self._schedule_tick()
         self.enter(self.life, self.wake)
@@ -230,7 +230,7 @@ class Host:
         else:
             machine.members.cluster_id = cluster
 
-    def _surround(self) -> None:
+    def _assemble(self) -> None:
         member, observer = self.member, self.world.observer
         self._persistence = Persistence(member, self._stores, self)
         self._more = Signal()
@@ -258,7 +258,7 @@ class Host:
 
     def crash(self) -> None:
         """The process dies: connections of its clients are lost, and data that was not durable may be lost."""
-        assert self.alive, f"{self} does not run"
+        assert self.alive, f"{self} is not running"
         self.alive = False
         self.life += 1
         self._deferred.clear()
@@ -322,7 +322,7 @@ class Host:
             if self.failed:
                 return
         else:
-            raise AssertionError(f"{self} has turned {_TURNS_MAX} times and has no rest")
+            raise AssertionError(f"{self} is still busy after {_TURNS_MAX} turns")
         if self._more.take():
             self.world.loop.after(_BACKGROUND_US, self.enter, self.life, self.wake)
 
@@ -373,7 +373,7 @@ class Host:
         """Does nothing, because the network has links between all members."""
 
     def not_understood(self, reason: str) -> None:
-        raise Violation("no member fails by itself", f"{self}: {reason}")
+        raise Violation("no unexpected failure", f"{self}: {reason}")
 
     def removed(self, why: str) -> None:
         """Stop, but first finish and send running work."""
@@ -383,9 +383,9 @@ class Host:
             self.member.timers.call_after(_REMOVED_S, self._leave)
 
     def data_lost(self, why: str) -> None:
-        """Stop at once, and permanently."""
+        """Stop immediately, and permanently."""
         if self.lost_log is None:
-            raise Violation("no member fails by itself", f"{self} has all its data, but stops: {why}")
+            raise Violation("no unexpected failure", f"{self} has all its data, but stops: {why}")
         self.world.trace("has lost its data", self, why)
         self.world.leave(self, self.life)
 
@@ -401,8 +401,8 @@ class Host:
                 self._store_work.peer_snapshot(partial(self._snapshot_taken, self.consensus.announcement(message)))
             else:
                 batches.setdefault(message.to, []).append(message)
-        for letter in member.take_rpcs():
-            batches.setdefault(letter.to, []).append(letter)
+        for rpc in member.take_rpcs():
+            batches.setdefault(rpc.to, []).append(rpc)
         for to, batch in batches.items():
             guard.passing("send")
             network.send(self, to, batch)
@@ -462,7 +462,7 @@ class Host:
     def log_written(self, took_s: float, entries: int, at: float) -> None:
         """Does nothing: the duration of a write does not matter here."""
 
-    def log_cut(self, index: int) -> None:
+    def log_truncated(self, index: int) -> None:
         self.world.trace("log cut", self, index)
 
     def installed(self, index: int) -> None:

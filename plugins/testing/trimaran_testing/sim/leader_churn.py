@@ -97,8 +97,8 @@ class LeaderChurn:
             return
         for other in self._world.present:
             if other is not victim:
-                self._world.network.mend(victim.id, other.id)
-                self._world.network.mend(other.id, victim.id)
+                self._world.network.repair(victim.id, other.id)
+                self._world.network.repair(other.id, victim.id)
 
     def _end(self) -> None:
         self._world.observer.crowned.remove(self._crowned)

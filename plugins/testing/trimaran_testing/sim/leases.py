@@ -84,7 +84,7 @@ def _check_renewals(lease: _Lease, verdict: Verdict) -> None:
 
 
 def _check_ended(lease: _Lease, reads: Iterable[Operation], timeline: Timeline, drift: float, verdict: Verdict) -> None:
-    """Without faults it ends in time, and its keys with it; after a revocation, they are deleted at once."""
+    """Without faults it ends in time, and its keys with it; after a revocation, they are deleted immediately."""
     revoked = min(
         (each.returned for each in lease.revoked if each.outcome is CallOutcome.OK and each.returned), default=None
     )

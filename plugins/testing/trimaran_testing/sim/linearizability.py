@@ -41,8 +41,8 @@ STEPS_MAX = 300_000
 _UNTOLD: Final = 1 << 62
 #: The client of operations that no client requested.
 NOBODY: Final = -1
-#: Judged in addition to transactions.
-_JUDGED: Final = (Get, Put, Delete, Revoke)
+#: Checked in addition to transactions.
+_CHECKED: Final = (Get, Put, Delete, Revoke)
 #: A comparison that is always false, because the key cannot exist.
 _NEVER_HOLDS: Final = (Compare(b"", None, Target.VALUE, Relation.EQUAL, b""),)
 
@@ -71,10 +71,10 @@ class Part(NamedTuple):
 
 
 def parts(history: History) -> Iterator[Part]:
-    judged = [*filter(_is_judged, history.operations)]
+    checked = [*filter(_is_checked, history.operations)]
     leased: dict[int, set[bytes]] = defaultdict(set)
     keys: set[bytes] = set()
-    for operation in judged:
+    for operation in checked:
         for op in ops_of(operation.request):
             span = keys_of(op)
             if span.is_point:
@@ -84,13 +84,13 @@ def parts(history: History) -> Iterator[Part]:
         if isinstance(operation.request, Txn):
             keys.update(encode_key(compare.key) for compare in operation.request.compare)
     everything = sorted(keys)
-    judged += _ends(judged, leased)
+    checked += _ends(checked, leased)
     groups = _Groups(everything)
-    touched = {operation.id: _touched(operation, everything, leased) for operation in judged}
+    touched = {operation.id: _touched(operation, everything, leased) for operation in checked}
     for each in touched.values():
         groups.join(each)
     members: dict[bytes, list[Operation]] = defaultdict(list)
-    for operation in judged:
+    for operation in checked:
         if touched[operation.id]:
             members[groups.head(touched[operation.id][0])].append(operation)
     by_head: dict[bytes, list[bytes]] = defaultdict(list)
@@ -101,7 +101,7 @@ def parts(history: History) -> Iterator[Part]:
         yield Part(by_head[head], group, [touched[each.id] for each in group])
 
 
-def _is_judged(operation: Operation) -> bool:
+def _is_checked(operation: Operation) -> bool:
     """Unanswered reads and refused operations are left out, because they prove nothing."""
     if operation.outcome is CallOutcome.FAILED:
         return False
@@ -129,13 +129,13 @@ def _touched(operation: Operation, everything: Sequence[bytes], leased: Mapping[
     return found
 
 
-def _ends(judged: Sequence[Operation], leased: Mapping[int, set[bytes]]) -> list[Operation]:
-    """A lease may end by itself when it has keys: an operation that no client requested, and without a response.
+def _ends(checked: Sequence[Operation], leased: Mapping[int, set[bytes]]) -> list[Operation]:
+    """A lease may expire when it has keys: an operation that no client requested, and without a response.
 
     Once for each put, because an id that is granted again may end again.
     """
     found: list[Operation] = []
-    for operation in judged:
+    for operation in checked:
         for op in ops_of(operation.request):
             if isinstance(op, Put) and op.lease in leased:
                 found.append(
@@ -363,7 +363,7 @@ class _Search:
         node, operation = self._node, self.operations[at]
         revision = self._revision(operation)
         for request in _readings(node.state, operation):
-            answered = model.answer(node.state, request, revision)
+            answered = model.execute(node.state, request, revision)
             if operation.outcome is CallOutcome.OK and not _agree(answered.result, operation.result, self._revisions):
                 continue
             if not self._fits(operation, bool(answered.changes)):
@@ -425,7 +425,7 @@ def _readings(state: model.State, operation: Operation) -> Iterator[Get | Put | 
     """
     request = operation.request
     if not isinstance(request, Txn):
-        assert isinstance(request, _JUDGED)
+        assert isinstance(request, _CHECKED)
         yield request
         return
     clear = [compare for compare in request.compare if not _is_hazy(state, compare)]

@@ -1,7 +1,7 @@
 """A minimal model of the store: the response to a request in a given state, and the changes.
 
 Pure, and written only from the API's description. It shares no code with mvcc or state, so that it does not repeat
-their bugs; it uses only the client's types. A state is a plain dict from key to KeyValue; `answer` never changes it.
+their bugs; it uses only the client's types. A state is a plain dict from key to KeyValue; `execute` never changes it.
 Source: etcd api/etcdserverpb/rpc.proto, Documentation/learning/api.md (KV, revisions, versions).
 """
 
@@ -38,7 +38,7 @@ _RELATIONS: Final[Mapping[Relation, Callable[[Any, Any], bool]]] = {
 _ABSENT: Final = KeyValue(b"")
 
 
-class ModelAnswer:
+class ModelResult:
     __slots__ = ("changes", "result")
 
     def __init__(self, result: Result, changes: Changes) -> None:
@@ -46,7 +46,7 @@ class ModelAnswer:
         self.changes = changes
 
 
-def answer(state: State, request: Request, revision: int) -> ModelAnswer:
+def execute(state: State, request: Request, revision: int) -> ModelResult:
     """The result of `request` as the transaction with this revision if it changes anything, or else as a read."""
     changes: dict[bytes, KeyValue | None] = {}
     result: Result = None
@@ -54,7 +54,7 @@ def answer(state: State, request: Request, revision: int) -> ModelAnswer:
         changes.update(ended(state, request.id))
     elif isinstance(request, (Get, Put, Delete, Txn)):
         result = _op(state, request, revision, changes)
-    return ModelAnswer(result, changes)
+    return ModelResult(result, changes)
 
 
 def ended(state: State, lease: int) -> dict[bytes, None]:

@@ -57,7 +57,7 @@ class Network:
         self._was_cut_us[sender, to] = self._world.loop.now_us
         self._notice(sender, to, _SILENCE_US)
 
-    def mend(self, sender: int, to: int) -> None:
+    def repair(self, sender: int, to: int) -> None:
         self._cut[sender, to] = max(0, self._cut.get((sender, to), 0) - 1)
         self._notice(sender, to, _CONNECT_US)
 

@@ -33,15 +33,15 @@ def check(history: History) -> Verdict:
         if not who:
             verdict.add(INVARIANT, f"{key!r} held {value!r} at revision {min(revisions)}: no client wrote it")
         elif len(who) == 1:
-            _judge(key, value, who[0], revisions, verdict)
+            _check_value(key, value, who[0], revisions, verdict)
     return verdict
 
 
-def _judge(key: bytes, value: bytes, writer: Operation, revisions: set[int], verdict: Verdict) -> None:
+def _check_value(key: bytes, value: bytes, writer: Operation, revisions: set[int], verdict: Verdict) -> None:
     if writer.outcome is CallOutcome.FAILED:
         verdict.add(
             INVARIANT,
-            f"{key!r} held {value!r} at revision {min(revisions)}: its write had failed, and was safe to try again",
+            f"{key!r} held {value!r} at revision {min(revisions)}: its write had failed, and was safe to retry",
             writer,
         )
     elif len(revisions) > 1:

@@ -142,7 +142,7 @@ class Kept:
                 kept = replace(kept, until_us=int(value))
             else:
                 raise ValueError(
-                    f"{part!r} is not one of faults=, clients=, until=: pass --replay as a failed run has printed it"
+                    f"{part!r} is not one of faults=, clients=, until=: pass --replay exactly as a failed run printed it"
                 )
         return kept
 

@@ -55,7 +55,7 @@ Request = Get | Put | Delete | Txn | Compact | Grant | Revoke | KeepAlive | Time
 Result = OpResult | LeaseGrant | LeaseInfo | None
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     revision: int
     result: Result
 
@@ -86,8 +86,8 @@ def brief(value: object) -> str:
         defaults = {name: value._field_defaults.get(name) for name in value._fields}  # type: ignore[attr-defined]
     else:
         return str(value) if isinstance(value, Enum) else repr(value)
-    held = [(name, getattr(value, name)) for name in defaults]
-    shown = [f"{name}={brief(each)}" for name, each in held if each is not None and each != defaults[name]]
+    values = [(name, getattr(value, name)) for name in defaults]
+    shown = [f"{name}={brief(each)}" for name, each in values if each is not None and each != defaults[name]]
     return f"{type(value).__name__}({', '.join(shown)})"
 
 
@@ -97,18 +97,18 @@ def brief(value: object) -> str:
 class _Rpc(NamedTuple):
     path: str
     request: Callable[[Any], Any]
-    answer: Any
+    response: Any
     result: Callable[[Any], Result]
 
 
-def _lease(answer: Any) -> LeaseGrant:
-    return LeaseGrant(answer.ID, answer.TTL)
+def _lease(response: Any) -> LeaseGrant:
+    return LeaseGrant(response.ID, response.TTL)
 
 
-def _txn(answer: Any) -> TxnResult:
-    for each in answer.responses:  # some have their own headers
+def _txn(response: Any) -> TxnResult:
+    for each in response.responses:  # some have their own headers
         getattr(each, each.WhichOneof("response")).ClearField("header")
-    return wire.txn_result(answer)
+    return wire.txn_result(response)
 
 
 def _nothing(_answer: Any) -> None:
@@ -158,10 +158,10 @@ def encode(request: Request) -> bytes:
     return bytes(_RPCS[type(request)].request(request).SerializeToString())
 
 
-def decode(request: Request, data: bytes) -> Answer:
+def decode(request: Request, data: bytes) -> Response:
     """Decode the response to `request`."""
     rpc = _RPCS[type(request)]
-    answer = rpc.answer.FromString(data)
-    revision = answer.header.revision
-    answer.ClearField("header")
-    return Answer(revision, rpc.result(answer))
+    response = rpc.response.FromString(data)
+    revision = response.header.revision
+    response.ClearField("header")
+    return Response(revision, rpc.result(response))

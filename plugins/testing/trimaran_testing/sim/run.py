@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 
 from trimaran.order import Entry
 from trimaran_testing.sim import leases
-from trimaran_testing.sim.checks import judge
+from trimaran_testing.sim.checks import check_history
 from trimaran_testing.sim.history import History
 from trimaran_testing.sim.loop import SECOND_US
 from trimaran_testing.sim.plan import Kept, RunPlan, RunSettings, make_plan
@@ -77,7 +77,9 @@ def run(
     verdict = Verdict()
     if violation is None:
         drift = 2 * plan.weather.drift_ppm / 1_000_000
-        verdict = judge(history, drift=max(drift, leases.DRIFT), steps_max=_STEPS_MAX, stored=world.observer.stored)
+        verdict = check_history(
+            history, drift=max(drift, leases.DRIFT), steps_max=_STEPS_MAX, stored=world.observer.stored
+        )
     if verdict.violations:
         violation = verdict.violations[0]
     return RunReport(

@@ -54,7 +54,7 @@ class SharedHost(Host):
             config,
             random,
             SnapshotPace(random.choice((300, 3_000, 30_000)), 0.0),
-            crowd=random.choice((1, 2, 16)),
+            gather_threshold=random.choice((1, 2, 16)),
         )
         return Member(config, order, machine, random=random, now=self.now(), host=self, replication=RemoteLog())
 
@@ -88,7 +88,7 @@ class SharedHost(Host):
         self._publication.again()
 
     def order_failed(self, error: Exception) -> None:
-        raise Violation("no member fails by itself", f"{self}: {error!r}") from error
+        raise Violation("no unexpected failure", f"{self}: {error!r}") from error
 
     # What the turns and persistence need.
 

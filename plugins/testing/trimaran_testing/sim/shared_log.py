@@ -1,7 +1,7 @@
 """A shared log in memory, for all members of a run, and the connections of each to it.
 
 `MemoryLog` fulfils the contract of hooks/order.py, with a clock that is passed in. `LogCalls` puts time and faults
-between: a call that is lost on the way has no effect, or a late one; the answer of another one is lost. `LogServer`
+between: a call that is lost on the way has no effect, or a late one; the response of another one is lost. `LogServer`
 has the faults of the log itself.
 """
 
@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 #: Members that were seen within this time are alive, in seconds.
 _ALIVE_S: Final = 3.0
-#: Batches in one answer; few, so that members often need several.
+#: Batches in one response; few, so that members often need several.
 _BATCHES_MAX: Final = 20
 #: The time until a broken connection is noticed: it is reset, or silent.
 _BROKEN_US: Final = (500, 2_500_000)
@@ -42,7 +42,7 @@ class MemoryLog:
         self._batches: list[Batch] = []
         self._term = self._leader = self._trimmed = 0
         self._seen: dict[int, float] = {}
-        self._letters: dict[int, list[bytes]] = {}
+        self._messages: dict[int, list[bytes]] = {}
         self._snapshot: tuple[Position, list[bytes]] | None = None
 
     @property
@@ -72,11 +72,11 @@ class MemoryLog:
         self._seen.pop(member, None)
 
     def post(self, letters: Sequence[tuple[int, bytes]]) -> None:
-        for member, letter in letters:
-            self._letters.setdefault(member, []).append(letter)
+        for member, message in letters:
+            self._messages.setdefault(member, []).append(message)
 
     def wait(self, member: int, timeout_s: float) -> Sequence[bytes]:  # noqa: ARG002 - `LogCalls` waits
-        return self._letters.pop(member, ())
+        return self._messages.pop(member, ())
 
     def load(self, write: Callable[[bytes], object]) -> Position | None:
         if self._snapshot is None:
@@ -110,7 +110,7 @@ class MemoryLog:
 
     def lose_unsynced(self, *, attendance: bool) -> None:
         """After a crash: messages are not durable, nor is the record of who is alive."""
-        self._letters.clear()
+        self._messages.clear()
         if attendance:
             self._seen.clear()
 
@@ -204,7 +204,7 @@ class LogCalls:
             world.loop.after(self._delay_us(), host.enter, self._life, self._finish, result)
 
     def _lost(self, *, outgoing: bool) -> bool:
-        """Whether the member is cut off, as it is from most others, or a connection breaks by itself."""
+        """Whether the member is cut off, as it is from most others, or a connection breaks at random."""
         host, world = self._host, self._host.world
         others = [other.id for other in world.present if other is not host]
         is_cut = world.network.is_cut

@@ -214,7 +214,7 @@ class Timeline:
         hazy = [key for key in self._hazy if _touches(operation, key)]
         if hazy:
             return self._check_hazy(operation, state, revision)
-        answered = model.answer(state, request, revision)
+        answered = model.execute(state, request, revision)
         if answered.result != operation.result:
             self.verdict.add(
                 SERIALIZABILITY,
@@ -232,7 +232,7 @@ class Timeline:
             branch = request.success if result.succeeded else request.failure
             request = replace(request, compare=(), success=branch)
         # The values it read from hazy keys are unknown, and so are the versions of the keys it wrote.
-        return model.answer(state, request, revision).changes if writes(operation.request) else {}
+        return model.execute(state, request, revision).changes if writes(operation.request) else {}
 
     def _adopt(self, request: Get, result: RangePage) -> None:
         """A read shows the state of hazy keys. A read of an old revision does not show the newest state."""
@@ -280,7 +280,7 @@ class Timeline:
             if limit is None or operation.invoked < limit:
                 request = operation.request
                 assert isinstance(request, Put | Delete | Txn)
-                changed = model.answer(self._state, request, revision).changes
+                changed = model.execute(self._state, request, revision).changes
                 if changed:
                     yield changed
         for lease in sorted({kv.lease for kv in self._state.values() if kv.lease}):

@@ -172,7 +172,7 @@ def _missing(watch: WatchRecord, timeline: Timeline, upto: int, messages: int | 
     for revision in range(max(first, 2), min(upto, timeline.last) + 1):
         for key, event in timeline.events.get(revision, {}).items():
             if _wanted(watch, event) and (revision, key) not in had:
-                yield f"{_line(event)} did not come, though it had come to revision {upto}"
+                yield f"{_line(event)} is missing, although the watch had reached revision {upto}"
 
 
 def _batches(watch: WatchRecord, messages: int | None = None) -> list[Batch]:

@@ -139,7 +139,7 @@ class World:
             raise
         except Exception as error:
             where = "".join(traceback.format_tb(error.__traceback__)[-6:])
-            raise Violation("no member fails by itself", f"{type(error).__name__}: {error}\n{where}") from error
+            raise Violation("no unexpected failure", f"{type(error).__name__}: {error}\n{where}") from error
 
     def _final(self) -> None:
         hosts = [host for host in self.present if host.alive]
@@ -147,16 +147,16 @@ class World:
         for host in hosts:
             if host.seen_applied != index:
                 raise Violation(
-                    "liveness", f"{host} has applied {host.seen_applied} of {index} entries after a long rest"
+                    "liveness", f"{host} has applied {host.seen_applied} of {index} entries after a long idle period"
                 )
         self.observer.final(hosts)
         if any(
             host.reads_waiting for host in hosts
-        ):  # members sometimes read by themselves, and such a read may have just started
+        ):  # members make reads of their own, and such a read may have just started
             self.loop.run(self.loop.now_us + SECOND_US)
         for host in hosts:
             if host.reads_waiting:
-                raise Violation("liveness", f"{host.reads_waiting} reads still wait at {host} after a long rest")
+                raise Violation("liveness", f"{host.reads_waiting} reads still wait at {host} after a long idle period")
 
     # Phases.
 
@@ -253,7 +253,7 @@ class World:
         """Start members that were added to the cluster, and stop those that were removed before they had joined."""
         self.loop.after(_OPERATOR_US, self._operate)
         if self.is_shared:
-            return  # members come and go by themselves
+            return  # members join and leave automatically
         # Without a leader, these may be the missing members. Then the member that has applied the most is used.
         alive = [host for host in self.present if host.alive]
         asked = self.leader() or max(alive, key=lambda host: host.member.machine.applied_index, default=None)
