@@ -1,6 +1,6 @@
 """Builds trimaran: hatchling's backend, with the hot modules compiled by mypyc where a C compiler is there.
 
-A wheel (`pip install .`, a git URL, the sdist) then holds each compiled module beside its source; Python imports the compiled
+A wheel (`pip install .`, a git URL, the sdist) then holds each compiled module next to its source; Python imports the compiled
 one. Where there is no compiler, or compiling fails, the wheel is pure Python. `trimaran/build.txt` in the wheel says which it
 is, and why; `trimaran --version` shows it. An editable install and the sdist are always pure Python. The environment variable
 TRIMARAN_COMPILE chooses: see `Wanted`.
@@ -45,7 +45,7 @@ RECORD = "trimaran/build.txt"
 COMPILING_NEEDS = ["mypy[mypyc]>=1.14", "setuptools>=77", "types-protobuf", "pybind11>=2.13"]
 
 #: The server's modules that run for every request, by the file's path in the wheel; `*` is every module there.
-#: docs/performance.md has the figures.
+#: docs/performance.md has the measurements.
 HOT = (
     "trimaran/api/keyrange.py",
     "trimaran/api/wire.py",
@@ -159,10 +159,10 @@ _C_FLAGS = ["-Wno-all", "-w"]
 _MYPY_BYTES = 700 << 20
 _C_COMPILER_BYTES = 200 << 20
 _ADVICE = (
-    "Mend that (Debian has a C compiler in gcc) and install again with pip's --force-reinstall --no-cache-dir: the compiled "
+    "Fix the error (Debian has a C compiler in gcc) and install again with pip's --force-reinstall --no-cache-dir: the compiled "
     "build is several times as fast"
 )
-#: Where a container's limit is told, by either version of control groups.
+#: Where a container's limit is stored, by either version of control groups.
 _CGROUP_LIMITS = (Path("/sys/fs/cgroup/memory.max"), Path("/sys/fs/cgroup/memory/memory.limit_in_bytes"))
 
 
@@ -190,7 +190,7 @@ class CompilingError(Exception):
 def wanted() -> Wanted:
     word = os.environ.get(VARIABLE, "").strip().lower()
     if word not in _WORDS:
-        raise SystemExit(f"{VARIABLE}={word!r} is none of 0, 1, all and auto")
+        raise SystemExit(f"{VARIABLE}={word!r} is invalid: use 0, 1, all or auto")
     return _WORDS[word]
 
 
@@ -277,7 +277,7 @@ def _compile_here(modules: list[str]) -> None:
 def _precompile_headers(extensions: list[Any]) -> None:
     """Have the C compiler read the headers that all files share once, and not a hundred times: a fifth of its time.
 
-    Not on macOS, where setuptools compiles for a target that clang would have to be told here as well.
+    Not on macOS, where setuptools compiles for a target that clang would need here as well.
     """
     if sys.platform == "darwin":
         return
@@ -335,7 +335,7 @@ class CompileHook(BuildHookInterface[Any]):
             shutil.rmtree(work, ignore_errors=True)  # a full disk may be the reason
             if asked is not Wanted.AUTO:
                 self.finalize("", build_data, "")
-                raise SystemExit(f"{VARIABLE} is set, and {error}: mend that, or take the variable away") from None
+                raise SystemExit(f"{VARIABLE} is set, but {error}: fix the error, or unset {VARIABLE}") from None
             record = f"pure Python: {error}. {_ADVICE}"
             self.app.display_warning(f"trimaran is built in {record}")
             return record

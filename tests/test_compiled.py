@@ -101,13 +101,13 @@ def test_without_a_compiler_that_works_the_build_is_pure_python_and_says_why(
     assert data == {}
     monkeypatch.setenv(VARIABLE, "1")
     assert get_requires_for_build_wheel() == COMPILING_NEEDS
-    with pytest.raises(SystemExit, match=re.escape(f"{VARIABLE} is set, and {said}")):
+    with pytest.raises(SystemExit, match=re.escape(f"{VARIABLE} is set, but {said}")):
         built(hook(tmp_path))
 
 
 def test_unknown_compile_setting_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(VARIABLE, "perhaps")
-    with pytest.raises(SystemExit, match="'perhaps' is none of 0, 1, all and auto"):
+    with pytest.raises(SystemExit, match="'perhaps' is invalid: use 0, 1, all or auto"):
         get_requires_for_build_wheel()
 
 

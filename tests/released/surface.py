@@ -17,6 +17,7 @@ import click
 #: The modules that the documentation tells users to import, and the interfaces for plugins.
 MODULES = (
     "trimaran",
+    "trimaran.api.call",
     "trimaran.client",
     "trimaran.hooks",
     "trimaran.hooks.auth",
@@ -24,6 +25,10 @@ MODULES = (
     "trimaran.hooks.framing",
     "trimaran.hooks.frontend",
     "trimaran.hooks.fsync",
+    "trimaran.hooks.loader",
+    "trimaran.hooks.names",
+    "trimaran.hooks.spec",
+    "trimaran.hooks.text",
     "trimaran.hooks.order",
     "trimaran.hooks.pages",
     "trimaran.hooks.sockets",
@@ -36,9 +41,12 @@ MODULES = (
     "trimaran.order",
     "trimaran.raft",
     "trimaran.recipes",
+    "trimaran.runtime.config",
     "trimaran.testing",
     "trimaran.testing.cluster",
     "trimaran.testing.fixtures",
+    "trimaran.testing.recording",
+    "trimaran.tls",
 )
 #: In these modules, only the names that plugins need.
 NAMES = {module: ["Entry", "EntryKind", "HardState"] for module in ("trimaran.order", "trimaran.raft")}

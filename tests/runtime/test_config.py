@@ -13,7 +13,7 @@ from trimaran_client.embedded.opening import make_config
 
 
 @pytest.mark.parametrize(
-    ("settings", "told"),
+    ("settings", "expected"),
     [
         ({"heartbeat_interval_s": 0}, "--heartbeat-interval is 0 ms"),
         ({"election_timeout_s": 0.4}, "--election-timeout is 400 ms, less than five heartbeats of 100 ms"),

@@ -57,7 +57,7 @@ AT = Version(3, 7, 1)
 
 
 @pytest.mark.parametrize(
-    ("greeting", "proved", "verdict", "told"),
+    ("greeting", "proved", "verdict", "expected"),
     [
         (Greeting(Purpose.MESSAGES, CLUSTER, 2, 1, AT), None, GreetingResult.WELCOME, ""),
         (Greeting(Purpose.MESSAGES, CLUSTER, 2, 1, AT), frozenset({2}), GreetingResult.WELCOME, ""),
@@ -122,7 +122,7 @@ def test_a_member_finds_itself_by_its_peer_urls() -> None:
 
 
 @pytest.mark.parametrize(
-    ("initial", "told"),
+    ("initial", "expected"),
     [
         ({"m1": ["http://m1:2380"]}, "names 1 members, but the cluster has 3"),
         (
@@ -141,7 +141,7 @@ def test_member_that_does_not_match_the_roster_gets_the_reason(initial: dict[str
 
 
 @pytest.mark.parametrize(
-    ("version", "told"),
+    ("version", "expected"),
     [
         (Version(9, 0, 0), "the cluster is at version 9.0.0, but this build has version .*: start the newer build"),
         (

@@ -158,7 +158,7 @@ MUTATIONS: Final = (
     Mutation(
         "the log is cut before the state is synced",
         Persistence._start_save,
-        "if cut is not None:\n            state.sync()\n",
+        "if truncation is not None:\n            state.sync()\n",
         "pass\n",
     ),
     Mutation(
