@@ -2,13 +2,39 @@
 
 from __future__ import annotations
 
+from importlib import import_module
 from pathlib import Path
 
 import pytest
 
 from tests.released.surface import as_text, surface
 
-RELEASED = Path(__file__).with_name("released.txt")
+HERE = Path(__file__).parent
+
+
+def rows(name: str) -> dict[str, set[str]]:
+    lines = [line.split() for line in (HERE / name).read_text(encoding="utf-8").splitlines() if line[:1] not in "#"]
+    return {module: set(names) for module, *names in lines}
+
+
+def test_modules_and_names_of_the_releases_still_import() -> None:
+    missing = {}
+    for module, names in rows("importable.txt").items():
+        imported = import_module(module)
+        if gone := {name for name in names if not hasattr(imported, name)}:
+            missing[module] = gone
+    assert missing == rows("removed.txt")
+
+
+def test_old_path_gives_the_same_module() -> None:
+    old, new = import_module("trimaran.client.blocking.faces"), import_module("trimaran_client.blocking.adapters")
+    assert old is new
+    assert (new.__name__, new.__spec__.name) == ("trimaran_client.blocking.adapters",) * 2
+    assert old.Face is new.Adapter
+    with pytest.raises(AttributeError, match="has no attribute 'Unknown'"):
+        _ = old.Unknown
+    with pytest.raises(ModuleNotFoundError):
+        import_module("trimaran.client.unknown")
 
 
 def parsed(text: str) -> dict[str, set[str]]:
@@ -16,10 +42,11 @@ def parsed(text: str) -> dict[str, set[str]]:
 
 
 @pytest.mark.source  # compiled methods have other signatures
-def test_what_a_release_had_is_still_there() -> None:
+@pytest.mark.parametrize("release", ["81089b5", "5aff342"])
+def test_public_interface_of_the_release_is_kept(release: str) -> None:
     """New names and new optional arguments are allowed. `python -m tests.released.surface` prints a new list."""
     today, gone = parsed(as_text(surface())), []
-    for path, held in parsed(RELEASED.read_text(encoding="utf-8")).items():
+    for path, held in parsed((HERE / f"{release}.txt").read_text(encoding="utf-8")).items():
         if path not in today:
             gone.append(path)
             continue

@@ -38,7 +38,7 @@ from trimaran.api.messages import (
     AuthUserRevokeRoleRequest,
 )
 from trimaran.member.auth_attempts import Attempts
-from trimaran.member.auth_sharing import TokenSharing
+from trimaran.member.services.auth_sharing import TokenSharing
 from trimaran.member.services.base import (
     current,
     later,
