@@ -35,6 +35,12 @@ class Call(InProcess):
         self.reply(text)
 
 
+class Log(QuietLog):
+    def warning(self, event, **values):
+        if "service" in values:
+            print(event, values["service"], file=sys.stderr)
+
+
 async def call(node, name, request):
     made = Call()
     node.methods["/etcdserverpb." + name].start(made, request.SerializeToString())
@@ -43,7 +49,7 @@ async def call(node, name, request):
 
 async def main():
     config = NodeConfig(storage="memory", listen_client_urls=(), default_services=())
-    async with open_node(config, log=QuietLog()) as node:
+    async with open_node(config, log=Log()) as node:
         watch = Call()
         create = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"k"))
         node.methods["/etcdserverpb.Watch/Watch"].start(watch).on_message(create.SerializeToString())
@@ -52,7 +58,7 @@ async def main():
         await call(node, "KV/Put", pb.PutRequest(key=b"k", value=b"stored", lease=lease))
         print(pb.RangeResponse.FromString(await call(node, "KV/Range", pb.RangeRequest(key=b"k"))).kvs[0].value)
         print(pb.WatchResponse.FromString(await watch.result.receive()).events[0].kv.value)
-        print(await call(node, "Maintenance/Snapshot", pb.SnapshotRequest()))
+        print(*sorted({path.split("/")[1].removeprefix("etcdserverpb.") for path in node.methods}))
 
 
 trio.run(main)
@@ -66,7 +72,7 @@ def test_kernel_runs_with_only_memory_storage_and_raft(tmp_path):
     command = [sys.executable, "-c", PROGRAM, *blocked]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, done.stderr
-    read, watched, snapshot = done.stdout.splitlines()
+    read, watched, services = done.stdout.splitlines()
     assert read == watched == "b'stored'"
-    assert "'snapshot_format'" in snapshot
-    assert "cannot be imported" in snapshot
+    assert services == "Cluster KV Lease Watch"
+    assert done.stderr.splitlines() == ["service_missing auth_service", "service_missing maintenance_service"]

@@ -22,7 +22,7 @@ FACADES = {"__main__.py", "client.py", "errors.py", "recipes.py"}
 LIBRARIES = {
     "trimaran_support": set(PLUGINS),
     "trimaran_h2": {"trimaran_etcd", "trimaran_client"},
-    "trimaran_snapshot": {"trimaran_tools"},
+    "trimaran_snapshot": {"trimaran_maintenance", "trimaran_tools"},
     "trimaran_shared_log": {"trimaran_tools", "trimaran_testing"},
     "trimaran_tools": {"trimaran_client", "trimaran_testing", "trimaran_cli"},
     "trimaran_client": {"trimaran_testing", "trimaran_cli"},
@@ -30,6 +30,8 @@ LIBRARIES = {
 }
 #: Packages that are built on the kernel's internals. All others use only PUBLIC.
 INSIDERS = {
+    "trimaran_maintenance",
+    "trimaran_users",
     "trimaran_metrics",
     "trimaran_support",
     "trimaran_shared_log",

@@ -85,7 +85,7 @@ class NoPort:
     def defragment(self, done: Callable[[Exception | None], None]) -> None:
         done(None)
 
-    def snapshot(self, done: Callable[[Any], None]) -> None:
+    def spool(self, write: Any, done: Callable[[Any], None]) -> None:
         done(OSError("no snapshots here"))
 
 

@@ -11,8 +11,8 @@ from tests.member.plain import PlainCall
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.call import InProcess
-from trimaran.member.auth_attempts import FREE_FAILURES, LONGEST_WAIT_S, REMEMBERED_MAX, WAITING_MAX, Attempts
 from trimaran.state.entry import Kind, decode_entry
+from trimaran_users.attempts import FREE_FAILURES, LONGEST_WAIT_S, REMEMBERED_MAX, WAITING_MAX, Attempts
 
 KV, LEASE, WATCH = "/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/etcdserverpb.Watch/Watch"
 LOCK = "/v3lockpb.Lock/Lock"

@@ -67,7 +67,7 @@ class Port:
     def defragment(self, done: Callable[[Exception | None], None]) -> None:
         self.defragments.append(done)
 
-    def snapshot(self, done: Callable[[Any], None]) -> None:
+    def spool(self, write: Any, done: Callable[[Any], None]) -> None:
         self.snapshots.append(done)
 
 

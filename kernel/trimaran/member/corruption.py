@@ -18,6 +18,7 @@ from trimaran.api import errors
 from trimaran.api.errors import ApiError
 from trimaran.api.messages import AlarmRequest, AlarmType, HashKVResponse
 from trimaran.member.peer_rpc import PeerMethod
+from trimaran.member.services.base import serve_peers
 from trimaran.member.steps import Resume, Steps, Wait, run
 from trimaran.mvcc.errors import CompactedRevision, FutureRevision
 from trimaran.mvcc.hash import HashKV
@@ -79,6 +80,7 @@ class CorruptionCheck:
         self._member = member
         self.last: Comparison | None = None
         self.on_round: Callable[[Comparison], None] = lambda _: None
+        serve_peers(member, PeerMethod.HASH_KV, partial(serve_hash, member))
 
     def start(self) -> None:
         """Start the timer: compare every `corrupt_check_s` while this member leads. Runs as long as the member."""

@@ -27,7 +27,7 @@ class PeerMethod(IntEnum):
     LEASE_TIME_TO_LIVE = 2  # LeaseTimeToLiveRequest -> LeaseTimeToLiveResponse without its header
     MEMBER_CHANGE = 3  # an encoded MemberChange -> index up to which the leader has applied, inclusive
     HASH_KV = 4  # revision, signed 64 bits -> HashKVResponse without its header
-    TOKEN_GIVEN = 5  # a token and its user (auth_sharing.py) -> nothing
+    TOKEN_GIVEN = 5  # a token and its user (trimaran_users) -> nothing
     STATUS = 6  # nothing -> StatusResponse
     VERSION = 7  # nothing -> the version of the member's build, as text
 

@@ -1,4 +1,4 @@
-"""The RPCs that a member serves: the kernel's own, and those of services plugins (hooks/services.py).
+"""The RPCs that a member serves: those of the kernel and its optional parts, and those of services plugins (hooks/services.py).
 
 No I/O, so the simulator uses it too. A plugin reaches the store only through the member's own methods, so every check
 that applies to a client applies to it.
@@ -22,13 +22,14 @@ from trimaran.hooks.loader import PluginError, Plugins, make_options
 from trimaran.hooks.log import Logger
 from trimaran.hooks.services import ServiceMethod, ServicesOptions, Waiting
 from trimaran.member.member import Member
-from trimaran.member.services import all_methods, served_paths
+from trimaran.member.services import core_methods, served_paths
 from trimaran.member.services.base import later, run_for, starter, writable
 from trimaran.member.steps import Resume, Steps
-from trimaran.member.store_port import StorePort
 from trimaran.member.version import api_version
 from trimaran.mvcc.watch import Watcher
 from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.optional import optional_part
+from trimaran.runtime.stores import StoreWork
 
 _PATH: Final = re.compile(r"/[\w.]+/\w+", re.ASCII)
 #: The RPCs that `ServiceCall.request` can call, by request class.
@@ -55,9 +56,14 @@ def open_services(config: NodeConfig, plugins: Plugins, log: Logger) -> list[Ser
     return list(methods.values())
 
 
-def served_methods(member: Member, store_work: StorePort, services: Iterable[ServiceMethod] = ()) -> dict[str, Method]:
+def served_methods(member: Member, store_work: StoreWork, services: Iterable[ServiceMethod] = ()) -> dict[str, Method]:
     """The methods of the member, by path. Its reported API level is computed from them."""
-    methods = all_methods(member, store_work)
+    methods = core_methods(member)
+    for name, arguments in (("auth_service", ()), ("maintenance_service", (store_work,))):
+        try:
+            methods |= optional_part(name)(member, *arguments)
+        except PluginError as error:
+            member.host.warn("service_missing", service=name, error=str(error), next_step="reinstall trimaran")
     for each in services:
         handle = partial(_start, member, methods, each)
         start = starter(member, each.path, handle, each.request.FromString, each.access, each.on_learners)

@@ -25,7 +25,6 @@ from trimaran.hooks.storage import (
 from trimaran.metrics.member import MemberMetrics
 from trimaran.runtime.config import NodeConfig
 from trimaran.runtime.jobs import StoreJobs
-from trimaran.runtime.optional import optional_part
 from trimaran.runtime.worker import Arrivals, Worker
 from trimaran.state.dump import dump
 
@@ -141,12 +140,11 @@ class StoresOwner(Protocol):
 
 
 class StoreWork:
-    """Long work on the state store, outside the loop. Implements the member's StorePort."""
+    """Long work on the state store, outside the loop."""
 
     def __init__(self, stores: StoreJobs, spool_dir: Path | None, turns: StoresOwner) -> None:
         self._stores = stores
         self.spool_dir = spool_dir
-        self._write_database: _Write = optional_part("snapshot_format")
         self._turns = turns
 
     def defragment(self, done: Callable[[Exception | None], None]) -> None:
@@ -170,23 +168,17 @@ class StoreWork:
         metrics.defragmenting += 1
         self._stores.state_worker.submit(job, lambda result: turns.in_turn(partial(finished, result)))
 
-    def snapshot(self, done: Callable[[SpooledSnapshot | Exception], None]) -> None:
-        """A snapshot for clients, in the format of an etcd database, with every write acknowledged before this call.
-
-        It is taken in order with the commits, and written in parallel to them.
-        """
-        self._spool(self._write_database, done)
-
     def peer_snapshot(self, done: Callable[[SpooledSnapshot | Exception], None]) -> None:
         """A snapshot for another member, in trimaran's own format."""
-        self._spool(_write_dump, done)
+        self.spool(_write_dump, done)
 
     def open_snapshot(self, done: Callable[[StateSnapshot | Exception], None]) -> None:
         """A view of the state with everything applied so far. `done` is called between turns, and must close it."""
         self._turns.flush_state()
         self._stores.state_worker.submit(self._stores.state.snapshot, done)
 
-    def _spool(self, write: _Write, done: Callable[[SpooledSnapshot | Exception], None]) -> None:
+    def spool(self, write: WriteSnapshot, done: Callable[[SpooledSnapshot | Exception], None]) -> None:
+        """Write a snapshot with every write acknowledged before this call. Commits continue while it is written."""
         stores, turns = self._stores, self._turns
         began = turns.stopwatch()
 
@@ -208,7 +200,7 @@ class StoreWork:
 
 
 #: Writes a snapshot to a file, a bounded part per step.
-_Write = Callable[[StateSnapshot, IO[bytes]], Iterator[None]]
+WriteSnapshot = Callable[[StateSnapshot, IO[bytes]], Iterator[None]]
 
 
 class SpooledSnapshot:
@@ -222,7 +214,7 @@ class SpooledSnapshot:
         self,
         stores: StoreJobs,
         snapshot: StateSnapshot,
-        write: _Write,
+        write: WriteSnapshot,
         spool_dir: Path | None,
         in_turn: Callable[[Callable[[], None]], None],
     ) -> None:

@@ -1,4 +1,4 @@
-"""Auth: users, roles, permissions, and signing in.
+"""etcd's Auth service: manages users, roles and permissions, and signs users in. The kernel enforces the permissions.
 
 Changes go through the log. Passwords are hashed first, and only the hash is logged. A password is checked outside the
 log and the loop, so the result counts only if the user's hash is still the same afterwards: the password may have
@@ -37,8 +37,6 @@ from trimaran.api.messages import (
     AuthUserListRequest,
     AuthUserRevokeRoleRequest,
 )
-from trimaran.member.auth_attempts import Attempts
-from trimaran.member.services.auth_sharing import TokenSharing
 from trimaran.member.services.base import (
     current,
     later,
@@ -53,6 +51,8 @@ from trimaran.member.services.base import (
 from trimaran.member.steps import Steps, Wait
 from trimaran.state.auth import HASH_BYTES_MAX, NAME_BYTES_MAX
 from trimaran.state.entry import Kind
+from trimaran_users.attempts import Attempts
+from trimaran_users.token_sharing import TokenSharing
 
 if TYPE_CHECKING:
     from trimaran.member.member import Member

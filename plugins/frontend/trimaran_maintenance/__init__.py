@@ -1,4 +1,4 @@
-"""Maintenance: status, alarms, defragmentation, hashes, snapshots.
+"""etcd's Maintenance service: status, alarms, defragmentation, hashes, snapshots.
 
 Source: etcd server/etcdserver/api/v3rpc/maintenance.go (behaviour).
 """
@@ -55,10 +55,11 @@ from trimaran.state.cluster_version import encode_version
 from trimaran.state.entry import Kind
 from trimaran.state.machine import Outcome
 from trimaran.state.version import Version, parse_version
+from trimaran_snapshot.etcd_dump import write_database
 
 if TYPE_CHECKING:
     from trimaran.member.member import Member
-    from trimaran.member.store_port import SnapshotFile, StorePort
+    from trimaran_maintenance.store_port import SnapshotFile, StorePort
 
 SERVICE = "/etcdserverpb.Maintenance/"
 #: A number with a limited count of digits: int() raises an error above 4,300.
@@ -76,7 +77,6 @@ STATUS_OF = "trimaran-member"
 
 def methods(member: Member, port: StorePort) -> Mapping[str, Method]:
     service = MaintenanceService(member, port)
-    serve_peers(member, PeerMethod.HASH_KV, partial(serve_hash, member))
     member.peer_rpcs.serve(PeerMethod.STATUS, lambda _body, done: done(service.own_status()))
     handlers: dict[str, Callable[[Call, Any], None]] = {
         "Alarm": service.alarm,
@@ -256,7 +256,7 @@ class MaintenanceService:
                 elif not isinstance(opened, Exception):
                     opened.close()
 
-            self._port.snapshot(done)
+            self._port.spool(write_database, done)
 
         try:
             return (yield wait)

@@ -1,14 +1,11 @@
-"""The member's interface to its state store besides commits: long work that runs elsewhere and calls back.
-
-The runtime implements it on the store's own thread, a simulator in its loop.
-"""
+"""Long work on the state store, which runs on another thread and calls back. runtime.stores.StoreWork implements it."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
-T = TypeVar("T")
+from trimaran.runtime.stores import WriteSnapshot
 
 #: Passed to `done` if the work failed; the text is a readable message.
 Failure = Exception
@@ -29,6 +26,6 @@ class SnapshotFile(Protocol):
 class StorePort(Protocol):
     def defragment(self, done: Callable[[Failure | None], None]) -> None: ...
 
-    def snapshot(self, done: Callable[[SnapshotFile | Failure], None]) -> None:
-        """Write a snapshot of the current state. Commits continue meanwhile."""
+    def spool(self, write: WriteSnapshot, done: Callable[[SnapshotFile | Failure], None]) -> None:
+        """Write a snapshot of the current state to a file. Commits continue meanwhile."""
         ...

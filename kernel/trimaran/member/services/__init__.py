@@ -1,4 +1,4 @@
-"""The services of the etcd v3 API. Each module turns calls into proposals, reads and watches of one member."""
+"""The core services of the etcd v3 API. Each module turns calls into proposals, reads and watches of one member."""
 
 from __future__ import annotations
 
@@ -6,20 +6,15 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from trimaran.api.call import Method
-from trimaran.member.services import auth, cluster, kv, lease, maintenance, watch
+from trimaran.member.services import cluster, kv, lease, watch
 
 if TYPE_CHECKING:
     from trimaran.member.member import Member
-    from trimaran.member.store_port import StorePort
 
 
-def all_methods(member: Member, port: StorePort) -> dict[str, Method]:
-    """Every RPC that the kernel serves, by path."""
-    table: dict[str, Method] = {}
-    for service in (auth, cluster, kv, lease, watch):
-        table.update(service.methods(member))
-    table.update(maintenance.methods(member, port))
-    return table
+def core_methods(member: Member) -> dict[str, Method]:
+    """The RPCs that the kernel serves on its own, by path."""
+    return {path: method for each in (cluster, kv, lease, watch) for path, method in each.methods(member).items()}
 
 
 def served_paths(table: Mapping[str, Method]) -> frozenset[str]:
