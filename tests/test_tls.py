@@ -27,7 +27,7 @@ def connected() -> tuple[TlsPipe, TlsPipe]:
 
 
 @pytest.mark.parametrize("size", [1, 16_384, 100_000])
-def test_all_that_came_is_read_at_once(size: int) -> None:
+def test_all_received_data_is_read_in_one_call(size: int) -> None:
     client, server = connected()
     server.feed(client.send(b"x" * size) + client.send(b"y"))
     assert server.read() == b"x" * size + b"y"
@@ -35,7 +35,7 @@ def test_all_that_came_is_read_at_once(size: int) -> None:
     assert not server.closed
 
 
-def test_what_came_before_an_error_is_read() -> None:
+def test_data_received_before_an_error_is_read() -> None:
     client, server = connected()
     whole, broken = client.send(b"whole"), bytearray(client.send(b"broken"))
     broken[-1] ^= 1  # a fixed value would be the right one once in 256 runs
@@ -45,7 +45,7 @@ def test_what_came_before_an_error_is_read() -> None:
     assert server.take_output()  # the TLS alert
 
 
-def test_an_end_is_orderly_only_where_the_peer_says_so() -> None:
+def test_a_close_is_orderly_only_with_close_notify() -> None:
     client, server = connected()
     server.feed(client.send(b"last"))
     client.close()

@@ -1,4 +1,4 @@
-"""An identity provider in this process: publishes keys, and signs what a test wants.
+"""An identity provider in this process: publishes keys, and signs tokens for tests.
 
 tests/auth/test_oidc_provider.py has a real one.
 """
@@ -27,9 +27,9 @@ NOW_S = 1_800_000_000
 class Issuer:
     """Attributes:
     keys: numbers of the published keys, by their name.
-    changed: what the discovery document says otherwise.
+    changed: overrides for the discovery document.
     asked: the paths of requests.
-    status: of every answer.
+    status: the HTTP status of every response.
     """
 
     def __init__(self, url: str) -> None:
@@ -50,11 +50,11 @@ class Issuer:
         return {**json.loads(jwt.get_algorithm_by_name(self.method).to_jwk(public)), "kid": name, "use": "sig"}
 
     def token(self, *, kid: str | None = "one", number: int = 0, typ: str = "JWT", **claims: Any) -> str:
-        """A good token, but for what is given. None as a claim's value leaves it out."""
-        said = {"iss": self.url, "aud": "trimaran", "sub": "alice", "iat": NOW_S, "exp": NOW_S + 300, **claims}
+        """A valid token with the given overrides. A claim set to None is omitted."""
+        reported = {"iss": self.url, "aud": "trimaran", "sub": "alice", "iat": NOW_S, "exp": NOW_S + 300, **claims}
         headers = {"typ": typ} | ({} if kid is None else {"kid": kid})
-        said = {name: value for name, value in said.items() if value is not None}
-        return jwt.encode(said, key(self.method, number), self.method, headers)
+        reported = {name: value for name, value in reported.items() if value is not None}
+        return jwt.encode(reported, key(self.method, number), self.method, headers)
 
 
 @contextmanager
@@ -87,7 +87,7 @@ def issuer(tls: ssl.SSLContext | None = None) -> Iterator[Issuer]:
 
 
 def resolved(tokens: Tokens, token: str) -> Bearer:
-    """The bearer of a good token, as soon as the keys have come."""
+    """The bearer of a valid token, once the keys have been fetched."""
     deadline = time.monotonic() + 30
     while (bearer := tokens.resolve(token)) is None:
         assert time.monotonic() < deadline, "the token is not accepted"

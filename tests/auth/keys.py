@@ -1,4 +1,4 @@
-"""Keys for tokens, made once per run, because RSA keys take long."""
+"""Keys for tokens, generated once per run, because RSA keys are slow to generate."""
 
 from __future__ import annotations
 

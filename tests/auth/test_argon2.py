@@ -48,16 +48,16 @@ def argon2id_text(memory_kib: int, passes: int, lanes: int = 1) -> bytes:
     return b"$argon2id$v=19$m=%d,t=%d,p=%d$%s$%s" % (memory_kib, passes, lanes, b"A" * 22, b"B" * 43)
 
 
-def test_the_parameters_are_kept_with_the_hash() -> None:
+def test_the_parameters_are_stored_in_the_hash() -> None:
     assert re.match(rb"\$argon2id\$v=19\$m=16,t=3,p=1\$", passwords(opslimit=3, memlimit=16384).hash(b"x"))
 
 
-def test_the_default_is_libsodiums_interactive() -> None:
+def test_the_default_cost_is_libsodiums_interactive_preset() -> None:
     options = Argon2Options()
     assert (options.passes, options.memory_bytes) == (2, 64 << 20)
 
 
-def test_new_hashes_are_bcrypts_where_asked_for_and_the_others_stay_good() -> None:
+def test_new_hashes_use_bcrypt_if_configured_and_existing_hashes_still_verify() -> None:
     """etcd can check these hashes: its library supports the form `$2a$`."""
     older, keeper = passwords().hash(b"x"), passwords(new_hashes="bcrypt", bcrypt_cost=5)
     assert keeper.hash(b"x").startswith(b"$2a$05$")
@@ -66,7 +66,7 @@ def test_new_hashes_are_bcrypts_where_asked_for_and_the_others_stay_good() -> No
     assert not keeper.verify(older, b"y")
 
 
-def test_moderate_is_libsodiums_moderate() -> None:
+def test_moderate_is_libsodiums_moderate_preset() -> None:
     options = Argon2Options("moderate", "moderate")
     assert (options.passes, options.memory_bytes) == (3, 256 << 20)
 
@@ -80,18 +80,18 @@ def test_moderate_is_libsodiums_moderate() -> None:
         ({"opslimit": True}, "opslimit must be a whole number or text"),
         ({"memlimit": 8191}, "memlimit is 8191"),
         ({"memlimit": 1 << 31}, "memlimit is 2147483648"),
-        ({"memory": 1}, "does not know the option memory"),
+        ({"memory": 1}, "has no option memory"),
         ({"new_hashes": "scrypt"}, "new_hashes is 'scrypt'"),
         ({"bcrypt_cost": 3}, "bcrypt_cost is 3"),
         ({"bcrypt_cost": 17}, "bcrypt_cost is 17"),
     ],
 )
-def test_an_option_that_is_out_of_bounds_is_named(options: dict[str, Any], named: str) -> None:
+def test_an_out_of_range_option_is_reported(options: dict[str, Any], named: str) -> None:
     with pytest.raises(PluginError, match=re.escape(named)):
         make_options(PLUGIN, options)
 
 
-def test_a_member_without_the_memory_does_not_start(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_member_without_enough_memory_does_not_start(monkeypatch: pytest.MonkeyPatch) -> None:
     def no_memory(password: bytes, opslimit: int, memlimit: int) -> bytes:
         raise MemoryError
 
@@ -100,13 +100,13 @@ def test_a_member_without_the_memory_does_not_start(monkeypatch: pytest.MonkeyPa
         passwords()
 
 
-def test_a_hash_of_other_parameters_verifies() -> None:
+def test_a_hash_with_other_parameters_verifies() -> None:
     kept = passwords(opslimit=3, memlimit=32768).hash(b"x")
     assert passwords().verify(kept, b"x")
 
 
 @pytest.mark.parametrize(("memory_kib", "passes"), [(262_145, 1), (8, 17), (2_000_000_000, 2_000_000_000)])
-def test_a_kept_hash_that_asks_for_too_much_is_not_computed(
+def test_a_stored_hash_that_is_too_expensive_is_not_computed(
     memory_kib: int, passes: int, none_computed: list[bytes]
 ) -> None:
     log = KeptLog()
@@ -118,7 +118,7 @@ def test_a_kept_hash_that_asks_for_too_much_is_not_computed(
     assert [event for event, _ in log.lines] == ["password_hash_not_checked"]
 
 
-def test_what_another_member_may_be_configured_for_is_computed(none_computed: list[bytes]) -> None:
+def test_a_hash_within_libsodiums_presets_is_computed(none_computed: list[bytes]) -> None:
     kept = argon2id_text(262_144, 16)
     assert passwords().verify(kept, b"x")
     assert none_computed == [kept]
@@ -140,26 +140,26 @@ def test_bcrypt_hashes_of_etcds_users_verify(prefix: bytes, password: bytes) -> 
     assert not passwords().verify(kept, b"!" + password)
 
 
-def test_a_known_answer_of_bcrypt_verifies() -> None:
+def test_a_bcrypt_test_vector_verifies() -> None:
     """Test vectors of OpenBSD's bcrypt, which Go's package uses, too."""
     assert passwords().verify(b"$2a$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW", b"U*U")
 
 
-def test_a_hash_out_of_a_real_etcd_verifies() -> None:
+def test_a_hash_from_a_real_etcd_server_verifies() -> None:
     """The hash from `etcdctl user add alice:correct-horse`, read from the database of etcd 3.4.23."""
     kept = b"$2a$10$AWqiB5.Flz4jBOSB.CnEI.sLrLWXK8m7Kxal73nXquH81YC1DBV3m"
     assert passwords().verify(kept, b"correct-horse")
     assert not passwords().verify(kept, b"correct-horse ")
 
 
-def test_bcrypt_looks_at_72_bytes_of_a_password_as_in_go() -> None:
+def test_bcrypt_uses_72_bytes_of_a_password_as_in_go() -> None:
     kept = bcrypt.hashpw(b"x" * 72, SALT)
     assert passwords().verify(kept, b"x" * 500)
     assert not passwords().verify(kept, b"x" * 71)
 
 
 @pytest.mark.parametrize("cost", [b"03", b"17", b"31", b"39"])
-def test_a_bcrypt_hash_that_asks_for_too_much_is_not_computed(cost: bytes, none_computed: list[bytes]) -> None:
+def test_a_bcrypt_hash_that_is_too_expensive_is_not_computed(cost: bytes, none_computed: list[bytes]) -> None:
     log = KeptLog()
     checked = passwords(log)
     assert not checked.verify(b"$2a$" + cost + b"$" + b"a" * 53, b"x")
@@ -172,7 +172,7 @@ CHECKED = passwords()
 
 @given(kept=st.binary(max_size=200), password=st.binary(max_size=100))
 @settings(deadline=None)
-def test_any_bytes_kept_are_false(kept: bytes, password: bytes) -> None:
+def test_arbitrary_bytes_as_the_stored_hash_never_verify(kept: bytes, password: bytes) -> None:
     assert CHECKED.verify(kept, password) is False
 
 
@@ -186,7 +186,7 @@ def test_any_bytes_kept_are_false(kept: bytes, password: bytes) -> None:
     )
 )
 @settings(deadline=None)
-def test_what_looks_like_a_hash_is_false_and_inside_the_bounds(kept: bytes) -> None:
+def test_a_fake_hash_never_verifies_and_stays_within_the_cost_limits(kept: bytes) -> None:
     form = forms.read(kept)
     # Leave out hashes that would take too long to compute in a test.
     assume(not isinstance(form, forms.Argon2id) or form.memory_bytes <= 1 << 20 or form.memory_bytes > 256 << 20)
@@ -196,7 +196,7 @@ def test_what_looks_like_a_hash_is_false_and_inside_the_bounds(kept: bytes) -> N
 
 @given(password=st.binary(max_size=300), other=st.binary(max_size=300))
 @settings(deadline=None, max_examples=50)
-def test_any_bytes_are_a_password_and_no_others_are(password: bytes, other: bytes) -> None:
+def test_any_bytes_work_as_a_password_and_match_only_themselves(password: bytes, other: bytes) -> None:
     kept = CHECKED.hash(password)
     assert CHECKED.verify(kept, password) is True
     assert CHECKED.verify(kept, other) is (password == other)

@@ -23,17 +23,17 @@ def test_the_common_name_is_the_user() -> None:
     assert callers().identify(Caller("192.0.2.1:1", "alice", {})) == "alice"
 
 
-def test_without_a_certificate_nobody_is_anybody() -> None:
+def test_a_caller_without_a_certificate_has_no_user() -> None:
     for options in ({}, {"strip_suffix": ".x"}, {"users": {"a": "b"}}):
         assert callers(**options).identify(Caller("alice", "", {"user": "alice"})) is None
 
 
-def test_a_gateways_certificate_is_not_its_clients() -> None:
+def test_a_gateways_certificate_does_not_identify_its_clients() -> None:
     """CVE-2018-16886: requests that a gateway forwards have the gateway's certificate, not the user's."""
     assert callers().identify(Caller("192.0.2.1:1", "gateway", {"grpcgateway-accept": "*/*"})) is None
 
 
-def test_a_suffix_is_stripped_and_demanded() -> None:
+def test_a_suffix_is_stripped_and_required() -> None:
     known = callers(strip_suffix=".clients.example")
     assert known.identify(Caller("", "alice.clients.example", {})) == "alice"
     assert known.identify(Caller("", "a.b.clients.example", {})) == "a.b"
@@ -41,7 +41,7 @@ def test_a_suffix_is_stripped_and_demanded() -> None:
     assert known.identify(Caller("", ".clients.example", {})) is None
 
 
-def test_with_a_table_only_those_in_it_are_known() -> None:
+def test_a_user_table_excludes_unlisted_names() -> None:
     known = callers(users={"Alice Example": "alice"})
     assert known.identify(Caller("", "Alice Example", {})) == "alice"
     assert known.identify(Caller("", "alice", {})) is None
@@ -50,13 +50,13 @@ def test_with_a_table_only_those_in_it_are_known() -> None:
 @pytest.mark.parametrize(
     ("options", "named"),
     [
-        ({"users": {"a": "b"}, "strip_suffix": ".x"}, "exclude each other"),
+        ({"users": {"a": "b"}, "strip_suffix": ".x"}, "are mutually exclusive"),
         ({"users": ["a"]}, "must be a table"),
         ({"users": {"a": ""}}, "must be a table"),
         ({"users": {"a": 1}}, "must be a table"),
         ({"strip_suffix": 1}, "strip_suffix must be text"),
     ],
 )
-def test_an_option_that_does_not_fit_is_named(options: dict[str, Any], named: str) -> None:
+def test_an_invalid_option_is_reported(options: dict[str, Any], named: str) -> None:
     with pytest.raises(PluginError, match=named):
         make_options(PLUGIN, options)

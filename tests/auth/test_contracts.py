@@ -4,31 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, ClassVar
 from unittest import SkipTest
 
-import bcrypt
 import pytest
 
 import trimaran_argon2
 import trimaran_certificate
-import trimaran_htpasswd
 import trimaran_jwt
 import trimaran_jwt.oidc
 import trimaran_simple
-from tests.auth.asking import asked
 from tests.auth.issuer import NOW_S, issuer, resolved
 from tests.auth.keys import key_files
+from tests.auth.suites import AudienceSuite, HtpasswdSuite, SimpleSuite
 from trimaran.hooks.auth import AUTH_API_VERSION, Caller, Tokens
 from trimaran.hooks.loader import AUTH, Plugins, installed
 from trimaran_testing.auth import (
     AuthProviderContract,
     CallersContract,
-    Clock,
     PasswordsContract,
     Provider,
     TokensContract,
-    UserPasswordsContract,
 )
 
 CHEAP = {"opslimit": 1, "memlimit": 8192}
@@ -39,33 +34,16 @@ class TestArgon2(PasswordsContract):
         return Provider(trimaran_argon2.trimaran_auth(), CHEAP)
 
 
-class TestHtpasswd(UserPasswordsContract):
-    long_passwords = False
-
-    def open(self, folder: Path) -> Provider:
-        passwords = [("alice", b"correct horse"), ("Zoë B", b"x" * 80), ("root", "pässwörd".encode())]
-        lines = [f"{user}:{bcrypt.hashpw(password[:72], bcrypt.gensalt(4)).decode()}" for user, password in passwords]
-        files = {name: folder / name for name in ("users", "plain", "reversed", "cut")}
-        files["users"].write_text("\n".join(lines))
-        files["plain"].write_text("alice:correct horse\n")
-        files["reversed"].write_text("correct horse\n")
-        files["cut"].write_text(lines[0][:-1])
-        return Provider(
-            trimaran_htpasswd.trimaran_auth(),
-            {"file": str(files["users"])},
-            refused=[
-                {},
-                *({"file": str(path)} for name, path in files.items() if name != "users"),
-                {"file": str(folder)},
-            ],
-            passwords=passwords,
-            secrets=["correct horse", *(line.partition(":")[2][:20] for line in lines)],
-        )
+class TestHtpasswd(HtpasswdSuite):
+    pass
 
 
-class TestSimple(TokensContract):
-    def open(self, folder: Path) -> Provider:
-        return Provider(trimaran_simple.trimaran_auth())
+class TestSimple(SimpleSuite):
+    pass
+
+
+class TestForAnAudience(AudienceSuite):
+    pass
 
 
 class TestEdDsa(TokensContract):
@@ -95,43 +73,6 @@ class TestEs512(TestEdDsa):
 
 class TestHs384(TestEdDsa):
     method = "HS384"
-
-
-class TestForAnAudience(TokensContract):
-    """Tokens of members with the same key, each wrong in one way."""
-
-    can_take_back = False
-    options: ClassVar[dict[str, Any]] = {"audience": "trimaran", "kid": "1"}
-
-    def open(self, folder: Path) -> Provider:
-        private, _ = key_files(folder, "EdDSA")
-        broken = folder / "broken.key"
-        broken.write_text("a secret that is no key")
-        return Provider(
-            trimaran_jwt.trimaran_auth(),
-            {"priv_key": str(private), **self.options},
-            refused=[{"priv_key": str(broken)}],
-            secrets=["a secret that", private.read_text().splitlines()[1]],
-        )
-
-    def refused_tokens(self, folder: Path) -> dict[str, str]:
-        right = {"priv_key": str(key_files(folder, "EdDSA")[0]), **self.options}
-        other_key = str(key_files(folder, "EdDSA", 1)[0])
-        late = Clock()
-        late.pass_s(-3600)
-        return {
-            "made for another audience": _issued(right | {"audience": "other"}),
-            "made for nobody in particular": _issued(right | {"audience": ""}),
-            "expired": _issued(right, late),
-            "signed with another key": _issued(right | {"priv_key": other_key}),
-            "signed with a key of another name": _issued(right | {"kid": "2"}),
-        }
-
-
-def _issued(options: dict[str, Any], clock: Clock | None = None) -> str:
-    plugin = trimaran_jwt.trimaran_auth()
-    assert plugin.open_tokens is not None
-    return plugin.open_tokens(asked(plugin, clock, **options)).issue("root", 3)
 
 
 class TestOidc(TokensContract):
@@ -199,7 +140,7 @@ class _OfTokens(AuthProviderContract):
         return Provider(trimaran_simple.trimaran_auth())
 
 
-def test_what_a_plugin_does_not_give_is_skipped_by_name_and_the_rest_is_run(tmp_path: Path) -> None:
+def test_suites_for_missing_features_are_skipped_and_the_rest_run(tmp_path: Path) -> None:
     with pytest.raises(SkipTest, match="plugin simple has no open_passwords"):
         _OfTokens().test_two_hashes_of_a_password_differ(tmp_path)
     with pytest.raises(SkipTest, match="plugin simple has no open_callers"):
@@ -212,7 +153,7 @@ class _Passwords(PasswordsContract):
         return Provider(trimaran_simple.trimaran_auth())
 
 
-def test_a_suite_for_something_else_than_the_plugin_gives_is_no_suite(tmp_path: Path) -> None:
+def test_a_suite_for_a_feature_that_the_plugin_lacks_fails(tmp_path: Path) -> None:
     with pytest.raises(AssertionError, match="plugin simple has no open_passwords"):
         _Passwords().test_two_hashes_of_a_password_differ(tmp_path)
     with pytest.raises(AssertionError, match="plugin simple has open_tokens: subclass TokensContract as well"):
@@ -220,7 +161,7 @@ def test_a_suite_for_something_else_than_the_plugin_gives_is_no_suite(tmp_path: 
 
 
 @pytest.mark.parametrize("name", [point.name for point in installed(AUTH)])
-def test_each_module_declares_a_plugin_of_its_own_name(name: str) -> None:
+def test_each_module_declares_a_plugin_with_its_own_name(name: str) -> None:
     declared = Plugins().auth(name)
     assert declared.name == name
     assert declared.summary

@@ -31,7 +31,7 @@ def _shown() -> ModuleType:
 SHOWN = _shown()
 
 
-def test_the_file_that_the_page_shows_is_read(tmp_path: Path) -> None:
+def test_the_documented_example_file_is_parsed(tmp_path: Path) -> None:
     path = tmp_path / "tokens.toml"
     [shown] = re.findall(r"```toml\n(# /etc.*?)```", PAGE.read_text(), re.DOTALL)
     # The page has the hash of an unknown token, so that a copied example lets no one in. The test needs a known one.
@@ -42,7 +42,7 @@ def test_the_file_that_the_page_shows_is_read(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [None, "", "[tokens", "[tokens]\nshort = 'alice'", f"[tokens]\n{'a' * 64} = 5"])
-def test_a_file_that_does_not_read_is_refused(content: str | None, tmp_path: Path) -> None:
+def test_an_invalid_file_is_refused(content: str | None, tmp_path: Path) -> None:
     path = tmp_path / "tokens.toml"
     if content is not None:
         path.write_text(content)
@@ -51,7 +51,7 @@ def test_a_file_that_does_not_read_is_refused(content: str | None, tmp_path: Pat
 
 
 @pytest.mark.parametrize("name", [point.name for point in installed(AUTH) if point.value.startswith("trimaran_")])
-def test_every_option_of_every_plugin_is_on_the_page(name: str) -> None:
+def test_every_option_of_every_plugin_is_documented(name: str) -> None:
     section = PAGE.read_text().partition(f"\n## {name}:")[2].partition("\n## ")[0]
     options_type = Plugins().auth(name).options_type
     assert options_type is not None

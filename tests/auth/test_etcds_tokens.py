@@ -1,4 +1,4 @@
-"""A real etcd and the jwt plugin with the same key accept each other's tokens."""
+"""A real etcd server and the jwt plugin with the same key accept each other's tokens."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from pathlib import Path
 
 import grpc
 import pytest
-from google.protobuf.message import Message
 
 from tests.auth.asking import asked
+from tests.auth.calls import call
 from tests.auth.keys import key_files
 from tests.servers import Server, etcd, running
 from trimaran.api import messages as m
@@ -24,20 +24,9 @@ pytestmark = pytest.mark.long
 METHODS = ("RS256", "PS384", "ES256", "HS512")
 
 
-def call(server: Server, method: str, request: Message, answer: type[Message], token: str = "") -> Message:
-    with grpc.insecure_channel(server.address) as channel:
-        called = channel.unary_unary(
-            f"/etcdserverpb.{method}",
-            request_serializer=lambda message: message.SerializeToString(),
-            response_deserializer=answer.FromString,
-        )
-        answered: Message = called(request, metadata=[("token", token)] if token else None, timeout=10)
-        return answered
-
-
 @pytest.fixture(params=METHODS)
 def with_one_key(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Server, Tokens]]:
-    """An etcd with auth on, and a plugin with the same keys."""
+    """An etcd server with auth enabled, and a plugin with the same keys."""
     method = request.param
     private, public = key_files(tmp_path, method)
     flag = f"jwt,priv-key={private},pub-key={public},sign-method={method},ttl=10m"
@@ -58,12 +47,12 @@ def with_one_key(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tup
         yield server, tokens
 
 
-def test_etcd_and_the_plugin_take_each_others_tokens(with_one_key: tuple[Server, Tokens]) -> None:
+def test_etcd_and_the_plugin_accept_each_others_tokens(with_one_key: tuple[Server, Tokens]) -> None:
     server, tokens = with_one_key
     request = m.AuthenticateRequest(name="root", password="secret")
-    answer = call(server, "Auth/Authenticate", request, m.AuthenticateResponse)
-    assert isinstance(answer, m.AuthenticateResponse)
-    bearer = tokens.resolve(answer.token)
+    response = call(server, "Auth/Authenticate", request, m.AuthenticateResponse)
+    assert isinstance(response, m.AuthenticateResponse)
+    bearer = tokens.resolve(response.token)
     assert bearer is not None
     assert bearer.user == "root"
     assert bearer.auth_revision > 0

@@ -66,22 +66,22 @@ def test_a_file_is_read_however_it_was_saved(content: bytes) -> None:
 @pytest.mark.parametrize(
     ("content", "message"),
     [
-        ("alice:$apr1$705lbzEE$3h8EBhi8tI/MLbKgr3sIt0", r"line 3 has a hash of the format \$apr1\$ \(MD5\)"),
-        ("alice:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=", r"line 3 has a hash of the format \{SHA\} \(SHA-1\)"),
-        ("alice:$5$KGCZQVYh3VsvuRQn$D63lkWdfCEu3XE7RF87Jled6.jyJ9ICt7nFJlDH0kR6", r"format \$5\$ \(SHA-256\)"),
-        ("alice:$6$ZCZUgUb1$vGvfGjYPs7", r"format \$6\$ \(SHA-512\)"),
-        ("alice:PwEmGyAOJDkYQ", "line 3 has no bcrypt hash, but crypt's, plain text or nothing"),
-        ("alice:secret", "line 3 has no bcrypt hash"),
-        ("alice:", "line 3 has no bcrypt hash"),
-        (ALICE[:-1], "line 3 has a bcrypt hash that is not whole"),
-        (f"{ALICE}x", "line 3 has a bcrypt hash that is not whole"),
-        (ALICE.replace("$05$", "$18$"), "line 3 has a bcrypt hash of cost 18, and 4 to 17 can be checked"),
-        ("alice", "line 3 is not a user, a colon and a hash"),
-        (ALICE.removeprefix("alice"), "line 3 is not a user, a colon and a hash"),
-        (f"{ALICE}\n{ALICE}", "line 4 has the user of line 3 again"),
+        ("alice:$apr1$705lbzEE$3h8EBhi8tI/MLbKgr3sIt0", r"line 3 has a hash in the \$apr1\$ format \(MD5\)"),
+        ("alice:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=", r"line 3 has a hash in the \{SHA\} format \(SHA-1\)"),
+        ("alice:$5$KGCZQVYh3VsvuRQn$D63lkWdfCEu3XE7RF87Jled6.jyJ9ICt7nFJlDH0kR6", r"\$5\$ format \(SHA-256\)"),
+        ("alice:$6$ZCZUgUb1$vGvfGjYPs7", r"\$6\$ format \(SHA-512\)"),
+        ("alice:PwEmGyAOJDkYQ", "line 3 has a crypt hash, plain text or nothing instead of a bcrypt hash"),
+        ("alice:secret", "line 3 has a crypt hash, plain text or nothing"),
+        ("alice:", "line 3 has a crypt hash, plain text or nothing"),
+        (ALICE[:-1], "line 3 has an incomplete bcrypt hash"),
+        (f"{ALICE}x", "line 3 has an incomplete bcrypt hash"),
+        (ALICE.replace("$05$", "$18$"), "line 3 has a bcrypt hash of cost 18, but only 4 to 17 is supported"),
+        ("alice", "line 3 is not of the form USER:HASH"),
+        (ALICE.removeprefix("alice"), "line 3 is not of the form USER:HASH"),
+        (f"{ALICE}\n{ALICE}", "line 4 repeats the user from line 3"),
     ],
 )
-def test_a_line_that_cannot_be_used_is_named_with_the_next_step(content: str, message: str) -> None:
+def test_an_invalid_line_is_reported_with_a_remedy(content: str, message: str) -> None:
     with pytest.raises(FileError, match=message) as refused:
         read_users(f"# staff\n\n{content}\n".encode())
     assert "htpasswd -B" in str(refused.value) or "remove" in str(refused.value)
@@ -93,17 +93,17 @@ def test_a_line_that_cannot_be_used_is_named_with_the_next_step(content: str, me
     ("content", "message"),
     [
         (f"{ALICE}\n{ZOE}".encode("latin-1"), "line 2 is not UTF-8: save the file as UTF-8"),
-        (f"{ALICE}\n".encode("utf-16-le"), "line 1 has zero bytes, as UTF-16 without a byte-order mark has"),
-        (codecs.BOM_UTF16_LE + ALICE.encode("utf-16-le")[:-1], "line 1 is UTF-16 that is cut or mixed"),
+        (f"{ALICE}\n".encode("utf-16-le"), "line 1 contains NUL bytes, like UTF-16 without a byte-order mark"),
+        (codecs.BOM_UTF16_LE + ALICE.encode("utf-16-le")[:-1], "line 1 is truncated or malformed UTF-16"),
     ],
 )
-def test_an_encoding_that_cannot_be_told_is_refused(content: bytes, message: str) -> None:
+def test_an_undetectable_encoding_is_refused(content: bytes, message: str) -> None:
     with pytest.raises(FileError, match=message):
         read_users(content)
 
 
 @given(st.binary() | st.text("alice:$2y05.\r\n#\0ë").map(str.encode) | st.sampled_from([ALICE, ZOE]).map(str.encode))
-def test_any_bytes_are_users_or_an_error_and_each_hash_can_be_checked(content: bytes) -> None:
+def test_arbitrary_bytes_yield_checkable_hashes_or_an_error(content: bytes) -> None:
     try:
         users = read_users(content)
     except FileError:
@@ -115,7 +115,7 @@ def test_any_bytes_are_users_or_an_error_and_each_hash_can_be_checked(content: b
 # --- a running member
 
 
-def test_a_changed_file_is_read_again_though_size_and_time_stay(tmp_path: Path) -> None:
+def test_a_changed_file_is_reloaded_even_with_the_same_size_and_mtime(tmp_path: Path) -> None:
     path = tmp_path / "users"
     path.write_text(line("alice", b"old"))
     passwords = opened(path)
@@ -129,7 +129,7 @@ def test_a_changed_file_is_read_again_though_size_and_time_stay(tmp_path: Path) 
     assert not passwords.verify_user("alice", b"new")
 
 
-def test_a_slip_in_the_file_locks_nobody_out_and_is_logged_once(tmp_path: Path) -> None:
+def test_an_invalid_edit_locks_no_one_out_and_is_logged_once(tmp_path: Path) -> None:
     path, log = tmp_path / "users", KeptLog()
     path.write_text(line("alice", b"secret"))
     passwords = opened(path, log)
@@ -140,14 +140,14 @@ def test_a_slip_in_the_file_locks_nobody_out_and_is_logged_once(tmp_path: Path) 
     assert passwords.verify_user("alice", b"secret")
     reasons = [values["reason"] for event, values in log.lines if event == "htpasswd_file_refused"]
     assert len(reasons) == 2
-    assert "line 2 has no bcrypt hash" in reasons[0]
+    assert "line 2 has a crypt hash, plain text or nothing" in reasons[0]
     assert "cannot be read: No such file" in reasons[1]
     assert "hunter2" not in str(log.lines)
     path.write_text(line("alice", b"new"))
     assert passwords.verify_user("alice", b"new")
 
 
-def test_every_answer_costs_what_the_highest_cost_in_the_file_does(
+def test_every_check_takes_as_long_as_the_highest_cost_in_the_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = tmp_path / "users"

@@ -23,7 +23,7 @@ def settings(folder: Path, users: Path) -> list[str]:
     return ["--config-file", str(file)]
 
 
-def test_etcdctl_signs_in_with_the_files_passwords(tmp_path: Path) -> None:
+def test_etcdctl_logs_in_with_passwords_from_the_file(tmp_path: Path) -> None:
     users = tmp_path / "users"
     htpasswd("-cbB", str(users), "alice", "secret")
     with running(trimaran(tmp_path / "member", *settings(tmp_path, users))) as server:
@@ -55,7 +55,7 @@ def test_etcdctl_signs_in_with_the_files_passwords(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("other", ["-m", "-s", "-d", "-5"])
-def test_a_member_does_not_start_with_another_format(other: str, tmp_path: Path) -> None:
+def test_a_member_does_not_start_with_an_unsupported_hash_format(other: str, tmp_path: Path) -> None:
     users = tmp_path / "users"
     htpasswd("-cbB", str(users), "alice", "secret")
     htpasswd("-b", other, str(users), "bob", "secret")

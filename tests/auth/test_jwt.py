@@ -56,7 +56,7 @@ def member(folder: Path, method: str = "EdDSA", clock: Clock | None = None, **op
 def by_another(
     claims: Mapping[str, Any], method: str = "EdDSA", number: int = 0, header: dict[str, Any] | None = None
 ) -> str:
-    """A token as from another program with key `number`, made by PyJWT."""
+    """A token signed by another program (PyJWT) with key `number`."""
     return jwt.encode(dict(claims), key(method, number), method, headers=header)
 
 
@@ -77,7 +77,7 @@ def said_in(token: str) -> tuple[dict[str, Any], dict[str, Any]]:
 # --- the form of a token
 
 
-def test_a_token_says_what_etcds_do_and_when_it_was_given(tmp_path: Path) -> None:
+def test_a_token_has_etcds_claims_and_its_issue_time(tmp_path: Path) -> None:
     header, claims = said_in(member(tmp_path, ttl="10m").issue("alice", 7))
     assert header == {"alg": "EdDSA", "typ": "JWT"}
     assert claims == {"username": "alice", "revision": 7, "iat": NOW_S, "exp": NOW_S + 600}
@@ -92,7 +92,7 @@ def test_another_program_reads_a_token_with_the_public_key(method: str, tmp_path
 
 
 @pytest.mark.parametrize("method", METHODS)
-def test_a_token_of_another_program_with_the_key_is_known(method: str, tmp_path: Path) -> None:
+def test_a_token_signed_by_another_program_with_the_same_key_is_accepted(method: str, tmp_path: Path) -> None:
     assert member(tmp_path, method).resolve(by_another(CLAIMS, method)) == Bearer("alice", 7)
 
 
@@ -113,7 +113,7 @@ def test_a_signature_of_rfc_8037_verifies() -> None:
     assert not private.public.verify(signed.encode()[1:], raw + signed.encode()[:1])
 
 
-def test_a_revision_may_be_written_as_gos_json_would(tmp_path: Path) -> None:
+def test_a_revision_may_be_a_float_as_in_gos_json(tmp_path: Path) -> None:
     assert member(tmp_path).resolve(by_another(CLAIMS | {"revision": 7.0})) == Bearer("alice", 7)
 
 
@@ -132,7 +132,7 @@ def test_a_token_expires_with_the_leeway_and_not_before(tmp_path: Path) -> None:
     assert given.resolve(token) == Bearer("alice", 7)
 
 
-def test_a_token_is_not_good_before_its_time(tmp_path: Path) -> None:
+def test_a_token_is_rejected_before_its_nbf_time(tmp_path: Path) -> None:
     clock = Clock()
     given = member(tmp_path, clock=clock, leeway_s=5)
     token = by_another(CLAIMS | {"nbf": NOW_S + 30})
@@ -143,14 +143,14 @@ def test_a_token_is_not_good_before_its_time(tmp_path: Path) -> None:
     assert given.resolve(token) == Bearer("alice", 7)
 
 
-def test_the_time_to_live_is_that_of_the_command_line_unless_the_option_is_set(tmp_path: Path) -> None:
+def test_the_ttl_defaults_to_the_command_line_flag(tmp_path: Path) -> None:
     private = str(key_files(tmp_path, "EdDSA")[0])
     for option, ttl_s in (({}, 42), ({"ttl": "1h30m"}, 5400), ({"ttl": 90}, 90), ({"ttl": "1500ms"}, 1)):
         opened = open_tokens(replace(asked(PLUGIN, priv_key=private, **option), token_ttl_s=42.0))
         assert said_in(opened.issue("alice", 7))[1]["exp"] == NOW_S + ttl_s
 
 
-def test_a_time_to_live_below_a_second_is_refused(tmp_path: Path) -> None:
+def test_a_ttl_below_a_second_is_refused(tmp_path: Path) -> None:
     with pytest.raises(AuthError, match="whole seconds"):
         member(tmp_path, ttl="10ms")
 
@@ -160,7 +160,7 @@ def test_a_time_to_live_below_a_second_is_refused(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("method", ["RS256", "ES256", "EdDSA", "PS256"])
 @pytest.mark.parametrize("secret", ["pem", "stripped", "der"])
-def test_a_public_key_is_no_secret(method: str, secret: str, tmp_path: Path) -> None:
+def test_a_public_key_is_not_accepted_as_an_hmac_secret(method: str, secret: str, tmp_path: Path) -> None:
     """The RS256/HS256 attack: the public key, which everyone knows, is used as the secret of an HMAC."""
     public = key(method).public_key()
     pem = public_pem(method)
@@ -180,12 +180,12 @@ def test_a_public_key_is_no_secret(method: str, secret: str, tmp_path: Path) -> 
 
 @pytest.mark.parametrize("claimed", ["none", "None", "NONE", "", None, 0, ["EdDSA"], "eddsa", "Ed25519", "HS256"])
 @pytest.mark.parametrize("signature", [b"", b"x", bytes(64)])
-def test_a_token_without_a_signature_is_none(claimed: object, signature: bytes, tmp_path: Path) -> None:
+def test_an_unsigned_token_is_rejected(claimed: object, signature: bytes, tmp_path: Path) -> None:
     forged = signed_by_hand({"alg": claimed}, json.dumps(CLAIMS).encode(), lambda _: signature)
     assert member(tmp_path).resolve(forged) is None
 
 
-def test_a_good_signature_under_another_algorithms_name_is_none(tmp_path: Path) -> None:
+def test_a_valid_signature_with_the_wrong_alg_header_is_rejected(tmp_path: Path) -> None:
     sign = Ed25519().private(private_pem("EdDSA")).sign
     payload = json.dumps(CLAIMS).encode()
     known = member(tmp_path)
@@ -196,25 +196,25 @@ def test_a_good_signature_under_another_algorithms_name_is_none(tmp_path: Path) 
 
 
 @pytest.mark.parametrize("other", ["RS384", "RS512", "PS256"])
-def test_the_same_key_with_another_algorithm_is_none(other: str, tmp_path: Path) -> None:
+def test_the_same_key_with_another_algorithm_is_rejected(other: str, tmp_path: Path) -> None:
     token = jwt.encode(CLAIMS, key("RS256"), other)
     assert member(tmp_path, other, ttl="1m").resolve(jwt.encode(CLAIMS, key(other), other)) is not None
     assert member(tmp_path, "RS256").resolve(token) is None
 
 
 @pytest.mark.parametrize("method", ["EdDSA", "RS256", "ES256", "HS256"])
-def test_a_token_of_another_key_is_none(method: str, tmp_path: Path) -> None:
+def test_a_token_signed_with_another_key_is_rejected(method: str, tmp_path: Path) -> None:
     assert member(tmp_path, method).resolve(by_another(CLAIMS, method, 1)) is None
 
 
-def test_keys_that_a_token_brings_along_are_not_looked_at(tmp_path: Path) -> None:
+def test_keys_embedded_in_a_token_are_ignored(tmp_path: Path) -> None:
     attackers = key("EdDSA", 1).public_key().public_bytes(Encoding.Raw, PublicFormat.Raw)
     jwk = {"kty": "OKP", "crv": "Ed25519", "x": b64(attackers)}
     for header in ({"jwk": jwk}, {"jku": "https://attacker.example/keys"}, {"x5c": [b64(attackers)]}):
         assert member(tmp_path).resolve(by_another(CLAIMS, number=1, header=header)) is None
 
 
-def test_a_header_that_demands_more_than_is_known_here_is_none(tmp_path: Path) -> None:
+def test_a_crit_header_is_rejected(tmp_path: Path) -> None:
     """RFC 7515, 4.1.11."""
     sign = Ed25519().private(private_pem("EdDSA")).sign
     payload = json.dumps(CLAIMS).encode()
@@ -254,7 +254,7 @@ def test_a_header_that_demands_more_than_is_known_here_is_none(tmp_path: Path) -
         {"aud": ["another service"]},
     ],
 )
-def test_claims_that_are_odd_are_none(changes: dict[str, Any], tmp_path: Path) -> None:
+def test_invalid_claims_are_rejected(changes: dict[str, Any], tmp_path: Path) -> None:
     sign = Ed25519().private(private_pem("EdDSA")).sign
     payload = json.dumps(CLAIMS | changes).encode()
     assert member(tmp_path).resolve(signed_by_hand({"alg": "EdDSA"}, payload, sign)) is None
@@ -264,23 +264,23 @@ def test_claims_that_are_odd_are_none(changes: dict[str, Any], tmp_path: Path) -
     "payload",
     [b"", b"null", b"[]", b'"alice"', b"{", b"\xff", b"[" * 5000, b'{"a":' * 1000, b"1" * 5000, b"\xef\xbb\xbf{}"],
 )
-def test_payloads_that_are_no_claims_are_none(payload: bytes, tmp_path: Path) -> None:
+def test_malformed_payloads_are_rejected(payload: bytes, tmp_path: Path) -> None:
     sign = Ed25519().private(private_pem("EdDSA")).sign
     assert member(tmp_path).resolve(signed_by_hand({"alg": "EdDSA"}, payload, sign)) is None
     forged = f"{b64(payload)}.{b64(payload)}.{b64(bytes(64))}"
     assert member(tmp_path).resolve(forged) is None
 
 
-def test_a_token_that_never_expires_is_none(tmp_path: Path) -> None:
+def test_a_token_that_never_expires_is_rejected(tmp_path: Path) -> None:
     assert member(tmp_path).resolve(by_another({"username": "alice", "revision": 7})) is None
 
 
-def test_an_oversized_token_is_none(tmp_path: Path) -> None:
+def test_an_oversized_token_is_rejected(tmp_path: Path) -> None:
     assert member(tmp_path).resolve(by_another(CLAIMS | {"more": "x" * 5000})) == Bearer("alice", 7)
     assert member(tmp_path).resolve(by_another(CLAIMS | {"more": "x" * 6200})) is None
 
 
-def test_a_token_has_one_text_only(tmp_path: Path) -> None:
+def test_a_token_has_only_one_valid_encoding(tmp_path: Path) -> None:
     """A signature's last character has unused bits, and base64 decoders may ignore padding and other characters."""
     token = member(tmp_path).issue("alice", 7)
     alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
@@ -290,7 +290,7 @@ def test_a_token_has_one_text_only(tmp_path: Path) -> None:
         assert member(tmp_path).resolve(other) is None
 
 
-def test_a_token_for_an_audience_is_for_that_one(tmp_path: Path) -> None:
+def test_the_audience_must_match(tmp_path: Path) -> None:
     known = member(tmp_path, audience="trimaran")
     assert known.resolve(known.issue("alice", 7)) == Bearer("alice", 7)
     assert known.resolve(by_another(CLAIMS | {"aud": ["trimaran", "etcd"]})) == Bearer("alice", 7)
@@ -311,7 +311,7 @@ def known_here(tmp_path_factory: pytest.TempPathFactory) -> JwtTokens:
     )
 )
 @settings(deadline=None)
-def test_any_string_is_none(known_here: JwtTokens, text: str) -> None:
+def test_arbitrary_strings_are_rejected(known_here: JwtTokens, text: str) -> None:
     assert known_here.resolve(text) is None
 
 
@@ -327,14 +327,14 @@ JSON = st.recursive(
     claims=st.dictionaries(st.sampled_from(["username", "revision", "exp", "nbf", "aud", "iat"]), JSON),
 )
 @settings(deadline=None)
-def test_whatever_a_holder_of_the_key_signs_gives_a_bearer_or_none(
+def test_any_validly_signed_token_yields_a_bearer_or_none(
     known_here: JwtTokens, header: dict[str, Any], claims: dict[str, Any]
 ) -> None:
     sign = Ed25519().private(private_pem("EdDSA")).sign
-    for said in (claims, CLAIMS | claims):
-        token = signed_by_hand({"alg": "EdDSA"} | header, json.dumps(said).encode(), sign)
+    for reported in (claims, CLAIMS | claims):
+        token = signed_by_hand({"alg": "EdDSA"} | header, json.dumps(reported).encode(), sign)
         bearer = known_here.resolve(token)
-        assert bearer is None or (bearer.user == said["username"] and bearer.auth_revision == said["revision"])
+        assert bearer is None or (bearer.user == reported["username"] and bearer.auth_revision == reported["revision"])
 
 
 # --- cached tokens
@@ -359,8 +359,8 @@ def test_a_signature_is_verified_once(tmp_path: Path) -> None:
     assert len(verified) == 2
 
 
-def test_what_is_remembered_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("trimaran_jwt.verified.REMEMBERED_MAX", 10)
+def test_the_token_cache_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trimaran_jwt.verified.CACHED_TOKENS_MAX", 10)
     given = member(tmp_path)
     several = [given.issue(f"user {number}", 7) for number in range(30)]
     for _ in range(2):
@@ -372,7 +372,7 @@ def test_what_is_remembered_is_bounded(tmp_path: Path, monkeypatch: pytest.Monke
 # --- keys
 
 
-def test_a_member_with_a_public_key_knows_tokens_and_gives_none(tmp_path: Path) -> None:
+def test_a_member_with_only_a_public_key_verifies_tokens_but_issues_none(tmp_path: Path) -> None:
     for method in ("EdDSA", "RS256", "ES384"):
         known = tokens(sign_method=method, pub_key=str(key_files(tmp_path, method)[1]))
         assert known.resolve(member(tmp_path, method).issue("alice", 7)) == Bearer("alice", 7)
@@ -380,18 +380,18 @@ def test_a_member_with_a_public_key_knows_tokens_and_gives_none(tmp_path: Path) 
             known.issue("alice", 7)
 
 
-def test_keys_rotate_by_their_names(tmp_path: Path) -> None:
+def test_keys_are_rotated_by_kid(tmp_path: Path) -> None:
     old_private, old_public = map(str, key_files(tmp_path, "EdDSA", 0))
     new_private, new_public = map(str, key_files(tmp_path, "EdDSA", 1))
     before = tokens(priv_key=old_private, kid="old")
-    told = tokens(priv_key=old_private, kid="old", pub_keys={"new": new_public})
+    reported = tokens(priv_key=old_private, kid="old", pub_keys={"new": new_public})
     changed = tokens(priv_key=new_private, kid="new", pub_keys={"old": old_public})
     after = tokens(priv_key=new_private, kid="new")
-    by_old, by_new = told.issue("alice", 7), changed.issue("alice", 7)
+    by_old, by_new = reported.issue("alice", 7), changed.issue("alice", 7)
     assert [said_in(token)[0]["kid"] for token in (by_old, by_new)] == ["old", "new"]
     knows = {
         name: tuple(known.resolve(token) is not None for token in (by_old, by_new))
-        for name, known in {"before": before, "told": told, "changed": changed, "after": after}.items()
+        for name, known in {"before": before, "told": reported, "changed": changed, "after": after}.items()
     }
     assert knows == {"before": (True, False), "told": (True, True), "changed": (True, True), "after": (False, True)}
 
@@ -405,18 +405,18 @@ def test_a_token_is_checked_with_the_key_it_names_and_no_other(tmp_path: Path) -
         assert known.resolve(by_another(CLAIMS, number=number, header={"kid": kid})) is None
 
 
-def test_a_token_that_names_no_key_is_checked_with_each(tmp_path: Path) -> None:
+def test_a_token_without_a_kid_is_checked_with_every_key(tmp_path: Path) -> None:
     """etcd's tokens name no key."""
     paths = {str(number): str(key_files(tmp_path, "EdDSA", number)[1]) for number in (0, 1)}
     known = tokens(pub_keys=paths)
     assert [known.resolve(by_another(CLAIMS, number=number)) is not None for number in (0, 1, 2)] == [True, True, False]
 
 
-def test_where_no_key_has_a_name_a_tokens_is_not_looked_at(tmp_path: Path) -> None:
+def test_the_kid_is_ignored_if_no_key_has_a_name(tmp_path: Path) -> None:
     assert member(tmp_path).resolve(by_another(CLAIMS, header={"kid": "whatever"})) == Bearer("alice", 7)
 
 
-def test_a_name_of_a_key_that_is_no_text_is_none(tmp_path: Path) -> None:
+def test_a_kid_that_is_not_a_string_is_rejected(tmp_path: Path) -> None:
     sign = Ed25519().private(private_pem("EdDSA")).sign
     kids: list[Any] = [5, ["a"], {}, True]
     for kid in kids:
@@ -429,7 +429,7 @@ def _pkcs8_version_2(seed: bytes, public: bytes) -> bytes:
     return b"-----BEGIN PRIVATE KEY-----\n%s\n-----END PRIVATE KEY-----\n" % encodebytes(der).strip()
 
 
-def test_an_ed25519_key_may_be_written_in_several_ways(tmp_path: Path) -> None:
+def test_an_ed25519_key_is_accepted_in_several_formats(tmp_path: Path) -> None:
     raw = key("EdDSA").private_bytes_raw()
     public = key("EdDSA").public_key().public_bytes_raw()
     version_2 = _pkcs8_version_2(raw, public)
@@ -490,29 +490,29 @@ def _wrong_curve() -> bytes:
         ("RS256", lambda: private_pem("EdDSA"), "an RSA private key"),
         ("RS256", lambda: private_pem("ES256"), "an RSA .* key"),
         ("RS256", lambda: public_pem("RS256"), "an RSA private key"),
-        ("RS256", _encrypted, "without a password"),
+        ("RS256", _encrypted, "in unencrypted PEM"),
         ("PS256", _small_rsa, "at least 2048 bits"),
         ("ES256", lambda: private_pem("ES384"), "key on secp256r1"),
         ("ES384", _wrong_curve, "key on secp384r1"),
         ("ES256", lambda: private_pem("RS256"), "key on secp256r1"),
         ("HS256", lambda: b"x" * 31, "at least 32 bytes"),
         ("HS512", lambda: b"x" * 63, "at least 64 bytes"),
-        ("HS256", lambda: public_pem("RS256"), "not a key that others may have"),
+        ("HS256", lambda: public_pem("RS256"), "not a public key or certificate"),
     ],
 )
-def test_a_key_that_does_not_fit_is_refused_by_what_it_should_be(
+def test_an_invalid_key_is_refused_with_the_expected_format(
     method: str, content: Callable[[], bytes], wanted: str, tmp_path: Path
 ) -> None:
     path = tmp_path / "key"
     path.touch(0o600)
     path.write_bytes(content())
-    with pytest.raises(AuthError, match=f"priv_key {path} does not fit: it must be .*{wanted}") as refused:
+    with pytest.raises(AuthError, match=f"priv_key {path} is invalid: expected .*{wanted}") as refused:
         tokens(sign_method=method, priv_key=str(path))
     secrets = [line for line in content().decode("latin-1").split() if len(line) > 30 and "---" not in line]
     assert not [line for line in secrets if line in str(refused.value)]
 
 
-def test_a_key_in_utf_16_is_told_from_another_key(tmp_path: Path) -> None:
+def test_a_utf_16_key_file_is_reported_as_such(tmp_path: Path) -> None:
     path = tmp_path / "key"
     path.touch(0o600)
     path.write_bytes(private_pem("RS256").decode().encode("utf-16"))
@@ -522,9 +522,9 @@ def test_a_key_in_utf_16_is_told_from_another_key(tmp_path: Path) -> None:
 
 def test_a_public_key_of_another_kind_is_refused(tmp_path: Path) -> None:
     for method, other in (("EdDSA", "RS256"), ("RS256", "EdDSA"), ("RS256", "ES256"), ("ES256", "ES512")):
-        with pytest.raises(AuthError, match=r"pub_keys 'x' .* does not fit: it must be"):
+        with pytest.raises(AuthError, match=r"pub_keys 'x' .* is invalid: expected"):
             tokens(sign_method=method, pub_keys={"x": str(key_files(tmp_path, other)[1])})
-    with pytest.raises(AuthError, match="HS256 has one secret"):
+    with pytest.raises(AuthError, match="HS256 uses a single secret"):
         tokens(sign_method="HS256", pub_key=str(key_files(tmp_path, "HS256")[0]))
 
 
@@ -551,21 +551,21 @@ def test_options_without_a_key_are_refused(options: dict[str, Any], named: str) 
         tokens(**options)
 
 
-def test_halves_that_do_not_match_are_refused(tmp_path: Path) -> None:
+def test_a_mismatched_key_pair_is_refused(tmp_path: Path) -> None:
     private, _ = key_files(tmp_path, "EdDSA", 0)
     _, other = key_files(tmp_path, "EdDSA", 1)
-    with pytest.raises(AuthError, match="not the public half"):
+    with pytest.raises(AuthError, match="does not match priv_key"):
         tokens(priv_key=str(private), pub_key=str(other))
-    with pytest.raises(AuthError, match="another key named 'a'"):
+    with pytest.raises(AuthError, match="the key named 'a' in pub_keys differs"):
         tokens(priv_key=str(private), kid="a", pub_keys={"a": str(other)})
 
 
-def test_a_file_that_is_no_key_by_its_size_is_not_read_whole(tmp_path: Path) -> None:
+def test_an_oversized_key_file_is_not_read_in_full(tmp_path: Path) -> None:
     with pytest.raises(AuthError, match="larger than 65536 bytes"):
         tokens(priv_key="/dev/zero")
 
 
-def test_a_key_that_others_can_read_is_warned_of(tmp_path: Path) -> None:
+def test_a_key_readable_by_others_logs_a_warning(tmp_path: Path) -> None:
     private, _ = key_files(tmp_path, "EdDSA")
     log = KeptLog()
     tokens(log=log, priv_key=str(private))
@@ -593,15 +593,15 @@ def test_a_key_that_others_can_read_is_warned_of(tmp_path: Path) -> None:
         ({"ttl": float("nan")}, "ttl is nan"),
         ({"leeway_s": 301}, "leeway_s is 301"),
         ({"leeway_s": -1}, "leeway_s is -1"),
-        ({"issuer": "a"}, "does not know the option issuer"),
+        ({"issuer": "a"}, "has no option issuer"),
     ],
 )
-def test_an_option_that_does_not_fit_is_named(options: dict[str, Any], named: str) -> None:
+def test_an_invalid_option_is_reported(options: dict[str, Any], named: str) -> None:
     with pytest.raises(PluginError, match=re.escape(named)):
         make_options(PLUGIN, options)
 
 
-def test_a_name_too_long_for_a_token_is_an_error_that_says_so(tmp_path: Path) -> None:
+def test_a_user_name_too_long_for_a_token_is_reported(tmp_path: Path) -> None:
     with pytest.raises(AuthError, match="name of 7000 characters"):
         member(tmp_path).issue("x" * 7000, 7)
 

@@ -41,13 +41,13 @@ def opened(provider: Issuer, clock: Clock | None = None, log: KeptLog | None = N
 
 
 def until_keys_came(tokens: OidcTokens) -> None:
-    """Else a token would be refused for the lack of keys."""
+    """Otherwise a token would be refused because there are no keys yet."""
     while tokens._source.current() is None:
         assert tokens._source.thread.is_alive()
         select.select([], [], [], 0.005)
 
 
-# --- what a token says
+# --- claims
 
 
 @pytest.mark.parametrize(
@@ -64,7 +64,7 @@ def until_keys_came(tokens: OidcTokens) -> None:
         ({"user_claim": "email"}, {"email": "a@example.org", "email_verified": "true"}, "a@example.org"),
     ],
 )
-def test_a_token_of_the_provider_says_who_one_is(options: dict[str, str], said: dict[str, Any], user: str) -> None:
+def test_a_provider_token_identifies_its_user(options: dict[str, str], said: dict[str, Any], user: str) -> None:
     with issuer() as provider:
         assert resolved(opened(provider, **options), provider.token(**said)) == Bearer(user, 0)
 
@@ -72,22 +72,22 @@ def test_a_token_of_the_provider_says_who_one_is(options: dict[str, str], said: 
 @pytest.mark.parametrize(
     ("options", "said", "reason"),
     [
-        ({}, {"aud": "other"}, "its audience is 'other', and not 'trimaran'"),
+        ({}, {"aud": "other"}, "its audience is 'other', not 'trimaran'"),
         ({}, {"aud": None}, "its audience is None"),
         ({}, {"iss": "https://other.example"}, "its issuer is 'https://other.example'"),
-        ({}, {"exp": None}, "it does not say until when it is valid"),
+        ({}, {"exp": None}, "it has no valid expiry time"),
         ({}, {"exp": NOW_S - LEEWAY_S}, None),
         ({}, {"nbf": NOW_S + LEEWAY_S + 1}, None),
         ({}, {"typ": "logout+jwt"}, None),
         ({}, {"kid": "other"}, None),
         ({}, {"number": 1}, None),
         ({"sign_method": "PS256"}, {}, None),
-        ({"user_claim": "preferred_username"}, {}, "it has no preferred_username: have the client ask for .* profile"),
+        ({"user_claim": "preferred_username"}, {}, "it has no preferred_username: have the client request .* profile"),
         ({"user_claim": "email"}, {"email": "a@example.org"}, "has not verified its email"),
         ({"user_claim": "email"}, {"email": "a@example.org", "email_verified": False}, "has not verified its email"),
     ],
 )
-def test_any_other_is_none_and_a_setting_that_may_be_wrong_is_logged(
+def test_an_invalid_token_is_rejected_and_the_suspect_setting_is_logged(
     options: dict[str, str], said: dict[str, Any], reason: str | None
 ) -> None:
     log = KeptLog()
@@ -96,10 +96,10 @@ def test_any_other_is_none_and_a_setting_that_may_be_wrong_is_logged(
         until_keys_came(tokens)
         for _ in range(3):
             assert tokens.resolve(provider.token(**said)) is None
-    told = [values["reason"] for event, values in log.lines if event == "oidc_token_refused"]
-    assert len(told) == (reason is not None)
+    reported = [values["reason"] for event, values in log.lines if event == "oidc_token_refused"]
+    assert len(reported) == (reason is not None)
     if reason is not None:
-        assert re.search(reason, told[0])
+        assert re.search(reason, reported[0])
 
 
 #: Values that a claim may have by mistake.
@@ -119,7 +119,7 @@ VALUES = (
         lambda said: json.dumps(said).encode()
     )
 )
-def test_any_payload_is_claims_or_a_reason(payload: bytes) -> None:
+def test_any_payload_yields_claims_or_a_reason(payload: bytes) -> None:
     found = read(payload, OidcOptions("https://id.example", "trimaran"))
     assert isinstance(found, Claims | Refused)
 
@@ -139,7 +139,7 @@ def keys_of(provider: Issuer, **options: Any) -> Keyring:
     return Provider(OidcOptions(provider.url, "trimaran", **options)).keys()
 
 
-def test_the_same_keys_are_not_read_again() -> None:
+def test_unchanged_keys_are_not_parsed_again() -> None:
     with issuer() as provider:
         source = Provider(OidcOptions(provider.url, "trimaran"))
         first = source.keys()
@@ -151,13 +151,13 @@ def test_the_same_keys_are_not_read_again() -> None:
 @pytest.mark.parametrize(
     ("changed", "message"),
     [
-        ({"issuer": "https://other.example"}, "calls itself 'https://other.example': set issuer to just that"),
-        ({"issuer": None}, "calls itself 'None'"),
-        ({"jwks_uri": "http://id.example/keys"}, "has its keys at 'http://id.example/keys': .* https://"),
-        ({"jwks_uri": None}, "has its keys at None"),
+        ({"issuer": "https://other.example"}, "identifies as 'https://other.example': set issuer to that value"),
+        ({"issuer": None}, "identifies as 'None'"),
+        ({"jwks_uri": "http://id.example/keys"}, "publishes its keys at 'http://id.example/keys': .* https://"),
+        ({"jwks_uri": None}, "publishes its keys at None"),
     ],
 )
-def test_a_discovery_document_that_does_not_fit_is_refused(changed: dict[str, Any], message: str) -> None:
+def test_an_invalid_discovery_document_is_refused(changed: dict[str, Any], message: str) -> None:
     with issuer() as provider:
         provider.changed = changed
         with pytest.raises(ProviderError, match=message):
@@ -165,21 +165,21 @@ def test_a_discovery_document_that_does_not_fit_is_refused(changed: dict[str, An
         assert provider.asked == ["/.well-known/openid-configuration"]
 
 
-def test_a_provider_that_does_not_answer_as_one_is_named() -> None:
+def test_an_invalid_provider_response_is_reported() -> None:
     with issuer() as provider:
         for status in (404, 500, 302):
             provider.status = status
-            with pytest.raises(ProviderError, match=f"/openid-configuration answers {status} "):
+            with pytest.raises(ProviderError, match=f"/openid-configuration returned {status} "):
                 keys_of(provider)
         assert "/elsewhere" not in provider.asked, "a redirect is not followed"
         provider.status = 200
-        with pytest.raises(ProviderError, match="has no key for ES256, but for RSA: set sign_method"):
+        with pytest.raises(ProviderError, match="has no key for ES256, only for RSA: set sign_method"):
             keys_of(provider, sign_method="ES256")
-    with pytest.raises(ProviderError, match=r"does not answer: .*refused"):
+    with pytest.raises(ProviderError, match=r"is unreachable: .*refused"):
         keys_of(provider)
 
 
-def test_a_provider_is_known_by_its_certificate(tmp_path: Path) -> None:
+def test_the_providers_certificate_is_verified(tmp_path: Path) -> None:
     authority = trustme.CA()
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("localhost").configure_cert(tls)
@@ -211,7 +211,7 @@ def test_a_provider_is_known_by_its_certificate(tmp_path: Path) -> None:
         ("", False),
     ],
 )
-def test_only_https_is_trusted_except_on_this_machine(url: str, trusted: bool) -> None:
+def test_only_https_is_trusted_except_on_localhost(url: str, trusted: bool) -> None:
     assert is_trusted_url(url) is trusted
 
 
@@ -228,7 +228,7 @@ def test_only_https_is_trusted_except_on_this_machine(url: str, trusted: bool) -
         ({"stale_after": "soon"}, "stale_after is 'soon'"),
     ],
 )
-def test_an_option_that_does_not_fit_is_named(options: dict[str, Any], named: str) -> None:
+def test_an_invalid_option_is_reported(options: dict[str, Any], named: str) -> None:
     with pytest.raises(PluginError, match=named):
         asked(trimaran_auth(), **{"issuer": "https://id.example", "audience": "trimaran", **options})
 
@@ -258,7 +258,7 @@ def ended(keys: ProviderKeys) -> None:
     assert not keys.thread.is_alive()
 
 
-def test_however_often_keys_are_asked_for_there_is_a_pause_between_fetches() -> None:
+def test_key_fetches_are_rate_limited() -> None:
     fetches = Fetches()
     keys = ProviderKeys(fetches, lambda: 0.0, 60, KeptLog(), pause_s=3600)
     assert fetches.done.acquire(timeout=30)
@@ -268,7 +268,7 @@ def test_however_often_keys_are_asked_for_there_is_a_pause_between_fetches() -> 
     assert fetches.count == 1
 
 
-def test_after_the_pause_asking_leads_to_a_fetch() -> None:
+def test_a_request_after_the_minimum_interval_triggers_a_fetch() -> None:
     fetches = Fetches()
     keys = ProviderKeys(fetches, lambda: 0.0, 60, KeptLog(), pause_s=0)
     for _ in range(3):
@@ -277,7 +277,7 @@ def test_after_the_pause_asking_leads_to_a_fetch() -> None:
     ended(keys)
 
 
-def test_keys_are_used_while_the_provider_is_away_and_not_once_they_are_stale() -> None:
+def test_keys_outlast_a_provider_outage_until_they_are_stale() -> None:
     fetches, clock, log = Fetches(), Clock(), KeptLog()
     keys = ProviderKeys(fetches, lambda: clock.unix_time_s, 60, log, pause_s=0)
     while keys.current() is None:
@@ -298,7 +298,7 @@ def test_keys_are_used_while_the_provider_is_away_and_not_once_they_are_stale() 
     assert failures == ["away"], "it is logged once"
 
 
-def test_a_token_of_a_new_key_is_known_and_one_of_a_removed_key_is_not(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tokens_are_accepted_for_a_new_key_and_rejected_for_a_removed_key(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ProviderKeys.__init__, "__kwdefaults__", {"pause_s": 0})
     with issuer() as provider:
         tokens = opened(provider)
@@ -309,7 +309,7 @@ def test_a_token_of_a_new_key_is_known_and_one_of_a_removed_key_is_not(monkeypat
         assert tokens.resolve(old) is None
 
 
-def test_the_thread_ends_with_the_tokens() -> None:
+def test_the_thread_stops_when_the_tokens_object_is_collected() -> None:
     with issuer() as provider:
         tokens = opened(provider)
         thread = tokens._source.thread

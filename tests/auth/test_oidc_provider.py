@@ -22,8 +22,8 @@ import grpc
 import jwt
 import pytest
 
+from tests.auth.calls import call
 from tests.auth.keys import key
-from tests.auth.test_etcds_tokens import call
 from tests.interop.test_etcdctl import etcdctl
 from tests.servers import Server, free_port, require_tool, running, trimaran
 from trimaran.api import messages as m
@@ -39,8 +39,8 @@ BACK = "http://localhost/done"
 class IdentityProvider(Server):
     def healthy(self) -> bool:
         try:
-            with urlopen(f"{self.url}/.well-known/openid-configuration", timeout=5) as answer:
-                return bool(answer.status == 200)
+            with urlopen(f"{self.url}/.well-known/openid-configuration", timeout=5) as response:
+                return bool(response.status == 200)
         except OSError:
             return False
 
@@ -98,7 +98,7 @@ def id_token(provider: Server, person: str) -> str:
         _page(browser, consent, prompt="consent")
     [code] = parse_qs(urlsplit(back.value.headers["Location"]).query)["code"]
     back.value.close()
-    answer = fetched(
+    response = fetched(
         provider,
         "",
         grant_type="authorization_code",
@@ -107,13 +107,13 @@ def id_token(provider: Server, person: str) -> str:
         client_id="trimaran",
         code_verifier=verifier,
     )
-    return str(answer["id_token"])
+    return str(response["id_token"])
 
 
 def _page(browser: OpenerDirector, url: str, **form: str) -> str:
     """Open a page, or send its form; return where the next page's form leads."""
-    with browser.open(url, urlencode(form).encode() if form else None, timeout=30) as answer:
-        found = re.search(r'<form[^>]* action="([^"]+)"', answer.read().decode())
+    with browser.open(url, urlencode(form).encode() if form else None, timeout=30) as response:
+        found = re.search(r'<form[^>]* action="([^"]+)"', response.read().decode())
         assert found is not None
         return str(found[1])
 
@@ -122,17 +122,17 @@ def fetched(provider: Server, authorization: str, **form: str) -> dict[str, Any]
     request = Request(f"{provider.url}/token", urlencode(form).encode())
     if authorization:
         request.add_header("Authorization", f"Basic {base64.b64encode(authorization.encode()).decode()}")
-    with urlopen(request, timeout=30) as answer:
-        found: dict[str, Any] = json.loads(answer.read())
+    with urlopen(request, timeout=30) as response:
+        found: dict[str, Any] = json.loads(response.read())
         return found
 
 
 def access_token(provider: Server, audience: str) -> str:
     """A service's token, for which no person signs in."""
-    answer = fetched(
+    response = fetched(
         provider, "backup:secret", grant_type="client_credentials", resource=f"urn:{audience}", scope="api"
     )
-    return str(answer["access_token"])
+    return str(response["access_token"])
 
 
 def set_up(server: Server, user: str) -> None:
@@ -166,7 +166,7 @@ def until(condition: Callable[[], bool]) -> None:
         select.select([], [], [], 0.1)
 
 
-def test_a_person_uses_the_id_token_of_its_sign_in(provider: IdentityProvider, tmp_path: Path) -> None:
+def test_a_user_authenticates_with_an_id_token(provider: IdentityProvider, tmp_path: Path) -> None:
     setting = f"oidc,issuer={provider.url},audience=trimaran,user-claim=email"
     with running(trimaran(tmp_path / "member", "--auth-token", setting)) as server:
         set_up(server, "alice@example.org")
@@ -177,15 +177,15 @@ def test_a_person_uses_the_id_token_of_its_sign_in(provider: IdentityProvider, t
         assert put(server, id_token(provider, "mallory")) == "etcdserver: invalid auth token", "not verified"
         assert put(server, alice[:-4] + "AAAA") == "etcdserver: invalid auth token"
         request = Request(f"{server.url}/v3/kv/range", b'{"key": "YXBwL2s="}', {"Authorization": f"Bearer {alice}"})
-        with urlopen(request, timeout=30) as answer:
-            assert json.loads(answer.read())["count"] == "1"
+        with urlopen(request, timeout=30) as response:
+            assert json.loads(response.read())["count"] == "1"
         assert etcdctl(server, "--user=root:stored", "get", "app/k")[0] == 0, "passwords are good as well"
         log = server.log_path.read_text()
     assert "the provider has not verified its email" in log
     assert alice not in log
 
 
-def test_a_service_uses_its_access_token_also_after_the_provider_has_new_keys(
+def test_a_service_authenticates_with_an_access_token_across_a_key_rotation(
     provider: IdentityProvider, packages: Path, tmp_path: Path
 ) -> None:
     with running(

@@ -27,7 +27,7 @@ def tokens(clock: Clock | None = None, **options: Any) -> SimpleTokens:
     return opened
 
 
-def test_a_token_is_good_until_its_time_is_over() -> None:
+def test_a_token_is_valid_until_it_expires() -> None:
     clock = Clock()
     given = tokens(clock)
     token = given.issue("alice", 7)
@@ -47,7 +47,7 @@ def test_each_use_renews_a_token() -> None:
     assert given.resolve(unused) is None
 
 
-def test_the_time_of_day_does_not_matter() -> None:
+def test_the_wall_clock_does_not_affect_expiry() -> None:
     clock = Clock()
     given = tokens(clock)
     token = given.issue("alice", 7)
@@ -66,7 +66,7 @@ def test_expired_tokens_are_not_kept() -> None:
     assert given.resolve(last) is not None
 
 
-def test_when_there_are_too_many_the_one_unused_for_longest_gives_way() -> None:
+def test_the_least_recently_used_token_is_evicted_at_the_limit() -> None:
     given = tokens(tokens_max=3)
     first, second, third = (given.issue(user, 1) for user in ("a", "b", "c"))
     assert given.resolve(first)
@@ -74,7 +74,7 @@ def test_when_there_are_too_many_the_one_unused_for_longest_gives_way() -> None:
     assert [given.resolve(token) is not None for token in (first, second, third, fourth)] == [True, False, True, True]
 
 
-def test_one_user_cannot_push_out_the_tokens_of_others() -> None:
+def test_one_user_cannot_evict_the_tokens_of_others() -> None:
     given = tokens(tokens_max=10, tokens_per_user_max=3)
     others = given.issue("bob", 1)
     mine = [given.issue("alice", 1) for _ in range(100)]
@@ -82,7 +82,7 @@ def test_one_user_cannot_push_out_the_tokens_of_others() -> None:
     assert [given.resolve(token) is not None for token in mine[-4:]] == [False, True, True, True]
 
 
-def test_when_a_user_has_too_many_the_one_unused_for_longest_gives_way() -> None:
+def test_the_least_recently_used_token_is_evicted_at_the_per_user_limit() -> None:
     given = tokens(tokens_per_user_max=2)
     first, second = (given.issue("alice", 1) for _ in range(2))
     assert given.resolve(first)
@@ -97,11 +97,11 @@ def test_tokens_are_random() -> None:
     assert len(given.issue("alice", 1)) == 43
 
 
-def test_tokens_of_one_member_mean_nothing_to_another() -> None:
+def test_tokens_of_one_member_are_rejected_by_another() -> None:
     assert tokens().resolve(tokens().issue("alice", 1)) is None
 
 
-def test_a_token_that_is_told_to_another_is_known_there_until_it_is_forgotten() -> None:
+def test_an_adopted_token_is_accepted_until_it_is_revoked() -> None:
     first, second = tokens(), tokens()
     token = first.issue("alice", 7)
     second.adopt(token, "alice", 7)
@@ -113,21 +113,21 @@ def test_a_token_that_is_told_to_another_is_known_there_until_it_is_forgotten() 
     assert second.count == 0
 
 
-def test_a_token_itself_is_not_kept() -> None:
+def test_tokens_are_not_stored_in_plain_text() -> None:
     given = tokens()
     token = given.issue("alice", 1)
     assert token not in repr(vars(given))
     assert token.encode() not in repr(vars(given)).encode()
 
 
-def test_the_time_to_live_must_be_more_than_none() -> None:
+def test_the_ttl_must_be_positive() -> None:
     for ttl_s in (0.0, -1.0, float("nan")):
         with pytest.raises(AuthError, match="--auth-token-ttl"):
             open_tokens(replace(asked(PLUGIN), token_ttl_s=ttl_s))
 
 
 @pytest.mark.parametrize("options", [{"tokens_max": 0}, {"tokens_per_user_max": "many"}, {"tokens_max": True}])
-def test_an_option_that_is_out_of_bounds_is_named(options: dict[str, Any]) -> None:
+def test_an_out_of_range_option_is_reported(options: dict[str, Any]) -> None:
     with pytest.raises(PluginError, match=next(iter(options))):
         make_options(PLUGIN, options)
 
@@ -140,7 +140,7 @@ ASKED.issue("alice", 1)
     st.text(max_size=60) | st.text("aZ9_-", min_size=43, max_size=43) | st.text("\ud800é\0", min_size=43, max_size=43)
 )
 @settings(deadline=None)
-def test_any_string_is_none(text: str) -> None:
+def test_arbitrary_strings_are_rejected(text: str) -> None:
     assert ASKED.resolve(text) is None
 
 

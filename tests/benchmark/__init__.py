@@ -1,1 +1,1 @@
-"""The benchmark command: etcd and trimaran in turns, on one machine, in one run. `python -m tests.benchmark`."""
+"""The benchmark command: etcd and trimaran alternately, on one machine, in one run. `python -m tests.benchmark`."""

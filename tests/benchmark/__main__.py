@@ -1,8 +1,8 @@
-"""`python -m tests.benchmark`: etcd and trimaran in turns, and the ratio for each kind of request.
+"""`python -m tests.benchmark`: etcd and trimaran alternately, and the ratio for each kind of request.
 
 h2load sends the requests to servers; watches and lease renewals use plain sockets (tally.py). A node embedded in a
-Python process (embedded.py) is compared with etcd over the network. TRIMARAN_REFERENCE_ETCD names a second etcd to
-compare with.
+Python process (embedded.py) is compared with etcd over the network. TRIMARAN_REFERENCE_ETCD names a second etcd binary
+to compare with.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from typing import Any
 import click
 
 from tests.benchmark import cluster, go_tool, leasing, sizes, watching
-from tests.benchmark.embedded import DUELS, QUICK_DUELS, Duel, Embedded, embedded
+from tests.benchmark.embedded import COMPARISONS, QUICK_COMPARISONS, Comparison, Embedded, embedded
 from tests.benchmark.load import LOADS, PUT, LoadError, Result, Shape, Work
 from tests.benchmark.rows import HEAD, Row, cost, in_turns
 from tests.benchmark.store import load, prepare, requests_for
@@ -38,20 +38,20 @@ Servers = Mapping[str, Server]
 
 
 @click.command()
-@click.option("--quick", is_flag=True, help="Every work of a server once, and short: about a minute.")
-@click.option("--rounds", type=int, help="Rounds of each work.  [default: 1 quick, 5 full]")
+@click.option("--quick", is_flag=True, help="Run each server workload once, briefly: about a minute.")
+@click.option("--rounds", type=int, help="Rounds of each workload.  [default: 1 quick, 5 full]")
 @click.option("--seconds", type=float, help="Length of a load.  [default: 0.4 quick, 5 full]")
-@click.option("--etcd", "program", default="", help="Path of the etcd to compare with.  [default: the one on the PATH]")
-@click.option("--only", default="", help="Only works with this in their name.")
+@click.option(
+    "--etcd", "program", default="", help="Path of the etcd binary to compare with.  [default: the one on the PATH]"
+)
+@click.option("--only", default="", help="Only workloads whose name contains this.")
 @click.option("--embedded", "in_process", is_flag=True, help="Also with --quick: a node in a process.")
 @click.option("--cluster", "three", is_flag=True, help="Also with --quick: three members of each.")
-@click.option(
-    "--go-benchmark", "tool", type=click.Path(exists=True, path_type=Path), help="Also the works of etcd's tool."
-)
+@click.option("--go-benchmark", "tool", type=click.Path(exists=True, path_type=Path), help="Also run etcd's tool.")
 @click.option("--memory", is_flag=True, help="Also memory and start-up with 100,000 keys; in full with a million too.")
-@click.option("--json", "report", type=click.Path(path_type=Path), help="Also write the figures to this file.")
+@click.option("--json", "report", type=click.Path(path_type=Path), help="Also write the results to this file.")
 @click.option(
-    "--dir", "folder", type=click.Path(path_type=Path), default=Path(".bench"), help="On the disk to measure."
+    "--dir", "folder", type=click.Path(path_type=Path), default=Path(".bench"), help="A directory on the disk to test."
 )
 def main(
     quick: bool,
@@ -91,7 +91,7 @@ def main(
                     shown.add([row])
             ours.stop()
             if in_process or not quick:
-                _duels(shown, references, QUICK_DUELS if quick else DUELS, rounds, seconds, folder)
+                _duels(shown, references, QUICK_COMPARISONS if quick else COMPARISONS, rounds, seconds, folder)
         if three or not quick:
             with cluster.running(folder / "cluster", programs) as trios:
                 for row in cluster.rows(trios, rounds, seconds, folder, shown.wanted):
@@ -115,7 +115,7 @@ def main(
 
 
 class _Shown:
-    """Prints each row when it is ready, and keeps its figures."""
+    """Prints each row when it is ready, and keeps its results."""
 
     def __init__(self, only: str, figures: list[dict[str, Any]]) -> None:
         self._only = only
@@ -189,27 +189,37 @@ def _leases(shown: _Shown, references: Servers, ours: Server, rounds: int, secon
 
 
 def _duels(
-    shown: _Shown, references: Servers, duels: tuple[Duel, ...], rounds: int, seconds: float, folder: Path
+    shown: _Shown, references: Servers, comparisons: tuple[Comparison, ...], rounds: int, seconds: float, folder: Path
 ) -> None:
     with ExitStack() as stack:
         nodes: dict[str, Embedded] = {}
-        for duel in duels:
-            if not shown.wanted(duel.name):
+        for comparison in comparisons:
+            if not shown.wanted(comparison.name):
                 continue
-            if duel.kind not in nodes:
-                node = nodes[duel.kind] = stack.enter_context(embedded(duel.kind, folder / f"embedded-{duel.kind}"))
+            if comparison.kind not in nodes:
+                node = nodes[comparison.kind] = stack.enter_context(
+                    embedded(comparison.kind, folder / f"embedded-{comparison.kind}")
+                )
                 node.prepare()
-            node = nodes[duel.kind]
-            count = round(node.load(duel.work, 2_000, duel.tasks) * seconds)
+            node = nodes[comparison.kind]
+            count = round(node.load(comparison.work, 2_000, comparison.tasks) * seconds)
             theirs = {
-                label: _filling(server, duel.against, duel.shape, seconds, folder)
+                label: _filling(server, comparison.against, comparison.shape, seconds, folder)
                 for label, server in references.items()
             }
-            shown.add(in_turns(duel.name, str(duel.shape), theirs, partial(_embedded_load, node, duel, count), rounds))
+            shown.add(
+                in_turns(
+                    comparison.name,
+                    str(comparison.shape),
+                    theirs,
+                    partial(_embedded_load, node, comparison, count),
+                    rounds,
+                )
+            )
 
 
-def _embedded_load(node: Embedded, duel: Duel, count: int) -> Result:
-    return Result(node.load(duel.work, count, duel.tasks))
+def _embedded_load(node: Embedded, comparison: Comparison, count: int) -> Result:
+    return Result(node.load(comparison.work, count, comparison.tasks))
 
 
 def _memory(folder: Path, program: str, keys: int) -> dict[str, dict[str, float]]:
@@ -221,7 +231,7 @@ def _memory(folder: Path, program: str, keys: int) -> dict[str, dict[str, float]
 
 
 def _programs(program: str) -> dict[str, str]:
-    """The etcds to compare with, by version."""
+    """The etcd servers to compare with, by version."""
     path = program or shutil.which("etcd")
     if path is None or shutil.which("h2load") is None:
         raise click.ClickException("needs etcd and h2load: apt-get install etcd-server nghttp2-client")
@@ -229,8 +239,8 @@ def _programs(program: str) -> dict[str, str]:
 
 
 def _version(path: str) -> str:
-    told = subprocess.run([path, "--version"], capture_output=True, text=True, check=True).stdout.splitlines()[0]
-    return told.rpartition(" ")[2]
+    reported = subprocess.run([path, "--version"], capture_output=True, text=True, check=True).stdout.splitlines()[0]
+    return reported.rpartition(" ")[2]
 
 
 if __name__ == "__main__":

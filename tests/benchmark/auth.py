@@ -1,6 +1,6 @@
 """`python -m tests.benchmark.auth`: the cost of auth with simple and with signed tokens, for trimaran and for etcd.
 
-Each server is compared with itself without auth, in turns, in one run. The user is not root, and has two roles.
+Each server is compared with itself without auth, alternately, in one run. The user is not root, and has two roles.
 etcd signs with RS256, which 3.4 supports; trimaran with its default, EdDSA.
 """
 
@@ -41,8 +41,8 @@ MODES = ("off", "simple", "jwt")
 def ask(server: Server, path: str, request: Message, headers: Sequence[str] = ()) -> bytes:
     metadata = [tuple(header.split(": ", 1)) for header in headers]
     with grpc.insecure_channel(server.address) as channel:
-        answer: bytes = channel.unary_unary(path)(request.SerializeToString(), timeout=30, metadata=metadata)
-    return answer
+        response: bytes = channel.unary_unary(path)(request.SerializeToString(), timeout=30, metadata=metadata)
+    return response
 
 
 def keys(folder: Path) -> tuple[str, str]:
@@ -83,8 +83,8 @@ def rate(server: Server, work: Work, shape: Shape, requests: int, folder: Path, 
 
 
 def revision(server: Server, headers: Sequence[str]) -> int:
-    answer = ask(server, _KV + "Range", RangeRequest(key=b"benchmark/key-0000"), headers)
-    return RangeResponse.FromString(answer).header.revision
+    response = ask(server, _KV + "Range", RangeRequest(key=b"benchmark/key-0000"), headers)
+    return RangeResponse.FromString(response).header.revision
 
 
 @click.command()

@@ -1,4 +1,4 @@
-"""`python -m tests.benchmark.client`: trimaran's client, those on PyPI and bare grpcio, in turns, against one etcd.
+"""`python -m tests.benchmark.client`: trimaran's client, those on PyPI and bare grpcio, against one etcd server.
 
 Owns the processes of the libraries (library.py), the order of rounds, and the check that the work was done. Each
 library has one connection and its own process, and is idle while another one is measured.
@@ -51,7 +51,7 @@ class Row:
 
 @dataclass(frozen=True)
 class Events:
-    """The events of one watch, `a_revision` in each revision. h2load writes the keys over a connection of its own."""
+    """The events of one watch, `a_revision` in each revision. h2load writes the keys over a separate connection."""
 
     a_revision: int
 
@@ -73,7 +73,7 @@ _EVENTS_A_SECOND = {1: 10_000, _EVENTS_A_TXN: 40_000}
 
 
 @dataclass(frozen=True)
-class Figure:
+class Measurement:
     """Requests or events per second, and the processor time of each in the client's process, in microseconds."""
 
     rate: float
@@ -96,7 +96,7 @@ class Library:
         )
         self._read()
 
-    def load(self, row: Row, requests: int) -> Figure:
+    def load(self, row: Row, requests: int) -> Measurement:
         """Run one load. Raises LoadError if the store did not make the expected number of revisions."""
         before = revision(self._server)
         self._tell(row.work, requests, row.tasks)
@@ -106,15 +106,15 @@ class Library:
             raise load.LoadError(f"{self.name}: {requests} requests of {row.work} made {made} revisions")
         return figure
 
-    def watch(self, events: Events, count: int, folder: Path) -> Figure:
+    def watch(self, events: Events, count: int, folder: Path) -> Measurement:
         self._tell("watch", count, 1)
         self._read()
         events.write(self._server, count, folder)
         return self._figure(count)
 
-    def _figure(self, count: int) -> Figure:
-        answer = self._read()
-        return Figure(count / answer["seconds"], answer["cpu_s"] / count * 1e6)
+    def _figure(self, count: int) -> Measurement:
+        response = self._read()
+        return Measurement(count / response["seconds"], response["cpu_s"] / count * 1e6)
 
     def _tell(self, *command: Any) -> None:
         assert self._process.stdin is not None
@@ -125,9 +125,9 @@ class Library:
         assert self._process.stdout is not None
         line = self._process.stdout.readline()
         if not line:
-            raise load.LoadError(f"{self.name} ended with {self._process.wait()}; it has said why")
-        answer: dict[str, float] = json.loads(line)
-        return answer
+            raise load.LoadError(f"{self.name} exited with {self._process.wait()}; see its error output")
+        response: dict[str, float] = json.loads(line)
+        return response
 
     def stop(self) -> None:
         """Close the process's input, which makes it exit."""
@@ -152,19 +152,19 @@ def started(name: str, server: Server) -> Iterator[Library]:
 
 @dataclass
 class Table:
-    """The figures of one kind of request: {library: one for each round}."""
+    """The results of one kind of request: {library: one for each round}."""
 
     name: str
-    figures: dict[str, list[Figure]] = field(default_factory=dict)
+    figures: dict[str, list[Measurement]] = field(default_factory=dict)
 
     def lines(self) -> list[str]:
         """For each library its rate, and trimaran's rate divided by it: the median of the rounds, and the range."""
         ours = [name for name in self.figures if name.startswith("trimaran")]
         heads = "".join(f"{name.removeprefix('trimaran-') + ' /':>28}" for name in ours)
         lines = [f"{self.name:30} {'a second':>9} {'lowest to highest':>19} {'cpu us':>7}{heads}"]
-        for name, figures in self.figures.items():
-            rates = [figure.rate for figure in figures]
-            cpu_us = statistics.median(figure.cpu_us for figure in figures)
+        for name, results in self.figures.items():
+            rates = [figure.rate for figure in results]
+            cpu_us = statistics.median(figure.cpu_us for figure in results)
             spread = f"{min(rates):.0f} to {max(rates):.0f}"
             shown = "".join(f"{'' if name in ours else self._ratio(own, name):>28}" for own in ours)
             lines.append(f"  {name:28} {statistics.median(rates):9.0f} {spread:>19} {cpu_us:7.1f}{shown}".rstrip())
@@ -178,8 +178,8 @@ class Table:
 
 def revision(server: Server) -> int:
     with grpc.insecure_channel(server.address) as channel:
-        answer = channel.unary_unary("/etcdserverpb.KV/Range")(RangeRequest(key=b"nothing").SerializeToString())
-    return int(RangeResponse.FromString(answer).header.revision)
+        response = channel.unary_unary("/etcdserverpb.KV/Range")(RangeRequest(key=b"nothing").SerializeToString())
+    return int(RangeResponse.FromString(response).header.revision)
 
 
 def prepare(server: Server) -> None:
@@ -215,11 +215,11 @@ def show(table: Table) -> None:
 
 @click.command()
 @click.option("--quick", is_flag=True, help="Three rounds of half a second: about two minutes.")
-@click.option("--rounds", type=int, help="Rounds of each work.  [default: 3 quick, 7 full]")
+@click.option("--rounds", type=int, help="Rounds of each workload.  [default: 3 quick, 7 full]")
 @click.option("--seconds", type=float, help="Length of a load.  [default: 0.5 quick, 2 full]")
 @click.option("--library", "names", multiple=True, type=click.Choice(list(LIBRARIES)), help="Only these.")
 @click.option(
-    "--dir", "folder", type=click.Path(path_type=Path), default=Path(".bench"), help="On the disk to measure."
+    "--dir", "folder", type=click.Path(path_type=Path), default=Path(".bench"), help="A directory on the disk to test."
 )
 def main(quick: bool, rounds: int | None, seconds: float | None, names: tuple[str, ...], folder: Path) -> None:
     """Compare ratios within one run on one machine; requests per second alone say little."""

@@ -1,4 +1,4 @@
-"""`python -m tests.benchmark.cluster`: three members of etcd and of trimaran on one machine, in turns.
+"""`python -m tests.benchmark.cluster`: three members of etcd and of trimaran on one machine, alternately.
 
 The load goes to the leader and to a follower. Six servers and the load share the machine's cores, and its disk does
 three fsyncs for each write.
@@ -59,7 +59,7 @@ def leader(servers: list[Server]) -> Server:
             status = StatusResponse.FromString(channel.unary_unary("/etcdserverpb.Maintenance/Status")(b""))
         if status.leader == status.header.member_id:
             return server
-    raise LoadError("no member leads")
+    raise LoadError("the cluster has no leader")
 
 
 def trio(kind: str, program: str, folder: Path) -> list[Server]:
@@ -105,10 +105,10 @@ def _filling(server: Server, work: Work, shape: Shape, seconds: float, folder: P
 
 
 @click.command()
-@click.option("--rounds", type=int, default=5, show_default=True, help="Rounds of each work.")
+@click.option("--rounds", type=int, default=5, show_default=True, help="Rounds of each workload.")
 @click.option("--seconds", type=float, default=2.0, show_default=True, help="Length of a load.")
 @click.option(
-    "--dir", "folder", type=click.Path(path_type=Path), default=Path(".bench"), help="On the disk to measure."
+    "--dir", "folder", type=click.Path(path_type=Path), default=Path(".bench"), help="A directory on the disk to test."
 )
 def main(rounds: int, seconds: float, folder: Path) -> None:
     """Compare ratios within one run on one machine."""

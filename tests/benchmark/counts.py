@@ -160,7 +160,7 @@ def _measured(work: Work, counter: Callable[[Callable[[], object]], int]) -> flo
             _fill(lane)
             chunk = work(lane)
             for _ in range(2):  # fills the header tables and caches first
-                assert lane.send(chunk()[0]), "nothing was answered"
+                assert lane.send(chunk()[0]), "there was no response"
             data, units = chunk()
             count = counter(lambda: lane.send(data))
         finally:
@@ -184,7 +184,7 @@ def recorded() -> dict[str, Counts]:
 
 
 @click.command()
-@click.option("--record", is_flag=True, help="Write the counts of this Python down, to be reviewed as a diff.")
+@click.option("--record", is_flag=True, help="Record the counts for this Python version, to be reviewed as a diff.")
 def main(record: bool) -> None:
     """Show the cost of each kind of work, and the stored count."""
     kept = recorded() if RECORD.exists() else {}

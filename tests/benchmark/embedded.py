@@ -1,6 +1,6 @@
 """An embedded node in the benchmark: it runs in its own process (node.py), and this module sends it commands.
 
-Owns the process and checks its answers. A load counts only if the store made the expected number of revisions.
+Owns the process and checks its responses. A load counts only if the store made the expected number of revisions.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from tests.servers import REPOSITORY, child_environment
 
 
 @dataclass(frozen=True)
-class Duel:
-    """A kind of request to the embedded node, and the load on a networked etcd that it is compared with."""
+class Comparison:
+    """A kind of request to the embedded node, and the load on an etcd server that it is compared with."""
 
     kind: str
     work: str
@@ -37,24 +37,24 @@ class Duel:
 
 
 _ONE, _MANY = Shape(1, 1), Shape(10, 10)
-DUELS = (
-    Duel("trio", "get", 1, RANGE, _ONE),
-    Duel("trio", "get", 1, RANGE, _MANY),
-    Duel("trio", "put", 1, PUT, _ONE),
-    Duel("trio", "put", 100, PUT, _MANY),
-    Duel("asyncio", "get", 1, RANGE, _ONE),
-    Duel("asyncio", "put", 1, PUT, _ONE),
-    Duel("asyncio", "put", 100, PUT, _MANY),
-    Duel("threads", "get", 1, RANGE, _ONE),
-    Duel("threads", "put", 1, PUT, _ONE),
-    Duel("threads", "put", 100, PUT, _MANY),
+COMPARISONS = (
+    Comparison("trio", "get", 1, RANGE, _ONE),
+    Comparison("trio", "get", 1, RANGE, _MANY),
+    Comparison("trio", "put", 1, PUT, _ONE),
+    Comparison("trio", "put", 100, PUT, _MANY),
+    Comparison("asyncio", "get", 1, RANGE, _ONE),
+    Comparison("asyncio", "put", 1, PUT, _ONE),
+    Comparison("asyncio", "put", 100, PUT, _MANY),
+    Comparison("threads", "get", 1, RANGE, _ONE),
+    Comparison("threads", "put", 1, PUT, _ONE),
+    Comparison("threads", "put", 100, PUT, _MANY),
 )
 #: The loads of a quick run: only those of the node's native library, trio.
-QUICK_DUELS = tuple(duel for duel in DUELS if duel.kind == "trio")
+QUICK_COMPARISONS = tuple(comparison for comparison in COMPARISONS if comparison.kind == "trio")
 
 
 class Embedded:
-    """A running process; `started_s` is from its start to its first answer, `opened_s` from opening the node."""
+    """A running process; `started_s` is from its start to its first response, `opened_s` from opening the node."""
 
     def __init__(self, kind: str, directory: Path) -> None:
         self.kind = kind
@@ -93,9 +93,9 @@ class Embedded:
         assert self.process.stdout is not None
         line = self.process.stdout.readline()
         if not line:
-            raise LoadError(f"the embedded node ({self.kind}) ended with {self.process.wait()}; it has said why")
-        answer: dict[str, Any] = json.loads(line)
-        return answer
+            raise LoadError(f"the embedded node ({self.kind}) exited with {self.process.wait()}; see its error output")
+        response: dict[str, Any] = json.loads(line)
+        return response
 
     def stop(self) -> None:
         """Close the process's input, which makes it exit."""
@@ -103,7 +103,7 @@ class Embedded:
         self.process.stdin.close()
         try:
             if self.process.wait(30):
-                raise LoadError(f"the embedded node ({self.kind}) ended with {self.process.returncode}")
+                raise LoadError(f"the embedded node ({self.kind}) exited with {self.process.returncode}")
         finally:
             self.kill()
 

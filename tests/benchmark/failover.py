@@ -1,7 +1,7 @@
 """`python -m tests.benchmark.failover`: how long clients (ours and etcd's) get no response when a member dies.
 
 Three members of etcd, then of trimaran, on this machine. Each client has all three endpoints, reads (linearizable) and
-writes all the time, and retries at once after a failure. All clients see the same faults. A gap is the longest time
+writes all the time, and retries immediately after a failure. All clients see the same faults. A gap is the longest time
 between two successes of one client after the fault. When a leader dies, every client has to wait for an election; when
 a follower dies, the gap depends on the client alone.
 """
@@ -46,19 +46,19 @@ class Client:
         )
 
     def between(self, start: int, until: int) -> dict[str, dict[str, Any]]:
-        """{"read": figures, "write": figures} for the time between two moments, in nanoseconds."""
+        """{"read": results, "write": results} for the time between two moments, in nanoseconds."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         self._process.stdin.write(f"{start} {until}\n")
         self._process.stdin.flush()
         line = self._process.stdout.readline()
         if not line:
-            raise LoadError(f"the client ({self.name}) ended with {self._process.wait()}; it has said why")
-        answer: dict[str, dict[str, Any]] = json.loads(line)
-        return answer
+            raise LoadError(f"the client ({self.name}) exited with {self._process.wait()}; see its error output")
+        response: dict[str, dict[str, Any]] = json.loads(line)
+        return response
 
     def steady(self, start: int, until: int) -> bool:
-        """Whether reads and writes had answers just before `until`, which must be a second or more after `start`."""
+        """Whether reads and writes got responses just before `until`, which must be a second or more after `start`."""
         found = self.between(start, until)
         return until - start > 1e9 and all(until - each["last_ns"] < _STEADY_S * 1e9 for each in found.values())
 
@@ -104,10 +104,10 @@ def settle(clients: Sequence[Client], settle_s: float) -> None:
         until = time.time_ns()
         if all(each["gap_s"] < _STEADY_S for one in clients for each in one.between(start, until).values()):
             return
-    raise LoadError(f"the clients are not well after {_GIVE_UP_S:g} s: {told(clients, 0, time.time_ns())}")
+    raise LoadError(f"the clients have not recovered after {_GIVE_UP_S:g} s: {summary(clients, 0, time.time_ns())}")
 
 
-def told(clients: Sequence[Client], start: int, until: int) -> str:
+def summary(clients: Sequence[Client], start: int, until: int) -> str:
     return "; ".join(f"{each.name} {each.between(start, until)}" for each in clients)
 
 
@@ -155,14 +155,16 @@ FAULTS: dict[str, Callable[[Sequence[Server], int], Callable[[], None]]] = {
 def inflict(
     fault: str, turn: int, servers: Sequence[Server], clients: Sequence[Client], settle_s: float
 ) -> dict[str, dict[str, dict[str, Any]]]:
-    """{client: {"read": figures, "write": figures}} for one fault."""
+    """{client: {"read": results, "write": results}} for one fault."""
     start = time.time_ns()
     undo = FAULTS[fault](servers, turn)
     try:
         began = time.monotonic()
         while not all(each.steady(start, time.time_ns()) for each in clients):
             if time.monotonic() - began > _GIVE_UP_S:
-                raise LoadError(f"{fault}: no answers within {_GIVE_UP_S:g} s: {told(clients, start, time.time_ns())}")
+                raise LoadError(
+                    f"{fault}: no responses within {_GIVE_UP_S:g} s: {summary(clients, start, time.time_ns())}"
+                )
             time.sleep(0.05)  # the interval between two checks
         until = time.time_ns()
         found = {each.name: each.between(start, until) for each in clients}
@@ -196,13 +198,9 @@ def print_rows(kind: str, fault: str, found: list[dict[str, dict[str, dict[str, 
 
 
 @click.command()
-@click.option("--times", type=int, default=10, show_default=True, help="How often each fault is done.")
-@click.option(
-    "--timeout", "timeout_s", type=float, default=1.0, show_default=True, help="Of one call, of every client."
-)
-@click.option(
-    "--settle", "settle_s", type=float, default=5.0, show_default=True, help="Between a fault's end and the next."
-)
+@click.option("--times", type=int, default=10, show_default=True, help="Repetitions of each fault.")
+@click.option("--timeout", "timeout_s", type=float, default=1.0, show_default=True, help="Timeout of each client call.")
+@click.option("--settle", "settle_s", type=float, default=5.0, show_default=True, help="Pause between faults.")
 @click.option("--cluster", "kinds", multiple=True, type=click.Choice(list(COMMANDS)), help="Only these.")
 @click.option("--client", "names", multiple=True, type=click.Choice(CLIENTS), help="Only these.")
 @click.option("--fault", "faults", multiple=True, type=click.Choice(list(FAULTS)), help="Only these.")

@@ -62,8 +62,8 @@ async def main(endpoints: str, timeout_s: float) -> None:
         tasks.start_soon(writes.run, lambda: client.put(_KEY, b"v"))
         while line := await anyio.to_thread.run_sync(sys.stdin.readline):
             start, until = map(int, line.split())
-            answer = {"read": reads.between(start, until), "write": writes.between(start, until)}
-            sys.stdout.write(json.dumps(answer) + "\n")
+            response = {"read": reads.between(start, until), "write": writes.between(start, until)}
+            sys.stdout.write(json.dumps(response) + "\n")
             sys.stdout.flush()
         tasks.cancel_scope.cancel()
 

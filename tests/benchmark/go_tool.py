@@ -1,4 +1,4 @@
-"""The works of etcd's own benchmark tool, which writes many keys with clientv3; h2load repeats one request.
+"""The workloads of etcd's own benchmark tool, which writes many keys with clientv3; h2load repeats one request.
 
 Build it from tools/benchmark of etcd's repository. Source: tools/benchmark/cmd, pkg/report/report.go (its output).
 """
@@ -54,7 +54,7 @@ def rows(
     wanted: Callable[[str], bool],
     place: str = "",
 ) -> Iterator[Row]:
-    """`servers` are etcds by label. `place` follows the names."""
+    """`servers` are etcd servers by label. `place` follows the names."""
     for work in WORKS:
         name = f"{work.name}{place}"
         if wanted(name):

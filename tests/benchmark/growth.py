@@ -1,7 +1,7 @@
 """`python -m tests.benchmark.growth`: plots of how the cost of a Put and of a Range grows with the size of the store.
 
 Requests per second at 10^3 ... 10^6 keys, with 1 ... 10,000 watchers (of other keys), and with 1 ... 1,000 revisions
-of each key; etcd and trimaran in turns at each point. The cost should be constant or logarithmic, so look at the shape
+of each key; etcd and trimaran alternate at each point. The cost should be constant or logarithmic, so look at the shape
 of the curves, not at their height.
 """
 
@@ -38,13 +38,13 @@ Lines = dict[str, list[tuple[float, float]]]
 @click.command()
 @click.option("--rounds", type=int, default=3, show_default=True, help="Rounds at each point.")
 @click.option("--seconds", type=float, default=1.0, show_default=True, help="Length of a load.")
-@click.option("--most", type=int, default=1_000_000, show_default=True, help="Stop at so many keys.")
+@click.option("--most", type=int, default=1_000_000, show_default=True, help="Maximum number of keys.")
 @click.option("--out", type=click.Path(path_type=Path), default=Path("docs/figures"), show_default=True)
 @click.option(
-    "--dir", "folder", type=click.Path(path_type=Path), default=Path(".bench"), help="On the disk to measure."
+    "--dir", "folder", type=click.Path(path_type=Path), default=Path(".bench"), help="A directory on the disk to test."
 )
 def main(rounds: int, seconds: float, most: int, out: Path, folder: Path) -> None:
-    """Write growth-keys.svg, growth-watchers.svg and growth-revisions.svg, and their figures as growth.json."""
+    """Write growth-keys.svg, growth-watchers.svg and growth-revisions.svg, and their data as growth.json."""
     folder = folder.absolute()
     out.mkdir(parents=True, exist_ok=True)
     growth = Growth(rounds, seconds, folder)
@@ -78,7 +78,7 @@ class Growth:
 
     @contextmanager
     def _servers(self) -> Iterator[list[Server]]:
-        """A fresh etcd with a quota large enough for the whole run, and a fresh trimaran."""
+        """A fresh etcd server with a quota large enough for the whole run, and a fresh trimaran server."""
         shutil.rmtree(self._folder, ignore_errors=True)
         quota = ("--quota-backend-bytes", str(8 << 30))
         with (

@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 
 class _InPlace:
-    """Runs each job at once, in the same thread."""
+    """Runs each job immediately, in the same thread."""
 
     def submit(self, job: Callable[[], T], done: Callable[[T | Exception], None], *, short: bool = False) -> None:
         done(job())

@@ -53,7 +53,7 @@ class _Keeper:
         for message in self.stream.messages():
             answer = LeaseKeepAliveResponse.FromString(message)
             if self._leases[self._answered % len(self._leases)] != answer.ID or answer.TTL != TTL_S:
-                raise LoadError(f"a renewal was answered {answer}")
+                raise LoadError(f"unexpected response to a renewal: {answer}")
             self._answered += 1
             taken += 1
             self.latencies_s.append(now - self._sent_at.popleft())

@@ -96,10 +96,10 @@ def parse(output: str) -> tuple[int, float]:
     """(requests, requests per second) from h2load's output. Raises LoadError if any request failed."""
     finished, requests, codes = (found.search(output) for found in (_FINISHED, _REQUESTS, _CODES))
     if finished is None or requests is None or codes is None:
-        raise LoadError(f"h2load printed no figures:\n{output}")
+        raise LoadError(f"h2load printed no results:\n{output}")
     total, succeeded, *bad = (int(number) for number in requests.groups())
     if any(bad) or succeeded != total or int(codes[1]) != total:
-        raise LoadError(f"of {total} requests {succeeded} succeeded and {codes[1]} were answered 2xx")
+        raise LoadError(f"of {total} requests {succeeded} succeeded and {codes[1]} had a 2xx status")
     return total, float(finished[1])
 
 
@@ -125,7 +125,7 @@ def run(
     ]
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=600)
     if done.returncode:
-        raise LoadError(f"h2load ended with {done.returncode}: {done.stderr}")
+        raise LoadError(f"h2load exited with {done.returncode}: {done.stderr}")
     total, rate = parse(done.stdout)
     latencies_us = [int(line.rpartition("\t")[2]) for line in log.read_text().splitlines()]
     return total, Result(rate, p99(latencies_us) / 1_000)

@@ -1,9 +1,9 @@
-"""The cost of metrics and traces: the same member with and without them, in turns, in one run.
+"""The cost of metrics and traces: the same member with and without them, alternately, in one run.
 
     python -m tests.benchmark.metrics [--rounds 5] [--requests 10000] [--before COMMIT]
 
-Each column is a server of its own. In every round each server gets the same load, one after the other, so that other
-work on the machine affects all of them. A figure is the median over the rounds of the ratio to the first column: of the
+Each column is a separate server. In every round each server gets the same load, one after the other, so that other
+work on the machine affects all of them. A result is the median over the rounds of the ratio to the first column: of the
 rate, and of the server's processor time per request, which other work disturbs less. `--before` adds this project at
 that commit as the first column: counters cannot be turned off, so only an earlier version shows their cost.
 """
@@ -43,7 +43,7 @@ class Column:
 
 
 @dataclass(frozen=True)
-class Figure:
+class Measurement:
     rate: float
     cpu_us: float
 
@@ -72,13 +72,13 @@ def collector() -> Iterator[int]:
 
 @contextlib.contextmanager
 def scraping(server: Server) -> Iterator[None]:
-    """Read /metrics every second, more often than a Prometheus usually does."""
+    """Read /metrics every second, more often than Prometheus usually does."""
     over = threading.Event()
 
     def scrape() -> None:
         while not over.is_set():
-            with urllib.request.urlopen(f"{server.url}/metrics", timeout=60) as answer:
-                answer.read()
+            with urllib.request.urlopen(f"{server.url}/metrics", timeout=60) as response:
+                response.read()
             over.wait(SCRAPE_S)
 
     thread = threading.Thread(target=scrape)
@@ -120,22 +120,22 @@ def columns(folder: Path, port: int, before: Path | None) -> Iterator[Column]:
         yield Column(f"traced {percent} %", trimaran(folder / f"traced{percent}", *TRACED, f"127.0.0.1:{port}", *rate))
 
 
-def measure(column: Column, work: Work, shape: Shape, requests: int, folder: Path) -> Figure:
+def measure(column: Column, work: Work, shape: Shape, requests: int, folder: Path) -> Measurement:
     with scraping(column.server) if column.scraped else contextlib.nullcontext():
         began = processor_s(column.server)
         sent, result = run(column.server.url, work, shape, requests, folder)
-        return Figure(result.rate, (processor_s(column.server) - began) / sent * 1e6)
+        return Measurement(result.rate, (processor_s(column.server) - began) / sent * 1e6)
 
 
-def table(found: dict[str, dict[str, list[Figure]]], names: list[str]) -> Iterator[str]:
+def table(found: dict[str, dict[str, list[Measurement]]], names: list[str]) -> Iterator[str]:
     yield "| | " + " | ".join(names) + " |"
     yield "|---" * (len(names) + 1) + "|"
-    for load, figures in found.items():
-        first = figures[names[0]]
+    for load, results in found.items():
+        first = results[names[0]]
         for what in ("rate", "cpu_us"):
             cells = [f"{statistics.median(getattr(each, what) for each in first):,.0f}"]
             for name in names[1:]:
-                pairs = zip(figures[name], first, strict=True)
+                pairs = zip(results[name], first, strict=True)
                 cells.append(f"{statistics.median(getattr(own, what) / getattr(of, what) for own, of in pairs):.2f}")
             shown = "requests/s" if what == "rate" else "processor, us a request"
             yield f"| {load}, {shown} | " + " | ".join(cells) + " |"
@@ -155,7 +155,7 @@ def main() -> None:
         every = list(columns(folder, port, before))
         for column in every:
             stack.enter_context(running(column.server))
-        found: dict[str, dict[str, list[Figure]]] = {}
+        found: dict[str, dict[str, list[Measurement]]] = {}
         for at in range(options.rounds + 1):  # the first round warms up
             for work, shape in LOADS:
                 requests = options.requests // (ALONE if shape == Shape(1, 1) else 1)

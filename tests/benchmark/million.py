@@ -1,11 +1,11 @@
-"""`python -m tests.benchmark.million`: writes over PostgreSQL with a million keys, beside those of a small cluster.
+"""`python -m tests.benchmark.million`: writes over PostgreSQL with a million keys, compared with a small cluster.
 
-The speed of a shared machine changes by more than what is looked for. So the clusters take turns twice a second: one runs,
-and the other is paused with its PostgreSQL and its load. Each pays for its own snapshots that way. Each round has a new
-small cluster; the large one goes on. The defaults take it through the writes between two of its snapshots.
+The speed of a shared machine varies by more than the effect being measured. So the clusters take turns twice a second:
+one runs, and the other is paused with its database and its load. Each pays for its own snapshots that way. Each round
+has a new small cluster; the large one is kept. The defaults take it through the writes between two of its snapshots.
 With `--same-postgres`, vacuum and checkpoints of the large one also run in the turns of the small one.
 `--keys 0 --rounds 1` compares two equal clusters, which shows the noise.
-Needs Go and PostgreSQL. TRIMARAN_SITE chooses another build than this checkout.
+Needs Go and PostgreSQL. TRIMARAN_SITE selects a build other than this checkout.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ CLIENTS = 64
 
 @dataclass
 class Side:
-    """Three members and their PostgreSQL."""
+    """Three members and their PostgreSQL server."""
 
     postgres: Postgres
     servers: list[Server]
@@ -100,7 +100,7 @@ def paused_side(folder: Path, postgres: Postgres, program: Path, keys: int, comp
 
 
 def rates(large: Side, small: Side, writes: int, compact: int) -> list[float]:
-    """Writes a second of both, until the small one has made `writes`. The first turn only warms up."""
+    """Writes per second of both, until the small one has made `writes`. The first turn only warms up."""
     turns = []
     while len(turns) < 2 or turns[-1][1][0] - turns[0][1][0] < writes:
         turns.append((large.turn(compact), small.turn(compact)))
@@ -116,7 +116,7 @@ def rates(large: Side, small: Side, writes: int, compact: int) -> list[float]:
 @click.option(
     "--compact", type=int, default=0, help="Compact after this many writes; 0 for never. Use with --rounds 1."
 )
-@click.option("--same-postgres", is_flag=True, help="Put all clusters on one server, whose upkeep they then share.")
+@click.option("--same-postgres", is_flag=True, help="Put all clusters on one server, so that they share its upkeep.")
 def main(work: str, keys: int, beside: int, writes: int, rounds: int, compact: int, same_postgres: bool) -> None:
     ratios = []
     with tempfile.TemporaryDirectory() as made, ExitStack() as stack:

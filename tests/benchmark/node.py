@@ -1,7 +1,7 @@
 """An embedded node in its own process, controlled over stdin: `python -m tests.benchmark.node KIND DIRECTORY`.
 
 KIND is how the node is opened: trio, asyncio or threads. Each input line is a JSON list of arguments for `Loads`, each
-output line a JSON answer. The first output line says that the node has answered a read, and how long that took from
+output line a JSON result. The first output line says that the node has served a read, and how long that took from
 opening it. This module imports little, because its start-up time is measured.
 """
 
@@ -32,7 +32,7 @@ def shares(requests: int, tasks: int) -> list[tuple[int, int]]:
     return [(share + (task < rest), task * len(KEYS) // tasks) for task in range(tasks)]
 
 
-def answer(requests: int, seconds: float, revisions: int) -> dict[str, Any]:
+def result(requests: int, seconds: float, revisions: int) -> dict[str, Any]:
     return {"requests": requests, "seconds": seconds, "revisions": revisions}
 
 
@@ -72,7 +72,7 @@ async def fill(client: Any, keys: int) -> None:
 
 
 async def load(client: Any, gather: Callable[..., Awaitable[None]], work: str, requests: int, tasks: int) -> None:
-    """Run one command and print its answer."""
+    """Run one command and print its result."""
     if work == "fill":
         await fill(client, requests)
         say({})
@@ -82,7 +82,7 @@ async def load(client: Any, gather: Callable[..., Awaitable[None]], work: str, r
     began = time.perf_counter()
     await gather(run, client, shares(requests, tasks))
     seconds = time.perf_counter() - began
-    say(answer(requests, seconds, await revision_of(client) - before))
+    say(result(requests, seconds, await revision_of(client) - before))
 
 
 def with_trio(directory: Path) -> None:
@@ -150,7 +150,7 @@ def with_threads(directory: Path) -> None:
             seconds = time.perf_counter() - began
             for part in parts:
                 part.result()
-            say(answer(requests, seconds, client.get_range("a", "b", count_only=True).revision - before))
+            say(result(requests, seconds, client.get_range("a", "b", count_only=True).revision - before))
 
 
 KINDS = {"trio": with_trio, "asyncio": with_asyncio, "threads": with_threads}

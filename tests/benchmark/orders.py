@@ -1,7 +1,7 @@
-"""`python -m tests.benchmark.orders`: three processes over one PostgreSQL, three Raft members, and kine, in turns.
+"""`python -m tests.benchmark.orders`: three members on one PostgreSQL server, three Raft members, and kine.
 
 64 clients of etcd's Go library write through all three. Needs Go and PostgreSQL; `--kine` is the path of a built
-github.com/k3s-io/kine. All processes and the load share the machine. TRIMARAN_SITE chooses another build than this checkout.
+github.com/k3s-io/kine. All processes and the load share the machine. TRIMARAN_SITE selects another build.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ def rate(load: Path, servers: list[Server], clients: int, seconds: int, work: st
 @click.option("--rounds", type=int, default=5, show_default=True)
 @click.option("--seconds", type=int, default=4, show_default=True, help="Length of a load.")
 @click.option("--clients", type=int, default=64, show_default=True)
-@click.option("--kine", "kine_program", default="", help="Path of a kine to compare with.")
+@click.option("--kine", "kine_program", default="", help="Path of a kine binary to compare with.")
 def main(rounds: int, seconds: int, clients: int, kine_program: str) -> None:
     kinds: dict[str, Callable[[Path, Postgres], list[Server]]] = {
         "postgresql": over_postgresql,

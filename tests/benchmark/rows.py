@@ -1,4 +1,4 @@
-"""Rows of the benchmark: one kind of work on two servers in turns, and how the result is printed.
+"""Rows of the benchmark: one workload on two servers alternately, and how the result is printed.
 
 A ratio is taken within each round, and the median of the ratios is the result; requests per second alone say little.
 """
@@ -64,7 +64,7 @@ class Row:
 def in_turns(
     work: str, shape: str, theirs: Mapping[str, Callable[[], Result]], mine: Callable[[], Result], rounds: int
 ) -> list[Row]:
-    """In each round every etcd runs once, and then trimaran; returns a row for each etcd."""
+    """In each round every etcd server runs once, and then trimaran; returns a row for each etcd."""
     results: dict[str, list[Result]] = {against: [] for against in theirs}
     own: list[Result] = []
     for _ in range(rounds):
@@ -77,7 +77,7 @@ def in_turns(
 def cost(row: Row, beside: Sequence[float], own_beside: Sequence[float]) -> str:
     """How much slower each server is in `row` than in the same rounds without the extra load."""
     if not len(row.mine) == len(beside) == len(own_beside):
-        raise LoadError("a cost is told of as many rounds")
+        raise LoadError("a cost needs the same number of rounds on both sides")
     sides = ((row.theirs, beside), (row.mine, own_beside))
     shares = [
         statistics.median(1 - result.rate / free for result, free in zip(side, frees, strict=True))

@@ -20,7 +20,7 @@ _STARTS = 3
 
 
 def sizes(folder: Path, program: str | None, keys: int) -> dict[str, dict[str, float]]:
-    """Resident memory with this many keys, and the time from start to the first answer, without and with them."""
+    """Resident memory with this many keys, and the time from start to the first response, without and with them."""
     found = {
         server.kind: _server_sizes(server, keys)
         for server in (etcd(folder / "etcd-m", program=program), trimaran(folder / "trimaran-m"))
@@ -38,7 +38,7 @@ def lines(found: dict[str, dict[str, float]]) -> list[str]:
         shown.append(f"{name:28} etcd {theirs:8.2f}   {'   '.join(ours)}")
     opened = found["embedded"]
     shown.append(
-        f"open_node alone, to the first answer: {opened['open_empty_s']:.2f} s, {opened['open_full_s']:.2f} s full"
+        f"open_node alone, to the first response: {opened['open_empty_s']:.2f} s, {opened['open_full_s']:.2f} s full"
     )
     return shown
 
@@ -87,7 +87,7 @@ def _embedded_sizes(folder: Path, keys: int) -> dict[str, float]:
 
 
 def _median_start(start: Callable[[], tuple[float, ...]], before: Callable[[], None]) -> tuple[float, ...]:
-    """The median of each figure over a few starts."""
+    """The median of each measurement over a few starts."""
     taken = []
     for _ in range(_STARTS):
         before()

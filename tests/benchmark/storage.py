@@ -1,6 +1,6 @@
-"""`python -m tests.benchmark.storage`: the built-in storages in one run on one disk, as ratios to SQLite.
+"""`python -m tests.benchmark.storage`: the built-in storage backends in one run on one disk, as ratios to SQLite.
 
-The storages do each kind of work in turn, several times, and the median is shown, so that other work on the machine
+The backends run each workload in turn, several times, and the median is shown, so that other work on the machine
 affects all of them. `--records` and `--rounds` make the run longer; `--folder` chooses the disk.
 """
 
@@ -33,7 +33,7 @@ VALUE = bytes(256)
 #: Number of records in a batch, as the node collects them under load.
 BATCH = 1000
 APPENDS = 300
-#: Seconds for one kind of work, by storage.
+#: Seconds for one workload, by backend.
 Round = dict[str, float]
 
 

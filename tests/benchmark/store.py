@@ -17,8 +17,10 @@ _TXN_PUTS = 100
 
 def revision(server: Server) -> int:
     with grpc.insecure_channel(server.address) as channel:
-        answer: bytes = channel.unary_unary("/etcdserverpb.KV/Range")(RangeRequest(key=b"nothing").SerializeToString())
-    return RangeResponse.FromString(answer).header.revision
+        response: bytes = channel.unary_unary("/etcdserverpb.KV/Range")(
+            RangeRequest(key=b"nothing").SerializeToString()
+        )
+    return RangeResponse.FromString(response).header.revision
 
 
 def prepare(server: Server, keys: int) -> None:

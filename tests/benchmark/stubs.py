@@ -71,8 +71,8 @@ class Grpcio:
 
     def renew(self, requests: int) -> None:
         for _ in range(requests):
-            for answer in self._keep_alive(iter([self._renewal])):
-                self._messages.check_renewed(answer)
+            for response in self._keep_alive(iter([self._renewal])):
+                self._messages.check_renewed(response)
 
     def watch(self, events: int) -> None:
         ended = threading.Event()
@@ -81,30 +81,30 @@ class Grpcio:
             yield self._messages.watch
             ended.wait()
 
-        answers = self._watch(asked())
-        next(answers)
+        responses = self._watch(asked())
+        next(responses)
         say({})
         count = Count(events)
-        for answer in answers:
-            if count.add(self._messages.events(answer)):
+        for response in responses:
+            if count.add(self._messages.events(response)):
                 break
         ended.set()
-        answers.cancel()
+        responses.cancel()
 
 
 class GrpcioFutures(Grpcio):
     """Synchronous stubs, called by one thread, which keeps one call running for each task."""
 
     def put(self, requests: int, tasks: int = 1) -> None:
-        for _ in self._answers(self._put, self._messages.put, requests, tasks):
+        for _ in self._responses(self._put, self._messages.put, requests, tasks):
             pass
 
     def get(self, requests: int, tasks: int = 1) -> None:
-        for answer in self._answers(self._get, self._messages.get, requests, tasks):
-            check(answer)
+        for response in self._responses(self._get, self._messages.get, requests, tasks):
+            check(response)
 
     @staticmethod
-    def _answers(call: Any, request: bytes, requests: int, tasks: int) -> Iterator[bytes]:
+    def _responses(call: Any, request: bytes, requests: int, tasks: int) -> Iterator[bytes]:
         under_way = [call.future(request) for _ in range(min(tasks, requests))]
         for n in range(requests):
             at = n % tasks

@@ -1,7 +1,7 @@
-"""A stream on a connection of its own, read as fast as Python can, to count a hundred thousand events per second.
+"""A stream on a dedicated connection, read as fast as Python can, to count a hundred thousand events per second.
 
 Owns HTTP/2 framing for one stream, and flow control. The server gets the largest possible window at the start; the
-client keeps to the server's window. The caller interprets the messages. If the server ends the stream, that is a
+client respects the server's window. The caller interprets the messages. If the server ends the stream, that is a
 LoadError.
 """
 
@@ -97,7 +97,7 @@ class Tally:
         try:
             fresh = self.socket.recv(_RECEIVE_BYTES)
         except TimeoutError:
-            raise LoadError(f"the server said nothing for {_SILENCE_S} s") from None
+            raise LoadError(f"the server sent nothing for {_SILENCE_S} s") from None
         if not fresh:
             raise LoadError("the server closed the connection")
         data = self._buffer + fresh if self._buffer else fresh
@@ -150,5 +150,5 @@ def ready(tallies: Sequence[Tally]) -> list[Tally]:
     deadline = time.monotonic() + _SILENCE_S
     found = select.select(tallies, [], [], deadline - time.monotonic())[0]
     if not found:
-        raise LoadError(f"the server said nothing for {_SILENCE_S} s")
+        raise LoadError(f"the server sent nothing for {_SILENCE_S} s")
     return list(found)

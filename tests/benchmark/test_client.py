@@ -37,9 +37,11 @@ def test_a_read_that_finds_nothing_does_not_count(tmp_path: Path) -> None:
         library.load(client.Row("get", 1), 1)
 
 
-def test_a_table_shows_each_library_and_ratios_to_those_of_others() -> None:
-    figures = {"trimaran-trio": [200.0, 300.0, 100.0], "grpcio": [100.0, 100.0, 100.0]}
-    table = client.Table("Put", {name: [client.Figure(rate, 1.0) for rate in rates] for name, rates in figures.items()})
+def test_a_table_shows_each_library_and_its_ratios_to_the_others() -> None:
+    results = {"trimaran-trio": [200.0, 300.0, 100.0], "grpcio": [100.0, 100.0, 100.0]}
+    table = client.Table(
+        "Put", {name: [client.Measurement(rate, 1.0) for rate in rates] for name, rates in results.items()}
+    )
     lines = table.lines()
     assert len(lines) == 3
     assert "200" in lines[1]
@@ -47,7 +49,7 @@ def test_a_table_shows_each_library_and_ratios_to_those_of_others() -> None:
     assert "2.00 (1.00 to 3.00)" in lines[2]
 
 
-def test_a_leader_and_followers_that_die_are_measured(tmp_path: Path) -> None:
+def test_leader_and_follower_failures_are_measured(tmp_path: Path) -> None:
     go_program(failover.GO, tmp_path / "failover")
     arguments = ["--times", "1", "--settle", "1", "--cluster", "trimaran", "--dir", str(tmp_path)]
     done = CliRunner().invoke(failover.main, arguments, catch_exceptions=False)

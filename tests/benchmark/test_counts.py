@@ -9,7 +9,7 @@ from tests.benchmark import counts
 
 @pytest.mark.source  # compiled modules have no bytecode to count
 @pytest.mark.parametrize("name", counts.WORKS)
-def test_a_hot_path_costs_what_is_recorded(name: str) -> None:
+def test_a_hot_path_matches_its_recorded_cost(name: str) -> None:
     kept = counts.recorded().get(counts.VERSION)
     if kept is None:
         pytest.skip(f"no counts of Python {counts.VERSION}: python -m tests.benchmark.counts --record")
@@ -22,12 +22,12 @@ def test_a_hot_path_costs_what_is_recorded(name: str) -> None:
         )
 
 
-def test_every_recorded_work_is_one_that_is_counted() -> None:
+def test_every_recorded_workload_is_counted() -> None:
     for kept in counts.recorded().values():
         assert set(kept) == set(counts.WORKS)
 
 
-def test_more_work_counts_more() -> None:
+def test_a_larger_workload_has_higher_counts() -> None:
     def once() -> None:
         sum(len(str(n)) for n in range(10))
 

@@ -6,15 +6,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.benchmark.embedded import DUELS, embedded
+from tests.benchmark.embedded import COMPARISONS, embedded
 from tests.benchmark.load import LoadError
 from tests.benchmark.node import KEYS, shares
 
 pytestmark = pytest.mark.long
 
 
-@pytest.mark.parametrize("kind", sorted({duel.kind for duel in DUELS}))
-def test_a_small_load_runs_in_every_way_of_embedding(kind: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("kind", sorted({comparison.kind for comparison in COMPARISONS}))
+def test_a_small_load_runs_in_every_embedding_mode(kind: str, tmp_path: Path) -> None:
     with embedded(kind, tmp_path / "node") as node:
         node.prepare()
         assert node.load("put", 250, 100) > 0
@@ -28,7 +28,7 @@ def test_a_read_that_finds_nothing_does_not_count(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("requests", "tasks"), [(1, 1), (250, 100), (100, 250), (2_000, 3)])
-def test_tasks_share_a_load_and_begin_at_different_keys(requests: int, tasks: int) -> None:
+def test_tasks_share_a_load_and_start_at_different_keys(requests: int, tasks: int) -> None:
     parts = shares(requests, tasks)
     assert len(parts) == tasks
     assert sum(share for share, _ in parts) == requests

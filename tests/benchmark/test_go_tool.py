@@ -11,12 +11,12 @@ SUMMARY = "\nSummary:\n  Requests/sec:\t{}\n\nLatency distribution:\n  90% in {}
 
 
 @pytest.mark.parametrize("unit", ["0.0014 secs", "1.400 ms"])
-def test_rate_and_latency_are_those_of_the_last_summary(unit: str) -> None:
+def test_rate_and_latency_come_from_the_last_summary(unit: str) -> None:
     text = SUMMARY.format("10.5", "7 ms", "8 ms", "9 ms") + SUMMARY.format("2150.25", "1 ms", unit, "9 ms")
     assert result_of(text) == Result(2150.25, pytest.approx(1.4))
 
 
-def test_a_summary_may_have_a_rate_alone() -> None:
+def test_a_summary_may_have_only_a_rate() -> None:
     assert result_of(" Requests/sec:\t77.0\n") == Result(77.0)
 
 

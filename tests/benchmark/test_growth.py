@@ -16,7 +16,7 @@ pytestmark = pytest.mark.long
 _SVG = "{http://www.w3.org/2000/svg}"
 
 
-def test_a_chart_is_svg_with_a_line_for_each_name_and_higher_is_higher_up() -> None:
+def test_a_chart_is_an_svg_with_one_line_per_series_and_an_upward_y_axis() -> None:
     drawn = ElementTree.fromstring(
         chart("A & B", "keys", "a second", {"etcd": [(1, 10), (1_000, 5)], "trimaran": [(1, 0), (1_000, 20)]})
     )

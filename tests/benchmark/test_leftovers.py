@@ -55,7 +55,7 @@ def call(lane: Lane, path: str) -> None:
 
 @pytest.mark.parametrize("path", [*UNARY, *STREAMS])
 def test_a_call_leaves_nothing_to_the_garbage_collector(lane: Lane, path: str) -> None:
-    call(lane, path)  # the first one makes what is kept
+    call(lane, path)  # the first one creates the long-lived objects
     gc.disable()
     try:
         while gc.collect():  # garbage of earlier tests may take several passes, if it has finalizers

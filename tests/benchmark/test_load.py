@@ -20,11 +20,11 @@ time for connect:      301us       702us       510us       140us    60.00%
 """
 
 
-def test_the_figures_are_read() -> None:
+def test_the_h2load_output_is_parsed() -> None:
     assert parse(PRINTED) == (20_000, 15364.38)
 
 
-def test_99_of_100_stay_within_p99() -> None:
+def test_p99_covers_99_of_100_latencies() -> None:
     assert p99([float(n) for n in range(200, 0, -1)]) == 198
     assert p99([7.0]) == 7
 

@@ -22,10 +22,10 @@ def server(tmp_path: Path) -> Iterator[Server]:
         yield running_server
 
 
-def test_every_watcher_is_told_of_every_write_and_leases_are_renewed(server: Server, tmp_path: Path) -> None:
+def test_every_watcher_receives_every_write_and_leases_are_renewed(server: Server, tmp_path: Path) -> None:
     require_tool("h2load")
-    told = watching.delivered(server, 12, 100, tmp_path)
-    assert told.rate > 0
+    reported = watching.delivered(server, 12, 100, tmp_path)
+    assert reported.rate > 0
     assert watching.beside_idle(server, 30, 100, tmp_path).rate > 0
     leasing.grant(server, 25)
     kept = leasing.kept_alive(server, 25, 0.0)
@@ -35,7 +35,7 @@ def test_every_watcher_is_told_of_every_write_and_leases_are_renewed(server: Ser
         leasing.kept_alive(server, 26, 0.0)
 
 
-def test_a_stream_that_the_server_ends_is_no_load(server: Server) -> None:
+def test_a_stream_ended_by_the_server_fails_the_load(server: Server) -> None:
     with Tally(server.address, watching.PATH + "Nothing") as stream, pytest.raises(LoadError, match="ended"):
         _receive_for_ever(stream)
 
@@ -45,7 +45,7 @@ def _receive_for_ever(stream: Tally) -> None:
         stream.receive()
 
 
-def test_a_mark_cut_in_two_is_counted_once() -> None:
+def test_a_marker_split_across_reads_is_counted_once() -> None:
     stream = Tally.__new__(Tally)
     stream.received = bytearray()
     counts = []
@@ -65,5 +65,5 @@ def test_ratios_are_taken_within_a_round() -> None:
     assert cost(row, [200.0, 200.0], [100.0, 300.0]) == "etcd +25.0%, ours +25.0%"
 
 
-def test_a_row_without_latencies_tells_none() -> None:
+def test_a_row_without_latencies_has_no_p99() -> None:
     assert Row("Put", "1x1", "3.4", [Result(1.0)], [Result(2.0)]).p99_ms() is None

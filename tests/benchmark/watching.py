@@ -48,7 +48,7 @@ def watchers(server: Server, count: int, *, hot: bool) -> Iterator[list[Tally]]:
                 for message in stream.messages():
                     answer = WatchResponse.FromString(message)
                     if not answer.created or answer.canceled:
-                        raise LoadError(f"{server.kind}: a watch was answered {answer}")
+                        raise LoadError(f"{server.kind}: unexpected response to a watch: {answer}")
                     created += 1
         yield streams
 
@@ -68,7 +68,7 @@ def delivered(server: Server, watches: int, writes: int, folder: Path) -> Result
                 writing.result()  # raises if the load failed, because the missing events will never come
         seconds = time.perf_counter() - began
         if seen != expected:
-            raise LoadError(f"{server.kind}: {watches} watchers of {writes} writes were told of {seen} events")
+            raise LoadError(f"{server.kind}: {watches} watchers of {writes} writes received {seen} events")
         return Result(expected / seconds, writing.result()[1].p99_ms)
 
 

@@ -93,14 +93,14 @@ class Browser:
     def ask(self, method: str, session: str = "", **params: Any) -> dict[str, Any]:
         """Call a method of the protocol. Raises BrowserError."""
         self._number += 1
-        number, answer = self._number, queue.SimpleQueue[dict[str, Any]]()
-        self._answers[number] = answer
+        number, response = self._number, queue.SimpleQueue[dict[str, Any]]()
+        self._answers[number] = response
         message: dict[str, Any] = {"id": number, "method": method, "params": params}
         if session:
             message["sessionId"] = session
         self._writing.write(json.dumps(message).encode() + b"\0")
         try:
-            got = answer.get(timeout=ANSWERS_WITHIN_S)
+            got = response.get(timeout=ANSWERS_WITHIN_S)
         except queue.Empty:
             raise BrowserError(f"the browser did not answer {method} within {ANSWERS_WITHIN_S} s") from None
         if "error" in got:
@@ -132,9 +132,9 @@ class Browser:
 
     def _take(self, message: dict[str, Any]) -> None:
         if "id" in message:
-            answer = self._answers.pop(message["id"], None)
-            if answer is not None:
-                answer.put(message)
+            response = self._answers.pop(message["id"], None)
+            if response is not None:
+                response.put(message)
         elif (page := self._pages.get(message.get("sessionId", ""))) is not None:
             page.heard(message["method"], message["params"])
 

@@ -33,8 +33,8 @@ class Gateway:
             sent["authorization"] = self.token
         asked = urllib.request.Request(f"{self.url}/v3/{path}", json.dumps(request).encode(), sent)
         try:
-            with urllib.request.urlopen(asked, timeout=ANSWERS_WITHIN_S) as answer:
-                got: dict[str, Any] = json.loads(answer.read())
+            with urllib.request.urlopen(asked, timeout=ANSWERS_WITHIN_S) as response:
+                got: dict[str, Any] = json.loads(response.read())
         except urllib.error.HTTPError as error:
             with error:
                 raise Refused(error.code, json.loads(error.read())) from None
@@ -42,8 +42,8 @@ class Gateway:
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> int:
         """Put a key; returns the revision."""
-        answer = self.call("kv/put", key=b64(key), value=b64(value), lease=str(lease))
-        return int(answer["header"]["revision"])
+        response = self.call("kv/put", key=b64(key), value=b64(value), lease=str(lease))
+        return int(response["header"]["revision"])
 
     def delete(self, key: bytes) -> int:
         return int(self.call("kv/deleterange", key=b64(key))["header"]["revision"])

@@ -78,7 +78,7 @@ def show_keys_then(page: Page, revision: int) -> None:
     page.until_text("/services/ …")
     page.fill("input[type=number]", str(revision))
     page.press("Tab")
-    page.until_text(f"as it was at revision {revision}", "#seen")
+    page.until_text(f"as of revision {revision}", "#seen")
     page.until("!document.querySelector('main').innerText.includes('/services/ …')")
     save(page, "keys-then")
 

@@ -70,7 +70,7 @@ def test_a_wrong_password_is_refused_and_shows_nothing(guarded: Server, open_pag
     page.until_text("Auth is on")
     log_in(page, "root", "wrong")
     page.until_text("authentication failed, invalid user ID or password")
-    page.until_text("Check user and password")
+    page.until_text("Check the user name and password")
     assert page.run("document.querySelector('nav').hidden") is True
     assert page.run("document.querySelector('input[name=password]').value") == ""
     assert "/config" not in page.text()
@@ -92,10 +92,10 @@ def test_root_sees_users_roles_and_their_keys(guarded: Server, open_page: Opener
     assert page.run(cells.format("role", "reader")) == [["reader", "read", "prefix /config/"]]
 
 
-def test_another_user_sees_itself_and_its_keys_alone(guarded: Server, open_page: Opener) -> None:
+def test_another_user_sees_only_itself_and_its_keys(guarded: Server, open_page: Opener) -> None:
     page = open_page(guarded.url, "users")
     log_in(page, "carol", READER_PASSWORD)
-    page.until_text("this is you")
+    page.until_text("your own are shown")
     assert "alice" not in page.text()
     page.click("Keys", "nav button")
     page.until_text("permission denied")
@@ -108,7 +108,7 @@ def test_another_user_sees_itself_and_its_keys_alone(guarded: Server, open_page:
     page.until_text("3 changes", ".panel")
 
 
-def test_a_token_is_kept_nowhere_and_a_log_out_forgets_it(guarded: Server, open_page: Opener) -> None:
+def test_a_token_is_never_stored_and_logout_discards_it(guarded: Server, open_page: Opener) -> None:
     page = open_page(guarded.url, "members")
     log_in(page, "root", ROOT_PASSWORD)
     page.until_text("Leader is")
@@ -123,7 +123,7 @@ def test_a_token_is_kept_nowhere_and_a_log_out_forgets_it(guarded: Server, open_
     page.until_text("Auth is on")
 
 
-def test_who_is_logged_out_by_the_member_has_to_log_in_again(tmp_path: Path, open_page: Opener) -> None:
+def test_a_user_logged_out_by_the_member_must_log_in_again(tmp_path: Path, open_page: Opener) -> None:
     with running(trimaran(tmp_path, "--storage", "memory")) as server:
         gateway = Gateway(server.url)
         appoint(gateway)
@@ -135,7 +135,7 @@ def test_who_is_logged_out_by_the_member_has_to_log_in_again(tmp_path: Path, ope
         page.until_text("Auth is on")
 
 
-def test_what_only_reads_offers_no_writing(guarded: Server, open_page: Opener) -> None:
+def test_a_read_only_console_offers_no_write_controls(guarded: Server, open_page: Opener) -> None:
     page = open_page(guarded.url, "keys")
     log_in(page, "root", ROOT_PASSWORD)
     page.click("motd", "main button")
@@ -145,35 +145,37 @@ def test_what_only_reads_offers_no_writing(guarded: Server, open_page: Opener) -
 
 
 @pytest.mark.parametrize("path", WRITES)
-def test_a_member_refuses_the_writes_of_a_console_that_only_reads(
+def test_a_member_refuses_writes_from_a_read_only_console(
     member: Server, gateway: Gateway, open_page: Opener, path: str
 ) -> None:
     page = open_page(member.url, "members")
     page.until_text("Leader is")
     revision = gateway.call("kv/range", key=b64(b"a"))["header"]["revision"]
     assert page.run(CALL.format(path=path, body=WRITES[path])) == 403
-    answer = gateway.call("kv/range", key=b64(b"a"))
-    assert answer["header"]["revision"] == revision
+    response = gateway.call("kv/range", key=b64(b"a"))
+    assert response["header"]["revision"] == revision
     assert gateway.call("maintenance/alarm").get("alarms", []) == []
 
 
 @pytest.mark.parametrize(
     "headers", [{"Origin": "{url}"}, {"Sec-Fetch-Site": "same-origin", "Origin": "http://proxied"}]
 )
-def test_who_calls_is_known_by_what_no_script_can_change(gateway: Gateway, headers: dict[str, str]) -> None:
-    with pytest.raises(Refused, match="the console only reads") as refused:
+def test_console_calls_are_identified_by_headers_that_scripts_cannot_forge(
+    gateway: Gateway, headers: dict[str, str]
+) -> None:
+    with pytest.raises(Refused, match="the console is read-only") as refused:
         gateway.call("kv/put", {name: value.format(url=gateway.url) for name, value in headers.items()}, key=b64(b"a"))
     assert refused.value.status == 403
 
 
-def test_other_callers_write_as_ever(gateway: Gateway) -> None:
+def test_other_clients_can_still_write(gateway: Gateway) -> None:
     gateway.call(
         "kv/put", {"Origin": "http://elsewhere", "Sec-Fetch-Site": "cross-site"}, key=b64(b"a"), value=b64(b"b")
     )
     assert gateway.get(b"a") == b"b"
 
 
-def test_a_console_that_may_write_puts_deletes_and_revokes(tmp_path: Path, open_page: Opener) -> None:
+def test_a_writable_console_puts_deletes_and_revokes(tmp_path: Path, open_page: Opener) -> None:
     with configured(tmp_path, "[pages.console]\nwrite = true\n") as server:
         gateway = Gateway(server.url)
         gateway.put(b"k", b"before")
@@ -205,7 +207,7 @@ def test_a_console_that_may_write_puts_deletes_and_revokes(tmp_path: Path, open_
         assert page.dialogs == ["Delete this key?", f"Revoke lease {lease:x}, and delete its 0 keys?"]
 
 
-def test_a_user_writes_no_more_than_its_roles_allow(tmp_path: Path, open_page: Opener) -> None:
+def test_a_user_can_write_only_what_its_roles_allow(tmp_path: Path, open_page: Opener) -> None:
     with configured(tmp_path, "[pages.console]\nwrite = true\n") as server:
         gateway = Gateway(server.url)
         furnish(gateway)
@@ -237,9 +239,9 @@ def test_without_pages_there_is_no_console(tmp_path: Path) -> None:
     ("table", "told"),
     [
         ("[pages.console]\nwrite = 'sometimes'\n", "write is 'sometimes'"),
-        ("[pages.console]\nwrites = true\n", "does not know the option writes"),
+        ("[pages.console]\nwrites = true\n", "has no option writes"),
     ],
 )
-def test_a_wrong_option_is_told_at_the_start(tmp_path: Path, table: str, told: str) -> None:
+def test_an_invalid_option_is_reported_at_startup(tmp_path: Path, table: str, told: str) -> None:
     with pytest.raises(Exception, match=told), configured(tmp_path, table):
         pass

@@ -127,7 +127,7 @@ def test_hostile_names_and_keys_break_no_other_view(member: Server, gateway: Gat
     unharmed(page)
 
 
-def test_what_is_typed_comes_back_as_it_was(member: Server, open_page: Opener) -> None:
+def test_typed_text_round_trips(member: Server, open_page: Opener) -> None:
     page = open_page(member.url, "keys")
     page.until_text("keys in all")
     for key in HOSTILE:
@@ -138,7 +138,7 @@ def test_what_is_typed_comes_back_as_it_was(member: Server, open_page: Opener) -
         assert back == b64(key)
 
 
-def test_the_policy_stops_a_script_that_gets_in(member: Server, open_page: Opener) -> None:
+def test_the_content_security_policy_blocks_an_injected_script(member: Server, open_page: Opener) -> None:
     """If the page did create an element after all: inline and foreign scripts do not run, and no HTML is parsed."""
     page = open_page(member.url, "members")
     page.until_text("Leader is")
@@ -165,10 +165,10 @@ def test_the_policy_stops_a_script_that_gets_in(member: Server, open_page: Opene
     page.requests[:] = [asked for asked in page.requests if "192.0.2.1" not in asked[1]]
 
 
-def test_every_file_has_the_policy_and_nothing_lets_others_read_it(member: Server) -> None:
+def test_every_file_has_the_security_policy_and_no_cors_headers(member: Server) -> None:
     for path in ("/console", "/console/", "/console/main.js", "/console/console.css", "/console/icon.svg"):
-        with urllib.request.urlopen(f"{member.url}{path}", timeout=10) as answer:
-            headers = answer.headers
+        with urllib.request.urlopen(f"{member.url}{path}", timeout=10) as response:
+            headers = response.headers
             assert headers["content-security-policy"].startswith(
                 "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; "
                 "frame-ancestors 'none'; base-uri 'none'; form-action 'self'"

@@ -56,14 +56,14 @@ def test_keys_are_listed_by_folder_and_by_prefix(member: Server, open_page: Open
     until_listed(page, ["/config/billing/limits.json", "/config/billing/replicas"])
 
 
-def test_a_prefix_that_is_no_text_is_typed_with_escapes(member: Server, open_page: Opener) -> None:
+def test_a_binary_prefix_is_typed_with_escapes(member: Server, open_page: Opener) -> None:
     page = open_page(member.url, "keys")
     page.fill("input[name=prefix]", r"/sessions/\xfe")
     page.press("Enter")
     until_listed(page, ["hex 2f 73 65 73 73 69 6f 6e 73 2f fe 00 01"])
 
 
-def test_the_slider_shows_the_store_as_it_was(member: Server, gateway: Gateway, open_page: Opener) -> None:
+def test_the_slider_shows_an_earlier_revision(member: Server, gateway: Gateway, open_page: Opener) -> None:
     before = gateway.put(b"/slid/kept", b"one")
     gateway.put(b"/slid/late", b"x")
     gateway.put(b"/slid/kept", b"two")
@@ -80,7 +80,7 @@ def test_the_slider_shows_the_store_as_it_was(member: Server, gateway: Gateway, 
     slide(page, before)
     until_listed(page, ["/slid/kept"])
     page.until_text("one", ".value")
-    page.until_text(f"as it was at revision {before}", "#seen")
+    page.until_text(f"as of revision {before}", "#seen")
     slide(page, before - 1)
     until_listed(page, [])
     page.until_text("There is no such key at this revision.")
@@ -89,16 +89,16 @@ def test_the_slider_shows_the_store_as_it_was(member: Server, gateway: Gateway, 
     page.until_text("two", ".value")
 
 
-def test_the_slider_moves_by_the_keyboard(member: Server, gateway: Gateway, open_page: Opener) -> None:
+def test_the_slider_works_with_the_keyboard(member: Server, gateway: Gateway, open_page: Opener) -> None:
     newest = gateway.put(b"/keyboard", b"x")
     page = open_page(member.url, "keys")
     page.until(f"document.querySelector('input[type=range]').max === '{newest}'")
     page.run("document.querySelector('input[type=range]').focus()")
     page.press("ArrowLeft")
-    page.until_text(f"as it was at revision {newest - 1}", "#seen")
+    page.until_text(f"as of revision {newest - 1}", "#seen")
 
 
-def test_a_keys_history_and_the_difference_of_two_values(member: Server, open_page: Opener) -> None:
+def test_the_history_of_a_key_and_the_diff_of_two_values_are_shown(member: Server, open_page: Opener) -> None:
     page = open_page(member.url, "keys")
     page.fill("input[name=prefix]", LIMITS.decode())
     page.press("Enter")
@@ -117,7 +117,7 @@ def lines(page: Page, kind: str) -> list[str]:
     return found
 
 
-def test_a_history_goes_on_before_a_deletion(member: Server, gateway: Gateway, open_page: Opener) -> None:
+def test_a_history_extends_back_past_a_deletion(member: Server, gateway: Gateway, open_page: Opener) -> None:
     revisions = [gateway.put(b"/lives", b"first"), gateway.delete(b"/lives")]
     revisions += [gateway.put(b"/lives", b"second"), gateway.put(b"/lives", b"third"), gateway.delete(b"/lives")]
     gateway.put_many({b"/between/%d" % n: b"x" for n in range(300)})
@@ -133,7 +133,7 @@ def test_a_history_goes_on_before_a_deletion(member: Server, gateway: Gateway, o
     assert what == ["create", "delete", "put", "create", "delete", "create"]
 
 
-def test_a_long_history_comes_a_page_at_a_time(member: Server, gateway: Gateway, open_page: Opener) -> None:
+def test_a_long_history_is_paginated(member: Server, gateway: Gateway, open_page: Opener) -> None:
     for n in range(100):
         gateway.put(b"/busy", b"value %d" % n)
     page = open_page(member.url, "keys")
@@ -170,7 +170,7 @@ def test_a_hundred_thousand_keys_are_browsable(gateway: Gateway, member: Server,
     until_listed(page, first)
 
 
-def test_what_was_compacted_is_off_the_slider_and_says_so(
+def test_compacted_revisions_are_excluded_from_the_slider_with_a_notice(
     tmp_path_factory: pytest.TempPathFactory, open_page: Opener
 ) -> None:
     with running(trimaran(tmp_path_factory.mktemp("compacted"), "--storage", "memory")) as server:
@@ -188,7 +188,7 @@ def test_what_was_compacted_is_off_the_slider_and_says_so(
         page.until_text("kept through the compaction", ".panel tbody")
         # Another client compacts while the page is open: the page shows the server's error, and what to do.
         slide(page, compacted)
-        page.until_text(f"as it was at revision {compacted}", "#seen")
+        page.until_text(f"as of revision {compacted}", "#seen")
         gateway.call("kv/compaction", revision=str(compacted + 1))
         page.click("Show")
         page.until_text("required revision has been compacted")

@@ -39,7 +39,7 @@ def test_a_watch_shows_changes_as_they_happen(member: Server, gateway: Gateway, 
     assert page.run(ROWS) == []
 
 
-def test_a_view_that_is_left_watches_no_more(member: Server, gateway: Gateway, open_page: Opener) -> None:
+def test_leaving_a_view_cancels_its_watch(member: Server, gateway: Gateway, open_page: Opener) -> None:
     page = open_page(member.url, "watch")
     page.click("Watch", "form button")
     page.until_text("Watching, from revision")
@@ -51,7 +51,7 @@ def test_a_view_that_is_left_watches_no_more(member: Server, gateway: Gateway, o
     assert page.run(ROWS) == []
 
 
-def test_leases_run_down_and_name_their_keys(member: Server, gateway: Gateway, open_page: Opener) -> None:
+def test_leases_count_down_and_list_their_keys(member: Server, gateway: Gateway, open_page: Opener) -> None:
     lease = gateway.grant(600)
     gateway.put(b"/held/key", b"x", lease)
     page = open_page(member.url, "leases")
@@ -69,7 +69,7 @@ def test_leases_run_down_and_name_their_keys(member: Server, gateway: Gateway, o
     page.until(f"document.querySelector('[data-view=leases] table') && {row} === null")
 
 
-def test_many_leases_come_in_pages(member: Server, gateway: Gateway, open_page: Opener) -> None:
+def test_many_leases_are_paginated(member: Server, gateway: Gateway, open_page: Opener) -> None:
     for n in range(60):
         gateway.grant(900, 70_000 + n)
     page = open_page(member.url, "leases")
@@ -81,7 +81,7 @@ def test_many_leases_come_in_pages(member: Server, gateway: Gateway, open_page: 
     page.until(f"document.querySelector('tr[data-lease]').dataset.lease === '{first}'")
 
 
-def test_alarms_are_told_in_every_view(member: Server, gateway: Gateway, open_page: Opener) -> None:
+def test_alarms_are_shown_in_every_view(member: Server, gateway: Gateway, open_page: Opener) -> None:
     page = open_page(member.url, "alarms")
     page.until_text("No alarms.")
     own = gateway.call("maintenance/status")["header"]["member_id"]

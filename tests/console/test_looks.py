@@ -30,7 +30,7 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 
 
 @pytest.mark.parametrize("view", VIEWS)
-def test_a_phone_shows_all_of_a_view_without_scrolling_sideways(member: Server, open_page: Opener, view: str) -> None:
+def test_every_view_fits_a_phone_without_horizontal_scrolling(member: Server, open_page: Opener, view: str) -> None:
     page = open_page(member.url, view, width=360, height=640)
     page.until(
         "document.querySelectorAll('main section > *').length > 1 && !document.body.innerText.match(/Asking|Reading/)"
@@ -87,7 +87,7 @@ def test_a_key_is_found_and_shown_by_keyboard_alone(member: Server, open_page: O
     page.until_text("Grüße aus der Zentrale", ".value")
 
 
-def test_the_dark_is_dark(member: Server, open_page: Opener) -> None:
+def test_dark_mode_has_a_dark_background(member: Server, open_page: Opener) -> None:
     shade = "getComputedStyle(document.body).backgroundColor.match(/[0-9]+/g).slice(0, 3).reduce((sum, part) => sum + +part, 0)"
     assert open_page(member.url).run(shade) > 600
     assert open_page(member.url, dark=True).run(shade) < 150

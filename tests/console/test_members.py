@@ -29,7 +29,7 @@ def gateway_of(cluster: Cluster, name: str) -> Gateway:
 
 
 def roles(page: Page) -> dict[str, str]:
-    return {name: told[0] for name, told in page.run(TABLE).items()}
+    return {name: reported[0] for name, reported in page.run(TABLE).items()}
 
 
 def test_the_members_are_shown_with_leader_term_and_lag(cluster: Cluster, open_page: Opener) -> None:
@@ -50,7 +50,7 @@ def test_the_members_are_shown_with_leader_term_and_lag(cluster: Cluster, open_p
     assert page.run(TABLE)[name][1] == status["raftTerm"]
 
 
-def test_a_leader_that_is_killed_is_shown_as_such_and_the_new_one_leads(cluster: Cluster, open_page: Opener) -> None:
+def test_a_killed_leader_and_its_successor_are_shown(cluster: Cluster, open_page: Opener) -> None:
     old = cluster.wait_leader()
     survivor = cluster.followers()[0]
     page = open_page(f"http://{cluster.members[survivor].address}", "members")
@@ -66,18 +66,18 @@ def test_a_leader_that_is_killed_is_shown_as_such_and_the_new_one_leads(cluster:
     page.until(f"{TABLE}['{old}'][0] === 'follower'")
 
 
-def test_a_member_that_stops_is_told_and_the_page_goes_on_by_itself(cluster: Cluster, open_page: Opener) -> None:
+def test_a_stopped_member_is_reported_and_the_page_recovers_automatically(cluster: Cluster, open_page: Opener) -> None:
     name = cluster.followers()[0]
     page = open_page(f"http://{cluster.members[name].address}", "members")
     page.until_text("Leader is", "#leader")
     cluster.kill(name)
-    page.until_text("this member does not answer")
-    page.until_text("goes on trying")
+    page.until_text("this member is not responding")
+    page.until_text("keeps retrying")
     cluster.heal()
     page.until_text("Leader is", "#leader")
 
 
-def test_a_members_status_is_asked_through_another(cluster: Cluster) -> None:
+def test_a_members_status_is_requested_through_another_member(cluster: Cluster) -> None:
     name, other = cluster.followers()
     gateway = gateway_of(cluster, name)
     asked = str(cluster.members[other].id)
@@ -87,6 +87,6 @@ def test_a_members_status_is_asked_through_another(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("asked", ["1", "nobody", "-1", "9" * 30])
-def test_a_status_of_nobody_is_refused(cluster: Cluster, asked: str) -> None:
+def test_the_status_of_an_unknown_member_is_refused(cluster: Cluster, asked: str) -> None:
     with pytest.raises(Refused, match="member not found"):
         gateway_of(cluster, "m1").call("maintenance/status", {"grpc-metadata-trimaran-member": asked})

@@ -18,12 +18,12 @@ CHARTS = """Object.fromEntries([...document.querySelectorAll('.chart svg')].map(
   each.getAttribute('aria-label').split(': ')))"""
 
 
-def test_the_charts_show_what_goes_on(member: Server, gateway: Gateway, open_page: Opener) -> None:
+def test_the_charts_show_current_activity(member: Server, gateway: Gateway, open_page: Opener) -> None:
     page = open_page(member.url)
     page.until_text("Leader is default")
     assert page.run("document.querySelector('[aria-current]').innerText") == "Overview"
     assert set(page.run(CHARTS)) == {
-        "Requests", "Latency", "Size of the state", "Lag of the members, in log entries", "Watches", "Leases", "Leader changes",
+        "Requests", "Latency", "State size", "Member lag, in log entries", "Watches", "Leases", "Leader changes",
     }  # fmt: skip
     gateway.call("lease/grant", TTL=600)
     page.until(f"{CHARTS}['Leases'] === 'granted 1'")
@@ -31,10 +31,10 @@ def test_the_charts_show_what_goes_on(member: Server, gateway: Gateway, open_pag
         gateway.put(b"k", b"%d" % number)
     page.until("document.querySelectorAll('.chart .line')[1].getAttribute('points').split(' ').length > 1")
     page.until(f"{CHARTS}['Latency'].includes(' ms')")
-    assert page.run(CHARTS)["Lag of the members, in log entries"] == "default 0"
+    assert page.run(CHARTS)["Member lag, in log entries"] == "default 0"
 
 
-def test_readings_stay_while_another_view_is_shown(member: Server, open_page: Opener) -> None:
+def test_readings_are_kept_while_another_view_is_shown(member: Server, open_page: Opener) -> None:
     page = open_page(member.url, "overview")
     points = "document.querySelectorAll('.chart .line').item(5)?.getAttribute('points').split(' ').length"
     page.until(f"{points} >= 2")
@@ -44,7 +44,7 @@ def test_readings_stay_while_another_view_is_shown(member: Server, open_page: Op
     page.until(f"{points} >= 3")
 
 
-def test_a_browser_is_sent_to_it_from_the_root_and_a_program_is_not(member: Server, open_page: Opener) -> None:
+def test_the_root_redirects_browsers_but_not_programs(member: Server, open_page: Opener) -> None:
     page = open_page(BLANK)
     page.requests.clear()
     page.go(f"{member.url}/")

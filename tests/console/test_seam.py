@@ -53,8 +53,8 @@ async def node(folder: Path, *pages: str | PagesPlugin) -> AsyncIterator[tuple[N
 
 def read(url: str, method: str = "GET") -> tuple[int, dict[str, str], bytes]:
     try:
-        with urllib.request.urlopen(urllib.request.Request(url, method=method), timeout=20) as answer:
-            return answer.status, dict(answer.headers), answer.read()
+        with urllib.request.urlopen(urllib.request.Request(url, method=method), timeout=20) as response:
+            return response.status, dict(response.headers), response.read()
     except urllib.error.HTTPError as error:
         with error:
             return error.code, dict(error.headers), error.read()
@@ -75,7 +75,7 @@ def test_a_page_is_served_with_its_own_headers_and_no_others(tmp_path: Path) -> 
     trio.run(main)
 
 
-def test_calls_from_pages_get_to_see_what_every_plugin_left(tmp_path: Path) -> None:
+def test_calls_from_pages_use_the_methods_as_wrapped_by_every_plugin(tmp_path: Path) -> None:
     async def main() -> None:
         async with node(tmp_path, plugin("one", PUT), plugin("two", RANGE)) as (_, gateway):
             own = {"origin": gateway.url}
@@ -88,7 +88,7 @@ def test_calls_from_pages_get_to_see_what_every_plugin_left(tmp_path: Path) -> N
     trio.run(main)
 
 
-def test_the_plugin_of_the_docs_works(tmp_path: Path) -> None:
+def test_the_documented_plugin_works(tmp_path: Path) -> None:
     """docs/plugins/pages.md."""
     text = (Path(__file__).parents[2] / "docs" / "plugins" / "pages.md").read_text()
     shown: dict[str, Any] = {"__name__": "shown"}
@@ -102,7 +102,7 @@ def test_the_plugin_of_the_docs_works(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_a_page_that_is_not_installed_is_told_at_the_start(tmp_path: Path) -> None:
+def test_a_missing_pages_plugin_is_reported_at_startup(tmp_path: Path) -> None:
     async def main() -> None:
         with pytest.raises(PluginError, match="no pages plugin is called 'konsole'; installed: console"):
             async with node(tmp_path, "konsole"):

@@ -2,7 +2,7 @@
 
 Names are "<topic>: <what is asked>"; the topic is that of the catalogue module. A case starts with a store without
 keys, leases or alarms, at the same revision on both servers. It may leave anything behind, except a server that does
-not answer.
+not respond.
 """
 
 from __future__ import annotations

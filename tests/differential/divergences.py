@@ -1,8 +1,8 @@
-"""Cases that etcd 3.4 and 3.7 answer differently. Trimaran follows 3.7, so 3.4 is not asked in these cases.
+"""Cases in which etcd 3.4 and 3.7 respond differently. Trimaran follows 3.7, so 3.4 is not asked in these cases.
 
-`answers.txt` holds the answers of an etcd 3.7 or later (`python -m tests.differential.record` writes the file again);
-trimaran is compared with them. If an answer depends on the revision at which the case happened to begin (a hash), it
-cannot be recorded: such cases are compared only if TRIMARAN_REFERENCE_ETCD names a newer etcd.
+`answers.txt` has the responses of etcd 3.7 or later (`python -m tests.differential.record` writes the file again);
+trimaran is compared with them. If a response depends on the revision at which the case happened to begin (a hash), it
+cannot be recorded: such cases are compared only if TRIMARAN_REFERENCE_ETCD names a newer etcd binary.
 docs/compatibility.md lists the reasons; a test checks that the page and this list agree.
 """
 
@@ -16,7 +16,7 @@ from pathlib import Path
 from tests.differential.plain import Plain
 
 ANSWERS_PATH = Path(__file__).parent / "answers.txt"
-#: The version of etcd whose answers trimaran follows.
+#: The version of etcd whose responses trimaran follows.
 FOLLOWED = (3, 7)
 
 
@@ -32,7 +32,7 @@ class Divergence:
 _KEYS_ONLY = "a Range of keys only returns no lease ids (3.7)"
 _SORT_ORDERS = "unknown sort orders and targets are refused (3.5); 3.4 panics at some"
 _STREAMED = "RangeStream exists (3.7)"
-_ALARM_HEADER = "an Alarm answer has a header (3.5); 3.4 panics at an alarm of unknown type"
+_ALARM_HEADER = "an Alarm response has a header (3.5); 3.4 panics at an alarm of unknown type"
 _DOWNGRADE = "Downgrade exists (3.5)"
 
 DIVERGENCES: tuple[Divergence, ...] = (
@@ -45,7 +45,7 @@ DIVERGENCES: tuple[Divergence, ...] = (
     Divergence("range: streamed", _STREAMED),
     Divergence(
         "compact: hashes at every revision",
-        "HashKV answers at a compaction's own revision, with the hash taken before it (3.6); 3.4 refuses",
+        "HashKV works at a compaction's own revision, with the hash taken before it (3.6); 3.4 refuses",
         recorded=False,
     ),
     Divergence("watch: a start revision below zero", "a negative start revision is refused (3.5)"),
@@ -70,10 +70,10 @@ def divergence_of(case: str) -> Divergence | None:
     return next((row for row in DIVERGENCES if case.startswith(row.prefix)), None)
 
 
-def recorded_answers() -> dict[str, Mapping[str, Plain]]:
-    """{case: {label: what the newer etcd answered}}."""
-    answers: dict[str, Mapping[str, Plain]] = {}
+def recorded_responses() -> dict[str, Mapping[str, Plain]]:
+    """{case: {label: the newer etcd's response}}."""
+    responses: dict[str, Mapping[str, Plain]] = {}
     for line in ANSWERS_PATH.read_text().splitlines():
         case, transcript = ast.literal_eval(line)
-        answers[case] = transcript
-    return answers
+        responses[case] = transcript
+    return responses

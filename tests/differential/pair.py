@@ -72,7 +72,7 @@ class Pair:
         return reference, trimaran
 
     def run_trimaran(self, case: Case) -> list[Entry]:
-        """Run a case on trimaran alone; its answers have every field of the newest API."""
+        """Run a case on trimaran alone; its responses have every field of the newest API."""
         return self._transcript(case, self.trimaran, self.align(), frozenset())
 
     def _transcript(self, case: Case, link: Link, base: int, omitted: frozenset[str] | None = None) -> list[Entry]:

@@ -1,8 +1,8 @@
 """Responses as plain values that can be compared between two servers, and the rules for allowed differences.
 
 Owns: converting messages to dicts of the fields that are set, the named rules below, and a readable text for a
-difference. A revision is written relative to the one at which the case began (`base+2`), so that one recorded answer is
-valid for all runs. Both servers begin a case at the same revision, so no difference is hidden.
+difference. A revision is written relative to the one at which the case began (`base+2`), so that one recorded response
+is valid for all runs. Both servers begin a case at the same revision, so no difference is hidden.
 Invariant: a field that no rule names is compared exactly.
 """
 
@@ -36,7 +36,7 @@ class Rule:
 
 
 class RemainingTtl:
-    """Seconds that a lease has left: equal within one second, because the two servers answer at different moments."""
+    """Seconds that a lease has left: equal within one second, because the two servers respond at different moments."""
 
     def __init__(self, seconds: Plain) -> None:
         assert isinstance(seconds, int)

@@ -1,4 +1,4 @@
-"""`TRIMARAN_REFERENCE_ETCD=PATH python -m tests.differential.record`: record the answers of an etcd 3.7 or later.
+"""`TRIMARAN_REFERENCE_ETCD=PATH python -m tests.differential.record`: record the responses of etcd 3.7 or later.
 
 Only for the cases of DIVERGENCES, in answers.txt, which is reviewed as a diff.
 """

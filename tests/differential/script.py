@@ -64,16 +64,16 @@ class Script:
 
     def call(self, request: Message, path: str = "") -> Message | Refusal:
         """Call and record the result, whatever it is."""
-        answer = self.link.call(request, path)
-        self.record(rpc_for(request, path).name, self.outcome(answer))
-        return answer
+        response = self.link.call(request, path)
+        self.record(rpc_for(request, path).name, self.outcome(response))
+        return response
 
     def calls(self, *requests: Message) -> None:
         for request in requests:
             self.call(request)
 
     def answer(self, request: Message, response: type[M], path: str = "") -> M:
-        """Call, record, and return the response, which the case needs to go on."""
+        """Call, record, and return the response, which the case needs to continue."""
         answer = self.call(request, path)
         if not isinstance(answer, response):
             raise CaseError(f"{type(request).__name__} was refused: {answer}")
@@ -92,8 +92,8 @@ class Script:
 
     def raw(self, path: str, request: bytes, metadata: tuple[tuple[str, str], ...] = ()) -> None:
         """Send these exact bytes; record the error, or only that there was a response."""
-        answer = self.link.raw(path, request, metadata)
-        self.record(path, self.outcome(answer) if isinstance(answer, Refusal) else "answered")
+        response = self.link.raw(path, request, metadata)
+        self.record(path, self.outcome(response) if isinstance(response, Refusal) else "answered")
 
     def background(self, request: Message) -> Pending:
         """Start a call that may block; its result is recorded when `done` is called."""

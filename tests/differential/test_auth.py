@@ -44,8 +44,8 @@ class Side:
 
     def ask(self, user: str, request: Message) -> Message | Refusal:
         rpc = rpc_for(request)
-        answer = self.link.raw(rpc.path, request.SerializeToString(), self.metadata(user))
-        return answer if isinstance(answer, Refusal) else rpc.response.FromString(answer)
+        response = self.link.raw(rpc.path, request.SerializeToString(), self.metadata(user))
+        return response if isinstance(response, Refusal) else rpc.response.FromString(response)
 
     def shown(self, answer: Message | Refusal) -> Plain:
         return self._script.outcome(answer)
@@ -132,7 +132,7 @@ def as_root(steps: Sequence[Step]) -> list[Step]:
 ROOT: list[Step] = [*role("root"), *user("root", "root"), (NOBODY, pb.AuthEnableRequest())]
 
 
-def test_users_and_roles_are_managed_alike(sides: tuple[Side, Side]) -> None:
+def test_user_and_role_management_matches_etcd(sides: tuple[Side, Side]) -> None:
     n = NOBODY
     no_password = pb.AuthUserAddRequest(name="cert", options=pb.UserAddOptions(no_password=True))
     agree(
@@ -187,7 +187,7 @@ def test_users_and_roles_are_managed_alike(sides: tuple[Side, Side]) -> None:
     )
 
 
-def test_root_and_others_are_told_alike_what_they_may_not(sides: tuple[Side, Side]) -> None:
+def test_permission_errors_match_etcd(sides: tuple[Side, Side]) -> None:
     management: list[Message] = [
         pb.AuthEnableRequest(),
         pb.AuthUserAddRequest(name="x", password="x"),
@@ -239,7 +239,7 @@ FORMS: dict[str, Callable[[bytes], tuple[bytes, bytes]]] = {
 }
 
 
-def test_a_permission_of_every_form_allows_the_same(sides: tuple[Side, Side]) -> None:
+def test_every_form_of_permission_matches_etcd(sides: tuple[Side, Side]) -> None:
     """Every type and form of permission x every operation x every form of range, keys before, in, at and after it."""
     steps: list[Step] = []
     for kind in (READ, WRITE, READWRITE):
@@ -251,9 +251,9 @@ def test_a_permission_of_every_form_allows_the_same(sides: tuple[Side, Side]) ->
     for kind in (READ, WRITE, READWRITE):
         for form in FORMS:
             for key in (b"a", b"m", b"m4", b"m5", b"n"):
-                answers = agree(sides, [(f"{kind}-{form}", request) for request in operations(key)])
-                refused += sum(isinstance(answer, dict) and "refused" in answer for answer in answers)
-                allowed += sum(isinstance(answer, dict) and "refused" not in answer for answer in answers)
+                responses = agree(sides, [(f"{kind}-{form}", request) for request in operations(key)])
+                refused += sum(isinstance(response, dict) and "refused" in response for response in responses)
+                allowed += sum(isinstance(response, dict) and "refused" not in response for response in responses)
     assert min(allowed, refused) > 300, "both were found often"
 
 
@@ -279,7 +279,7 @@ def _get(key: bytes) -> pb.RequestOp:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_unions_of_random_roles_allow_the_same(sides: tuple[Side, Side], seed: int) -> None:
+def test_unions_of_random_roles_match_etcd(sides: tuple[Side, Side], seed: int) -> None:
     chance = random.Random(seed)
     keys = [b"a", b"a\0", b"ab", b"b", b"c", b"\xff"]
 
@@ -329,7 +329,7 @@ def test_unions_of_random_roles_allow_the_same(sides: tuple[Side, Side], seed: i
         agree(sides, [("root", each) for each in chance.sample(change, 2)])
 
 
-def test_leases_with_keys_of_others_are_theirs_alike(sides: tuple[Side, Side]) -> None:
+def test_access_to_leases_with_other_users_keys_matches_etcd(sides: tuple[Side, Side]) -> None:
     agree(sides, [*role("r", (READWRITE, b"mine")), *user("u", "r"), *ROOT])
     agree(
         sides,
@@ -346,17 +346,17 @@ def test_leases_with_keys_of_others_are_theirs_alike(sides: tuple[Side, Side]) -
     )
 
 
-def test_a_watch_is_refused_alike(sides: tuple[Side, Side]) -> None:
+def test_watch_refusals_match_etcd(sides: tuple[Side, Side]) -> None:
     agree(sides, [*role("r", (READ, b"k", b"l")), *user("u", "r"), *ROOT])
-    answers = []
+    responses = []
     for side in sides:
-        told: list[Any] = []
+        reported: list[Any] = []
         for who in (NOBODY, "u", "root"):
             for key, end in ((b"k", b""), (b"k", b"l"), (b"k", b"m"), (b"x", b""), (b"", b"")):
                 create = pb.WatchCreateRequest(key=key, range_end=end)
-                told.append((who, key, end, watched(side, who, create)))
-        answers.append(told)
-    assert answers[1] == answers[0]
+                reported.append((who, key, end, watched(side, who, create)))
+        responses.append(reported)
+    assert responses[1] == responses[0]
 
 
 def watched(side: Side, who: str, create: pb.WatchCreateRequest) -> tuple[bool, bool, str]:
@@ -365,6 +365,6 @@ def watched(side: Side, who: str, create: pb.WatchCreateRequest) -> tuple[bool, 
     call = side.link.channel.stream_stream("/etcdserverpb.Watch/Watch")(
         requests, metadata=side.metadata(who), timeout=30
     )
-    answer = pb.WatchResponse.FromString(next(iter(call)))
+    response = pb.WatchResponse.FromString(next(iter(call)))
     call.cancel()
-    return answer.created, answer.canceled, answer.cancel_reason
+    return response.created, response.canceled, response.cancel_reason

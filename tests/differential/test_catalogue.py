@@ -1,7 +1,7 @@
 """Every case of the catalogue, on real etcd and on trimaran, response by response.
 
-TRIMARAN_REFERENCE_ETCD names another etcd program to compare with. TRIMARAN_DIFFERENTIAL_SELF, the path of an etcd,
-runs this etcd instead of trimaran. This tests the catalogue itself: responses must depend on the requests alone.
+TRIMARAN_REFERENCE_ETCD names another etcd program to compare with. TRIMARAN_DIFFERENTIAL_SELF, the path of an etcd
+binary, runs that instead of trimaran. This tests the catalogue itself: responses must depend on the requests alone.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import pytest
 
 from tests.differential.cases import Case
 from tests.differential.catalogue import CASES
-from tests.differential.divergences import DIVERGENCES, FOLLOWED, divergence_of, recorded_answers
+from tests.differential.divergences import DIVERGENCES, FOLLOWED, divergence_of, recorded_responses
 from tests.differential.pair import Pair, compare
 from tests.differential.script import Entry
 from tests.differential.side import running_pair
@@ -21,7 +21,7 @@ from trimaran.api.messages import AlarmRequest, RangeRequest, RequestOp, TxnRequ
 
 pytestmark = pytest.mark.long
 
-RECORDED = recorded_answers()
+RECORDED = recorded_responses()
 
 
 @pytest.fixture(scope="module")
@@ -31,8 +31,8 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
-def test_trimaran_answers_as_etcd_does(pair: Pair, case: Case) -> None:
-    """The reference is etcd itself, or the recorded answers of a newer one if 3.7 has changed the answer of 3.4."""
+def test_trimaran_responds_as_etcd_does(pair: Pair, case: Case) -> None:
+    """The reference is etcd itself, or the recorded responses of a newer one if 3.7 has changed the response of 3.4."""
     divergence = divergence_of(case.name)
     if divergence is None or pair.reference_version >= FOLLOWED:
         reference, trimaran = pair.run(case)
@@ -57,12 +57,12 @@ DEADLY = {
 
 
 @pytest.mark.parametrize("name", DEADLY)
-def test_trimaran_survives_what_kills_etcd(pair: Pair, name: str) -> None:
+def test_trimaran_survives_requests_that_crash_etcd(pair: Pair, name: str) -> None:
     pair.trimaran.call(DEADLY[name])
     assert not isinstance(pair.trimaran.call(RangeRequest(key=b"k")), Refusal)
 
 
-def test_every_divergence_is_of_a_case() -> None:
+def test_every_divergence_belongs_to_a_case() -> None:
     """If the cases of a row were renamed, the row would have no effect."""
     names = [case.name for case in CASES]
     for row in DIVERGENCES:

@@ -13,13 +13,13 @@ from trimaran.member.services import served_paths
 PAGE = (Path(__file__).parent.parent.parent / "docs" / "compatibility.md").read_text()
 
 
-def test_the_page_shows_every_divergence_and_no_other() -> None:
+def test_the_docs_list_exactly_the_known_divergences() -> None:
     section = PAGE.split("## Where etcd 3.4 and 3.7 differ")[1].split("\n## ")[0]
     listed = [" ".join(item.split()) for item in re.findall(r"^- (.*(?:\n  .*)*)", section, re.MULTILINE)]
     assert listed == list(dict.fromkeys(row.reason for row in DIVERGENCES))
 
 
-def test_every_rpc_is_served_and_the_page_names_the_services() -> None:
+def test_every_rpc_is_served_and_the_docs_name_the_services() -> None:
     assert served_paths(PlainMember().methods) == set(RPCS)
     named = re.findall(r"`([a-z][\w.]+\.[A-Z]\w+)`", PAGE.split("## The API")[1].split("\n## ")[0])
     assert set(named) == SERVICES

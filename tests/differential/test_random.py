@@ -175,9 +175,9 @@ def _even_out_refusals(reference: list[Entry], trimaran: list[Entry]) -> None:
 
     It is still compared that both refuse it; which error they report is compared only with a newer reference.
     """
-    answers = {entry.label: index for index, entry in enumerate(trimaran)}
+    responses = {entry.label: index for index, entry in enumerate(trimaran)}
     for index, entry in enumerate(reference):
-        other = answers.get(entry.label)
+        other = responses.get(entry.label)
         if other is None or not entry.label.endswith(" Txn"):
             continue
         if _refused(entry) and _refused(trimaran[other]):
@@ -195,7 +195,7 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
-def test_a_random_sequence_is_answered_as_etcd_answers_it(pair: Pair, seed: int) -> None:
+def test_a_random_sequence_gets_the_same_responses_as_from_etcd(pair: Pair, seed: int) -> None:
     reference, trimaran = pair.run(sequence(seed))
     assert len(reference) > OPERATIONS
     if pair.reference_version < FOLLOWED:

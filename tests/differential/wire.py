@@ -70,8 +70,8 @@ class Stream(Generic[M]):
 
     def _read(self) -> None:
         try:
-            for answer in self._call:
-                self._answers.put(self._response.FromString(answer))
+            for response in self._call:
+                self._answers.put(self._response.FromString(response))
             self._answers.put(None)
         except grpc.RpcError as error:
             self._answers.put(_refusal(error))
@@ -86,7 +86,7 @@ class Link:
             ("grpc.max_send_message_length", -1),
             ("grpc.enable_http_proxy", 0),
             ("grpc.enable_retries", 0),
-            # A connection of its own: after a restart on the same port, an old one must not be reused.
+            # A dedicated connection: after a restart on the same port, an old one must not be reused.
             ("grpc.use_local_subchannel_pool", 1),
         ]
         if credentials is None:
@@ -106,30 +106,30 @@ class Link:
         if call is None:
             call = self._unary[path] = self.channel.unary_unary(path)
         try:
-            answer = call(request, timeout=within_s, metadata=metadata)
+            response = call(request, timeout=within_s, metadata=metadata)
         except grpc.RpcError as error:
             return _refusal(error)
-        assert isinstance(answer, bytes)
-        return answer
+        assert isinstance(response, bytes)
+        return response
 
     def call(self, request: Message, path: str = "") -> Message | Refusal:
         rpc = rpc_for(request, path)
-        answer = self.raw(rpc.path, request.SerializeToString())
-        return answer if isinstance(answer, Refusal) else rpc.response.FromString(answer)
+        response = self.raw(rpc.path, request.SerializeToString())
+        return response if isinstance(response, Refusal) else rpc.response.FromString(response)
 
     def answers(self, request: Message, path: str) -> tuple[list[Message], Refusal | None]:
         """Call a server-streaming method, and read all its responses."""
         rpc = rpc_for(request, path)
         read: list[Message] = []
         try:
-            for answer in self.channel.unary_stream(path)(request.SerializeToString(), timeout=CALL_WITHIN_S):
-                read.append(rpc.response.FromString(answer))  # noqa: PERF401 - what was read before a refusal counts
+            for response in self.channel.unary_stream(path)(request.SerializeToString(), timeout=CALL_WITHIN_S):
+                read.append(rpc.response.FromString(response))  # noqa: PERF401 - what was read before a refusal counts
         except grpc.RpcError as error:
             return read, _refusal(error)
         return read, None
 
     def subscribe(self, path: str, request: Message, response: type[M]) -> Stream[M]:
-        """Open a server-streaming method that does not end by itself."""
+        """Open a server-streaming method that never ends."""
         method = self.channel.unary_stream(path)
         return Stream(lambda _requests: method(request.SerializeToString()), response)
 

@@ -20,7 +20,7 @@ from trimaran_etcd.deadlines import DeadlineWheel
 from trimaran_etcd.gateway.queue import SliceQueue
 from trimaran_etcd.grpc import RequestHead, head_parser
 from trimaran_etcd.h2.connection import Connection, Limits
-from trimaran_etcd.h2.shared_limits import Commons
+from trimaran_etcd.h2.shared_limits import SharedUsage
 from trimaran_etcd.metrics.calls import CallMetrics
 from trimaran_h2 import frames as f
 
@@ -229,7 +229,7 @@ class Bench:
         limits: Limits | None = None,
         member: EchoMember | None = None,
         hello: bytes = HELLO,
-        commons: Commons | None = None,
+        usage: SharedUsage | None = None,
     ) -> None:
         self.member = member or EchoMember()
         self.clock = Clock()
@@ -250,7 +250,7 @@ class Bench:
         session = CallSession(context, "peer:1", "")
         self.woken = 0
         self.connection: Connection[RequestHead] = Connection(
-            limits or Limits(), parse, session.accept, self._wake, self.clock.now, commons
+            limits or Limits(), parse, session.accept, self._wake, self.clock.now, usage
         )
         if hello:
             self.take()
@@ -269,8 +269,8 @@ class Bench:
         connection = self.connection
         data = b""
         while connection.out:
-            if connection.table_news:
-                connection.tell_table_size()
+            if connection.table_size_pending:
+                connection.announce_table_size()
             data += b"".join(connection.out)
             connection.out.clear()
             connection.out_bytes = 0

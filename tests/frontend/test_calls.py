@@ -13,7 +13,7 @@ from trimaran_h2 import frames as f
 from trimaran_h2.frames import ErrorCode, frame
 
 
-def test_unary_answer_is_headers_message_and_trailers() -> None:
+def test_unary_response_is_headers_message_and_trailers() -> None:
     """PROTOCOL-HTTP2: Response-Headers, Length-Prefixed-Message, Trailers."""
     bench = Bench()
     headers, data, trailers = bench.send(bench.peer.request(1, b"hello"))
@@ -55,8 +55,10 @@ def test_unary_answer_is_headers_message_and_trailers() -> None:
     ],
     ids=lambda value: str(value) if isinstance(value, dict) else "",
 )
-def test_request_is_refused_in_grpc_go_s_words(extra: dict[str, str], http_status: str, code: int, text: str) -> None:
-    """grpc-go internal/transport/http2_server.go and server.go; the answer is trailers only, and ends the stream."""
+def test_request_is_refused_with_grpc_go_s_message(
+    extra: dict[str, str], http_status: str, code: int, text: str
+) -> None:
+    """grpc-go internal/transport/http2_server.go and server.go; the response is trailers only, and ends the stream."""
     bench = Bench()
     headers, reset = bench.send(bench.peer.headers(1, end=False, **extra))
     fields = bench.peer.fields(headers)
@@ -77,37 +79,37 @@ def test_two_hosts_are_refused() -> None:
     """gRFC A41."""
     bench = Bench()
     fields = [(":method", "POST"), (":scheme", "http"), (":path", "/test.Echo/Unary"), ("host", "a"), ("host", "b")]
-    answers = bench.send(frame(f.HEADERS, f.END_HEADERS, 1, bench.peer.encoder.encode(fields)))
-    assert bench.status(answers)[0] == 13
-    assert bench.peer.fields(answers[0])[":status"] == "400"
+    responses = bench.send(frame(f.HEADERS, f.END_HEADERS, 1, bench.peer.encoder.encode(fields)))
+    assert bench.status(responses)[0] == 13
+    assert bench.peer.fields(responses[0])[":status"] == "400"
 
 
-def test_message_in_pieces_and_messages_in_one_frame() -> None:
+def test_message_may_span_frames_and_a_frame_may_hold_several_messages() -> None:
     """PROTOCOL-HTTP2: DATA frame boundaries have no relation to messages."""
     bench = Bench()
     bench.send(bench.peer.headers(1, "/test.Echo/Chat"))
     stream = b"".join(message(b"%d" % number * number) for number in range(30))
-    answers = []
+    responses = []
     for at in range(0, 200, 3):
-        answers += bench.send(frame(f.DATA, 0, 1, stream[at : at + 3]))
-    answers += bench.send(frame(f.DATA, f.END_STREAM, 1, stream[201:]))
-    assert data_of(answers, 1) == stream
-    assert bench.status(answers) == (0, "")
+        responses += bench.send(frame(f.DATA, 0, 1, stream[at : at + 3]))
+    responses += bench.send(frame(f.DATA, f.END_STREAM, 1, stream[201:]))
+    assert data_of(responses, 1) == stream
+    assert bench.status(responses) == (0, "")
 
 
-def test_half_close_may_come_alone() -> None:
+def test_half_close_may_arrive_in_its_own_frame() -> None:
     """An empty DATA frame with END_STREAM, as grpc-go's CloseSend makes."""
     bench = Bench()
     bench.send(bench.peer.headers(1) + frame(f.DATA, 0, 1, message(b"alone")))
-    answers = bench.send(frame(f.DATA, f.END_STREAM, 1))
-    assert data_of(answers, 1) == message(b"alone")
+    responses = bench.send(frame(f.DATA, f.END_STREAM, 1))
+    assert data_of(responses, 1) == message(b"alone")
 
 
 def test_server_streaming_sends_each_message() -> None:
     bench = Bench()
-    answers = bench.send(bench.peer.request(1, b"5", "/test.Echo/Count"))
-    assert data_of(answers, 1) == b"".join(message(b"%d" % number) for number in range(5))
-    assert [frame.kind for frame in answers].count(f.HEADERS) == 2
+    responses = bench.send(bench.peer.request(1, b"5", "/test.Echo/Count"))
+    assert data_of(responses, 1) == b"".join(message(b"%d" % number) for number in range(5))
+    assert [frame.kind for frame in responses].count(f.HEADERS) == 2
 
 
 @pytest.mark.parametrize(
@@ -130,20 +132,20 @@ def test_server_streaming_sends_each_message() -> None:
 def test_bad_request_body_ends_the_call_with_a_status(body: bytes, code: int, text: str) -> None:
     """grpc-go stream.go, rpc_util.go; the limit is the member's and 512 KiB."""
     bench = Bench(member=EchoMember(max_request_bytes=1000))
-    answers = bench.send(bench.peer.headers(1) + frame(f.DATA, f.END_STREAM, 1, body))
-    assert bench.status(answers) == (code, text)
+    responses = bench.send(bench.peer.headers(1) + frame(f.DATA, f.END_STREAM, 1, body))
+    assert bench.status(responses) == (code, text)
     assert (bench.connection.streams, bench.connection.held_bytes) == ({}, 0)
 
 
 def test_gzip_requests_are_read() -> None:
-    """PROTOCOL-HTTP2, grpc-encoding; answers are not compressed, which is always allowed."""
+    """PROTOCOL-HTTP2, grpc-encoding; responses are not compressed, which is always allowed."""
     bench = Bench()
     body = message(gzip.compress(b"squeezed") + gzip.compress(b", twice"), compressed=1)
     head = bench.peer.headers(1, grpc_encoding="gzip")
-    answers = bench.send(head + frame(f.DATA, f.END_STREAM, 1, body))
-    assert data_of(answers, 1) == message(b"squeezed, twice")
-    answers = bench.send(bench.peer.request(3, b"plain", grpc_encoding="gzip"))
-    assert data_of(answers, 3) == message(b"plain")
+    responses = bench.send(head + frame(f.DATA, f.END_STREAM, 1, body))
+    assert data_of(responses, 1) == message(b"squeezed, twice")
+    responses = bench.send(bench.peer.request(3, b"plain", grpc_encoding="gzip"))
+    assert data_of(responses, 3) == message(b"plain")
 
 
 @pytest.mark.parametrize(
@@ -161,20 +163,20 @@ def test_bad_gzip_ends_the_call_with_a_status(body: bytes, code: int, text: str)
     bench = Bench(member=EchoMember(max_request_bytes=1000))
     bench.send(bench.peer.headers(1, grpc_encoding="gzip"))
     whole = message(body, compressed=1)
-    answers = []
+    responses = []
     for at in range(0, len(whole), 16_000):
-        answers += bench.send(frame(f.DATA, 0, 1, whole[at : at + 16_000]))
-    if not answers:
-        answers = bench.send(frame(f.DATA, f.END_STREAM, 1))
-    status, found = bench.status(answers)
+        responses += bench.send(frame(f.DATA, 0, 1, whole[at : at + 16_000]))
+    if not responses:
+        responses = bench.send(frame(f.DATA, f.END_STREAM, 1))
+    status, found = bench.status(responses)
     assert (status, text in found) == (code, True)
 
 
 def test_broken_handler_fails_its_call_and_no_other() -> None:
     bench = Bench()
-    answers = bench.send(bench.peer.request(1, path="/test.Echo/Broken") + bench.peer.request(3))
-    assert bench.status([frame for frame in answers if frame.stream_id == 1]) == (13, "internal error")
-    assert data_of(answers, 3) == message(b"hi")
+    responses = bench.send(bench.peer.request(1, path="/test.Echo/Broken") + bench.peer.request(3))
+    assert bench.status([frame for frame in responses if frame.stream_id == 1]) == (13, "internal error")
+    assert data_of(responses, 3) == message(b"hi")
     event, values = bench.member.fake_log.events[0]
     assert (event, values["path"]) == ("call_handler_failed", "/test.Echo/Broken")
 
@@ -190,25 +192,25 @@ def test_late_reply_wakes_the_connection() -> None:
     assert data_of(bench.take(), 1) == message(b"late")
 
 
-def test_deadline_ends_the_call_and_tells_the_member_once() -> None:
+def test_deadline_ends_the_call_and_notifies_the_member_once() -> None:
     """PROTOCOL-HTTP2, Timeout; the text is Go's context error."""
     bench = Bench()
     bench.send(bench.peer.request(1, path="/test.Echo/Later", grpc_timeout="100m"))
     call = bench.member.waiting[0]
-    told: list[bool] = []
-    call.on_cancel = lambda: told.append(call.cancelled)
+    reported: list[bool] = []
+    call.on_cancel = lambda: reported.append(call.cancelled)
     bench.wheel.expire(bench.clock.now + 0.099)
     assert bench.take() == []
     bench.wheel.expire(bench.clock.now + 0.12)
     assert bench.status(bench.take()) == (4, "context deadline exceeded")
-    assert told == [True]
+    assert reported == [True]
     call.reply(b"too late")
     call.fail(13, "too late")
     assert bench.take() == []
     assert len(bench.wheel) == 0
 
 
-def test_deadline_frees_an_answer_nobody_takes() -> None:
+def test_deadline_frees_an_unread_response() -> None:
     bench = Bench()
     bench.send(f.settings_frame({f.INITIAL_WINDOW_SIZE: 0}))
     bench.send(bench.peer.request(1, b"1000", "/test.Echo/Big", grpc_timeout="1S"))
@@ -218,7 +220,7 @@ def test_deadline_frees_an_answer_nobody_takes() -> None:
     assert bench.take()[-1].code == ErrorCode.CANCEL
 
 
-def test_deadlines_of_answered_calls_are_taken_back() -> None:
+def test_deadlines_of_completed_calls_are_removed() -> None:
     bench = Bench()
     for number in range(50):
         bench.send(bench.peer.request(2 * number + 1, grpc_timeout=f"{number + 1}S"))
@@ -226,12 +228,12 @@ def test_deadlines_of_answered_calls_are_taken_back() -> None:
 
 
 @pytest.mark.parametrize("how", ["reset", "lost"])
-def test_cancelled_call_is_told_once_and_later_words_are_no_ops(how: str) -> None:
+def test_cancellation_is_reported_once_and_later_writes_are_no_ops(how: str) -> None:
     bench = Bench()
     bench.send(bench.peer.request(1, path="/test.Echo/Open", grpc_timeout="5S"))
     call = bench.member.waiting[0]
-    told: list[bool] = []
-    call.on_cancel = lambda: told.append(call.cancelled)
+    reported: list[bool] = []
+    call.on_cancel = lambda: reported.append(call.cancelled)
     if how == "reset":
         bench.send(f.reset_frame(1, ErrorCode.CANCEL))
     else:
@@ -241,11 +243,11 @@ def test_cancelled_call_is_told_once_and_later_words_are_no_ops(how: str) -> Non
     call.finish()
     call.fail(13, "")
     assert bench.take() == []
-    assert told == [True]
+    assert reported == [True]
     assert len(bench.wheel) == 0
 
 
-def test_client_that_resets_after_the_end_is_not_told_of() -> None:
+def test_reset_after_the_end_of_a_call_is_not_reported() -> None:
     """A Go client resets a bidirectional stream that the server ended first."""
     bench = Bench()
     bench.send(bench.peer.headers(1, "/test.Echo/Chat"))
@@ -269,12 +271,12 @@ def test_failure_after_messages_goes_into_the_trailers() -> None:
     assert bench.peer.fields(trailers) == {"grpc-status": "14", "grpc-message": "etcdserver: no leader"}
 
 
-def test_metadata_is_the_call_s_own() -> None:
+def test_metadata_is_not_shared_between_calls() -> None:
     """Repeated fields are joined by commas, pseudo-headers are left out, and a cached block keeps its own values."""
     bench = Bench()
     for stream_id, token in ((1, "a"), (3, "b"), (5, "a"), (7, "b")):
-        answers = bench.send(bench.peer.request(stream_id, path="/test.Echo/Name", token=token))
-        assert data_of(answers, stream_id) == message(b"|peer:1|" + token.encode())
+        responses = bench.send(bench.peer.request(stream_id, path="/test.Echo/Name", token=token))
+        assert data_of(responses, stream_id) == message(b"|peer:1|" + token.encode())
     block = bench.peer.block("/test.Echo/Later") + bench.peer.encoder.encode([("x", "1"), ("x", "2")])
     bench.send(frame(f.HEADERS, f.END_HEADERS, 9, block) + frame(f.DATA, 1, 9, message(b"")))
     call = bench.member.waiting[0]
@@ -286,13 +288,13 @@ def test_metadata_is_the_call_s_own() -> None:
     ("text", "seconds"),
     [("1H", 3600.0), ("2M", 120.0), ("3S", 3.0), ("250m", 0.25), ("10u", 1e-5), ("99999999H", float("inf"))],
 )
-def test_timeouts(text: str, seconds: float) -> None:
+def test_timeouts_are_parsed(text: str, seconds: float) -> None:
     """PROTOCOL-HTTP2, TimeoutValue and TimeoutUnit."""
     assert timeout_s(text) == pytest.approx(seconds)
 
 
 @pytest.mark.parametrize("text", ["", "S", "123456789S", "5", "-5S", "5 S", "٣S"])
-def test_bad_timeouts(text: str) -> None:
+def test_invalid_timeouts_are_rejected(text: str) -> None:
     with pytest.raises(MalformedTimeout):
         timeout_s(text)
 

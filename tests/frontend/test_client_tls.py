@@ -17,7 +17,7 @@ from tests.servers import require_tool, running, trimaran
 from tests.transport.certificates import write_authority, write_pair
 from trimaran.hooks.frontend import TlsFiles
 from trimaran.hooks.transport import PeerTlsFiles
-from trimaran_etcd.client_tls import ClientPipe, ClientTls, TlsRules, in_words
+from trimaran_etcd.client_tls import ClientPipe, ClientTls, TlsRules, describe_tls_error
 from trimaran_support.tls_files import TlsFileError, TlsPipe
 from trimaran_tcp.certificates import Certificates
 
@@ -97,16 +97,17 @@ def test_a_revoked_certificate_is_refused_and_another_is_not(
     assert refusal(tls, client(authority, bob)) == "its certificate is revoked by --client-crl-file"
 
 
-def test_a_clients_certificate_must_be_for_an_allowed_name(authority: trustme.CA, files: TlsFiles) -> None:
+def test_a_clients_certificate_must_have_an_allowed_name(authority: trustme.CA, files: TlsFiles) -> None:
     tls = port(files, client_cert_allowed_hostname=("ann.example", "carol.example"))
     assert refusal(tls, client(authority, authority.issue_cert("carol.example"))) == ""
-    said = refusal(tls, client(authority, authority.issue_cert("bob.example")))
+    reported = refusal(tls, client(authority, authority.issue_cert("bob.example")))
     assert (
-        said == "its certificate is for bob.example, and --client-cert-allowed-hostname is 'ann.example,carol.example'"
+        reported
+        == "its certificate is for bob.example, but --client-cert-allowed-hostname is 'ann.example,carol.example'"
     )
 
 
-def test_versions_and_cipher_suites_are_followed(authority: trustme.CA, files: TlsFiles) -> None:
+def test_versions_and_cipher_suites_are_enforced(authority: trustme.CA, files: TlsFiles) -> None:
     context = client(authority, authority.issue_cert("ann.example"))
     suite = "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384"
     chosen = shake_hands(port(files, tls_max_version="TLS1.2", cipher_suites=(suite,)).layer(), context)
@@ -119,18 +120,18 @@ def test_versions_and_cipher_suites_are_followed(authority: trustme.CA, files: T
 @pytest.mark.parametrize(
     ("rules", "said"),
     [
-        ({"tls_min_version": "1.2"}, "--tls-min-version is '1.2'; it is one of TLS1.2, TLS1.3"),
+        ({"tls_min_version": "1.2"}, "--tls-min-version is '1.2'; expected one of TLS1.2, TLS1.3"),
         ({"tls_min_version": "TLS1.3", "tls_max_version": "TLS1.2"}, "--tls-max-version is below --tls-min-version"),
         ({"cipher_suites": ("TLS_MADE_UP",)}, "--cipher-suites names 'TLS_MADE_UP'"),
         ({"client_crl_file": "/none/crl"}, "--client-crl-file /none/crl cannot be read: No such file"),
     ],
 )
-def test_what_cannot_be_followed_is_refused(rules: dict[str, Any], said: str, files: TlsFiles) -> None:
+def test_invalid_tls_settings_are_refused(rules: dict[str, Any], said: str, files: TlsFiles) -> None:
     with pytest.raises(TlsFileError, match=said):
         port(files, **rules)
 
 
-def test_a_failed_handshake_is_told_in_terms_of_the_flags(authority: trustme.CA, tmp_path: Path) -> None:
+def test_a_failed_handshake_is_reported_in_terms_of_the_flags(authority: trustme.CA, tmp_path: Path) -> None:
     def failure(certificate: trustme.LeafCert, context: ssl.SSLContext) -> str:
         cert, key = write_pair(certificate, tmp_path / "server")
         server = port(TlsFiles(cert, key, write_authority(authority, tmp_path / "ca.pem"), True)).layer()
@@ -140,27 +141,27 @@ def test_a_failed_handshake_is_told_in_terms_of_the_flags(authority: trustme.CA,
             server.feed(side.take_output())
             server.shake_hands()
             side.feed(server.take_output())
-        return in_words(server.failure)
+        return describe_tls_error(server.failure)
 
     trusting = ssl.create_default_context()
     authority.configure_trust(trusting)
     right = authority.issue_cert("server.example")
     past = datetime(2020, 1, 1, tzinfo=UTC)
     assert "our --cert-file has expired" in failure(authority.issue_cert("server.example", not_after=past), trusting)
-    assert "does not trust the authority" in failure(right, ssl.create_default_context())
-    assert "refuses our --cert-file" in failure(authority.issue_cert("other.example"), trusting)
-    assert "gave no certificate" in failure(right, trusting)
+    assert "does not trust the CA" in failure(right, ssl.create_default_context())
+    assert "rejected our --cert-file" in failure(authority.issue_cert("other.example"), trusting)
+    assert "sent no certificate" in failure(right, trusting)
 
 
-def test_plain_http_where_tls_is_spoken_is_told(files: TlsFiles) -> None:
+def test_plain_http_on_a_tls_port_is_reported(files: TlsFiles) -> None:
     server = port(files).layer()
     server.feed(b"GET / HTTP/1.1\r\n\r\n")
     server.shake_hands()
     assert server.failure is not None
-    assert "must begin with https://" in in_words(server.failure)
+    assert "must start with https://" in describe_tls_error(server.failure)
 
 
-def test_a_certificate_in_utf_16_is_refused_by_its_name(files: TlsFiles, tmp_path: Path) -> None:
+def test_a_utf_16_certificate_is_refused_with_its_file_name(files: TlsFiles, tmp_path: Path) -> None:
     saved = tmp_path / "saved.pem"
     saved.write_bytes(Path(files.cert_file).read_text().encode("utf-16"))
     with pytest.raises(
@@ -169,7 +170,7 @@ def test_a_certificate_in_utf_16_is_refused_by_its_name(files: TlsFiles, tmp_pat
         port(replace(files, cert_file=saved))
 
 
-def test_a_renewed_certificate_is_shown_to_the_next_client(
+def test_a_renewed_certificate_is_presented_to_the_next_client(
     authority: trustme.CA, files: TlsFiles, tmp_path: Path
 ) -> None:
     log = Log()
@@ -183,7 +184,7 @@ def test_a_renewed_certificate_is_shown_to_the_next_client(
     assert log.events == ["client_tls_files_unreadable", "client_tls_files_reloaded"]
 
 
-def test_one_port_answers_with_tls_and_without_where_both_are_asked_for(tmp_path: Path, authority: trustme.CA) -> None:
+def test_one_port_serves_tls_and_plaintext_if_both_are_configured(tmp_path: Path, authority: trustme.CA) -> None:
     cert, key = write_pair(authority.issue_cert("127.0.0.1"), tmp_path / "server")
     server = trimaran(tmp_path / "member", "--cert-file", cert, "--key-file", key)
     server.command[server.command.index("--listen-client-urls") + 1] += f",https://{server.address}"
@@ -191,11 +192,11 @@ def test_one_port_answers_with_tls_and_without_where_both_are_asked_for(tmp_path
     authority.configure_trust(context)
     with running(server):
         for scheme, tls in (("http", None), ("https", context)):
-            with urllib.request.urlopen(f"{scheme}://{server.address}/health", context=tls, timeout=10) as answer:
-                assert answer.status == 200
+            with urllib.request.urlopen(f"{scheme}://{server.address}/health", context=tls, timeout=10) as response:
+                assert response.status == 200
 
 
-def test_an_intermediate_authority_is_trusted_by_itself(authority: trustme.CA, files: TlsFiles, tmp_path: Path) -> None:
+def test_an_intermediate_ca_is_trusted_without_its_root(authority: trustme.CA, files: TlsFiles, tmp_path: Path) -> None:
     """As in Go, the server needs only the intermediate authority's certificate, without the root's."""
     intermediate = authority.create_child_ca()
     intermediate.cert_pem.write_to_path(tmp_path / "ca.pem")
@@ -206,7 +207,7 @@ def test_an_intermediate_authority_is_trusted_by_itself(authority: trustme.CA, f
     ("years", "logged"),
     [((2001, 2002), ["certificate_expired"]), ((2901, 2902), ["certificate_not_yet_valid"]), ((2001, 2902), [])],
 )
-def test_a_certificate_outside_its_dates_is_logged_before_any_connection(
+def test_a_certificate_outside_its_validity_period_is_logged_before_any_connection(
     tmp_path: Path, authority: trustme.CA, years: tuple[int, int], logged: list[str]
 ) -> None:
     first, last = (datetime(year, 1, 1, tzinfo=UTC) for year in years)

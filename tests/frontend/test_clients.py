@@ -30,7 +30,7 @@ def target(frontend: EtcdFrontend) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def test_grpcio_client_in_every_shape_of_call() -> None:
+def test_grpcio_client_works_with_every_call_type() -> None:
     def client(address: str) -> None:
         with grpc.insecure_channel(address) as channel:
             for size in (0, 1, 20_000, 1_500_000):
@@ -52,7 +52,7 @@ def test_grpcio_client_in_every_shape_of_call() -> None:
     run(main)
 
 
-def test_grpcio_client_hears_errors_in_the_server_s_words() -> None:
+def test_grpcio_client_receives_the_server_s_error_messages() -> None:
     def client(address: str) -> None:
         with grpc.insecure_channel(address) as channel:
             for method, code, text in (
@@ -139,7 +139,7 @@ def test_tls_serves_grpc_and_names_the_verified_client(tmp_path: Path) -> None:
     run(main)
 
 
-def test_tls_without_a_ca_asks_for_no_client_certificate_and_agrees_on_h2(tmp_path: Path) -> None:
+def test_tls_without_a_ca_requests_no_client_certificate_and_negotiates_h2(tmp_path: Path) -> None:
     certificates = Certificates(tmp_path)
     tls = TlsFiles(certificates.cert_file, certificates.key_file)
 
@@ -153,8 +153,8 @@ def test_tls_without_a_ca_asks_for_no_client_certificate_and_agrees_on_h2(tmp_pa
             client = Client(stream)
             await client.send(b"GET /version HTTP/1.1\r\nhost: x\r\n\r\n")
             assert stream.selected_alpn_protocol() == "h2"
-            answer = await stream.receive_some(4096)
-            assert answer.startswith(b"HTTP/1.1 200")
+            response = await stream.receive_some(4096)
+            assert response.startswith(b"HTTP/1.1 200")
             await stream.aclose()
 
     run(main)
@@ -212,7 +212,7 @@ def test_unix_socket_is_served_and_removed(tmp_path: Path) -> None:
 
 @pytest.mark.skipif(shutil.which("h2load") is None, reason="h2load is not installed (Debian: nghttp2-client)")
 @pytest.mark.parametrize(("clients", "streams"), [(1, 1), (10, 10), (2, 100)])
-def test_h2load_gets_every_answer(clients: int, streams: int, tmp_path: Path) -> None:
+def test_h2load_gets_every_response(clients: int, streams: int, tmp_path: Path) -> None:
     body = tmp_path / "body"
     body.write_bytes(message(b"v" * 256))
 

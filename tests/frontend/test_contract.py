@@ -1,4 +1,4 @@
-"""The built-in frontend keeps the contract of frontend plugins; the tests send gRPC in frames of their own."""
+"""The built-in frontend keeps the contract of frontend plugins; the tests send gRPC in hand-built frames."""
 
 from __future__ import annotations
 

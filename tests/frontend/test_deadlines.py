@@ -21,7 +21,7 @@ class Entry:
             self.wheel.add(self, at)
 
 
-def test_entries_expire_never_early_and_within_a_tick() -> None:
+def test_entries_expire_within_a_tick_and_never_early() -> None:
     wheel, rng = DeadlineWheel(), random.Random(1)
     entries = [(rng.uniform(0, 10), Entry(wheel)) for _ in range(500)]
     for at, entry in entries:
@@ -36,7 +36,7 @@ def test_entries_expire_never_early_and_within_a_tick() -> None:
     assert wheel.next_at() == float("inf")
 
 
-def test_removed_entry_never_expires_and_an_added_again_one_does_once() -> None:
+def test_removed_entry_never_expires_and_a_re_added_one_expires_once() -> None:
     wheel = DeadlineWheel()
     kept, removed, moved = Entry(wheel), Entry(wheel), Entry(wheel)
     for entry in (kept, removed, moved):
@@ -59,7 +59,7 @@ def test_entry_may_add_itself_again_from_its_expiry() -> None:
     assert (entry.expired_at, 5.0 <= wheel.next_at() < 5.1) == ([2.0], True)
 
 
-def test_taken_back_deadlines_leave_nothing_behind() -> None:
+def test_removed_deadlines_leave_nothing_behind() -> None:
     """Nearly every deadline is removed before it is due; here each of them has its own tick."""
     wheel = DeadlineWheel()
     for number in range(10_000):

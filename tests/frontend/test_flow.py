@@ -19,7 +19,7 @@ def small_windows(size: int, **limits: Any) -> Bench:
     return Bench(Limits(**limits), hello=PREFACE + settings_frame(initial_window_size=size))
 
 
-def test_answer_longer_than_the_stream_window_waits_for_its_updates() -> None:
+def test_response_longer_than_the_stream_window_waits_for_its_updates() -> None:
     """RFC 9113 6.9.1: never a byte more than the window; 8.1: trailers only after the last byte."""
     bench = small_windows(10)
     sent = bench.send(bench.peer.request(1, b"100", "/test.Echo/Big"))
@@ -35,7 +35,7 @@ def test_answer_longer_than_the_stream_window_waits_for_its_updates() -> None:
     assert (bench.connection.pending_bytes, bench.connection.streams) == (0, {})
 
 
-def test_connection_window_is_shared_in_turns() -> None:
+def test_connection_window_is_shared_round_robin() -> None:
     """RFC 9113 5.2: two large responses are sent in turns, a few frames each."""
     bench = Bench(hello=PREFACE + settings_frame(initial_window_size=2**31 - 1))
     first = bench.send(bench.peer.request(1, b"300000", "/test.Echo/Big"))
@@ -45,7 +45,7 @@ def test_connection_window_is_shared_in_turns() -> None:
     assert [(frame.stream_id, len(frame.payload)) for frame in more] == ([(1, 16_384)] * 4 + [(3, 16_384)] * 4) * 2
 
 
-def test_shrunk_windows_may_be_negative_and_come_back() -> None:
+def test_shrunk_windows_may_go_negative_and_recover() -> None:
     """RFC 9113 6.9.2."""
     bench = small_windows(50)
     received = data_of(bench.send(bench.peer.request(1, b"100", "/test.Echo/Big")), 1)
@@ -72,23 +72,23 @@ def test_upload_is_credited_on_the_stream_and_on_the_connection() -> None:
     stream_room, connection_room = 1000, 100_000
     bench.send(bench.peer.headers(1))
     at = 0
-    answers = []
+    responses = []
     while at < len(body):
         size = min(stream_room, connection_room, 16_384, len(body) - at)
         assert size > 0, "the server gave no credit"
         at += size
         stream_room -= size
         connection_room -= size
-        answers = bench.send(frame(f.DATA, f.END_STREAM if at == len(body) else 0, 1, body[at - size : at]))
-        for answer in answers:
-            if answer.kind == f.WINDOW_UPDATE and answer.stream_id == 1:
-                stream_room += int.from_bytes(answer.payload, "big")
-            elif answer.kind == f.WINDOW_UPDATE:
-                connection_room += int.from_bytes(answer.payload, "big")
+        responses = bench.send(frame(f.DATA, f.END_STREAM if at == len(body) else 0, 1, body[at - size : at]))
+        for response in responses:
+            if response.kind == f.WINDOW_UPDATE and response.stream_id == 1:
+                stream_room += int.from_bytes(response.payload, "big")
+            elif response.kind == f.WINDOW_UPDATE:
+                connection_room += int.from_bytes(response.payload, "big")
     assert stream_room <= 1000
     assert connection_room <= 100_000
-    answers += bench.send(f.window_update_frame(0, 2**30) + f.window_update_frame(1, 2**30))
-    assert data_of(answers, 1) == body
+    responses += bench.send(f.window_update_frame(0, 2**30) + f.window_update_frame(1, 2**30))
+    assert data_of(responses, 1) == body
     assert bench.connection.held_bytes == 0
 
 
@@ -108,28 +108,30 @@ def test_upload_beyond_the_connection_window_is_a_connection_error() -> None:
     assert bench.send(frame(f.DATA, 0, 1, b"xx"))[-1].code == ErrorCode.FLOW_CONTROL_ERROR
 
 
-def test_padding_counts_for_the_windows() -> None:
+def test_padding_counts_against_the_windows() -> None:
     """RFC 9113 6.1."""
     bench = Bench(Limits(stream_window_bytes=100))
     bench.send(bench.peer.headers(1))
     padded = frame(f.DATA, f.PADDED, 1, b"\x63" + b"\0" * 99)
-    assert [answer.kind for answer in bench.send(padded)] == [f.WINDOW_UPDATE]
+    assert [response.kind for response in bench.send(padded)] == [f.WINDOW_UPDATE]
 
 
-def test_crowd_of_incomplete_messages_gets_credit_one_after_another() -> None:
+def test_many_incomplete_messages_get_credit_one_at_a_time() -> None:
     """Above the soft limit only the oldest incomplete message gets more window, so that all can finish in turn."""
     bench = Bench(Limits(stream_window_bytes=1000, held_soft_bytes=1500))
     for stream_id in (1, 3, 5):
         bench.send(bench.peer.headers(stream_id))
     half = message(b"m" * 1195)[:600]
     credited = [
-        answer.stream_id
+        response.stream_id
         for stream_id in (1, 3, 5)
-        for answer in bench.send(frame(f.DATA, 0, stream_id, half))
-        if answer.kind == f.WINDOW_UPDATE
+        for response in bench.send(frame(f.DATA, 0, stream_id, half))
+        if response.kind == f.WINDOW_UPDATE
     ]
     assert credited == [1, 3]
-    assert [answer.kind for answer in bench.send(frame(f.DATA, f.END_STREAM, 1, b"m" * 600))][:1] == [f.WINDOW_UPDATE]
+    assert [response.kind for response in bench.send(frame(f.DATA, f.END_STREAM, 1, b"m" * 600))][:1] == [
+        f.WINDOW_UPDATE
+    ]
     assert not bench.connection._starved
     assert bench.status(bench.send(frame(f.DATA, f.END_STREAM, 5, b"m" * 600))) == (0, "")
 
@@ -138,25 +140,25 @@ def test_incomplete_messages_past_the_hard_limit_fail() -> None:
     bench = Bench(Limits(held_soft_bytes=500, held_hard_bytes=1000))
     bench.send(bench.peer.headers(1) + bench.peer.headers(3))
     bench.send(frame(f.DATA, 0, 1, message(b"m" * 5000)[:900]))
-    answers = bench.send(frame(f.DATA, 0, 3, message(b"m" * 5000)[:200]))
-    assert bench.status(answers)[0] == 8
+    responses = bench.send(frame(f.DATA, 0, 3, message(b"m" * 5000)[:200]))
+    assert bench.status(responses)[0] == 8
     assert bench.connection.held_bytes == 900
 
 
-def test_requests_wait_while_too_many_answers_wait() -> None:
+def test_requests_are_deferred_while_too_many_responses_are_pending() -> None:
     """For a client that sends requests and never opens its windows, the server keeps only a limited amount."""
     bench = small_windows(0, pending_bytes_max=10_000)
     for number in range(100):
         bench.send(bench.peer.request(2 * number + 1, b"4000", "/test.Echo/Big"))
     assert bench.connection.pending_bytes == 3 * 4005
     for number in range(100):
-        answers = bench.send(f.window_update_frame(2 * number + 1, 5000) + f.window_update_frame(0, 5000))
-        assert data_of(answers, 2 * number + 1) == message(b"x" * 4000)
+        responses = bench.send(f.window_update_frame(2 * number + 1, 5000) + f.window_update_frame(0, 5000))
+        assert data_of(responses, 2 * number + 1) == message(b"x" * 4000)
         assert bench.connection.pending_bytes <= 10_000 + 4005
     assert not bench.connection.streams
 
 
-def test_requests_that_wait_start_when_the_others_are_reset() -> None:
+def test_deferred_requests_start_when_the_others_are_reset() -> None:
     bench = small_windows(0, pending_bytes_max=1000)
     bench.send(bench.peer.request(1, b"4000", "/test.Echo/Big") + bench.peer.request(3, b"1", "/test.Echo/Later"))
     assert bench.member.waiting == []
@@ -164,28 +166,28 @@ def test_requests_that_wait_start_when_the_others_are_reset() -> None:
     assert len(bench.member.waiting) == 1
 
 
-def test_long_answers_are_made_one_after_the_other_as_the_socket_takes_them() -> None:
-    """If one packet has many requests, their responses are not all made at once: most would only fill the memory."""
+def test_long_responses_are_built_one_at_a_time_as_the_socket_drains() -> None:
+    """If one packet has many requests, their responses are not all built together: most would only fill the memory."""
     bench = Bench(Limits(out_bytes_max=50_000), hello=PREFACE + settings_frame(initial_window_size=2**31 - 1))
     bench.send(f.window_update_frame(0, 2**30))
     streams = range(1, 21, 2)
     requests = b"".join(bench.peer.request(stream_id, b"40000", "/test.Echo/Big") for stream_id in streams)
     bench.connection.receive(requests, bench.clock.now)
-    answers = bench.peer.frames(b"")
+    responses = bench.peer.frames(b"")
     while bench.connection.out:
         assert bench.connection.out_bytes + bench.connection.pending_bytes < 3 * 40_000
-        answers += bench.take_once()
+        responses += bench.take_once()
         bench.connection.pump()
     for stream_id in streams:
-        assert data_of(answers, stream_id) == message(b"x" * 40_000)
+        assert data_of(responses, stream_id) == message(b"x" * 40_000)
 
 
-def test_waiting_requests_are_bounded_too() -> None:
+def test_deferred_requests_are_bounded() -> None:
     bench = small_windows(0, pending_bytes_max=1000, deferred_requests_max=2)
-    answers = []
+    responses = []
     for stream_id in (1, 3, 5, 7):
-        answers += bench.send(bench.peer.request(stream_id, b"4000", "/test.Echo/Big"))
-    refused = [answer for answer in answers if answer.kind == f.RST_STREAM]
+        responses += bench.send(bench.peer.request(stream_id, b"4000", "/test.Echo/Big"))
+    refused = [response for response in responses if response.kind == f.RST_STREAM]
     assert [(reset.stream_id, reset.code) for reset in refused] == [(7, ErrorCode.REFUSED_STREAM)]
 
 
@@ -202,7 +204,7 @@ def test_output_for_the_socket_is_bounded_whatever_the_windows_allow() -> None:
     assert received == message(b"x" * 1_000_000)
 
 
-def test_streaming_sender_is_told_to_stop_and_to_go_on() -> None:
+def test_streaming_sender_is_paused_and_resumed() -> None:
     """`send` returns False above the high-water mark; `on_writable` is called once below the low one."""
     bench = small_windows(1000, outbox_high_bytes=5000, outbox_low_bytes=1000)
     bench.send(bench.peer.request(1, path="/test.Echo/Open"))
@@ -222,21 +224,21 @@ def test_streaming_sender_is_told_to_stop_and_to_go_on() -> None:
     assert woken == [500]
 
 
-def test_sender_that_writes_when_told_keeps_order() -> None:
+def test_sender_that_writes_when_resumed_keeps_order() -> None:
     """`on_writable` may call `send` directly, while `pump` is running."""
     bench = small_windows(100, outbox_high_bytes=200, outbox_low_bytes=100)
     bench.send(bench.peer.request(1, path="/test.Echo/Open"))
     call = bench.member.waiting[0]
     left = [b"%05d" % number for number in range(500)]
 
-    def go_on() -> None:
+    def run_slice() -> None:
         while left and call.send(left.pop(0)):
             pass
         if not left:
             call.finish()
 
-    call.on_writable = go_on
-    go_on()
+    call.on_writable = run_slice
+    run_slice()
     received = data_of(bench.take(), 1)
     while bench.connection.streams:
         received += data_of(bench.send(f.window_update_frame(1, 77) + f.window_update_frame(0, 77)), 1)
@@ -244,7 +246,7 @@ def test_sender_that_writes_when_told_keeps_order() -> None:
 
 
 @pytest.mark.parametrize("end", ["reset", "fail"])
-def test_nothing_is_left_of_a_stream_with_waiting_output(end: str) -> None:
+def test_closed_stream_releases_its_pending_output(end: str) -> None:
     bench = small_windows(0)
     bench.send(bench.peer.request(1, path="/test.Echo/Open"))
     bench.member.waiting[0].send(b"x" * 1000)

@@ -1,4 +1,4 @@
-"""Header blocks: read like by the hpack library, limited in size, and cached only as long as they stay valid."""
+"""Header blocks: decoded as by the hpack library, limited in size, and cached only as long as they stay valid."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def decoder(list_bytes_max: int = 65_536) -> HeaderDecoder[Fields]:
 
 @settings(max_examples=80, deadline=None)
 @given(st.lists(st.tuples(LISTS, st.booleans(), st.sampled_from([None, None, None, 0, 100, 4096])), max_size=25))
-def test_blocks_mean_what_the_encoder_meant(blocks: list[tuple[list[tuple[str, str]], bool, int | None]]) -> None:
+def test_blocks_decode_to_the_encoded_fields(blocks: list[tuple[list[tuple[str, str]], bool, int | None]]) -> None:
     """RFC 7541: the decoder and its cache follow every change of the table."""
     encoder, ours = hpack.Encoder(), decoder()
     for fields, huffman, table_size in blocks:
@@ -72,7 +72,7 @@ def test_indexed_block_is_parsed_once() -> None:
     assert len(parsed) == 1
 
 
-def test_remembered_block_is_forgotten_when_the_table_changes() -> None:
+def test_cached_block_is_evicted_when_the_table_changes() -> None:
     """The same bytes mean another field once an entry has been added."""
     ours = decoder()
     add = b"\x40"
@@ -87,7 +87,7 @@ def test_remembered_block_is_forgotten_when_the_table_changes() -> None:
         ours.decode(b"\xbe")
 
 
-def test_memory_of_blocks_is_bounded() -> None:
+def test_block_cache_is_bounded() -> None:
     ours = decoder()
     for number in range(1000):
         ours.decode(literal(b"x", b"%d" % number))
@@ -105,7 +105,7 @@ def test_list_is_bounded_while_it_is_decoded() -> None:
 
 
 @pytest.mark.parametrize("length", [0, 1, 126, 127, 128, 254, 255, 256, 20_000])
-def test_literals_of_any_length_come_back(length: int) -> None:
+def test_literals_of_any_length_round_trip(length: int) -> None:
     """RFC 7541 5.1, 5.2."""
     block = literal(b"n", b"v" * length)
     assert hpack.Decoder().decode(block, raw=True) == [(b"n", b"v" * length)]

@@ -14,7 +14,7 @@ from trimaran_etcd.context import CallContext
 from trimaran_etcd.deadlines import DeadlineWheel
 from trimaran_etcd.gateway.queue import SliceQueue
 from trimaran_etcd.gateway.site import Site
-from trimaran_etcd.h2.shared_limits import Commons
+from trimaran_etcd.h2.shared_limits import SharedUsage
 from trimaran_etcd.http1 import Http1Connection
 
 
@@ -22,7 +22,7 @@ def opened(member: EchoMember) -> Http1Connection:
     context = CallContext(
         member.log, member.max_request_bytes, DeadlineWheel(), lambda: 0.0, lambda: None, SliceQueue()
     )
-    return Http1Connection(Site(member, context), Commons(), lambda: None, 0.0)
+    return Http1Connection(Site(member, context), SharedUsage(), lambda: None, 0.0)
 
 
 def receive(connection: Http1Connection, data: bytes) -> bytes:
@@ -40,7 +40,7 @@ def ask(data: bytes, member: EchoMember | None = None) -> tuple[list[tuple[int, 
     connection = opened(member)
     client = h11.Connection(h11.CLIENT)
     raw = receive(connection, data)
-    answers: list[tuple[int, bytes]] = []
+    responses: list[tuple[int, bytes]] = []
     while raw:
         client.send(h11.Request(method="GET", target="/", headers=[("host", "x")]))
         client.send(h11.EndOfMessage())
@@ -54,30 +54,30 @@ def ask(data: bytes, member: EchoMember | None = None) -> tuple[list[tuple[int, 
                 body += bytes(event.data)
             elif isinstance(event, h11.EndOfMessage):
                 break
-        answers.append((status, body))
+        responses.append((status, body))
         raw, _ = client.trailing_data
         client = h11.Connection(h11.CLIENT)
-    return answers, connection
+    return responses, connection
 
 
 def get(target: str, method: str = "GET") -> bytes:
     return f"{method} {target} HTTP/1.1\r\nhost: x\r\n\r\n".encode()
 
 
-def test_version_and_health_are_etcd_s() -> None:
+def test_version_and_health_match_etcd() -> None:
     """etcd server/etcdserver/api/etcdhttp: version.go, health.go."""
-    answers, connection = ask(get("/version") + get("/health?serializable=true"))
-    assert [status for status, _ in answers] == [200, 200]
-    assert json.loads(answers[0][1]) == {"etcdserver": "3.6.0", "etcdcluster": "3.6.0"}
-    assert answers[1][1] == b'{"health":"true","reason":""}'
+    responses, connection = ask(get("/version") + get("/health?serializable=true"))
+    assert [status for status, _ in responses] == [200, 200]
+    assert json.loads(responses[0][1]) == {"etcdserver": "3.6.0", "etcdcluster": "3.6.0"}
+    assert responses[1][1] == b'{"health":"true","reason":""}'
     assert not connection.finished
 
 
 def test_unhealthy_is_503_with_the_reason() -> None:
     member = EchoMember()
     member.healthy = False
-    answers, _ = ask(get("/health"), member)
-    assert answers == [(503, b'{"health":"false","reason":"RAFT NO LEADER"}\n')]
+    responses, _ = ask(get("/health"), member)
+    assert responses == [(503, b'{"health":"false","reason":"RAFT NO LEADER"}\n')]
 
 
 @pytest.mark.parametrize(
@@ -93,25 +93,25 @@ def test_unhealthy_is_503_with_the_reason() -> None:
         (b"POST /health HTTP/1.1\r\nhost: x\r\ncontent-length: 3\r\n\r\nabc", 405, False),
     ],
 )
-def test_other_requests(data: bytes, status: int, finished: bool) -> None:
-    answers, connection = ask(data)
-    assert [answer[0] for answer in answers] == [status]
+def test_other_requests_get_the_expected_status(data: bytes, status: int, finished: bool) -> None:
+    responses, connection = ask(data)
+    assert [response[0] for response in responses] == [status]
     assert connection.finished == finished
 
 
-def test_request_may_come_in_pieces() -> None:
+def test_request_may_arrive_in_pieces() -> None:
     member = EchoMember()
     connection = opened(member)
-    answer = b"".join(receive(connection, bytes((octet,))) for octet in get("/version"))
-    assert answer.startswith(b"HTTP/1.1 200")
+    response = b"".join(receive(connection, bytes((octet,))) for octet in get("/version"))
+    assert response.startswith(b"HTTP/1.1 200")
 
 
-def test_same_port_serves_both() -> None:
+def test_same_port_serves_both_http_versions() -> None:
     async def main() -> None:
         async with serving(EchoMember()) as frontend, await trio.open_tcp_stream(*host_port(frontend)) as stream:
             await stream.send_all(b"GET /health HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")
-            answer = b"".join([piece async for piece in stream])
-        assert answer.endswith(b'{"health":"true","reason":""}')
+            response = b"".join([piece async for piece in stream])
+        assert response.endswith(b'{"health":"true","reason":""}')
 
     run(main)
 
@@ -119,7 +119,7 @@ def test_same_port_serves_both() -> None:
 @pytest.mark.parametrize(
     "line", [b"INVALID CONNECTION PREFACE", b"PRI * HTTP/2.0", b"GET / HTTP/2.0", b"GET /", b"", b"GET  / HTTP/1.1"]
 )
-def test_what_begins_as_neither_http_is_closed_without_a_word(line: bytes) -> None:
+def test_unknown_protocol_is_closed_silently(line: bytes) -> None:
     """As etcd does: an HTTP/2 client would read a text response as a frame."""
 
     async def main() -> None:

@@ -28,7 +28,7 @@ def test_bad_preface_is_a_protocol_error() -> None:
     assert bench.send(b"PRI * HTTP/3.0\r\n")[-1].code == ErrorCode.PROTOCOL_ERROR
 
 
-def test_server_greets_with_settings_before_it_has_read_anything() -> None:
+def test_server_sends_settings_before_it_has_read_anything() -> None:
     """RFC 9113 3.4."""
     bench = Bench(hello=b"")
     assert bench.take()[0].kind == f.SETTINGS
@@ -37,8 +37,8 @@ def test_server_greets_with_settings_before_it_has_read_anything() -> None:
 def test_settings_and_ping_are_acknowledged() -> None:
     """RFC 9113 6.5.3, 6.7."""
     bench = Bench()
-    answers = bench.send(settings_frame(initial_window_size=100) + f.ping_frame(b"12345678", ack=False))
-    assert answers == [Frame(f.SETTINGS, f.ACK, 0, b""), Frame(f.PING, f.ACK, 0, b"12345678")]
+    responses = bench.send(settings_frame(initial_window_size=100) + f.ping_frame(b"12345678", ack=False))
+    assert responses == [Frame(f.SETTINGS, f.ACK, 0, b""), Frame(f.PING, f.ACK, 0, b"12345678")]
 
 
 def test_unknown_frames_settings_and_the_reserved_bit_are_ignored() -> None:
@@ -46,17 +46,17 @@ def test_unknown_frames_settings_and_the_reserved_bit_are_ignored() -> None:
     bench = Bench()
     request = bytearray(bench.peer.request(1))
     request[5] |= 0x80
-    answers = bench.send(frame(0x42, 0xFF, 7, b"?") + f.settings_frame({99: 1}) + bytes(request))
-    assert bench.status(answers) == (0, "")
+    responses = bench.send(frame(0x42, 0xFF, 7, b"?") + f.settings_frame({99: 1}) + bytes(request))
+    assert bench.status(responses) == (0, "")
 
 
-def test_frames_may_come_a_byte_at_a_time() -> None:
+def test_frames_may_arrive_a_byte_at_a_time() -> None:
     """RFC 9113 4.1: the bytes of a frame may arrive in any pieces."""
     bench = Bench(hello=b"")
     stream = HELLO + bench.peer.request(1, b"slow")
-    answers = [frame for octet in stream for frame in bench.send(bytes((octet,)))]
-    assert answers[-2].payload == message(b"slow")
-    assert bench.status(answers) == (0, "")
+    responses = [frame for octet in stream for frame in bench.send(bytes((octet,)))]
+    assert responses[-2].payload == message(b"slow")
+    assert bench.status(responses) == (0, "")
 
 
 def test_padding_priority_and_continuations_carry_a_request() -> None:
@@ -66,8 +66,8 @@ def test_padding_priority_and_continuations_carry_a_request() -> None:
     head = frame(f.HEADERS, f.PADDED | f.PRIORITY_FLAG, 1, b"\x02" + b"\0" * 5 + block[:3] + b"\0\0")
     rest = frame(f.CONTINUATION, 0, 1, block[3:9]) + frame(f.CONTINUATION, f.END_HEADERS, 1, block[9:])
     body = frame(f.DATA, f.PADDED | f.END_STREAM, 1, b"\x03" + message(b"padded") + b"\0\0\0")
-    answers = bench.send(head + rest + body)
-    assert answers[1].payload == message(b"padded")
+    responses = bench.send(head + rest + body)
+    assert responses[1].payload == message(b"padded")
 
 
 def test_request_may_end_with_trailers() -> None:
@@ -100,7 +100,7 @@ def test_late_frames_of_a_stream_we_reset_are_ignored() -> None:
 
 
 def test_rapid_reset_is_ended() -> None:
-    """CVE-2023-44487: a client that resets each request at once must be stopped."""
+    """CVE-2023-44487: a client that resets each request immediately must be stopped."""
     bench = Bench(Limits(resets_burst=50))
     sent = 0
     while not bench.connection.failed and sent < 1000:
@@ -111,7 +111,7 @@ def test_rapid_reset_is_ended() -> None:
     assert bench.connection.failure == "ENHANCE_YOUR_CALM: too many resets"
 
 
-def test_resets_that_the_peer_makes_us_send_count_too() -> None:
+def test_resets_that_the_peer_makes_us_send_count_against_the_limit() -> None:
     """CVE-2025-8671: a request followed by a violation that makes the server reset it."""
     bench = Bench(Limits(resets_burst=50))
     sent = 0
@@ -122,7 +122,7 @@ def test_resets_that_the_peer_makes_us_send_count_too() -> None:
     assert sent == 51
 
 
-def test_resets_are_forgiven_to_a_client_that_also_lets_requests_end() -> None:
+def test_completed_requests_refill_the_reset_budget() -> None:
     """A client may cancel every second request."""
     bench = Bench(Limits(resets_burst=50))
     for number in range(200):
@@ -132,7 +132,7 @@ def test_resets_are_forgiven_to_a_client_that_also_lets_requests_end() -> None:
     assert not bench.connection.failed
 
 
-def test_control_frames_are_paid_for_by_answers_and_by_time() -> None:
+def test_responses_and_time_refill_the_control_frame_budget() -> None:
     """A normal client sends a WINDOW_UPDATE for each response, for years."""
     bench = Bench(Limits(control_frames_burst=20, control_frames_per_s=10))
     for number in range(200):
@@ -143,7 +143,7 @@ def test_control_frames_are_paid_for_by_answers_and_by_time() -> None:
     assert not bench.connection.failed
 
 
-def test_third_early_ping_is_one_too_many() -> None:
+def test_third_early_ping_ends_the_connection() -> None:
     """grpc-go: keepalive enforcement, as etcd sets it."""
     bench = Bench()
     bench.send(bench.peer.request(1, path=OPEN))
@@ -158,7 +158,7 @@ def test_third_early_ping_is_one_too_many() -> None:
     assert (goaway.code, goaway.payload[8:]) == (ErrorCode.ENHANCE_YOUR_CALM, b"too_many_pings")
 
 
-def test_pings_in_time_or_after_answers_are_welcome() -> None:
+def test_pings_at_the_allowed_interval_or_after_responses_are_accepted() -> None:
     """grpc-go: every five seconds while a stream is open, and at any time after the server has sent data."""
     bench = Bench()
     bench.send(bench.peer.request(1, path=OPEN))
@@ -179,7 +179,7 @@ def test_idle_connection_may_not_ping_every_minute() -> None:
     assert bench.connection.failure == "ENHANCE_YOUR_CALM: too_many_pings"
 
 
-def test_drain_takes_streams_until_its_ping_is_answered_and_ends_after_the_last() -> None:
+def test_drain_accepts_streams_until_its_ping_is_acknowledged_and_ends_after_the_last() -> None:
     """RFC 9113 6.8."""
     bench = Bench()
     bench.send(bench.peer.request(1, path=OPEN))
@@ -200,8 +200,8 @@ def test_drain_takes_streams_until_its_ping_is_answered_and_ends_after_the_last(
 @given(
     st.lists(st.tuples(st.integers(0, 10), st.integers(0, 255), st.integers(0, 7), st.binary(max_size=40)), max_size=12)
 )
-def test_any_frames_leave_a_working_or_an_ended_connection(frames: list[tuple[int, int, int, bytes]]) -> None:
-    """After any frames the server either answers the next request or has sent GOAWAY."""
+def test_arbitrary_frames_leave_the_connection_working_or_closed(frames: list[tuple[int, int, int, bytes]]) -> None:
+    """After any frames the server either serves the next request or has sent GOAWAY."""
     bench = Bench()
     bench.send(bench.peer.headers(1, OPEN) + bench.peer.request(3, path=OPEN))
     for kind, flags, stream_id, payload in frames:
@@ -213,14 +213,14 @@ def test_any_frames_leave_a_working_or_an_ended_connection(frames: list[tuple[in
         return
     # The frames may have changed the server's dynamic table, so this block uses only the static one.
     block = b"\x83\x86\x44\x10/test.Echo/Unary\x0f\x10\x10application/grpc"
-    answers = bench.send(frame(f.HEADERS, f.END_HEADERS, 101, block) + frame(f.DATA, 1, 101, message(b"alive")))
+    responses = bench.send(frame(f.HEADERS, f.END_HEADERS, 101, block) + frame(f.DATA, 1, 101, message(b"alive")))
     if bench.connection.peer_window_bytes >= 10 and bench.connection.send_window >= 10:
-        assert Frame(f.DATA, 0, 101, message(b"alive")) in answers
+        assert Frame(f.DATA, 0, 101, message(b"alive")) in responses
 
 
 @settings(max_examples=100, deadline=None)
 @given(st.binary(max_size=300))
-def test_any_bytes_after_the_preface_are_survived(data: bytes) -> None:
+def test_arbitrary_bytes_after_the_preface_do_not_crash(data: bytes) -> None:
     """Any bytes leave a working or an ended connection."""
     bench = Bench()
     bench.send(data)

@@ -21,7 +21,7 @@ from trimaran_h2.frames import ErrorCode, frame
 PREFACE = HELLO[: len(f.PREFACE)]
 
 
-def test_requests_of_many_connections_are_answered() -> None:
+def test_requests_on_many_connections_are_served() -> None:
     async def main() -> None:
         member = EchoMember()
 
@@ -39,7 +39,7 @@ def test_requests_of_many_connections_are_answered() -> None:
     run(main)
 
 
-def test_replies_of_a_later_turn_leave_when_the_turn_ends() -> None:
+def test_replies_of_a_later_turn_are_sent_when_the_turn_ends() -> None:
     async def main() -> None:
         member = EchoMember()
         async with serving(member) as frontend, connected(frontend) as client:
@@ -55,7 +55,7 @@ def test_replies_of_a_later_turn_leave_when_the_turn_ends() -> None:
 
 
 class TurningMember(EchoMember):
-    """Answers the calls that wait in the turn that follows them, like a member that has written them."""
+    """Responds to pending calls in the next turn, like a member that has written them."""
 
     def with_turn(self, work: Callable[[], None]) -> None:
         work()
@@ -64,7 +64,7 @@ class TurningMember(EchoMember):
         self.turn_end()
 
 
-def test_the_answer_to_a_ping_leaves_with_that_to_the_request_beside_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ping_ack_is_sent_together_with_the_response_to_the_adjacent_request(monkeypatch: pytest.MonkeyPatch) -> None:
     """Go's clients send a ping with most requests."""
     sent: list[object] = []
     send = socket.socket.send
@@ -88,7 +88,7 @@ def test_the_answer_to_a_ping_leaves_with_that_to_the_request_beside_it(monkeypa
     run(main)
 
 
-def test_one_broken_connection_does_not_touch_another() -> None:
+def test_one_broken_connection_does_not_affect_another() -> None:
     async def main() -> None:
         async with serving(EchoMember()) as frontend, connected(frontend) as good, connected(frontend) as bad:
             await bad.send(frame(f.DATA, 0, 0, b"x"))
@@ -104,7 +104,7 @@ def _broken(*_: object) -> None:
     raise RuntimeError("a bug")
 
 
-def test_exception_in_the_frame_layer_ends_its_connection_alone() -> None:
+def test_exception_in_the_frame_layer_ends_only_its_connection() -> None:
     async def main() -> None:
         member = EchoMember()
         async with serving(member) as frontend, connected(frontend) as good, connected(frontend) as bad:
@@ -122,7 +122,7 @@ def test_exception_in_the_frame_layer_ends_its_connection_alone() -> None:
     run(main)
 
 
-def test_client_that_goes_away_cancels_its_calls() -> None:
+def test_client_that_disconnects_cancels_its_calls() -> None:
     async def main() -> None:
         member = EchoMember()
         cancelled = trio.Event()
@@ -141,7 +141,7 @@ def test_client_that_goes_away_cancels_its_calls() -> None:
 
 
 def test_reset_connection_is_cleaned_up() -> None:
-    """A client that is killed: RST instead of FIN, while answers wait for it."""
+    """A client that is killed: RST instead of FIN, while responses wait for it."""
 
     async def main() -> None:
         async with serving(EchoMember()) as frontend:
@@ -157,7 +157,7 @@ def test_reset_connection_is_cleaned_up() -> None:
     run(main)
 
 
-def test_slow_reader_makes_the_server_hold_a_bounded_amount_and_stop_reading() -> None:
+def test_slow_reader_causes_bounded_buffering_and_pauses_reading() -> None:
     """CVE-2019-9517: a client with huge windows sends requests and does not read."""
 
     async def main() -> None:
@@ -182,8 +182,8 @@ def test_slow_reader_makes_the_server_hold_a_bounded_amount_and_stop_reading() -
     run(main)
 
 
-def test_slow_reader_gets_everything_in_the_end() -> None:
-    """When the socket is full, the writer task goes on, and the order is kept."""
+def test_slow_reader_eventually_gets_everything() -> None:
+    """When the socket is full, the writer task takes over, and the order is kept."""
 
     async def main() -> None:
         wide = settings_frame(initial_window_size=2**31 - 1) + f.window_update_frame(0, 2**31 - 1 - 65_535)
@@ -245,8 +245,8 @@ def test_drain_is_bounded() -> None:
     run(main)
 
 
-def test_drain_ends_calls_that_last_as_long_as_their_client_wants() -> None:
-    """Watches and lease renewals: their clients begin them again at another member."""
+def test_drain_ends_open_ended_calls() -> None:
+    """Watches and lease renewals: their clients restart them on another member."""
 
     async def main() -> None:
         options = EtcdOptions(drain_timeout=math.inf, drain_ping_timeout=0.01)
@@ -259,7 +259,7 @@ def test_drain_ends_calls_that_last_as_long_as_their_client_wants() -> None:
     run(main)
 
 
-def test_drain_takes_no_more_connections() -> None:
+def test_drain_accepts_no_more_connections() -> None:
     async def main() -> None:
         async with serving(EchoMember()) as frontend:
             address = host_port(frontend)
@@ -273,7 +273,7 @@ def test_drain_takes_no_more_connections() -> None:
     run(main)
 
 
-def test_cancelled_serve_says_goaway() -> None:
+def test_cancelled_serve_sends_goaway() -> None:
     async def main() -> None:
         async with serving(EchoMember()) as frontend:
             stream = await trio.open_tcp_stream(*host_port(frontend))
@@ -300,7 +300,7 @@ def test_connections_past_the_cap_are_closed() -> None:
     run(main)
 
 
-def test_deadline_passes_on_the_frontend_s_clock() -> None:
+def test_deadline_expires_by_the_frontend_s_clock() -> None:
     async def main() -> None:
         member = EchoMember()
         async with serving(member) as frontend, connected(frontend) as client:
@@ -312,7 +312,7 @@ def test_deadline_passes_on_the_frontend_s_clock() -> None:
     run(main)
 
 
-def test_client_that_answers_pings_may_be_silent_otherwise() -> None:
+def test_client_that_acknowledges_pings_may_otherwise_be_silent() -> None:
     """grpc-go keepalive: a ping after each interval without a frame from the client."""
 
     async def main() -> None:
@@ -326,8 +326,8 @@ def test_client_that_answers_pings_may_be_silent_otherwise() -> None:
     run(main)
 
 
-def test_client_that_answers_no_ping_is_closed() -> None:
-    """grpc-go keepalive: the connection is closed if the ping is not answered in time."""
+def test_client_that_ignores_pings_is_closed() -> None:
+    """grpc-go keepalive: the connection is closed if the ping is not acknowledged in time."""
 
     async def main() -> None:
         member = EchoMember()
@@ -340,7 +340,7 @@ def test_client_that_answers_no_ping_is_closed() -> None:
     run(main)
 
 
-def test_handshake_header_block_and_silence_have_a_limit() -> None:
+def test_handshake_header_block_and_silence_have_timeouts() -> None:
     """Slowloris: a preface, a header block, an HTTP/1.1 request that never end."""
 
     async def main() -> None:
@@ -357,7 +357,7 @@ def test_handshake_header_block_and_silence_have_a_limit() -> None:
     run(main)
 
 
-def test_client_that_takes_nothing_is_closed() -> None:
+def test_client_that_reads_nothing_is_closed() -> None:
     async def main() -> None:
         member = EchoMember()
         wide = settings_frame(initial_window_size=2**31 - 1) + f.window_update_frame(0, 2**31 - 1 - 65_535)

@@ -18,7 +18,7 @@ from trimaran_h2.frames import ConnectionViolation, ErrorCode, frame
 from trimaran_h2.headers import Fields, HeaderDecoder, literal
 
 OPEN, CHAT = "/test.Echo/Later", "/test.Echo/Chat"
-UNKNOWN = "/test.Echo/Unknown"  # answered before the request has ended
+UNKNOWN = "/test.Echo/Unknown"  # gets its response before the request has ended
 RESET = f.reset_frame(1, ErrorCode.CANCEL)
 GET = b"\x82"  # an index of the static table: this block is always valid
 Make = Callable[[Peer], bytes]
@@ -136,7 +136,7 @@ def trailers(peer: Peer, *names: tuple[str, str]) -> bytes:
     return frame(f.HEADERS, f.END_HEADERS | f.END_STREAM, 1, peer.encoder.encode(list(names)))
 
 
-#: Allowed frames; the server must answer the request after them.
+#: Allowed frames; the server must serve the request after them.
 LEGAL: dict[str, Make] = {
     "4.1 flags that a PING does not have": lambda p: frame(f.PING, 0xFE, 0, bytes(8)),
     "4.2 DATA of the largest size": lambda p: p.headers(1, CHAT) + frame(f.DATA, 0, 1, message(bytes(16_379))),
@@ -185,33 +185,33 @@ def test_violation_ends_the_connection_with_its_code(name: str) -> None:
     """RFC 9113 5.4.1."""
     make, code = CONNECTION_ERRORS[name]
     bench = Bench()
-    said = bench.send(make(bench.peer))
-    assert [each.code for each in said if each.kind == f.GOAWAY] == [code]
+    reported = bench.send(make(bench.peer))
+    assert [each.code for each in reported if each.kind == f.GOAWAY] == [code]
     assert bench.connection.finished
     assert bench.send(f.ping_frame(bytes(8), ack=False)) == []
 
 
 @pytest.mark.parametrize("name", STREAM_ERRORS)
-def test_violation_ends_the_stream_alone(name: str) -> None:
+def test_violation_ends_only_the_stream(name: str) -> None:
     """RFC 9113 5.4.2."""
     make, code = STREAM_ERRORS[name]
     bench = Bench()
-    said = bench.send(make(bench.peer))
-    resets = [(each.stream_id, each.code) for each in said if each.kind == f.RST_STREAM]
+    reported = bench.send(make(bench.peer))
+    resets = [(each.stream_id, each.code) for each in reported if each.kind == f.RST_STREAM]
     assert [reset for reset in resets if reset[1] is not ErrorCode.NO_ERROR] == [(1, code)]
     assert bench.status(bench.send(bench.peer.request(101))) == (0, "")
 
 
 @pytest.mark.parametrize("name", LEGAL)
-def test_what_is_legal_disturbs_nothing(name: str) -> None:
+def test_legal_frames_are_accepted(name: str) -> None:
     bench = Bench()
-    said = bench.send(LEGAL[name](bench.peer))
-    assert not [each for each in said if each.kind == f.GOAWAY]
-    assert not [each for each in said if each.kind == f.RST_STREAM and each.code is not ErrorCode.NO_ERROR]
+    reported = bench.send(LEGAL[name](bench.peer))
+    assert not [each for each in reported if each.kind == f.GOAWAY]
+    assert not [each for each in reported if each.kind == f.RST_STREAM and each.code is not ErrorCode.NO_ERROR]
     assert data_of(bench.send(bench.peer.request(101)), 101) == message(b"hi")
 
 
-def test_goaway_names_the_last_stream_that_was_taken() -> None:
+def test_goaway_names_the_last_stream_that_was_accepted() -> None:
     """RFC 9113 6.8."""
     bench = Bench()
     bench.send(bench.peer.request(7, path=OPEN))
@@ -219,14 +219,14 @@ def test_goaway_names_the_last_stream_that_was_taken() -> None:
     assert last.payload[:4] == b"\0\0\0\x07"
 
 
-def test_a_ping_keeps_its_content_and_its_answer_is_not_answered() -> None:
+def test_a_ping_is_echoed_and_a_ping_ack_is_not() -> None:
     """RFC 9113 6.7."""
     bench = Bench()
     assert bench.send(f.ping_frame(b"contents", ack=False)) == [Frame(f.PING, f.ACK, 0, b"contents")]
     assert bench.send(f.ping_frame(b"contents", ack=True)) == []
 
 
-def test_settings_are_taken_in_their_order() -> None:
+def test_settings_are_applied_in_order() -> None:
     """RFC 9113 6.5.3: if a setting comes twice, the last value counts; the frame gets one acknowledgement."""
     bench = Bench()
     twice = frame(f.SETTINGS, 0, 0, f.SETTING.pack(4, 100) + f.SETTING.pack(4, 1))
@@ -237,13 +237,13 @@ def test_settings_are_taken_in_their_order() -> None:
 def test_a_window_of_one_byte_gets_frames_of_one_byte() -> None:
     """RFC 9113 6.9.1."""
     bench = Bench(hello=HELLO[: len(f.PREFACE)] + settings_frame(initial_window_size=1))
-    said = bench.send(bench.peer.request(1))
+    reported = bench.send(bench.peer.request(1))
     for _ in range(6):
-        said += bench.send(f.window_update_frame(1, 1))
-    assert [len(each.payload) for each in said if each.kind == f.DATA] == [1] * 7
+        reported += bench.send(f.window_update_frame(1, 1))
+    assert [len(each.payload) for each in reported if each.kind == f.DATA] == [1] * 7
 
 
-def test_streams_that_the_server_allows_at_once_are_counted_while_they_are_open() -> None:
+def test_only_open_streams_count_against_the_concurrency_limit() -> None:
     """RFC 9113 5.1.2: open and half-closed ones count, closed ones do not."""
     bench = Bench(hello=HELLO)
     bench.connection.limits = type(bench.connection.limits)(concurrent_streams_max=2)
@@ -298,21 +298,21 @@ GOOD_BLOCKS: dict[str, tuple[bytes, Fields]] = {
 
 
 @pytest.mark.parametrize("name", BAD_BLOCKS)
-def test_a_block_that_does_not_decode_is_a_compression_error(name: str) -> None:
+def test_an_undecodable_block_is_a_compression_error(name: str) -> None:
     """RFC 9113 4.3; the section of RFC 7541 in the id."""
     bench = Bench()
-    said = bench.send(frame(f.HEADERS, f.END_HEADERS, 1, BAD_BLOCKS[name]))
-    assert said[-1].code is ErrorCode.COMPRESSION_ERROR
+    reported = bench.send(frame(f.HEADERS, f.END_HEADERS, 1, BAD_BLOCKS[name]))
+    assert reported[-1].code is ErrorCode.COMPRESSION_ERROR
 
 
 @pytest.mark.parametrize("name", GOOD_BLOCKS)
-def test_a_block_that_decodes_means_these_fields(name: str) -> None:
+def test_a_valid_block_decodes_to_the_expected_fields(name: str) -> None:
     block, meant = GOOD_BLOCKS[name]
     decoder: HeaderDecoder[Fields] = HeaderDecoder(lambda fields: fields, 65_536)
     assert decoder.decode(block).head == meant
 
 
-def test_an_entry_that_was_evicted_is_gone() -> None:
+def test_an_evicted_entry_cannot_be_referenced() -> None:
     """RFC 7541 4.4: a size update to 0 empties the table, and so does an entry that is too large for it."""
     for emptying in (b"\x20\x3f\xe1\x1f", b"\x3f\x01\x40\x01c\x40" + b"d" * 64):
         decoder: HeaderDecoder[Fields] = HeaderDecoder(lambda fields: fields, 65_536)
@@ -323,7 +323,7 @@ def test_an_entry_that_was_evicted_is_gone() -> None:
 
 
 @pytest.mark.parametrize("table_bytes", [0, 100, 4095])
-def test_a_client_that_allows_a_smaller_table_is_told_once_that_ours_is_empty(table_bytes: int) -> None:
+def test_a_smaller_table_size_is_acknowledged_once_with_an_empty_table(table_bytes: int) -> None:
     """RFC 9113 4.3.1, RFC 7541 4.2: the decoder requires a size update at the start of the next block."""
     bench = Bench(hello=f.PREFACE + settings_frame(header_table_size=table_bytes))
     blocks = [
@@ -331,20 +331,20 @@ def test_a_client_that_allows_a_smaller_table_is_told_once_that_ours_is_empty(ta
     ]
     assert [block[:1] == b"\x20" for block in blocks] == [True, False, False, False]
     bench.send(settings_frame(header_table_size=4096) + settings_frame(header_table_size=table_bytes))
-    assert not bench.connection.table_news
+    assert not bench.connection.table_size_pending
 
 
-def test_a_table_that_shrinks_on_the_way_is_told_with_what_waits() -> None:
+def test_a_table_size_update_is_added_to_pending_output() -> None:
     bench = Bench(hello=f.PREFACE + settings_frame(initial_window_size=1))
     bench.send(bench.peer.request(1))
-    said = bench.send(settings_frame(header_table_size=0) + f.window_update_frame(1, 100))
-    assert [each.payload[:1] for each in said if each.kind == f.HEADERS] == [b"\x20"]
+    reported = bench.send(settings_frame(header_table_size=0) + f.window_update_frame(1, 100))
+    assert [each.payload[:1] for each in reported if each.kind == f.HEADERS] == [b"\x20"]
 
 
-def test_the_longest_header_frame_has_room_for_the_table_s_size() -> None:
+def test_the_longest_header_frame_has_space_for_a_table_size_update() -> None:
     bench = Bench(hello=f.PREFACE + settings_frame(header_table_size=0))
     block = literal(b"a", bytes(20_000))
     bench.connection.write(f.headers_frames(1, block, True))
-    said = bench.take()
-    assert len(said[0].payload) == f.FRAME_BYTES_DEFAULT
-    assert b"".join(each.payload for each in said) == b"\x20" + block
+    reported = bench.take()
+    assert len(reported[0].payload) == f.FRAME_BYTES_DEFAULT
+    assert b"".join(each.payload for each in reported) == b"\x20" + block

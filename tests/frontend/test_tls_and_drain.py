@@ -1,4 +1,4 @@
-"""TLS with client certificates, and the graceful stop: a member that gets SIGTERM lets its clients finish."""
+"""TLS with client certificates, and graceful shutdown: a member that gets SIGTERM lets its clients finish."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from trimaran_etcd.options import EtcdOptions
 RANGE = "/etcdserverpb.KV/Range"
 
 
-def test_clients_prove_who_they_are(tmp_path: Path) -> None:
+def test_clients_authenticate_with_certificates(tmp_path: Path) -> None:
     """--client-cert-auth: a client needs a certificate of the CA, and ALPN selects h2."""
     authority, stranger = trustme.CA(), trustme.CA()
     server, client, other = (
@@ -42,8 +42,8 @@ def test_clients_prove_who_they_are(tmp_path: Path) -> None:
             with grpc.secure_channel(f"localhost:{member.port}", credentials) as channel:
                 read = channel.unary_unary(RANGE)
                 if served:
-                    answer = read(RangeRequest(key=b"k").SerializeToString(), timeout=10)
-                    assert RangeResponse.FromString(answer).header.revision == 1
+                    response = read(RangeRequest(key=b"k").SerializeToString(), timeout=10)
+                    assert RangeResponse.FromString(response).header.revision == 1
                 else:
                     with pytest.raises(grpc.RpcError) as refused:
                         read(RangeRequest(key=b"k").SerializeToString(), timeout=10)
@@ -51,7 +51,7 @@ def test_clients_prove_who_they_are(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_member_that_is_stopped_ends_by_itself_and_keeps_everything(tmp_path: Path) -> None:
+def test_a_stopped_member_exits_cleanly_and_keeps_its_data(tmp_path: Path) -> None:
     """After SIGTERM the server informs its clients, ends endless streams, and exits with code 0."""
     member = trimaran(tmp_path / "member")
     with running(member), grpc.insecure_channel(member.address) as channel:
@@ -66,11 +66,11 @@ def test_a_member_that_is_stopped_ends_by_itself_and_keeps_everything(tmp_path: 
         with pytest.raises(grpc.RpcError):
             waiting.result()
     with running(member), grpc.insecure_channel(member.address) as channel:
-        answer = channel.unary_unary(RANGE)(RangeRequest(key=b"k").SerializeToString(), timeout=10)
-        assert RangeResponse.FromString(answer).kvs[0].value == b"v"
+        response = channel.unary_unary(RANGE)(RangeRequest(key=b"k").SerializeToString(), timeout=10)
+        assert RangeResponse.FromString(response).kvs[0].value == b"v"
 
 
 @pytest.mark.parametrize("name", ["client_cert_allowed_cn", "client_cert_allowed_hostname", "host_whitelist"])
-def test_a_list_without_a_name_is_refused_and_does_not_allow_any(name: str) -> None:
-    with pytest.raises(ValueError, match=f"{name} is ',', which has no value in it"):
+def test_an_empty_allow_list_is_refused(name: str) -> None:
+    with pytest.raises(ValueError, match=f"{name} is ',', which contains no values"):
         EtcdOptions(**{name: ","})

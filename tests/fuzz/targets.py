@@ -13,7 +13,7 @@ from tests.member.plain import PlainCall, PlainMember
 from trimaran.api.services import RPCS
 from trimaran_etcd.grpc import RequestHead
 from trimaran_etcd.h2.connection import Connection, Limits
-from trimaran_etcd.h2.shared_limits import CommonLimits, Commons
+from trimaran_etcd.h2.shared_limits import SharedLimits, SharedUsage
 from trimaran_h2 import frames as f
 from trimaran_h2.frames import ConnectionViolation, frame
 from trimaran_h2.headers import Fields, HeaderDecoder
@@ -36,7 +36,7 @@ LIMITS = Limits(
     control_frames_burst=60,
     resets_burst=10,
 )
-COMMON = CommonLimits(open_streams_max=5, held_bytes_max=300, unread_bytes_max=600)
+COMMON = SharedLimits(open_streams_max=5, held_bytes_max=300, unread_bytes_max=600)
 PATHS = ["Unary", "Big", "Later", "Count", "Open", "Chat", "Broken", "None"]
 _AROUND_PATH = (b"\x83\x86\x44", b"\x0f\x10\x10application/grpc")
 CODES = set(range(17))
@@ -103,8 +103,8 @@ class Watched:
     """A bench that checks the server's counters after each step."""
 
     def __init__(self) -> None:
-        self.commons = Commons(COMMON)
-        self.bench = Bench(LIMITS, hello=b"", commons=self.commons)
+        self.usage = SharedUsage(COMMON)
+        self.bench = Bench(LIMITS, hello=b"", usage=self.usage)
         self.said = b""
         self.goaways = 0
         self.send(HELLO)
@@ -113,12 +113,12 @@ class Watched:
         connection = self.bench.connection
         was_failed = connection.failed
         connection.receive(data, self.bench.clock.now)
-        if self.commons.needs_room:
-            self.commons.make_room(self.bench.clock.now)
-        said = self.take()
+        if self.usage.needs_eviction:
+            self.usage.evict_stalled(self.bench.clock.now)
+        reported = self.take()
         if was_failed:
-            assert not said, "something was said after GOAWAY"
-        self.said += said
+            assert not reported, "something was said after GOAWAY"
+        self.said += reported
         self.look()
 
     def take(self) -> bytes:
@@ -144,8 +144,8 @@ class Watched:
         assert connection.out_bytes == 0
         assert connection.pending_bytes == sum(stream.outbox_bytes for stream in streams) >= 0
         assert connection.held_bytes == sum(stream.held_bytes for stream in streams) >= 0
-        assert self.commons.held.total == connection.held_bytes
-        assert self.commons.unread.total == connection.unread_bytes
+        assert self.usage.held.total == connection.held_bytes
+        assert self.usage.unread.total == connection.unread_bytes
         if connection.failed:
             assert not connection.streams
         else:
@@ -157,14 +157,14 @@ class Watched:
         for call in self.bench.member.waiting:
             call.reply(b"late")
         self.said += self.take()
-        connection, commons = self.bench.connection, self.commons
+        connection, usage = self.bench.connection, self.usage
         connection.lose_streams()
         assert (connection.held_bytes, connection.pending_bytes, connection.ready) == (0, 0, {})
-        assert (commons.held.total, commons.unread.total, commons.streams.total) == (0, 0, 0)
-        assert (commons.held.users, commons.unread.users, commons.streams.users) == (0, 0, 0)
-        assert not commons._begun
-        assert not commons._waiting
-        assert not commons.starving
+        assert (usage.held.total, usage.unread.total, usage.streams.total) == (0, 0, 0)
+        assert (usage.held.users, usage.unread.users, usage.streams.users) == (0, 0, 0)
+        assert not usage._begun
+        assert not usage._waiting
+        assert not usage.starving
         assert len(self.bench.wheel) == 0
         goaways = [each for each in self.bench.peer.frames(self.said) if each.kind == f.GOAWAY]
         assert len(goaways) == connection.failed

@@ -28,26 +28,26 @@ ATHERIS_RUNS = {"frames": 3_000, "bytes": 5_000, "headers": 20_000, "requests": 
 
 @settings(_RELAXED, max_examples=400)
 @given(SCRIPTS)
-def test_any_frames_in_any_pieces_leave_a_known_state_and_the_accounts_right(script: bytes) -> None:
+def test_arbitrary_frames_in_any_pieces_leave_a_known_state_and_correct_accounting(script: bytes) -> None:
     frame_layer(script)
 
 
 @settings(_RELAXED, max_examples=200)
 @given(st.binary(max_size=400))
-def test_any_bytes_leave_a_known_state(data: bytes) -> None:
+def test_arbitrary_bytes_leave_a_known_state(data: bytes) -> None:
     raw_bytes(data)
 
 
 @settings(_RELAXED, max_examples=300)
 @given(st.binary(max_size=300))
 @example(b"\x05\x3f\xe1\x1f\x20\x20")
-def test_any_header_blocks_are_fields_or_a_declared_violation(data: bytes) -> None:
+def test_arbitrary_header_blocks_yield_fields_or_a_protocol_error(data: bytes) -> None:
     header_blocks(data)
 
 
 @settings(_RELAXED, max_examples=60)
 @given(st.lists(st.tuples(st.integers(0, 255), st.binary(max_size=60)), max_size=6))
-def test_any_bytes_to_any_method_end_in_a_code_or_wait(calls: list[tuple[int, bytes]]) -> None:
+def test_arbitrary_bytes_to_any_method_end_with_a_status_or_wait(calls: list[tuple[int, bytes]]) -> None:
     requests(b"".join(bytes((method, len(body))) + body for method, body in calls))
 
 

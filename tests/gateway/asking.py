@@ -20,7 +20,7 @@ def b64(text: str | bytes) -> str:
     return base64.b64encode(text.encode() if isinstance(text, str) else text).decode()
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     status: int
     fields: Mapping[str, str]
     body: bytes
@@ -34,7 +34,7 @@ def connect(server: Server) -> http.client.HTTPConnection:
     return http.client.HTTPConnection("127.0.0.1", server.port, timeout=HANGS_AFTER_S)
 
 
-def ask(server: Server, path: str, body: object = None, method: str = "", **fields: str) -> Answer:
+def ask(server: Server, path: str, body: object = None, method: str = "", **fields: str) -> Response:
     """Send one request on a new connection; POST if there is a body. `fields` are headers, with _ in place of -."""
     connection = connect(server)
     try:
@@ -45,12 +45,12 @@ def ask(server: Server, path: str, body: object = None, method: str = "", **fiel
 
 def ask_on(
     connection: http.client.HTTPConnection, path: str, body: object = None, method: str = "", **fields: str
-) -> Answer:
+) -> Response:
     data = body if body is None or isinstance(body, str | bytes) else json.dumps(body)
     headers = {name.replace("_", "-"): value for name, value in fields.items()}
     connection.request(method or ("GET" if body is None else "POST"), path, data, headers)
     response = connection.getresponse()
-    return Answer(response.status, {name.lower(): value for name, value in response.headers.items()}, response.read())
+    return Response(response.status, {name.lower(): value for name, value in response.headers.items()}, response.read())
 
 
 class Stream:

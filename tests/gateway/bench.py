@@ -9,21 +9,23 @@ from trimaran_etcd.context import OVERHEAD_BYTES, CallContext
 from trimaran_etcd.deadlines import DeadlineWheel
 from trimaran_etcd.gateway.queue import SliceQueue
 from trimaran_etcd.gateway.site import Site
-from trimaran_etcd.h2.shared_limits import CommonLimits, Commons
+from trimaran_etcd.h2.shared_limits import SharedLimits, SharedUsage
 from trimaran_etcd.http1 import Http1Connection
 
 RECEIVE_BYTES_MAX = 2 * 1024 * 1024
 
 
 class Bench:
-    def __init__(self, member: EchoMember, commons: Commons | None = None, methods: tuple[str, ...] = ("GET",)) -> None:
+    def __init__(
+        self, member: EchoMember, usage: SharedUsage | None = None, methods: tuple[str, ...] = ("GET",)
+    ) -> None:
         self.now = 1000.0
         self.wheel = DeadlineWheel()
         self.queue = SliceQueue()
         request_bytes = RECEIVE_BYTES_MAX - OVERHEAD_BYTES
         context = CallContext(member.log, request_bytes, self.wheel, lambda: self.now, lambda: None, self.queue)
         self.site = Site(member, context)
-        self.commons = commons or Commons(CommonLimits())
+        self.usage = usage or SharedUsage(SharedLimits())
         self.connection = self.connect()
         self._client = h11.Connection(h11.CLIENT)
         self._methods = methods
@@ -32,7 +34,7 @@ class Bench:
         self._asked = False
 
     def connect(self, common_name: str = "") -> Http1Connection:
-        return Http1Connection(self.site, self.commons, lambda: None, self.now, "peer:1", common_name)
+        return Http1Connection(self.site, self.usage, lambda: None, self.now, "peer:1", common_name)
 
     def send(self, data: bytes, turns: int = 10_000) -> int:
         """Give bytes to the server, then turns until it has handled them; return the number of turns."""
@@ -50,7 +52,7 @@ class Bench:
         self.wheel.expire(self.now)
 
     def take(self) -> bytes:
-        """The server's output, as for a socket that always has room."""
+        """The server's output, as for a socket that is always writable."""
         connection = self.connection
         data = b"".join(connection.out)
         connection.out.clear()

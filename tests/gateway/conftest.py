@@ -23,7 +23,7 @@ RunClient = Callable[[str, Server], str]
 
 @pytest.fixture(scope="session")
 def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    """One trimaran shared by all tests that use only their own keys."""
+    """One trimaran server shared by all tests that use only their own keys."""
     with running(trimaran(tmp_path_factory.mktemp("trimaran"))) as server:
         yield server
 
@@ -37,7 +37,7 @@ def real_etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 
 @pytest.fixture(params=["trimaran", ETCD])
 def either(request: pytest.FixtureRequest) -> Server:
-    """`member`, or an etcd that is shared in the same way: the test must pass with both."""
+    """`member`, or an etcd server that is shared in the same way: the test must pass with both."""
     server: Server = request.getfixturevalue("member" if request.param == "trimaran" else "real_etcd")
     return server
 

@@ -42,7 +42,7 @@ def postgres_programs() -> Path:
 
 
 def unprivileged() -> list[str]:
-    """The words before a command that must not run as root."""
+    """The prefix for a command that must not run as root."""
     if os.geteuid() != 0:
         return []
     user = [f"--reuid={USER}", f"--regid={USER}", "--clear-groups"]
@@ -116,7 +116,7 @@ class PostgresNode:
             )
 
     def kill(self) -> None:
-        """kill -9 for Patroni and PostgreSQL's main process; PostgreSQL's other processes then end by themselves."""
+        """kill -9 for Patroni and PostgreSQL's main process; PostgreSQL's other processes then exit."""
         if self._patroni is not None:
             self._patroni.kill()
             self._patroni.wait()
@@ -129,7 +129,7 @@ class PostgresNode:
     # The node's status.
 
     def status(self) -> dict[str, Any]:
-        """The status from Patroni's REST API; empty while Patroni does not answer."""
+        """The status from Patroni's REST API; empty while Patroni does not respond."""
         connection = http.client.HTTPConnection("127.0.0.1", self.rest_port, timeout=10)
         try:
             connection.request("GET", "/patroni")
@@ -184,7 +184,7 @@ def postgres_nodes(names: Sequence[str], python: Path, stores: Sequence[str]) ->
             yield nodes
         except BaseException:
             for node in nodes:
-                print(f"--- log of {node.name}, {node.status()}\n{node.log_tail()}")  # noqa: T201 - shown where it fails
+                print(f"--- log of {node.name}, {node.status()}\n{node.log_tail()}")  # noqa: T201 - shown on failure
             raise
         finally:
             for node in nodes:

@@ -46,7 +46,7 @@ def token(server: Server, name: str, password: str) -> str:
     return str(ask(server, "/v3/auth/authenticate", {"name": name, "password": password}).json["token"])
 
 
-def test_a_token_in_the_authorization_header_is_the_caller(guarded: Server) -> None:
+def test_a_token_in_the_authorization_header_identifies_the_caller(guarded: Server) -> None:
     mine = token(guarded, "u", "p")
     assert ask(guarded, "/v3/kv/put", {"key": b64("k1"), "value": b64("v")}, Authorization=mine).status == 200
     assert ask(guarded, "/v3/kv/range", {"key": b64("k1")}, Grpc_Metadata_Token=mine).json["count"] == "1"
@@ -57,7 +57,7 @@ def test_a_token_in_the_authorization_header_is_the_caller(guarded: Server) -> N
     assert ask(guarded, "/v3/auth/user/list", {}, Authorization=mine).status == 403
 
 
-def test_without_a_good_token_nothing_is_answered(guarded: Server) -> None:
+def test_requests_without_a_valid_token_are_refused(guarded: Server) -> None:
     """Patroni and other clients look for exactly these texts."""
     nobody = ask(guarded, "/v3/kv/range", {"key": b64("k1")})
     assert (nobody.status, nobody.json["code"], nobody.json["message"]) == (400, 3, "etcdserver: user name is empty")
@@ -66,7 +66,7 @@ def test_without_a_good_token_nothing_is_answered(guarded: Server) -> None:
     assert stranger.json["message"] == "etcdserver: invalid auth token"
 
 
-def test_a_stream_has_its_token_too(guarded: Server) -> None:
+def test_a_stream_is_authenticated_by_its_token(guarded: Server) -> None:
     mine = token(guarded, "u", "p")
     request = {"create_request": {"key": b64("k2")}}
     with streaming(guarded, "/v3/watch", request, Authorization=mine) as stream:
@@ -74,9 +74,9 @@ def test_a_stream_has_its_token_too(guarded: Server) -> None:
         assert ask(guarded, "/v3/kv/put", {"key": b64("k2"), "value": b64("v")}, Authorization=mine).status == 200
         assert base64.b64decode(stream.next()["result"]["events"][0]["kv"]["value"]) == b"v"
     with streaming(guarded, "/v3/watch", request, Authorization="nonsense") as stream:
-        told = stream.next()["result"]
-        assert told["canceled"] is True
-        assert "invalid auth token" in told["cancel_reason"]
+        reported = stream.next()["result"]
+        assert reported["canceled"] is True
+        assert "invalid auth token" in reported["cancel_reason"]
 
 
 def test_probes_need_no_token(guarded: Server) -> None:
@@ -84,7 +84,7 @@ def test_probes_need_no_token(guarded: Server) -> None:
     assert ask(guarded, "/version").status == 200
 
 
-def test_bearer_tokens_are_taken_as_http_clients_write_them(tmp_path: Path) -> None:
+def test_bearer_tokens_are_accepted_in_the_usual_http_form(tmp_path: Path) -> None:
     with running(trimaran(tmp_path)) as server:
         for path, body in [
             ("auth/user/add", {"name": "root", "password": "r"}),
@@ -106,7 +106,7 @@ def test_bearer_tokens_are_taken_as_http_clients_write_them(tmp_path: Path) -> N
         ("origin: https://member.example:2379\r\n", "alice"),
     ],
 )
-def test_a_certificate_is_no_word_for_a_page_from_elsewhere(fields: str, caller: str) -> None:
+def test_a_client_certificate_does_not_authenticate_a_cross_origin_request(fields: str, caller: str) -> None:
     """A browser sends the user's certificate for scripts of any page, and a form's POST without a CORS preflight."""
     member = EchoMember()
     seen: list[str] = []
@@ -124,9 +124,9 @@ def test_a_certificate_is_no_word_for_a_page_from_elsewhere(fields: str, caller:
     assert seen == [caller]
 
 
-def test_any_page_may_read_the_answers_by_default(either: Server) -> None:
-    answer = ask(either, "/v3/kv/range", {"key": b64("a")}, Origin="http://page.example")
-    assert answer.fields["access-control-allow-origin"] == "*"
+def test_any_origin_may_read_responses_by_default(either: Server) -> None:
+    response = ask(either, "/v3/kv/range", {"key": b64("a")}, Origin="http://page.example")
+    assert response.fields["access-control-allow-origin"] == "*"
     preflight = ask(either, "/v3/kv/range", None, "OPTIONS", Origin="http://page.example")
     assert preflight.status == 200
     assert "authorization" in preflight.fields["access-control-allow-headers"]
@@ -134,7 +134,7 @@ def test_any_page_may_read_the_answers_by_default(either: Server) -> None:
 
 
 @pytest.mark.parametrize("kind", ["trimaran", "etcd"])
-def test_cors_names_the_pages_that_may(kind: str, tmp_path: Path) -> None:
+def test_cors_restricts_the_allowed_origins(kind: str, tmp_path: Path) -> None:
     if kind == "etcd":
         require_tool("etcd")
     make = trimaran if kind == "trimaran" else etcd
@@ -144,16 +144,16 @@ def test_cors_names_the_pages_that_may(kind: str, tmp_path: Path) -> None:
             ("http://two.example:81", "http://two.example:81"),
             ("http://three.example:81", None),
         ]:
-            answer = ask(server, "/v3/kv/range", {"key": b64("a")}, Origin=origin)
-            assert answer.fields.get("access-control-allow-origin") == allowed
+            response = ask(server, "/v3/kv/range", {"key": b64("a")}, Origin=origin)
+            assert response.fields.get("access-control-allow-origin") == allowed
         assert "access-control-allow-origin" not in ask(server, "/version").fields
 
 
-def test_answers_say_when_they_were_given(either: Server) -> None:
+def test_responses_have_a_date_header(either: Server) -> None:
     """RFC 9110 6.6.1"""
     for path, body in (("/version", None), ("/v3/kv/range", {"key": b64("a")}), ("/v3/nosuch", {})):
-        told = parsedate_to_datetime(ask(either, path, body).fields["date"])
-        assert abs((datetime.now(UTC) - told).total_seconds()) < 3600
+        reported = parsedate_to_datetime(ask(either, path, body).fields["date"])
+        assert abs((datetime.now(UTC) - reported).total_seconds()) < 3600
 
 
 def test_the_gateway_can_be_turned_off(tmp_path: Path) -> None:
@@ -172,16 +172,16 @@ def test_grpc_timeout_is_a_deadline(either: Server) -> None:
     assert (bad.status, bad.json["message"]) == (400, "invalid grpc-timeout: 1x")
 
 
-def test_a_request_that_is_too_large_is_refused_in_etcds_words(either: Server) -> None:
-    answer = ask(either, "/v3/kv/put", {"key": b64("large"), "value": b64(bytes(1_600_000))})
-    assert (answer.status, answer.json["message"]) == (400, "etcdserver: request is too large")
+def test_an_oversized_request_is_refused_with_etcds_message(either: Server) -> None:
+    response = ask(either, "/v3/kv/put", {"key": b64("large"), "value": b64(bytes(1_600_000))})
+    assert (response.status, response.json["message"]) == (400, "etcdserver: request is too large")
     within = ask(either, "/v3/kv/put", {"key": b64("large"), "value": b64(bytes(1_500_000))})
     assert within.status == 200
     kvs = ask(either, "/v3/kv/range", {"key": b64("large")}).json["kvs"]
     assert base64.b64decode(kvs[0]["value"]) == bytes(1_500_000)
 
 
-def test_http2_is_served_the_same(member: Server) -> None:
+def test_http2_behaves_like_http1(member: Server) -> None:
     """With curl: before a large body it waits for 100 (Continue) over HTTP/1.1, but not over HTTP/2."""
     curl = shutil.which("curl")
     if curl is None:

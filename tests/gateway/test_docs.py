@@ -6,8 +6,8 @@ import re
 import subprocess
 from pathlib import Path
 
+from tests.gateway.doc_examples import first_lines, shown
 from tests.servers import REPOSITORY, require_tool, running, trimaran
-from tests.test_docs import _first_lines, shown
 from trimaran_etcd.gateway.routes import paths
 from trimaran_etcd.gateway.statuses import http_status
 
@@ -38,14 +38,14 @@ def text() -> str:
     return (REPOSITORY / "docs" / PAGE).read_text()
 
 
-def test_the_page_shows_what_happens(tmp_path: Path) -> None:
+def test_the_documented_examples_match_the_output(tmp_path: Path) -> None:
     require_tool("curl")
     environment = {"PATH": "/usr/local/bin:/usr/bin:/bin"}
     with running(trimaran(tmp_path / "member")) as member:
         for written, output in shown(PAGE):
             command = written.replace(ADDRESS, member.address)
             if command.endswith("&"):
-                assert _first_lines(command[:-1], len(output), environment, tmp_path) == output
+                assert first_lines(command[:-1], len(output), environment, tmp_path) == output
                 continue
             done = subprocess.run(
                 ["/bin/bash", "-c", command], env=environment, capture_output=True, text=True, timeout=60, check=False
@@ -53,14 +53,14 @@ def test_the_page_shows_what_happens(tmp_path: Path) -> None:
             assert done.stdout.splitlines() == output, command
 
 
-def test_the_page_lists_every_path() -> None:
+def test_the_docs_list_every_path() -> None:
     listed = {"/v3/watch"}
     for directory, names in re.findall(r"^\| `(/v3/[a-z/]+/)` \| (.*) \|$", text(), re.MULTILINE):
         listed |= {directory + name for name in re.findall(r"`([a-z-]+)`", names.partition(";")[0])}
     assert listed == {path for path in paths() if not path.startswith("/v3/kv/lease/")}
 
 
-def test_the_page_lists_every_status() -> None:
+def test_the_docs_list_every_status() -> None:
     listed: dict[str, int] = {}
     for status, names in re.findall(r"(\d{3})\s+for\s+([A-Z_]+(?:(?:,|\s+and)\s+[A-Z_]{2,})*)", text()):
         listed |= {name: int(status) for name in re.findall("[A-Z_]+", names)}

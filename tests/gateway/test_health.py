@@ -20,14 +20,14 @@ from trimaran_etcd.gateway.site import command_line
 MEMBER = "10276657743932975437"
 
 
-def test_a_healthy_member_says_so(member: Server) -> None:
+def test_a_healthy_member_reports_healthy(member: Server) -> None:
     health = ask(member, "/health")
     assert (health.status, health.body) == (200, b'{"health":"true","reason":""}')
     assert ask(member, "/health?serializable=true").body == health.body
     for path in ("/livez", "/readyz", "/readyz?exclude=nosuch", "/livez/serializable_read"):
-        answer = ask(member, path)
-        assert (answer.status, answer.body) == (200, b"ok\n")
-        assert answer.fields["x-content-type-options"] == "nosniff"
+        response = ask(member, path)
+        assert (response.status, response.body) == (200, b"ok\n")
+        assert response.fields["x-content-type-options"] == "nosniff"
 
 
 def test_verbose_lists_the_checks(member: Server) -> None:
@@ -41,29 +41,29 @@ def test_verbose_lists_the_checks(member: Server) -> None:
 
 
 @pytest.mark.parametrize("path", ["//health", "//v3//kv/range", "//metrics"])
-def test_an_endpoint_that_ends_in_a_slash_is_sent_to_the_same(path: str, member: Server) -> None:
+def test_an_endpoint_with_a_trailing_slash_is_redirected(path: str, member: Server) -> None:
     body = {"key": "YQ=="} if "v3" in path else None
     sent = ask(member, f"{path}?a=b", body)
     assert (sent.status, sent.fields["location"]) == (307, path.replace("//", "/") + "?a=b")
     assert ask(member, sent.fields["location"], body).status == 200
 
 
-def test_the_members_variables_are_told_as_go_programs_do(member: Server) -> None:
-    told = ask(member, "/debug/vars").json
-    assert told["cmdline"][1] == "serve"
-    assert told["raft.status"]["raftState"] == "StateLeader"
-    [(own, progress)] = told["raft.status"]["progress"].items()
-    assert (own, progress["state"]) == (told["raft.status"]["id"], "StateReplicate")
+def test_debug_vars_are_published_as_in_go_programs(member: Server) -> None:
+    reported = ask(member, "/debug/vars").json
+    assert reported["cmdline"][1] == "serve"
+    assert reported["raft.status"]["raftState"] == "StateLeader"
+    [(own, progress)] = reported["raft.status"]["progress"].items()
+    assert (own, progress["state"]) == (reported["raft.status"]["id"], "StateReplicate")
 
 
-def test_command_lines_are_told_without_passwords_and_those_of_other_programs_not_at_all() -> None:
+def test_the_command_line_is_published_without_passwords_and_only_for_trimaran() -> None:
     words = ["trimaran", "serve", "--discovery-password", "p", "--discovery-user=u:p", "--name", "n"]
     assert command_line(words) == [*words[:3], "***", "--discovery-user=***", *words[5:]]
     assert command_line(["program", "--token", "secret"]) == ["program"]
 
 
 @pytest.mark.parametrize("version", ["--http1.1", "--http2-prior-knowledge"])
-def test_every_page_is_there_over_either_http(version: str, member: Server) -> None:
+def test_every_page_is_served_over_both_http_versions(version: str, member: Server) -> None:
     curl = require_tool("curl")
     for path in ("/version", "/health", "/livez", "/readyz", "/metrics", "/debug/vars"):
         command = [curl, "-sSf", "-m", "10", version, "-o", "/dev/null", "-w", "%{http_code}", member.url + path]
@@ -71,14 +71,14 @@ def test_every_page_is_there_over_either_http(version: str, member: Server) -> N
 
 
 @pytest.mark.parametrize("version", ["--http1.1", "--http2-prior-knowledge"])
-def test_a_browser_is_sent_to_the_console_over_either_http(version: str, member: Server) -> None:
+def test_a_browser_is_redirected_to_the_console_over_both_http_versions(version: str, member: Server) -> None:
     asked = ["-o", "/dev/null", "-w", "%{http_code} %{redirect_url}", "-H", "Accept: text/html", f"{member.url}/"]
     answered = subprocess.check_output([require_tool("curl"), "-sSf", "-m", "10", version, *asked], text=True)
     assert answered == f"307 {member.url}/console"
 
 
 @pytest.mark.parametrize("version", ["--http1.1", "--http2-prior-knowledge"])
-def test_metrics_are_asked_for_with_head_too(version: str, member: Server) -> None:
+def test_metrics_support_head_requests(version: str, member: Server) -> None:
     """Of etcd's pages for programs, only this one accepts HEAD."""
     curl = require_tool("curl")
     for path, status in (("/metrics", "200"), ("/health", "405")):
@@ -97,13 +97,13 @@ def test_metrics_are_asked_for_with_head_too(version: str, member: Server) -> No
         assert subprocess.check_output(command, text=True) == f"{status} 0"
 
 
-def test_health_is_asked_for_with_get_alone(either: Server) -> None:
-    answer = ask(either, "/health", {})
-    assert (answer.status, answer.fields["allow"]) == (405, "GET")
+def test_health_supports_only_get(either: Server) -> None:
+    response = ask(either, "/health", {})
+    assert (response.status, response.fields["allow"]) == (405, "GET")
 
 
 @pytest.mark.parametrize(("alarm", "corrupt"), [("CORRUPT", True), ("NOSPACE", False)])
-def test_an_alarm_is_told_and_may_be_excluded(alarm: str, corrupt: bool, tmp_path: Path) -> None:
+def test_an_alarm_is_reported_and_may_be_excluded(alarm: str, corrupt: bool, tmp_path: Path) -> None:
     with running(trimaran(tmp_path)) as server:
         request = {"memberID": MEMBER, "alarm": alarm}
         assert ask(server, "/v3/maintenance/alarm", {"action": "ACTIVATE", **request}).status == 200
@@ -124,7 +124,7 @@ def test_an_alarm_is_told_and_may_be_excluded(alarm: str, corrupt: bool, tmp_pat
 
 
 class Range:
-    """A member's reads: serializable ones are answered; linearizable ones fail, or wait for a leader without end."""
+    """A member's reads: serializable ones are served; linearizable ones fail, or wait for a leader forever."""
 
     def __init__(self, refuses: bool) -> None:
         self.refuses = refuses
@@ -164,7 +164,7 @@ def test_a_member_without_a_leader_is_alive_and_not_ready(target: str, status: i
     assert bench.answers() == [(status, body)]
 
 
-def test_a_read_that_never_ends_is_given_up_in_etcds_time() -> None:
+def test_a_stalled_read_times_out_after_etcds_timeout() -> None:
     member = Leaderless(refuses=False)
     bench = Bench(member)
     bench.send(b"GET /readyz/linearizable_read HTTP/1.1\r\nhost: x\r\n\r\n")
@@ -176,7 +176,7 @@ def test_a_read_that_never_ends_is_given_up_in_etcds_time() -> None:
     assert member.range.waiting[0].cancelled
 
 
-def test_a_probe_that_goes_away_takes_its_read_with_it() -> None:
+def test_a_disconnected_probe_cancels_its_read() -> None:
     member = Leaderless(refuses=False)
     bench = Bench(member)
     bench.send(b"GET /readyz HTTP/1.1\r\nhost: x\r\n\r\n")

@@ -8,57 +8,19 @@ import socket
 
 import pytest
 
-from tests.frontend.peer import EchoMember
 from tests.gateway.asking import ask, b64, raw, read_all
 from tests.gateway.bench import RECEIVE_BYTES_MAX, Bench
+from tests.gateway.store import PUT, Store, post
 from tests.servers import Server
 from trimaran.api.call import Method
 from trimaran.api.messages import KeyValue, RangeResponse
 from trimaran_etcd.gateway.call import DOCUMENTS_PER_TURN
-from trimaran_etcd.h2.shared_limits import CommonLimits, Commons
+from trimaran_etcd.h2.shared_limits import SharedLimits, SharedUsage
 from trimaran_etcd.http1 import BACKLOG_BYTES_MAX, EVENTS_PER_TURN, SMALL_CHUNKS_BURST, Http1Connection
 
 KIB = 1024
 
 
-class Store(EchoMember):
-    """A member that counts its requests; a Lock waits."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.messages: list[bytes] = []
-        self.methods = {
-            "/etcdserverpb.KV/Put": Method("/etcdserverpb.KV/Put", False, False, self.put),
-            "/etcdserverpb.KV/Range": Method("/etcdserverpb.KV/Range", False, False, self.unary),
-            "/v3lockpb.Lock/Lock": Method("/v3lockpb.Lock/Lock", False, False, self.later),
-            "/etcdserverpb.Lease/LeaseKeepAlive": Method("/etcdserverpb.Lease/LeaseKeepAlive", True, True, self.stream),
-            "/etcdserverpb.Watch/Watch": Method("/etcdserverpb.Watch/Watch", True, True, self.bug),
-        }
-
-    def put(self, call: object, message: bytes) -> None:
-        self.messages.append(message)
-        call.reply(b"")  # type: ignore[attr-defined]
-
-    def stream(self, call: object) -> Store:
-        self.waiting.append(call)
-        return self
-
-    def bug(self, call: object) -> object:
-        raise RuntimeError("a bug")
-
-    def on_message(self, message: bytes) -> None:
-        self.messages.append(message)
-
-    def on_half_close(self) -> None:
-        self.waiting[-1].finish()
-
-
-def post(path: str, body: bytes, *fields: str) -> bytes:
-    lines = [f"POST {path} HTTP/1.1", "host: x", f"content-length: {len(body)}", *fields, "", ""]
-    return "\r\n".join(lines).encode() + body
-
-
-PUT = post("/v3/kv/put", b'{"key":"YQ=="}')
 OPEN_STREAM = b"POST /v3/lease/keepalive HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n"
 
 
@@ -82,16 +44,16 @@ def chunk(data: bytes) -> bytes:
         (b"POST /health HTTP/1.1\r\nhost: x\r\ncontent-length: 99999999\r\n\r\n", 413),
     ],
 )
-def test_what_is_no_request_is_answered_and_ends_the_connection(data: bytes, status: int) -> None:
+def test_a_malformed_request_gets_an_error_and_ends_the_connection(data: bytes, status: int) -> None:
     bench = Bench(Store())
     bench.send(data)
-    [(told, _)] = bench.answers()
-    assert told == status
+    [(reported, _)] = bench.answers()
+    assert reported == status
     assert bench.connection.finished
-    assert bench.commons.held.total == bench.commons.streams.total == 0
+    assert bench.usage.held.total == bench.usage.streams.total == 0
 
 
-def test_a_body_that_grows_beyond_its_bound_is_cut_off() -> None:
+def test_a_body_that_exceeds_its_limit_is_aborted() -> None:
     bench = Bench(Store(), methods=("POST",))
     bench.send(b"POST /v3/kv/put HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n")
     sent = 0
@@ -100,10 +62,10 @@ def test_a_body_that_grows_beyond_its_bound_is_cut_off() -> None:
         sent += 30_000
         assert sent < 2 * RECEIVE_BYTES_MAX
     assert [status for status, _ in bench.answers()] == [413]
-    assert bench.commons.held.total == 0
+    assert bench.usage.held.total == 0
 
 
-def test_a_message_of_a_stream_is_bounded_and_the_stream_is_not() -> None:
+def test_stream_messages_are_bounded_but_the_stream_is_not() -> None:
     member = Store()
     bench = Bench(member, methods=("POST",))
     bench.send(OPEN_STREAM)
@@ -118,7 +80,7 @@ def test_a_message_of_a_stream_is_bounded_and_the_stream_is_not() -> None:
     assert member.waiting[0].cancelled
 
 
-def test_pipelined_requests_are_answered_in_order_a_turn_at_a_time() -> None:
+def test_pipelined_requests_are_served_in_order_a_turn_at_a_time() -> None:
     member = Store()
     bench = Bench(member)
     turns = bench.send(PUT * 200)
@@ -127,7 +89,7 @@ def test_pipelined_requests_are_answered_in_order_a_turn_at_a_time() -> None:
     assert turns >= 200 * 3 // EVENTS_PER_TURN
 
 
-def test_requests_behind_one_that_waits_are_not_looked_at_and_reading_stops() -> None:
+def test_requests_behind_a_pending_one_are_deferred_and_reading_pauses() -> None:
     member = Store()
     bench = Bench(member)
     bench.send(post("/v3/lock/lock", b'{"name":"YQ=="}') + PUT)
@@ -138,16 +100,16 @@ def test_requests_behind_one_that_waits_are_not_looked_at_and_reading_stops() ->
         bench.send(PUT)
         sent += len(PUT)
     assert sent <= BACKLOG_BYTES_MAX + 32 * KIB
-    assert bench.commons.held.total >= BACKLOG_BYTES_MAX
+    assert bench.usage.held.total >= BACKLOG_BYTES_MAX
     member.waiting[0].reply(b"")
     assert bench.connection.more
     bench.send(b"" or PUT)
     assert not bench.connection.full
-    assert bench.commons.held.total == 0
+    assert bench.usage.held.total == 0
     assert len(member.messages) == sent // len(PUT) + 2
 
 
-def test_chunks_that_bring_nothing_run_out() -> None:
+def test_tiny_chunks_exhaust_the_budget() -> None:
     """Each small chunk counts as much as one of 16 KiB."""
     bench = Bench(Store())
     bench.send(OPEN_STREAM)
@@ -155,7 +117,7 @@ def test_chunks_that_bring_nothing_run_out() -> None:
     assert bench.connection.finished or bench.connection.failed
 
 
-def test_chunks_that_come_at_a_humans_pace_do_not() -> None:
+def test_small_chunks_at_a_slow_rate_are_accepted() -> None:
     member = Store()
     bench = Bench(member)
     bench.send(OPEN_STREAM)
@@ -166,23 +128,23 @@ def test_chunks_that_come_at_a_humans_pace_do_not() -> None:
     assert not bench.connection.finished
 
 
-def test_many_small_objects_of_one_chunk_are_taken_a_turn_at_a_time() -> None:
+def test_many_small_objects_of_one_chunk_are_processed_a_turn_at_a_time() -> None:
     member = Store()
     bench = Bench(member)
     bench.connection.receive(OPEN_STREAM + chunk(b"{}" * 10_000), bench.now)
     assert len(member.messages) == DOCUMENTS_PER_TURN
     assert len(bench.queue) == 1
-    held = bench.commons.held.total
+    held = bench.usage.held.total
     assert held > 0
     while bench.queue:
         bench.queue.step()
     assert len(member.messages) == 10_000
-    assert bench.commons.held.total == 0
+    assert bench.usage.held.total == 0
 
 
-def test_what_all_hold_together_is_bounded_and_who_holds_most_is_refused() -> None:
+def test_total_buffered_input_is_bounded_and_the_largest_user_is_refused() -> None:
     member = Store()
-    bench = Bench(member, Commons(CommonLimits(held_bytes_max=1_000_000)), ("POST",))
+    bench = Bench(member, SharedUsage(SharedLimits(held_bytes_max=1_000_000)), ("POST",))
     body = b'{"key":"' + b"A" * 600_000
     start = b"POST /v3/kv/put HTTP/1.1\r\nhost: x\r\ncontent-length: 900000\r\n\r\n"
     others = [bench.connect() for _ in range(3)]
@@ -190,27 +152,27 @@ def test_what_all_hold_together_is_bounded_and_who_holds_most_is_refused() -> No
         other.receive(start, bench.now)
         for at in range(0, len(body), 30_000):
             other.receive(body[at : at + 30_000], bench.now)
-    assert bench.commons.held.total <= 2_000_000
+    assert bench.usage.held.total <= 2_000_000
     refused = [other for other in others if other.finished]
     assert refused
     assert b"429" in b"".join(refused[0].out)
     for other in others:
         other.lose()
-    assert bench.commons.held.total == bench.commons.held.users == 0
-    assert bench.commons.streams.total == 0
+    assert bench.usage.held.total == bench.usage.held.users == 0
+    assert bench.usage.streams.total == 0
 
 
-def test_a_request_that_has_stalled_gives_way() -> None:
-    bench = Bench(Store(), Commons(CommonLimits(held_bytes_max=400_000)), ("POST",))
+def test_a_stalled_request_is_evicted() -> None:
+    bench = Bench(Store(), SharedUsage(SharedLimits(held_bytes_max=400_000)), ("POST",))
     bench.send(b"POST /v3/kv/put HTTP/1.1\r\nhost: x\r\ncontent-length: 300000\r\n\r\n" + b" " * 200_000)
-    bench.commons.make_room(bench.now + 11)
+    bench.usage.evict_stalled(bench.now + 11)
     [(status, body)] = bench.answers()
     assert status == 429
     assert json.loads(body)["code"] == 8
     assert bench.connection.finished
 
 
-def test_an_answer_that_is_not_read_makes_a_stream_wait() -> None:
+def test_an_unread_response_pauses_the_stream() -> None:
     member = Store()
     bench = Bench(member)
     bench.send(OPEN_STREAM + chunk(b'{"ID":"1"}'))
@@ -226,7 +188,7 @@ def test_an_answer_that_is_not_read_makes_a_stream_wait() -> None:
     assert drained == [True]
 
 
-def test_a_bug_in_a_handler_is_one_calls_affair() -> None:
+def test_a_bug_in_a_handler_affects_only_its_call() -> None:
     member = Store()
     bench = Bench(member, methods=("POST",))
     bench.send(post("/v3/watch", b"") + PUT)
@@ -236,7 +198,7 @@ def test_a_bug_in_a_handler_is_one_calls_affair() -> None:
     assert "call_handler_failed" in [event for event, _ in member.fake_log.events]
 
 
-def test_a_client_that_goes_takes_its_call_with_it() -> None:
+def test_a_client_disconnect_cancels_its_call() -> None:
     member = Store()
     bench = Bench(member)
     bench.send(post("/v3/lock/lock", b'{"name":"YQ=="}'))
@@ -249,7 +211,7 @@ def test_a_client_that_goes_takes_its_call_with_it() -> None:
     assert not bench.connection.out
 
 
-def test_a_drained_connection_answers_and_closes() -> None:
+def test_a_drained_connection_responds_and_closes() -> None:
     member = Store()
     bench = Bench(member)
     bench.send(post("/v3/lock/lock", b'{"name":"YQ=="}'))
@@ -263,7 +225,7 @@ def test_a_drained_connection_answers_and_closes() -> None:
     assert idle.finished
 
 
-def test_large_bodies_wait_for_permission_only_where_they_get_it() -> None:
+def test_100_continue_is_sent_only_for_acceptable_bodies() -> None:
     bench = Bench(Store())
     expect = "POST /v3/kv/put HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: %d\r\n\r\n"
     bench.send(expect.encode() % 1000)
@@ -273,7 +235,7 @@ def test_large_bodies_wait_for_permission_only_where_they_get_it() -> None:
     assert refused.take().startswith(b"HTTP/1.1 413")
 
 
-def test_old_clients_are_answered(member: Server) -> None:
+def test_old_clients_are_served(member: Server) -> None:
     with raw(member) as connection:
         connection.sendall(b'POST /v3/kv/range HTTP/1.0\r\nContent-Length: 14\r\n\r\n{"key":"YQ=="}')
         assert read_all(connection).startswith(b"HTTP/1.1 200")
@@ -284,7 +246,7 @@ def test_old_clients_are_answered(member: Server) -> None:
         assert json.loads(body)["result"]["ID"] == "1"
 
 
-def test_a_member_stays_well_with_strangers_about(member: Server) -> None:
+def test_a_member_stays_healthy_with_misbehaving_clients(member: Server) -> None:
     """Incomplete requests, floods and garbage on many connections; a normal client gets its responses all the time."""
     strangers = []
     for at in range(200):
@@ -313,18 +275,18 @@ def test_a_member_stays_well_with_strangers_about(member: Server) -> None:
     assert ask(member, "/v3/kv/range", {"key": b64("well")}).json["count"] == "1"
 
 
-def test_answers_that_are_being_written_count_as_not_read() -> None:
-    """Found by the attack "long answers that nobody reads": a hundred at once need the memory of all their texts."""
+def test_responses_being_written_count_as_unread() -> None:
+    """Found by the attack "long answers that nobody reads": a hundred of them need the memory of all their JSON."""
     member = Store()
     value = b"v" * 300_000
     kvs = RangeResponse(kvs=[KeyValue(key=b"k", value=value)]).SerializeToString()
-    answers = Method("/etcdserverpb.KV/Range", False, False, lambda call, _: call.reply(kvs))
-    member.methods = {"/etcdserverpb.KV/Range": answers}
-    bench = Bench(member, Commons(CommonLimits(unread_bytes_max=2_000_000)), ("POST",))
+    responses = Method("/etcdserverpb.KV/Range", False, False, lambda call, _: call.reply(kvs))
+    member.methods = {"/etcdserverpb.KV/Range": responses}
+    bench = Bench(member, SharedUsage(SharedLimits(unread_bytes_max=2_000_000)), ("POST",))
     others = [bench.connect() for _ in range(5)]
     for other in others:
         other.receive(post("/v3/kv/range", b"{}"), bench.now)
-    assert 900_000 <= bench.commons.unread.total <= 4_000_000
+    assert 900_000 <= bench.usage.unread.total <= 4_000_000
     refused = [other for other in others if b"429" in b"".join(other.out)]
     assert 1 <= len(refused) < 5
     others[0].lose()
@@ -332,7 +294,7 @@ def test_answers_that_are_being_written_count_as_not_read() -> None:
         bench.queue.step()
     for other in others[1:]:
         assert other in refused or value_text(other) == value
-    assert bench.commons.unread.total == bench.commons.unread.users == 0
+    assert bench.usage.unread.total == bench.usage.unread.users == 0
 
 
 def value_text(connection: Http1Connection) -> bytes:
@@ -340,7 +302,7 @@ def value_text(connection: Http1Connection) -> bytes:
     return base64.b64decode(json.loads(body)["kvs"][0]["value"])
 
 
-def test_a_call_with_much_behind_it_must_end_soon() -> None:
+def test_a_call_with_a_large_input_backlog_must_end_soon() -> None:
     """The server has stopped reading, so it cannot see that the client disconnects: see Wire._arm_http1."""
     member = Store()
     bench = Bench(member)

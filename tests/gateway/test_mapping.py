@@ -67,12 +67,12 @@ requests = st.builds(
 
 
 @given(st.one_of(ranges, responses, requests))
-def test_what_is_written_is_protobufs_mapping(message: Message) -> None:
+def test_output_matches_protobufs_json_mapping(message: Message) -> None:
     assert json.loads(form(type(message)).encode(message.SerializeToString())) == theirs(message)
 
 
 @given(st.one_of(ranges, responses, requests), st.booleans())
-def test_what_is_written_is_read_back_under_either_name(message: Message, camel: bool) -> None:
+def test_output_round_trips_with_either_field_name_style(message: Message, camel: bool) -> None:
     text = json_format.MessageToJson(message, preserving_proto_field_name=not camel)
     assert form(type(message)).read(parse(text.encode())) == message
 
@@ -82,7 +82,7 @@ scalars = st.none() | st.booleans() | st.integers() | st.text() | st.floats(allo
 
 
 @given(st.recursive(scalars, lambda inner: st.lists(inner) | st.dictionaries(names, inner)))
-def test_any_json_is_read_or_refused(value: Any) -> None:
+def test_arbitrary_json_is_parsed_or_refused(value: Any) -> None:
     for message in (RangeRequest, TxnRequest, WatchRequest):
         try:
             form(message).read(value)
@@ -91,7 +91,7 @@ def test_any_json_is_read_or_refused(value: Any) -> None:
 
 
 @given(st.binary(max_size=200))
-def test_any_bytes_are_parsed_or_refused(data: bytes) -> None:
+def test_arbitrary_bytes_are_parsed_or_refused(data: bytes) -> None:
     try:
         parse(data)
     except MappingError:
@@ -109,13 +109,13 @@ def test_any_bytes_are_parsed_or_refused(data: bytes) -> None:
     ("key", "read_bytes"),
     [("YQ==", b"a"), ("YQ", b"a"), ("_-8=", b"\xff\xef"), ("/+8", b"\xff\xef"), ("YW\nE=", b"aa"), ("", b"")],
 )
-def test_base64_is_taken_in_each_way_that_clients_write_it(key: str, read_bytes: bytes) -> None:
+def test_every_base64_variant_is_accepted(key: str, read_bytes: bytes) -> None:
     """protobuf's JSON mapping: both alphabets, with or without padding; also with line breaks, as from `base64`."""
     assert form(RangeRequest).read({"key": key}) == RangeRequest(key=read_bytes)
 
 
 @pytest.mark.parametrize("key", ["!", "Y", "YQ=a", "é", "YQ YQ", 5, [], {}, True])
-def test_what_is_no_base64_is_refused(key: object) -> None:
+def test_invalid_base64_is_refused(key: object) -> None:
     with pytest.raises(MappingError, match="key: "):
         form(RangeRequest).read({"key": key})
 
@@ -123,8 +123,8 @@ def test_what_is_no_base64_is_refused(key: object) -> None:
 @pytest.mark.parametrize(
     ("request_type", "body", "said"),
     [
-        ("DeleteRangeRequest", b'{"key":"YQ==","range_end":"Yg==","rangeEnd":"AA=="}', "'range_end' is given twice"),
-        ("PutRequest", b'{"key":"YQ==","key":"Yg=="}', "'key' is given twice"),
+        ("DeleteRangeRequest", b'{"key":"YQ==","range_end":"Yg==","rangeEnd":"AA=="}', "'range_end' appears twice"),
+        ("PutRequest", b'{"key":"YQ==","key":"Yg=="}', "'key' appears twice"),
         (
             "TxnRequest",
             b'{"compare":[{"target":"VERSION","version":"0","value":"Yg=="}]}',
@@ -133,12 +133,12 @@ def test_what_is_no_base64_is_refused(key: object) -> None:
         ("TxnRequest", b'{"success":[{"requestPut":{},"request_range":{}}]}', "'request_put' and 'request_range'"),
     ],
 )
-def test_what_could_mean_two_things_is_refused(request_type: str, body: bytes, said: str) -> None:
+def test_ambiguous_input_is_refused(request_type: str, body: bytes, said: str) -> None:
     with pytest.raises(MappingError, match=said):
         FORMS[f"etcdserverpb.{request_type}"].read(parse(body))
 
 
-def test_half_a_surrogate_pair_is_no_text() -> None:
+def test_a_lone_surrogate_is_refused() -> None:
     with pytest.raises(MappingError):
         form(AuthRoleGetResponse).read({"perm": [{"permType": "READ"}], "header": 5})
     with pytest.raises(MappingError):
@@ -166,7 +166,7 @@ def test_depth_and_number_of_values_are_bounded() -> None:
 
 
 @given(st.lists(st.dictionaries(st.text(), st.text() | st.integers())), st.integers(1, 9))
-def test_objects_are_cut_out_however_the_body_is_cut(objects: list[dict[str, Any]], step: int) -> None:
+def test_objects_are_extracted_however_the_body_is_split(objects: list[dict[str, Any]], step: int) -> None:
     body = "\n ".join(json.dumps(value, ensure_ascii=False) for value in objects).encode()
     documents = Documents()
     found = []
@@ -200,7 +200,7 @@ def big_range(keys: int, value_bytes: int = 10) -> RangeResponse:
         big_range(0),
     ],
 )
-def test_what_is_written_in_slices_is_the_same(message: Message) -> None:
+def test_sliced_output_equals_unsliced_output(message: Message) -> None:
     pieces: list[str] = []
     turns = 0
     longest = 0
@@ -213,6 +213,6 @@ def test_what_is_written_in_slices_is_the_same(message: Message) -> None:
         assert longest <= 10 * SLICE_BYTES
 
 
-def test_null_is_no_message() -> None:
+def test_null_is_not_a_message() -> None:
     with pytest.raises(MappingError, match="expected an object, got null"):
         form(RangeRequest).read(parse(b"null"))

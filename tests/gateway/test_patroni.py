@@ -29,7 +29,7 @@ def rows(node: PostgresNode) -> list[int]:
     return [int(line) for line in node.sql("SELECT n FROM rows ORDER BY n").split()]
 
 
-def test_postgres_outlives_its_primary_and_the_stores_leader(client_python: Path) -> None:
+def test_postgres_survives_the_loss_of_its_primary_and_of_the_stores_leader(client_python: Path) -> None:
     """One long test, as PostgreSQL starts slowly: the store's leader dies, then the primary, which then returns."""
     require_postgres()
     with cluster_of(3) as cluster:
@@ -70,7 +70,7 @@ def test_postgres_outlives_its_primary_and_the_stores_leader(client_python: Path
 
 
 def _hears_of_the_new_leader(*nodes: PostgresNode) -> None:
-    """Wait until each node has run a Patroni loop without the store's old leader; Patroni tells the last one's time."""
+    """Wait until each node has run a Patroni loop without the store's old leader; Patroni reports its last loop."""
     for node in nodes:
         before = node.status()["dcs_last_seen"]
         # The first loop may have begun before the leader's death; one that ends more than LOOP_S later has not.

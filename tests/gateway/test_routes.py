@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from tests.gateway.asking import Answer, ask, b64
+from tests.gateway.asking import Response, ask, b64
 from tests.servers import Server, etcd, require_tool, running, trimaran
 from trimaran_etcd.gateway.routes import paths
 
@@ -205,11 +205,11 @@ def normal(value: Any) -> Any:
     return value
 
 
-def objects(answer: Answer) -> list[Any]:
+def objects(answer: Response) -> list[Any]:
     return [normal(json.loads(line)) for line in answer.body.splitlines()]
 
 
-def comparable(path: str, answer: Answer, same_texts: bool) -> tuple[int, str, list[Any]]:
+def comparable(path: str, answer: Response, same_texts: bool) -> tuple[int, str, list[Any]]:
     """Status, type and body. For errors, the code; and the text, if it comes from the member at both servers."""
     status = answer.status
     bodies: list[Any] = []
@@ -233,7 +233,7 @@ def pair(tmp_path: Path) -> Iterator[tuple[Server, Server]]:
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", SCRIPTS)
-def test_answers_are_those_of_etcd(name: str, pair: tuple[Server, Server]) -> None:
+def test_responses_match_etcd(name: str, pair: tuple[Server, Server]) -> None:
     ours, theirs = pair
     different = []
     for path, body in SCRIPTS[name]:
@@ -243,24 +243,24 @@ def test_answers_are_those_of_etcd(name: str, pair: tuple[Server, Server]) -> No
     assert not different, "\n".join(different)
 
 
-def test_every_route_is_asked() -> None:
+def test_every_route_is_tested() -> None:
     asked = {path for script in SCRIPTS.values() for path, _ in script}
     assert {path.removeprefix("/v3/") for path in paths()} == asked | ELSEWHERE | LATER
 
 
-def test_routes_are_those_of_etcds_annotations() -> None:
+def test_routes_match_etcds_annotations() -> None:
     """etcd api/etcdserverpb/rpc.proto and the two services beside it have 51 paths."""
     assert len(paths()) == len(set(paths())) == 51
 
 
 @pytest.mark.parametrize("path", sorted(LATER))
-def test_routes_that_came_after_3_4_are_served(path: str, member: Server) -> None:
-    answer = ask(member, f"/v3/{path}", {})
-    assert answer.json["message"].startswith("etcdserver:") if "downgrade" in path else answer.json["header"]
-    assert ask(member, f"/v3beta/{path}", {}).status == answer.status
+def test_routes_added_after_3_4_are_served(path: str, member: Server) -> None:
+    response = ask(member, f"/v3/{path}", {})
+    assert response.json["message"].startswith("etcdserver:") if "downgrade" in path else response.json["header"]
+    assert ask(member, f"/v3beta/{path}", {}).status == response.status
 
 
-def test_beta_paths_are_the_same(member: Server) -> None:
+def test_beta_paths_are_aliases(member: Server) -> None:
     put = ask(member, "/v3beta/kv/put", {"key": b64("beta"), "value": b64("1")})
     assert put.status == 200
     [kv] = ask(member, "/v3/kv/range", {"key": b64("beta")}).json["kvs"]
@@ -284,7 +284,7 @@ def test_beta_paths_are_the_same(member: Server) -> None:
         ("/v3/kv/range?key=AA==", "POST", 200),
     ],
 )
-def test_what_is_no_route_has_etcds_status(path: str, method: str, status: int, either: Server) -> None:
-    answer = ask(either, path, {"key": b64("a")}, method)
-    assert answer.status == (405 if status == 501 and either.kind == "etcd" else status)  # an etcd before 3.6
-    assert answer.fields["access-control-allow-origin"] == "*"
+def test_an_unknown_route_gets_etcds_status(path: str, method: str, status: int, either: Server) -> None:
+    response = ask(either, path, {"key": b64("a")}, method)
+    assert response.status == (405 if status == 501 and either.kind == "etcd" else status)  # etcd before 3.6
+    assert response.fields["access-control-allow-origin"] == "*"

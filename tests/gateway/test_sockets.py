@@ -1,4 +1,4 @@
-"""The gateway on real sockets: slow readers, timers, TLS, the graceful stop."""
+"""The gateway on real sockets: slow readers, timers, TLS, graceful shutdown."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import trustme
 
 from tests.frontend.peer import HELLO, EchoMember
 from tests.frontend.serving import connected, host_port, run, serving
-from tests.gateway.test_hostile import PUT, Store, post
+from tests.gateway.store import PUT, Store, post
 from trimaran.api.call import Call, Method
 from trimaran.api.messages import KeyValue, RangeResponse
 from trimaran.hooks.frontend import TlsFiles
@@ -25,7 +25,7 @@ KEYS = 40_000
 
 
 class Large(EchoMember):
-    """A member whose Range has a long response, and whose Watch sends more whenever there is room."""
+    """A member whose Range has a long response, and whose Watch sends more whenever it is writable."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -53,7 +53,7 @@ class Large(EchoMember):
         del message
         left = [400]
 
-        def go_on() -> None:
+        def run_slice() -> None:
             while left[0]:
                 left[0] -= 1
                 if not call.send(b"\x1a\x90\x4e" + b"b" * 10_000):  # the field `blob`
@@ -61,11 +61,11 @@ class Large(EchoMember):
                     return
             call.finish()
 
-        call.on_writable = go_on
-        go_on()
+        call.on_writable = run_slice
+        run_slice()
 
 
-async def answer_of(stream: trio.abc.Stream, pause: bool = False) -> tuple[int, bytes]:
+async def response_of(stream: trio.abc.Stream, pause: bool = False) -> tuple[int, bytes]:
     client = h11.Connection(h11.CLIENT)
     client.send(h11.Request(method="POST", target="/", headers=[("host", "x")]))
     client.send(h11.EndOfMessage())
@@ -84,7 +84,7 @@ async def answer_of(stream: trio.abc.Stream, pause: bool = False) -> tuple[int, 
             return status, body
 
 
-def test_a_long_answer_is_whole_and_others_are_answered_while_it_is_written() -> None:
+def test_a_long_response_is_complete_and_does_not_block_others() -> None:
     async def main() -> None:
         async with serving(Large()) as frontend:
             slow = await trio.open_tcp_stream(*host_port(frontend))
@@ -93,9 +93,9 @@ def test_a_long_answer_is_whole_and_others_are_answered_while_it_is_written() ->
             while not frontend._queue:
                 await trio.lowlevel.checkpoint()
             await quick.send_all(PUT)
-            assert await answer_of(quick) == (200, b"{}")
+            assert await response_of(quick) == (200, b"{}")
             assert frontend._queue, "the long answer was written first"
-            status, body = await answer_of(slow)
+            status, body = await response_of(slow)
             assert status == 200
             assert len(json.loads(body)["kvs"]) == KEYS
             await slow.aclose()
@@ -110,7 +110,7 @@ def test_a_stream_waits_for_a_slow_reader_and_loses_nothing() -> None:
         async with serving(member) as frontend:
             stream = await trio.open_tcp_stream(*host_port(frontend))
             await stream.send_all(post("/v3/maintenance/snapshot", b"{}"))
-            status, body = await answer_of(stream, pause=True)
+            status, body = await response_of(stream, pause=True)
             assert status == 200
             assert len(body.splitlines()) == 400
             assert member.stopped > 2
@@ -119,7 +119,7 @@ def test_a_stream_waits_for_a_slow_reader_and_loses_nothing() -> None:
     run(main)
 
 
-def test_http2_streams_and_long_answers_keep_to_the_windows() -> None:
+def test_http2_streams_and_long_responses_respect_flow_control() -> None:
     async def main() -> None:
         async with serving(Large()) as frontend, connected(frontend, HELLO) as client:
             fields = {"content_type": "application/json", "te": ""}
@@ -154,7 +154,7 @@ def test_http2_streams_and_long_answers_keep_to_the_windows() -> None:
         (post("/v3/lock/lock", b'{"name":"YQ=="}') + PUT * 2000, "http_body_timeout"),
     ],
 )
-def test_who_keeps_a_connection_waiting_is_gone_in_time(sent: bytes, name: str) -> None:
+def test_a_stalled_client_is_disconnected(sent: bytes, name: str) -> None:
     """A byte now and then does not keep a request open. All other timeouts are much longer."""
     limits = {"handshake_timeout": 1000.0, "http_body_timeout": 1000.0, "http_idle_timeout": 1000.0, name: 0.3}
 
@@ -170,7 +170,7 @@ def test_who_keeps_a_connection_waiting_is_gone_in_time(sent: bytes, name: str) 
     run(main)
 
 
-def test_a_call_that_waits_has_no_such_end_and_a_drain_lets_it_be_answered() -> None:
+def test_a_pending_call_does_not_time_out_and_completes_during_a_drain() -> None:
     async def main() -> None:
         member = Store()
         options = EtcdOptions(handshake_timeout=0.1, http_body_timeout=0.1, http_idle_timeout=0.1)
@@ -185,13 +185,13 @@ def test_a_call_that_waits_has_no_such_end_and_a_drain_lets_it_be_answered() -> 
                 await trio.testing.wait_all_tasks_blocked()
                 member.waiting[0].reply(b"")
                 member.turn_end()
-                assert await answer_of(stream) == (200, b"{}")
+                assert await response_of(stream) == (200, b"{}")
                 await stream.aclose()
 
     run(main)
 
 
-def test_tls_serves_json_by_either_http(tmp_path: Path) -> None:
+def test_tls_serves_json_over_both_http_versions(tmp_path: Path) -> None:
     authority = trustme.CA()
     server = authority.issue_cert("localhost", "127.0.0.1")
     for blob, name in [(server.cert_chain_pems[0], "cert.pem"), (server.private_key_pem, "key.pem")]:
@@ -210,7 +210,7 @@ def test_tls_serves_json_by_either_http(tmp_path: Path) -> None:
                 assert stream.selected_alpn_protocol() == protocol
                 if protocol == "http/1.1":
                     await stream.send_all(PUT)
-                    assert await answer_of(stream) == (200, b"{}")
+                    assert await response_of(stream) == (200, b"{}")
                 await plain.aclose()
 
     run(main)

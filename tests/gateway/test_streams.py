@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.gateway.asking import Answer, ask, b64, connect, raw, streaming
+from tests.gateway.asking import Response, ask, b64, connect, raw, streaming
 from tests.servers import Server
 
 
@@ -18,7 +18,7 @@ def put(server: Server, key: str, value: str) -> None:
     assert ask(server, "/v3/kv/put", {"key": b64(key), "value": b64(value)}).status == 200
 
 
-def test_a_watch_says_that_it_is_created_and_then_each_event_at_once(either: Server) -> None:
+def test_a_watch_confirms_creation_and_then_sends_each_event_immediately(either: Server) -> None:
     with streaming(either, "/v3/watch", {"create_request": {"key": b64("w1"), "prev_kv": True}}) as stream:
         created = stream.next()["result"]
         assert created["created"] is True
@@ -36,7 +36,7 @@ def test_a_watch_says_that_it_is_created_and_then_each_event_at_once(either: Ser
         assert "value" not in event["kv"]
 
 
-def test_a_watch_from_the_past_is_given_its_events(either: Server) -> None:
+def test_a_watch_from_a_past_revision_gets_its_events(either: Server) -> None:
     put(either, "w2", "a")
     [kv] = ask(either, "/v3/kv/range", {"key": b64("w2")}).json["kvs"]
     request = {"createRequest": {"key": b64("w2"), "startRevision": kv["mod_revision"], "filters": ["NODELETE"]}}
@@ -45,7 +45,7 @@ def test_a_watch_from_the_past_is_given_its_events(either: Server) -> None:
         assert stream.next()["result"]["events"][0]["kv"]["mod_revision"] == kv["mod_revision"]
 
 
-def test_requests_of_one_stream_follow_one_another_in_a_body_that_stays_open(member: Server) -> None:
+def test_requests_of_one_stream_are_sent_in_sequence_in_an_open_body(member: Server) -> None:
     """A client creates a watch, asks for progress and cancels on one stream; chunks may end inside a JSON object."""
     with raw(member) as connection:
         connection.sendall(b"POST /v3/watch HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n")
@@ -58,15 +58,15 @@ def test_requests_of_one_stream_follow_one_another_in_a_body_that_stays_open(mem
         for at in range(0, len(body), 7):
             piece = body[at : at + 7]
             connection.sendall(b"%x\r\n%s\r\n" % (len(piece), piece))
-        answers = connection.makefile("rb")
-        assert answers.readline().startswith(b"HTTP/1.1 200")
-        while answers.readline().strip():
+        responses = connection.makefile("rb")
+        assert responses.readline().startswith(b"HTTP/1.1 200")
+        while responses.readline().strip():
             pass
-        told: list[Any] = []
-        while len(told) < 3:
-            size = int(answers.readline(), 16)
-            told.append(json.loads(answers.read(size + 2))["result"])
-        assert [(answer.get("watch_id"), answer.get("canceled")) for answer in told] == [
+        reported: list[Any] = []
+        while len(reported) < 3:
+            size = int(responses.readline(), 16)
+            reported.append(json.loads(responses.read(size + 2))["result"])
+        assert [(response.get("watch_id"), response.get("canceled")) for response in reported] == [
             ("7", None),
             ("8", None),
             ("7", True),
@@ -77,16 +77,16 @@ def test_one_chunk_holds_one_object(member: Server) -> None:
     with raw(member) as connection:
         body = json.dumps({"create_request": {"key": b64("w4")}}).encode()
         connection.sendall(b"POST /v3/watch HTTP/1.1\r\nhost: x\r\ncontent-length: %d\r\n\r\n%s" % (len(body), body))
-        answers = connection.makefile("rb")
-        fields = iter(answers.readline, b"\r\n")
+        responses = connection.makefile("rb")
+        fields = iter(responses.readline, b"\r\n")
         assert b"transfer-encoding: chunked\r\n" in [field.lower() for field in fields]
-        chunk = answers.read(int(answers.readline(), 16))
+        chunk = responses.read(int(responses.readline(), 16))
         assert json.loads(chunk)["result"]["created"]
         assert chunk.endswith(b"\n")
 
 
 def test_a_watch_can_be_ended_from_another_thread_by_its_socket(either: Server) -> None:
-    """Patroni ends its watch so when it changes to another member; http.client keeps no socket for such a response."""
+    """Patroni does this when it switches to another member; http.client keeps no socket for such a response."""
     connection = connect(either)
     connection.request("POST", "/v3/watch", json.dumps({"create_request": {"key": b64("w6")}}))
     response = connection.getresponse()
@@ -94,7 +94,7 @@ def test_a_watch_can_be_ended_from_another_thread_by_its_socket(either: Server) 
     assert response.getheader("connection") is None
     assert connection.sock is not None
     connection.sock.shutdown(socket.SHUT_RDWR)
-    # The read ends at once, or with a reset if the server was faster.
+    # The read ends immediately, or with a reset if the server was faster.
     with pytest.raises((http.client.IncompleteRead, ConnectionResetError)):
         response.read()
     response.close()
@@ -122,27 +122,27 @@ def test_closing_the_connection_ends_the_watch(member: Server) -> None:
         assert (gone["type"], gone["kv"]["key"]) == ("DELETE", event["kv"]["key"])
 
 
-def test_a_cancelled_watch_is_told_why(either: Server) -> None:
+def test_a_cancelled_watch_reports_the_reason(either: Server) -> None:
     put(either, "w5", "a")
     last = ask(either, "/v3/kv/put", {"key": b64("w5"), "value": b64("b")}).json["header"]["revision"]
     assert ask(either, "/v3/kv/compaction", {"revision": last}).status == 200
     with streaming(either, "/v3/watch", {"create_request": {"key": b64("w5"), "start_revision": "1"}}) as stream:
-        told = stream.next()["result"]
-        if not told.get("canceled"):
-            told = stream.next()["result"]
-        assert told["canceled"] is True
-        assert told["compact_revision"] == last
+        reported = stream.next()["result"]
+        if not reported.get("canceled"):
+            reported = stream.next()["result"]
+        assert reported["canceled"] is True
+        assert reported["compact_revision"] == last
 
 
-def test_keepalive_answers_each_request_and_ends_with_the_body(either: Server) -> None:
+def test_keepalive_responds_to_each_request_and_ends_with_the_body(either: Server) -> None:
     lease = ask(either, "/v3/lease/grant", {"TTL": 60}).json["ID"]
     body = json.dumps({"ID": lease}) * 3 + json.dumps({"ID": "1"})
-    answer = ask(either, "/v3/lease/keepalive", body)
-    results = [json.loads(line)["result"] for line in answer.body.splitlines()]
+    response = ask(either, "/v3/lease/keepalive", body)
+    results = [json.loads(line)["result"] for line in response.body.splitlines()]
     assert [result.get("TTL") for result in results] == ["60", "60", "60", None]
 
 
-def test_observe_tells_each_leader(either: Server) -> None:
+def test_observe_reports_each_leader(either: Server) -> None:
     lease = ask(either, "/v3/lease/grant", {"TTL": 60}).json["ID"]
     won = ask(either, "/v3/election/campaign", {"name": b64("ob"), "lease": lease, "value": b64("one")}).json["leader"]
     with streaming(either, "/v3/election/observe", {"name": b64("ob")}) as stream:
@@ -151,7 +151,7 @@ def test_observe_tells_each_leader(either: Server) -> None:
         assert base64.b64decode(stream.next()["result"]["kv"]["value"]) == b"two"
 
 
-def test_a_snapshot_comes_whole(either: Server) -> None:
+def test_a_snapshot_arrives_complete(either: Server) -> None:
     with streaming(either, "/v3/maintenance/snapshot", {}) as stream:
         parts = [part["result"] for part in stream.rest()]
     size = sum(len(base64.b64decode(part.get("blob", ""))) for part in parts)
@@ -163,17 +163,21 @@ def test_a_snapshot_comes_whole(either: Server) -> None:
     ("path", "body"),
     [("watch", '{"create_request":'), ("watch", "[1]"), ("watch", "5"), ("lease/keepalive", '{"ID":"x"}')],
 )
-def test_a_body_that_is_no_stream_of_objects_is_an_error(member: Server, path: str, body: str) -> None:
-    answer = ask(member, f"/v3/{path}", body)
-    assert (answer.status, set(answer.json["error"]), answer.json["error"]["code"]) == (400, {"code", "message"}, 3)
+def test_a_body_that_is_not_a_stream_of_objects_is_an_error(member: Server, path: str, body: str) -> None:
+    response = ask(member, f"/v3/{path}", body)
+    assert (response.status, set(response.json["error"]), response.json["error"]["code"]) == (
+        400,
+        {"code", "message"},
+        3,
+    )
 
 
-def test_an_error_after_the_first_answers_ends_the_stream_as_an_object(member: Server) -> None:
+def test_an_error_after_the_first_responses_ends_the_stream_with_an_object(member: Server) -> None:
     lease = ask(member, "/v3/lease/grant", {"TTL": 60}).json["ID"]
-    answer: Answer = ask(member, "/v3/lease/keepalive", json.dumps({"ID": lease}) + '{"ID":true}')
-    first, *rest = [json.loads(line) for line in answer.body.splitlines()]
+    response: Response = ask(member, "/v3/lease/keepalive", json.dumps({"ID": lease}) + '{"ID":true}')
+    first, *rest = [json.loads(line) for line in response.body.splitlines()]
     if "error" in first:  # both requests came in one turn of the loop: no response had been sent yet
-        assert answer.status == 400
+        assert response.status == 400
     else:
-        assert answer.status == 200
+        assert response.status == 200
         assert rest[-1]["error"]["code"] == 3

@@ -27,48 +27,48 @@ def goaway(last: int, code: ErrorCode = ErrorCode.NO_ERROR, words: bytes = b"") 
     return f.goaway_frame(last, code, words)
 
 
-class Heard(ClientStream):
+class RecordingStream(ClientStream):
     """A stream that records everything it receives."""
 
-    __slots__ = ("drained", "heard", "keeps")
+    __slots__ = ("drained", "events", "keeps")
 
     def __init__(self, *, keeps: bool = False) -> None:
         super().__init__()
-        self.heard: list[tuple[Any, ...]] = []
+        self.events: list[tuple[Any, ...]] = []
         self.keeps = keeps
         self.drained = 0
 
     def on_headers(self, head: Fields, end: bool) -> None:
-        self.heard.append(("headers", head, end))
+        self.events.append(("headers", head, end))
 
     def on_data(self, payload: bytes, end: bool) -> None:
-        self.heard.append(("data", payload, end))
+        self.events.append(("data", payload, end))
         if not self.keeps:
             self.consume(len(payload))
 
     def on_trailers(self, head: Fields) -> None:
-        self.heard.append(("trailers", head))
+        self.events.append(("trailers", head))
 
     def on_lost(self, ending: Ending) -> None:
-        self.heard.append(("lost", ending))
+        self.events.append(("lost", ending))
 
     def on_drained(self) -> None:
         self.drained += 1
 
     @property
     def lost(self) -> Ending:
-        assert [each[0] for each in self.heard].count("lost") == 1, self.heard
-        ending = self.heard[-1][1]
+        assert [each[0] for each in self.events].count("lost") == 1, self.events
+        ending = self.events[-1][1]
         assert isinstance(ending, Ending)
         return ending
 
     @property
     def ends(self) -> int:
-        """How often the stream was told that it has ended."""
-        return sum(each[0] in ("lost", "trailers") or each[-1] is True for each in self.heard)
+        """How often the stream was notified that it has ended."""
+        return sum(each[0] in ("lost", "trailers") or each[-1] is True for each in self.events)
 
 
-class Whole(Heard):
+class UnaryStream(RecordingStream):
     """The same for a request that the server handles only when it is complete."""
 
     __slots__ = ()
@@ -115,9 +115,9 @@ class Bench:
         end: bool = True,
         metadata: Metadata = (),
         timeout_s: float | None = None,
-        stream: Heard | None = None,
-    ) -> Heard:
-        stream = stream or Heard()
+        stream: RecordingStream | None = None,
+    ) -> RecordingStream:
+        stream = stream or RecordingStream()
         self.client.open(stream, PATH, metadata, timeout_s, body, end=end)
         return stream
 
@@ -125,7 +125,7 @@ class Bench:
         block = self.hpack.encode(fields)
         return frame(f.HEADERS, flags | (f.END_STREAM if end else 0), stream_id, block)
 
-    def answer(self, stream_id: int, data: bytes = b"answer") -> bytes:
+    def response(self, stream_id: int, data: bytes = b"answer") -> bytes:
         return self.headers(stream_id) + frame(f.DATA, 0, stream_id, data) + self.headers(stream_id, TRAILERS, end=True)
 
 

@@ -140,9 +140,9 @@ STREAM_ERRORS: dict[str, tuple[bytes, ErrorCode]] = {
 @pytest.mark.parametrize("name", CONNECTION_ERRORS)
 def test_a_violation_ends_the_connection_with_its_code(side: Callable[..., Side], name: str) -> None:
     """RFC 9113 5.4.1: GOAWAY, and nothing is read after it."""
-    said, code = CONNECTION_ERRORS[name]
+    reported, code = CONNECTION_ERRORS[name]
     connection, say = side()
-    assert [each.code for each in say(said) if each.kind == f.GOAWAY] == [code]
+    assert [each.code for each in say(reported) if each.kind == f.GOAWAY] == [code]
     assert connection.failed
     assert not connection.streams
     assert say(EMPTY_SETTINGS) == []
@@ -150,11 +150,11 @@ def test_a_violation_ends_the_connection_with_its_code(side: Callable[..., Side]
 
 @both_sides
 @pytest.mark.parametrize("name", STREAM_ERRORS)
-def test_a_violation_ends_the_stream_alone(side: Callable[..., Side], name: str) -> None:
-    """RFC 9113 5.4.2: RST_STREAM, and the connection goes on."""
-    said, code = STREAM_ERRORS[name]
+def test_a_violation_ends_only_the_stream(side: Callable[..., Side], name: str) -> None:
+    """RFC 9113 5.4.2: RST_STREAM, and the connection stays open."""
+    reported, code = STREAM_ERRORS[name]
     connection, say = side()
-    assert [(each.kind, each.stream_id, each.code) for each in say(said)] == [(f.RST_STREAM, 1, code)]
+    assert [(each.kind, each.stream_id, each.code) for each in say(reported)] == [(f.RST_STREAM, 1, code)]
     assert not connection.streams
     assert [(each.kind, each.flags) for each in say(EMPTY_SETTINGS)] == [(f.SETTINGS, f.ACK)]
 
@@ -174,7 +174,7 @@ FLOODS: dict[str, bytes] = {
 
 @both_sides
 @pytest.mark.parametrize("name", FLOODS)
-def test_control_frames_that_do_no_work_are_ended(side: Callable[..., Side], name: str) -> None:
+def test_a_flood_of_control_frames_ends_the_connection(side: Callable[..., Side], name: str) -> None:
     """CVE-2019-9512, -9513, -9515, -9518 and similar ones."""
     connection, say = side(control_frames_burst=100)
     say(FLOODS[name] * 99)

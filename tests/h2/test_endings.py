@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.frontend.peer import settings
-from tests.h2.bench import OK, TRAILERS, Bench, Heard, Whole, goaway
+from tests.h2.bench import OK, TRAILERS, Bench, RecordingStream, UnaryStream, goaway
 from trimaran_h2 import frames as f
 from trimaran_h2.frames import ErrorCode
 
@@ -19,11 +19,11 @@ def test_goaway_ends_the_streams_above_it_as_unprocessed_and_leaves_the_others()
     bench.say(goaway(1, ErrorCode.ENHANCE_YOUR_CALM, b"too_many_pings"))
     assert second.lost.unprocessed
     assert "ENHANCE_YOUR_CALM: too_many_pings" in second.lost.text
-    assert first.heard == []
+    assert first.events == []
     assert not bench.client.accepting
     assert not bench.client.finished
-    bench.say(bench.answer(1))
-    assert first.heard[-1] == ("trailers", TRAILERS)
+    bench.say(bench.response(1))
+    assert first.events[-1] == ("trailers", TRAILERS)
     assert bench.client.finished
 
 
@@ -37,7 +37,7 @@ def test_nothing_is_opened_after_goaway() -> None:
     late = bench.open(b"request")
     assert late.lost.unprocessed
     assert bench.client.out == []
-    assert first.heard == []
+    assert first.events == []
 
 
 def test_a_graceful_goaway_is_followed_by_one_with_the_last_stream() -> None:
@@ -46,11 +46,11 @@ def test_a_graceful_goaway_is_followed_by_one_with_the_last_stream() -> None:
     first, second = bench.open(b"request"), bench.open(b"request")
     bench.say(goaway(2**31 - 1) + goaway(1))
     assert second.lost.unprocessed
-    assert first.heard == []
+    assert first.events == []
 
 
 @pytest.mark.parametrize("code", [*ErrorCode, 4711])
-def test_a_reset_tells_its_code_and_only_refused_stream_is_unprocessed(code: int) -> None:
+def test_a_reset_reports_its_code_and_only_refused_stream_is_unprocessed(code: int) -> None:
     """RFC 9113 8.7."""
     bench = Bench()
     stream = bench.open(b"request")
@@ -60,7 +60,7 @@ def test_a_reset_tells_its_code_and_only_refused_stream_is_unprocessed(code: int
     assert (ErrorCode(code).name if code != 4711 else "4711") in stream.lost.text
 
 
-def test_a_lost_transport_leaves_unknown_what_it_took_and_unprocessed_what_it_did_not() -> None:
+def test_a_lost_transport_leaves_sent_requests_unknown_and_unsent_ones_unprocessed() -> None:
     bench = Bench()
     taken = bench.open(b"request")
     bench.said()
@@ -73,28 +73,28 @@ def test_a_lost_transport_leaves_unknown_what_it_took_and_unprocessed_what_it_di
     assert bench.client.finished
 
 
-def test_a_request_that_is_acted_on_only_whole_is_unprocessed_while_it_is_not() -> None:
+def test_a_unary_request_is_unprocessed_until_it_is_fully_sent() -> None:
     bench = Bench()
     bench.say(settings(initial_window_size=4))
-    cut, streaming = bench.open(b"request", stream=Whole()), bench.open(b"request", stream=Heard())
-    whole = bench.open(b"req", stream=Whole())
+    cut, streaming = bench.open(b"request", stream=UnaryStream()), bench.open(b"request", stream=RecordingStream())
+    whole = bench.open(b"req", stream=UnaryStream())
     bench.client.lose("connection reset", EVERYTHING)
     assert cut.lost.unprocessed
     assert not streaming.lost.unprocessed
     assert not whole.lost.unprocessed
 
 
-def test_half_of_a_request_that_went_is_not_a_request() -> None:
+def test_a_partially_sent_request_is_unprocessed() -> None:
     bench = Bench()
     bench.said()
     before = bench.client.written
-    whole, streaming = bench.open(b"request", stream=Whole()), bench.open(b"request")
+    whole, streaming = bench.open(b"request", stream=UnaryStream()), bench.open(b"request")
     bench.client.lose("connection reset", before + 5)
     assert whole.lost.unprocessed
     assert streaming.lost.unprocessed
 
 
-def test_closing_says_goaway_and_loses_the_streams() -> None:
+def test_closing_sends_goaway_and_loses_the_streams() -> None:
     bench = Bench()
     stream = bench.open(b"request")
     bench.said()
@@ -112,12 +112,12 @@ def test_a_retired_connection_opens_nothing_and_ends_with_its_last_stream() -> N
     bench.client.retire("no more")
     assert waiting.lost.unprocessed
     assert not bench.client.finished
-    bench.say(bench.answer(1))
-    assert stream.heard[-1] == ("trailers", TRAILERS)
+    bench.say(bench.response(1))
+    assert stream.events[-1] == ("trailers", TRAILERS)
     assert bench.client.finished
 
 
-def test_stream_ids_run_out() -> None:
+def test_stream_ids_can_be_exhausted() -> None:
     """RFC 9113 5.1.1: after the last id, the client needs a new connection."""
     bench = Bench()
     bench.client._newest_id = f.STREAM_ID_MAX - 4
@@ -128,8 +128,8 @@ def test_stream_ids_run_out() -> None:
     assert not bench.client.accepting
     late = bench.open(b"request")
     assert late.lost.unprocessed
-    bench.say(bench.answer(f.STREAM_ID_MAX - 2) + bench.answer(f.STREAM_ID_MAX))
-    assert last.heard[-1] == ("trailers", TRAILERS)
+    bench.say(bench.response(f.STREAM_ID_MAX - 2) + bench.response(f.STREAM_ID_MAX))
+    assert last.events[-1] == ("trailers", TRAILERS)
     assert bench.client.finished
 
 
@@ -137,23 +137,23 @@ def test_the_response_may_end_with_its_headers_or_its_data() -> None:
     bench = Bench()
     first, second = bench.open(b"request"), bench.open(b"request")
     bench.say(bench.headers(1, end=True) + bench.headers(3) + f.frame(f.DATA, f.END_STREAM, 3, b"x"))
-    assert first.heard == [("headers", OK, True)]
-    assert second.heard == [("headers", OK, False), ("data", b"x", True)]
+    assert first.events == [("headers", OK, True)]
+    assert second.events == [("headers", OK, False), ("data", b"x", True)]
     assert not bench.client.busy
 
 
-def test_a_handler_that_cancels_hears_no_more() -> None:
+def test_a_handler_that_cancels_gets_no_more_callbacks() -> None:
     bench = Bench()
 
-    class Fickle(Heard):
+    class CancellingStream(RecordingStream):
         __slots__ = ()
 
         def on_headers(self, head: object, end: bool) -> None:
             assert self.connection is not None
             self.connection.cancel(self)
 
-    stream = bench.open(b"request", stream=Fickle())
+    stream = bench.open(b"request", stream=CancellingStream())
     other = bench.open(b"request")
-    bench.say(bench.answer(1) + bench.answer(3))
-    assert stream.heard == []
-    assert other.heard[-1] == ("trailers", TRAILERS)
+    bench.say(bench.response(1) + bench.response(3))
+    assert stream.events == []
+    assert other.events[-1] == ("trailers", TRAILERS)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.frontend.peer import data_of, settings
-from tests.h2.bench import TRAILERS, Bench, Heard
+from tests.h2.bench import TRAILERS, Bench, RecordingStream
 from trimaran_h2 import frames as f
 from trimaran_h2.client import ClientLimits
 from trimaran_h2.frames import ErrorCode, frame
@@ -11,7 +11,7 @@ from trimaran_h2.frames import ErrorCode, frame
 KIB = 1024
 
 
-def test_a_small_request_goes_out_at_once_with_the_end_of_the_stream() -> None:
+def test_a_small_request_is_sent_immediately_with_end_stream() -> None:
     bench = Bench()
     bench.open(b"request")
     headers, data = bench.said()
@@ -35,7 +35,7 @@ def test_a_request_stays_within_its_streams_window() -> None:
     assert rest.flags == f.END_STREAM
 
 
-def test_what_waits_for_a_full_socket_waits_in_its_stream() -> None:
+def test_output_for_a_full_socket_is_queued_in_its_stream() -> None:
     bench = Bench(ClientLimits(out_bytes_max=32 * KIB, outbox_low_bytes=8 * KIB))
     bench.say(f.window_update_frame(0, 10**7) + settings(initial_window_size=10**7))
     bench.said()
@@ -54,7 +54,7 @@ def test_what_waits_for_a_full_socket_waits_in_its_stream() -> None:
     assert [(each.kind, each.flags) for each in bench.said()] == [(f.DATA, f.END_STREAM)]
 
 
-def test_streams_beyond_what_the_server_allows_wait_and_are_opened_in_order() -> None:
+def test_streams_beyond_the_servers_limit_wait_and_are_opened_in_order() -> None:
     """RFC 9113 5.1.2."""
     bench = Bench()
     bench.say(settings(max_concurrent_streams=2))
@@ -62,26 +62,26 @@ def test_streams_beyond_what_the_server_allows_wait_and_are_opened_in_order() ->
     streams = [bench.open(b"%d" % number) for number in range(5)]
     assert [each.stream_id for each in bench.said() if each.kind == f.HEADERS] == [1, 3]
     bench.client.cancel(streams[3])
-    bench.say(bench.answer(3))
+    bench.say(bench.response(3))
     assert [each.payload for each in bench.said() if each.kind == f.DATA] == [b"2"]
     bench.say(settings(max_concurrent_streams=3))
     assert [each.payload for each in bench.said() if each.kind == f.DATA] == [b"4"]
-    assert streams[3].heard == []
+    assert streams[3].events == []
     assert not streams[3].id
 
 
-def test_one_stream_after_the_other_where_only_one_is_allowed() -> None:
+def test_streams_run_sequentially_if_only_one_is_allowed() -> None:
     bench = Bench()
     bench.say(settings(max_concurrent_streams=1))
     bench.said()
     streams = [bench.open(b"x") for _ in range(50)]
     for number in range(50):
-        bench.say(bench.answer(2 * number + 1))
-    assert all(each.heard[-1] == ("trailers", TRAILERS) for each in streams)
+        bench.say(bench.response(2 * number + 1))
+    assert all(each.events[-1] == ("trailers", TRAILERS) for each in streams)
     assert not bench.client.busy
 
 
-def test_none_may_be_opened_until_the_server_allows_one() -> None:
+def test_no_stream_is_opened_until_the_server_allows_one() -> None:
     bench = Bench()
     bench.say(settings(max_concurrent_streams=0))
     bench.said()
@@ -93,10 +93,10 @@ def test_none_may_be_opened_until_the_server_allows_one() -> None:
     assert data_of(bench.said(), 1) == b"before it is open"
 
 
-def test_window_is_given_back_as_it_is_consumed() -> None:
+def test_window_credit_is_returned_as_data_is_consumed() -> None:
     """RFC 9113 6.9: after half a window, so that one WINDOW_UPDATE covers many DATA frames."""
     bench = Bench(ClientLimits(stream_window_bytes=64 * KIB))
-    stream = Heard(keeps=True)
+    stream = RecordingStream(keeps=True)
     bench.open(b"request", stream=stream)
     bench.said()
     bench.say(bench.headers(1) + frame(f.DATA, 0, 1, bytes(16 * KIB)) * 4)
@@ -112,9 +112,9 @@ def test_window_is_given_back_as_it_is_consumed() -> None:
     assert bench.client.failure.startswith(ErrorCode.FLOW_CONTROL_ERROR.name)
 
 
-def test_the_connections_window_is_given_back_whoever_reads() -> None:
+def test_the_connection_window_is_replenished_even_if_streams_are_not_read() -> None:
     bench = Bench(ClientLimits(stream_window_bytes=64 * KIB, connection_window_bytes=128 * KIB))
-    streams = [bench.open(b"request", stream=Heard(keeps=True)) for _ in range(4)]
+    streams = [bench.open(b"request", stream=RecordingStream(keeps=True)) for _ in range(4)]
     bench.said()
     for stream in streams:
         bench.say(bench.headers(stream.id) + frame(f.DATA, 0, stream.id, bytes(16 * KIB)) * 4)
@@ -124,7 +124,7 @@ def test_the_connections_window_is_given_back_whoever_reads() -> None:
     assert not bench.client.failed
 
 
-def test_bytes_of_streams_that_are_gone_and_padding_count_too() -> None:
+def test_padding_and_data_for_closed_streams_count_against_the_window() -> None:
     """RFC 9113 6.9, 6.1."""
     bench = Bench(ClientLimits(stream_window_bytes=64 * KIB, connection_window_bytes=64 * KIB))
     gone = bench.open(b"request")
@@ -142,7 +142,7 @@ def test_bytes_of_streams_that_are_gone_and_padding_count_too() -> None:
     assert stream.taken_bytes <= 32 * KIB + len(padded)
 
 
-def test_a_large_header_block_goes_out_in_continuations() -> None:
+def test_a_large_header_block_is_split_into_continuations() -> None:
     """RFC 9113 6.10."""
     bench = Bench()
     bench.open(b"request", metadata=(("large", "v" * 50_000),))
@@ -153,12 +153,12 @@ def test_a_large_header_block_goes_out_in_continuations() -> None:
     assert dict(bench.decoder.decode(block, raw=True))[b"large"] == b"v" * 50_000
 
 
-def test_the_end_of_the_response_stops_a_request_that_is_not_whole() -> None:
+def test_the_end_of_the_response_stops_an_incomplete_request() -> None:
     """RFC 9113 8.1."""
     bench = Bench()
     stream = bench.open(b"begun", end=False)
     bench.said()
-    bench.say(bench.answer(1))
+    bench.say(bench.response(1))
     assert [(each.kind, each.code) for each in bench.said()] == [(f.RST_STREAM, ErrorCode.NO_ERROR)]
     assert stream.ends == 1
     assert not bench.client.busy

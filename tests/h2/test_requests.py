@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.frontend.peer import settings as settings_frame
-from tests.h2.bench import FIELDS, PATH, Bench, Heard
+from tests.h2.bench import FIELDS, PATH, Bench, RecordingStream
 from trimaran_h2 import frames as f
 from trimaran_h2.requests import Metadata, RequestEncoder, timeout_field
 
@@ -37,7 +37,7 @@ def expected(path: str, metadata: Metadata) -> list[tuple[str, str]]:
 
 @settings(deadline=None)
 @given(STEPS)
-def test_any_sequence_of_requests_and_table_sizes_decodes_to_what_was_asked(
+def test_any_sequence_of_requests_and_table_sizes_decodes_to_the_original_fields(
     steps: list[int | tuple[str, Metadata]],
 ) -> None:
     encoder, decoder = RequestEncoder("http", "host:2379", FIELDS), Decoder()
@@ -61,7 +61,7 @@ def test_a_request_that_was_sent_before_costs_a_few_bytes() -> None:
     assert sizes[1:] == [7, 7, 7]
 
 
-def test_what_is_remembered_is_forgotten_when_the_table_changes() -> None:
+def test_the_cache_is_cleared_when_the_table_changes() -> None:
     bench = Bench()
     seen = []
     for metadata in [(), (), (("a", "1"),), (), (("b", "x" * 4000),), (), (), ()]:
@@ -85,7 +85,7 @@ def test_a_server_without_a_table_gets_literals() -> None:
         assert dict(decoded)[b":path"] == PATH.encode()
 
 
-def test_a_timeout_changes_nothing_that_is_remembered() -> None:
+def test_a_timeout_does_not_affect_the_cache() -> None:
     bench = Bench()
     for timeout_s in (None, None, 5.0, 0.25):
         bench.open(b"request", timeout_s=timeout_s)
@@ -140,12 +140,12 @@ def test_a_timeout_is_rounded_up_and_never_longer_than_eight_digits(timeout_s: f
     ],
 )
 @pytest.mark.parametrize("waits", [False, True])
-def test_what_no_header_may_hold_is_refused_before_anything_happens(path: str, metadata: Metadata, waits: bool) -> None:
+def test_invalid_headers_are_refused_without_side_effects(path: str, metadata: Metadata, waits: bool) -> None:
     bench = Bench()
     if waits:
         bench.say(settings_frame(max_concurrent_streams=0))
     bench.said()
     with pytest.raises(ValueError, match=r"path|metadata"):
-        bench.client.open(Heard(), path, metadata, None, b"x", end=True)
+        bench.client.open(RecordingStream(), path, metadata, None, b"x", end=True)
     assert bench.client.out == []
     assert not bench.client.busy

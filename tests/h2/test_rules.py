@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.frontend.peer import settings
-from tests.h2.bench import EMPTY_SETTINGS, OK, TRAILERS, Bench, Heard, Make, goaway
+from tests.h2.bench import EMPTY_SETTINGS, OK, TRAILERS, Bench, Make, RecordingStream, goaway
 from trimaran_h2 import frames as f
 from trimaran_h2.client import ClientLimits
 from trimaran_h2.frames import ErrorCode, frame
@@ -60,7 +60,7 @@ STREAM_ERRORS: list[tuple[str, Make, ErrorCode]] = [
 @pytest.mark.parametrize(
     ("make", "code"), [each[1:] for each in STREAM_ERRORS], ids=[each[0] for each in STREAM_ERRORS]
 )
-def test_a_malformed_response_ends_its_stream_alone(make: Make, code: ErrorCode) -> None:
+def test_a_malformed_response_ends_only_its_stream(make: Make, code: ErrorCode) -> None:
     """RFC 9113 8.1.1."""
     bench = Bench()
     stream, other = bench.open(b"request"), bench.open(b"request")
@@ -69,8 +69,8 @@ def test_a_malformed_response_ends_its_stream_alone(make: Make, code: ErrorCode)
     assert [(frame.kind, frame.stream_id, frame.code) for frame in bench.said()] == [(f.RST_STREAM, 1, code)]
     assert stream.lost.malformed
     assert not stream.lost.unprocessed
-    bench.say(bench.answer(3))
-    assert other.heard[-1] == ("trailers", TRAILERS)
+    bench.say(bench.response(3))
+    assert other.events[-1] == ("trailers", TRAILERS)
 
 
 @pytest.mark.parametrize(
@@ -83,14 +83,14 @@ def test_a_malformed_response_ends_its_stream_alone(make: Make, code: ErrorCode)
     ],
 )
 def test_a_connection_begins_with_settings(first: bytes, words: str) -> None:
-    """RFC 9113 3.4; if a server of another protocol answers, the error names it."""
+    """RFC 9113 3.4; if a server of another protocol responds, the error names it."""
     bench = Bench(greet=False)
     bench.say(first)
     assert bench.client.failed
     assert words in bench.client.failure
 
 
-def test_the_client_greets_with_its_preface_and_refuses_pushes() -> None:
+def test_the_client_sends_its_preface_and_refuses_pushes() -> None:
     """RFC 9113 3.4, 6.5.2."""
     bench = Bench(greet=False)
     assert bench.greeting.startswith(f.PREFACE)
@@ -100,7 +100,7 @@ def test_the_client_greets_with_its_preface_and_refuses_pushes() -> None:
     assert bench.client.established
 
 
-def test_a_ping_is_answered_with_the_next_output() -> None:
+def test_a_ping_is_acknowledged_with_the_next_output() -> None:
     """RFC 9113 6.7."""
     bench = Bench()
     bench.say(frame(f.PING, 0, 0, b"12345678"))
@@ -109,8 +109,8 @@ def test_a_ping_is_answered_with_the_next_output() -> None:
     bench.open(b"request")
     assert [frame.kind for frame in bench.said()] == [f.HEADERS, f.DATA, f.PING]
     bench.say(frame(f.PING, 0, 0, b"12345678"))
-    (answer,) = bench.said()
-    assert (answer.flags, answer.payload) == (f.ACK, b"12345678")
+    (response,) = bench.said()
+    assert (response.flags, response.payload) == (f.ACK, b"12345678")
 
 
 def test_unknown_frames_and_priorities_are_ignored() -> None:
@@ -118,38 +118,38 @@ def test_unknown_frames_and_priorities_are_ignored() -> None:
     bench = Bench()
     stream = bench.open(b"request")
     bench.said()
-    bench.say(frame(99, 255, 1, b"?") + frame(f.PRIORITY, 0, 1, b"\0" * 5) + bench.answer(1))
-    assert stream.heard == [("headers", OK, False), ("data", b"answer", False), ("trailers", TRAILERS)]
+    bench.say(frame(99, 255, 1, b"?") + frame(f.PRIORITY, 0, 1, b"\0" * 5) + bench.response(1))
+    assert stream.events == [("headers", OK, False), ("data", b"answer", False), ("trailers", TRAILERS)]
     assert bench.said() == []
 
 
-def test_interim_responses_mean_nothing() -> None:
+def test_interim_responses_are_ignored() -> None:
     """RFC 9110 15.2."""
     bench = Bench()
     stream = bench.open(b"request")
-    bench.say(bench.headers(1, ((b":status", b"103"),)) * 2 + bench.answer(1))
-    assert stream.heard[0] == ("headers", OK, False)
+    bench.say(bench.headers(1, ((b":status", b"103"),)) * 2 + bench.response(1))
+    assert stream.events[0] == ("headers", OK, False)
 
 
-def test_frames_of_a_stream_that_is_gone_are_ignored_but_decoded() -> None:
+def test_frames_of_a_closed_stream_are_ignored_but_decoded() -> None:
     """RFC 9113 5.1: the server may not have read our RST_STREAM yet. HPACK state is the connection's."""
     bench = Bench()
     stream = bench.open(b"request")
     bench.client.cancel(stream)
     assert bench.said()[-1].code == ErrorCode.CANCEL
-    bench.say(bench.answer(1) + f.window_update_frame(1, 5) + f.reset_frame(1, ErrorCode.CANCEL))
-    assert stream.heard == []
+    bench.say(bench.response(1) + f.window_update_frame(1, 5) + f.reset_frame(1, ErrorCode.CANCEL))
+    assert stream.events == []
     assert bench.said() == []
     other = bench.open(b"request")
-    bench.say(bench.answer(3))  # uses the table entries from stream 1's headers
-    assert other.heard[0] == ("headers", OK, False)
+    bench.say(bench.response(3))  # uses the table entries from stream 1's headers
+    assert other.events[0] == ("headers", OK, False)
 
 
-def test_control_frames_are_forgiven_with_time_and_with_answers() -> None:
+def test_time_and_responses_refill_the_control_frame_budget() -> None:
     bench = Bench(ClientLimits(control_frames_burst=100, control_frames_per_s=1.0))
     for _ in range(300):
         stream = bench.open(b"request")
-        bench.say(settings() + frame(f.PING, 0, 0, b"x" * 8) + bench.answer(stream.id))
+        bench.say(settings() + frame(f.PING, 0, 0, b"x" * 8) + bench.response(stream.id))
         bench.said()
     for turn in range(300):
         bench.say(settings(), now=float(turn))
@@ -157,10 +157,10 @@ def test_control_frames_are_forgiven_with_time_and_with_answers() -> None:
     assert not bench.client.failed
 
 
-def test_a_stream_is_told_of_nothing_after_its_end() -> None:
+def test_a_stream_gets_no_callbacks_after_its_end() -> None:
     bench = Bench()
     stream = bench.open(b"request")
-    bench.say(bench.answer(1) + f.reset_frame(1, ErrorCode.NO_ERROR) + goaway(1))
+    bench.say(bench.response(1) + f.reset_frame(1, ErrorCode.NO_ERROR) + goaway(1))
     bench.client.lose("gone", 0)
     assert stream.ends == 1
-    assert isinstance(stream, Heard)
+    assert isinstance(stream, RecordingStream)

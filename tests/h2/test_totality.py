@@ -8,7 +8,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from tests.frontend.peer import settings as settings_frame
-from tests.h2.bench import EMPTY_SETTINGS, OK, TRAILERS, Bench, Heard, goaway
+from tests.h2.bench import EMPTY_SETTINGS, OK, TRAILERS, Bench, RecordingStream, goaway
 from trimaran_h2 import frames as f
 from trimaran_h2.client import ClientLimits
 from trimaran_h2.frames import ErrorCode, frame
@@ -40,7 +40,7 @@ def script_bytes(bench: Bench, script: list[Any]) -> bytes:
     return EMPTY_SETTINGS + b"".join(pieces)
 
 
-def fresh() -> tuple[Bench, list[Heard]]:
+def fresh() -> tuple[Bench, list[RecordingStream]]:
     bench = Bench(LIMITS, greet=False)
     streams = [
         bench.open(bytes(50)),
@@ -51,15 +51,15 @@ def fresh() -> tuple[Bench, list[Heard]]:
     return bench, streams
 
 
-def state(bench: Bench, streams: list[Heard]) -> list[Any]:
+def state(bench: Bench, streams: list[RecordingStream]) -> list[Any]:
     """Everything visible from outside. Data is delivered per frame, so splitting the input must not change it."""
     client = bench.client
     seen: list[Any] = [client.failed, client.failure, client.accepting, sorted(client.streams), client.send_window]
-    seen += [(each.heard, each.send_window, each.outbox_bytes, each.local_closed) for each in streams]
+    seen += [(each.events, each.send_window, each.outbox_bytes, each.local_closed) for each in streams]
     return seen
 
 
-def check(bench: Bench, streams: list[Heard]) -> None:
+def check(bench: Bench, streams: list[RecordingStream]) -> None:
     client = bench.client
     open_ids = set(client.streams)
     for stream in streams:
@@ -80,7 +80,7 @@ def check(bench: Bench, streams: list[Heard]) -> None:
 @settings(deadline=None, max_examples=300)
 @given(SCRIPTS)
 @example([f.window_update_frame(0, f.WINDOW_BYTES_MAX)])
-def test_any_frames_leave_a_known_state(script: list[Any]) -> None:
+def test_arbitrary_frames_leave_a_known_state(script: list[Any]) -> None:
     bench, streams = fresh()
     bench.say(script_bytes(bench, script))
     check(bench, streams)
@@ -91,7 +91,7 @@ def test_any_frames_leave_a_known_state(script: list[Any]) -> None:
 
 @settings(deadline=None, max_examples=300)
 @given(st.binary(max_size=300), st.booleans())
-def test_any_bytes_leave_a_known_state(data: bytes, greeted: bool) -> None:
+def test_arbitrary_bytes_leave_a_known_state(data: bytes, greeted: bool) -> None:
     bench, streams = fresh()
     bench.say(EMPTY_SETTINGS + data if greeted else data)
     check(bench, streams)
@@ -99,7 +99,7 @@ def test_any_bytes_leave_a_known_state(data: bytes, greeted: bool) -> None:
 
 @settings(deadline=None, max_examples=300)
 @given(SCRIPTS, st.data())
-def test_however_the_input_is_cut_it_means_the_same(script: list[Any], source: st.DataObject) -> None:
+def test_the_result_does_not_depend_on_how_the_input_is_split(script: list[Any], source: st.DataObject) -> None:
     whole, streams = fresh()
     data = script_bytes(whole, script)
     whole.say(data)

@@ -10,14 +10,14 @@ from trimaran_support.framing import StreamLink
 
 
 class Reorders(StreamLink):
-    """If several messages are sent at once, the last one arrives first."""
+    """If several messages are sent together, the last one arrives first."""
 
     async def send(self, messages: Sequence[bytes]) -> None:
         await super().send([*messages[-1:], *messages[:-1]])
 
 
 class DropsTheLast(StreamLink):
-    """If several messages are sent at once, the last one is lost."""
+    """If several messages are sent together, the last one is lost."""
 
     async def send(self, messages: Sequence[bytes]) -> None:
         await super().send(messages[: max(1, len(messages) - 1)])
@@ -35,7 +35,7 @@ class LosesHalves(StreamLink):
 
 
 class GivesBuffers(StreamLink):
-    """Messages are no bytes, but something that looks like them."""
+    """Messages are not bytes, but something that looks like them."""
 
     async def receive(self) -> list[bytes]:
         return [bytearray(message) for message in await super().receive()]  # type: ignore[misc]

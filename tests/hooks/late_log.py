@@ -1,4 +1,4 @@
-"""A log on a server that goes on with the last statement of a process that was killed, as a database may.
+"""A log on a server that keeps running the last statement of a process that was killed, as a database may.
 
 `LateServer` is the server; `LateLog` is a plugin's log, which does not end the sessions of earlier processes.
 """
@@ -17,7 +17,7 @@ from trimaran.hooks.storage import LogContents
 from trimaran.order import Entry, HardState
 from trimaran_memory import MemoryLog
 
-#: A statement of this size takes long: another session's append overtakes it.
+#: A statement of this size is slow: another session's append overtakes it.
 _LONG_BYTES = 500_000
 _WAIT_S = 10.0
 
@@ -44,11 +44,11 @@ class _Session(socketserver.StreamRequestHandler):
                 server.overtaken.clear()
                 server.overtaken.wait(_WAIT_S)
             with server.lock:
-                answer = pickle.dumps(getattr(server.log, method)(*arguments))
+                response = pickle.dumps(getattr(server.log, method)(*arguments))
             if method == "append":
                 server.overtaken.set()
             try:
-                self.wfile.write(len(answer).to_bytes(4) + answer)
+                self.wfile.write(len(response).to_bytes(4) + response)
             except OSError:
                 return  # the process was killed
 
@@ -61,8 +61,8 @@ class LateLog:
     def _run(self, method: str, *arguments: object) -> Any:
         statement = pickle.dumps((method, arguments))
         self._socket.sendall(len(statement).to_bytes(4) + statement)
-        with self._socket.makefile("rb") as answers:
-            return pickle.loads(answers.read(int.from_bytes(answers.read(4))))
+        with self._socket.makefile("rb") as responses:
+            return pickle.loads(responses.read(int.from_bytes(responses.read(4))))
 
     def load(self) -> LogContents:
         contents: LogContents = self._run("load")

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import click
 
 from tests.hooks.broken_logs import OUTAGE_MISTAKES
-from tests.hooks.test_mistakes import MISTAKES, ON_A_SERVER
-from tests.hooks.test_promises import BROKEN, BROKEN_AUTH
+from tests.hooks.broken_plugins import BROKEN, BROKEN_AUTH
+from tests.hooks.mistakes import MISTAKES, ON_A_SERVER
 
 
 def table() -> str:

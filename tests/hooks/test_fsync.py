@@ -60,24 +60,20 @@ def test_macos_syncs_past_the_disks_cache(synced: list[str], monkeypatch: pytest
     assert synced == ["F_FULLFSYNC", "F_FULLFSYNC"]
 
 
-def test_a_file_system_that_does_not_know_the_full_sync_gets_a_plain_one(
-    synced: list[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_file_system_without_full_sync_gets_a_plain_one(synced: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
     full_fsync(monkeypatch, synced, errno.ENOTSUP)
     fsync_file(1)
     assert synced == ["F_FULLFSYNC", "fsync"]
 
 
-def test_a_failed_full_sync_is_not_tried_again_in_another_way(
-    synced: list[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_failed_full_sync_is_not_retried_with_a_plain_one(synced: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
     full_fsync(monkeypatch, synced, errno.EIO)
     with pytest.raises(OSError, match="Input/output error"):
         fsync_file(1)
     assert synced == ["F_FULLFSYNC"]
 
 
-def test_a_member_serves_and_keeps_its_data_without_what_macos_lacks(tmp_path: Path) -> None:
+def test_a_member_serves_and_keeps_its_data_without_the_system_calls_that_macos_lacks(tmp_path: Path) -> None:
     server = as_on_macos(member(tmp_path))
     for expected in (None, b"world"):
         with running(server), trimaran.connect_blocking(server.url) as client:

@@ -7,5 +7,5 @@ from tests.servers import REPOSITORY
 
 
 def test_the_manual_has_every_mistake_and_its_test() -> None:
-    """`python -m tests.hooks.mistakes_table` prints the table anew."""
+    """`python -m tests.hooks.mistakes_table` regenerates the table."""
     assert (REPOSITORY / "docs/plugins/mistakes.md").read_text().endswith("\n\n" + table())

@@ -1,7 +1,7 @@
 """The attacks: what each sends, and the reaction it must get. A normal client runs at the same time (witness.py).
 
 An attack is a generator: it sends up to its `yield`, waits there while the normal client is checked, and then checks
-its own result. Figures in comments are what an attack tries to send, not what the server accepts.
+its own result. Numbers in comments are what an attack tries to send, not what the server accepts.
 """
 
 from __future__ import annotations

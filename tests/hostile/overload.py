@@ -1,7 +1,7 @@
 """Memory under overload, measured: `python -m tests.hostile.overload` prints RSS before, at the peak and after.
 
 Each load has its own member (SQLite and segments, as by default), runs until its clients have sent all they can,
-and then pauses for a moment. docs/limits.md has the figures.
+and then pauses for a moment. docs/limits.md has the results.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def fill(server: Server, count: int, size: int) -> None:
 
 
 def nothing(server: Server) -> None:
-    """Only the normal client, which runs beside every load."""
+    """Only the normal client, which runs alongside every load."""
 
 
 def unfinished_puts(server: Server) -> None:

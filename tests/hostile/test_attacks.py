@@ -50,7 +50,7 @@ def target(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", ATTACKS)
-def test_an_attack_ends_as_it_should_while_others_are_answered(target: Target, name: str) -> None:
+def test_an_attack_ends_as_expected_while_other_clients_are_served(target: Target, name: str) -> None:
     with witness(target.server) as normal:
         under_way = ATTACKS[name](target.server)
         next(under_way)
@@ -60,7 +60,7 @@ def test_an_attack_ends_as_it_should_while_others_are_answered(target: Target, n
 
 
 @pytest.mark.long
-def test_the_member_is_the_same_and_no_larger_than_it_may_be(target: Target) -> None:
+def test_the_member_survives_within_its_memory_limit(target: Target) -> None:
     process = target.server.process
     assert process is not None
     assert process.poll() is None

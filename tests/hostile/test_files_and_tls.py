@@ -28,7 +28,7 @@ def with_few_files(server: Server) -> Server:
     return server
 
 
-def test_a_member_without_file_descriptors_keeps_its_own_and_serves_again(tmp_path: Path) -> None:
+def test_a_member_out_of_file_descriptors_keeps_its_reserve_and_recovers(tmp_path: Path) -> None:
     """The storage is on disk: its log must open new files, or the member stops."""
     with running(with_few_files(trimaran(tmp_path / "member"))) as server, witness(server) as normal:
         with contextlib.ExitStack() as stack:
@@ -50,7 +50,7 @@ def test_a_member_without_file_descriptors_keeps_its_own_and_serves_again(tmp_pa
         assert "connections_refused" in server.log_path.read_text()
 
 
-def test_a_new_client_is_given_the_place_of_an_idle_one(tmp_path: Path) -> None:
+def test_a_new_client_replaces_an_idle_one(tmp_path: Path) -> None:
     config = tmp_path / "config.toml"
     config.write_text("[frontend.etcd]\nconnections_max = 10\n")
     member = trimaran(tmp_path / "member", "--storage", "memory", "--config-file", str(config))
@@ -102,7 +102,7 @@ NO_TLS = {
 
 
 @pytest.mark.parametrize("name", NO_TLS)
-def test_what_is_no_tls_is_closed_and_others_are_served(secure: tuple[Server, ssl.SSLContext], name: str) -> None:
+def test_a_non_tls_connection_is_closed_and_others_are_served(secure: tuple[Server, ssl.SSLContext], name: str) -> None:
     server, context = secure
     with many(server.port, 20, NO_TLS[name]) as clients:
         with raw(server.port, tls=context) as client:
@@ -124,7 +124,7 @@ def test_a_broken_record_after_the_handshake_ends_its_connection(secure: tuple[S
         assert other.status(1) == (0, "")
 
 
-def test_handshakes_that_are_left_cost_a_bounded_amount(secure: tuple[Server, ssl.SSLContext]) -> None:
+def test_abandoned_handshakes_have_a_bounded_cost(secure: tuple[Server, ssl.SSLContext]) -> None:
     server, context = secure
     assert server.process is not None
     before = memory_mib(server.process.pid)

@@ -42,14 +42,14 @@ from trimaran_etcd.gateway.exchange import PAGE_BODY_BYTES_MAX
 from trimaran_etcd.gateway.slices import SLICE_BYTES
 from trimaran_etcd.grpc import HEAVY_BYTES
 from trimaran_etcd.h2.connection import HEAVY_KEPT_MAX, PING_STRIKES_MAX, Limits
-from trimaran_etcd.h2.shared_limits import FED_FIRST, CommonLimits, Commons
+from trimaran_etcd.h2.shared_limits import PRIORITY_REQUESTS, SharedLimits, SharedUsage
 from trimaran_etcd.options import EtcdOptions
 from trimaran_h2 import frames as f
 from trimaran_h2.frames import ErrorCode, frame
 from trimaran_h2.headers import REMEMBERED_BYTES_MAX, REMEMBERED_MAX
 from trimaran_support import sockets
 
-LIMITS, COMMON, OPTIONS = Limits(), CommonLimits(), EtcdOptions()
+LIMITS, COMMON, OPTIONS = Limits(), SharedLimits(), EtcdOptions()
 TOO_MANY = (8, "etcdserver: too many requests")
 LATER, CHAT, BIG = "/test.Echo/Later", "/test.Echo/Chat", "/test.Echo/Big"
 
@@ -58,8 +58,8 @@ ROWS: dict[str, list[float]] = {
     "connections": [OPTIONS.connections_max, frontend.FILES_RESERVED],
     "open calls": [COMMON.open_streams_max, HEAVY_BYTES],
     "bytes of incomplete requests": [COMMON.held_bytes_max],
-    "bytes of unread answers": [COMMON.unread_bytes_max],
-    "time without progress of such a request or answer, while others need the room": [COMMON.stalled_after],
+    "bytes of unread responses": [COMMON.unread_bytes_max],
+    "time without progress of such a request or response, while others need the memory": [COMMON.stalled_after],
     "watches": [member.WATCHES_MAX, watch.UNIT_BYTES],
     "unanswered keepalives": [member.RENEWALS_ALL_MAX],
     "writes that wait for the log": [proposals.PROPOSALS_MAX, proposals.PROPOSAL_BYTES_MAX],
@@ -73,20 +73,20 @@ ROWS: dict[str, list[float]] = {
     "state: keys and leases": [config.QUOTA_BYTES],
     "messages that wait for one member": [peers.QUEUE_MESSAGES_MAX],
     "unanswered peer RPCs": [peer_rpcs.CALLS_MAX],
-    "peer RPCs and answers for a member that cannot be reached": [peer_rpcs.HELD_MAX],
+    "peer RPCs and responses for a member that cannot be reached": [peer_rpcs.HELD_MAX],
     "a message between members": [peers.MESSAGE_EXTRA_BYTES],
     "handshakes in progress on a peer port": [sockets.HALF_OPEN_MAX, peers.HANDSHAKE_S],
     "one request": [config.MAX_REQUEST_BYTES],
     "one message, also after decompression": [config.MAX_REQUEST_BYTES + OVERHEAD_BYTES],
     "operations of a transaction": [config.MAX_TXN_OPS],
     "window of a stream, and of the connection": [LIMITS.stream_window_bytes, LIMITS.connection_window_bytes],
-    "answers that wait for a window, and requests that wait for that": [
+    "responses that wait for a window, and requests that wait for that": [
         LIMITS.pending_bytes_max,
         LIMITS.deferred_requests_max,
     ],
     "bytes for the socket": [LIMITS.out_bytes_max],
-    "answers of one stream": [LIMITS.outbox_high_bytes],
-    "unread answers to watch requests, and unanswered keepalives, of one stream": [
+    "responses of one stream": [LIMITS.outbox_high_bytes],
+    "unread responses to watch requests, and unanswered keepalives, of one stream": [
         watch.CONTROLS_HELD_MAX,
         lease.RENEWALS_MAX,
     ],
@@ -106,9 +106,9 @@ ROWS: dict[str, list[float]] = {
     "values in a JSON request": [mapping.VALUES_MAX, mapping.DEPTH_MAX],
     "receiving the body of a JSON request": [OPTIONS.http_body_timeout],
     "an HTTP/1.1 connection without a request": [OPTIONS.http_idle_timeout],
-    "HTTP/1.1 requests sent before the last one is answered": [http1.BACKLOG_BYTES_MAX],
+    "HTTP/1.1 requests sent before the last one is complete": [http1.BACKLOG_BYTES_MAX],
     "chunks of a body of less than 512 bytes": [http1.SMALL_CHUNKS_BURST, http1.SMALL_CHUNKS_PER_S],
-    "HTTP/1.1 requests and chunks, JSON objects of a stream, JSON of a long answer": [
+    "HTTP/1.1 requests and chunks, JSON objects of a stream, JSON of a long response": [
         http1.EVENTS_PER_TURN,
         DOCUMENTS_PER_TURN,
         SLICE_BYTES,
@@ -121,7 +121,7 @@ SECOND: dict[str, list[float]] = {
 }
 
 
-def test_the_page_says_what_the_code_does() -> None:
+def test_the_documented_limits_match_the_code() -> None:
     text = (REPOSITORY / "docs" / "limits.md").read_text()
     rows = [[cell.strip() for cell in line.strip("|").split("|")] for line in text.splitlines() if line[:1] == "|"]
     found: dict[str, list[list[float]]] = {}
@@ -141,14 +141,14 @@ def test_the_page_says_what_the_code_does() -> None:
         expected[name].append(list(map(float, numbers)))
     measured = {name for name in found if re.match(r"\d|a normal", name)}
     assert {name: numbers for name, numbers in found.items() if name not in measured} == expected
-    assert f"the {FED_FIRST} oldest" in text
+    assert f"the {PRIORITY_REQUESTS} oldest" in text
     assert f"{OVERHEAD_BYTES:,} more" in text
 
 
 # ---- the fair share of each client
 
 
-def test_a_share_refuses_who_has_more_than_an_equal_part_once_all_is_taken() -> None:
+def test_a_full_quota_refuses_clients_above_an_equal_share() -> None:
     share = FairQuota(100)
     share.change(0, 80)
     assert not share.refuses(80, 20)
@@ -164,7 +164,7 @@ def test_a_share_refuses_who_has_more_than_an_equal_part_once_all_is_taken() -> 
     assert not share.refuses(0, 1000)
 
 
-def test_slots_are_taken_in_order_and_a_wait_that_is_given_up_takes_none() -> None:
+def test_slots_are_granted_in_order_and_a_cancelled_wait_takes_none() -> None:
     slots, order = Semaphore(1), []
 
     def work(name: str):  # type: ignore[no-untyped-def]
@@ -181,7 +181,7 @@ def test_slots_are_taken_in_order_and_a_wait_that_is_given_up_takes_none() -> No
     assert not slots.full
 
 
-def test_timers_that_are_taken_back_leave_nothing_behind() -> None:
+def test_cancelled_timers_leave_nothing_behind() -> None:
     timers = Timers(0.0)
     rung: list[int] = []
     timers.call_after(5.0, lambda: rung.append(1))
@@ -196,13 +196,13 @@ def test_timers_that_are_taken_back_leave_nothing_behind() -> None:
 # ---- all connections together
 
 
-def benches(count: int, common: CommonLimits, limits: Limits | None = None, hello: bytes = HELLO) -> list[Bench]:
-    commons = Commons(common)
-    return [Bench(limits, EchoMember(), hello, commons) for _ in range(count)]
+def benches(count: int, common: SharedLimits, limits: Limits | None = None, hello: bytes = HELLO) -> list[Bench]:
+    usage = SharedUsage(common)
+    return [Bench(limits, EchoMember(), hello, usage) for _ in range(count)]
 
 
 def test_streams_past_the_share_are_refused_and_others_are_not() -> None:
-    greedy, modest = benches(2, CommonLimits(open_streams_max=10))
+    greedy, modest = benches(2, SharedLimits(open_streams_max=10))
     greedy.send(b"".join(greedy.peer.request(n, path=LATER) for n in range(1, 41, 2)))
     assert len(greedy.connection.streams) == 20  # all requests of one chunk are accepted
     refused = greedy.send(greedy.peer.request(41))
@@ -212,12 +212,12 @@ def test_streams_past_the_share_are_refused_and_others_are_not() -> None:
         call.reply(b"")
     greedy.take()
     greedy.connection.count_streams()
-    assert greedy.connection.commons.streams.total == 0
+    assert greedy.connection.usage.streams.total == 0
 
 
 @pytest.mark.long
-def test_long_headers_count_for_more() -> None:
-    [bench] = benches(1, CommonLimits(open_streams_max=100))
+def test_long_headers_count_as_several_streams() -> None:
+    [bench] = benches(1, SharedLimits(open_streams_max=100))
     for number in range(2 * HEAVY_KEPT_MAX):
         extra = {"token": f"{number:04d}" * 2500}  # 10,000 bytes, different each time
         block = bench.peer.block(LATER, **extra)
@@ -226,24 +226,24 @@ def test_long_headers_count_for_more() -> None:
         )
     assert len(bench.connection.streams) <= 100 // (1 + 10_000 // HEAVY_BYTES) + 1
     bench.connection.lose_streams()
-    assert bench.connection.commons.streams.total == 0
+    assert bench.connection.usage.streams.total == 0
 
 
 def test_incomplete_requests_past_the_share_fail_and_others_do_not() -> None:
-    greedy, modest = benches(2, CommonLimits(held_bytes_max=1000))
+    greedy, modest = benches(2, SharedLimits(held_bytes_max=1000))
     part = message(bytes(5000))[:300]
     for stream_id in (1, 3, 5):
         greedy.send(greedy.peer.headers(stream_id) + frame(f.DATA, 0, stream_id, part))
-    answers = greedy.send(greedy.peer.headers(7) + frame(f.DATA, 0, 7, part))
-    assert greedy.status(answers) == TOO_MANY
+    responses = greedy.send(greedy.peer.headers(7) + frame(f.DATA, 0, 7, part))
+    assert greedy.status(responses) == TOO_MANY
     modest.send(modest.peer.headers(1) + frame(f.DATA, 0, 1, message(bytes(400))[:300]))
     assert modest.status(modest.send(frame(f.DATA, 1, 1, bytes(105)))) == (0, "")
 
 
-def test_a_crowd_of_large_requests_is_taken_in_turn() -> None:
+def test_many_large_requests_are_received_in_turn() -> None:
     """Every request gets its response, though all together are much larger than the memory limit."""
     limits = Limits(stream_window_bytes=1000)
-    crowd = benches(3 * FED_FIRST, CommonLimits(held_bytes_max=50_000), limits)
+    crowd = benches(3 * PRIORITY_REQUESTS, SharedLimits(held_bytes_max=50_000), limits)
     body = message(bytes(5000))
     at = dict.fromkeys(crowd, 0)
     room = dict.fromkeys(crowd, 1000)
@@ -255,62 +255,64 @@ def test_a_crowd_of_large_requests_is_taken_in_turn() -> None:
         for bench in list(at):
             size = min(room[bench], len(body) - at[bench])
             ends = at[bench] + size == len(body)
-            said = bench.send(frame(f.DATA, ends, 1, body[at[bench] : at[bench] + size])) if size else bench.take()
+            reported = bench.send(frame(f.DATA, ends, 1, body[at[bench] : at[bench] + size])) if size else bench.take()
             moved |= size > 0
             room[bench] += sum(
-                int.from_bytes(each.payload, "big") for each in said if each.kind == f.WINDOW_UPDATE and each.stream_id
+                int.from_bytes(each.payload, "big")
+                for each in reported
+                if each.kind == f.WINDOW_UPDATE and each.stream_id
             )
             room[bench] -= size
             at[bench] += size
-            assert bench.connection.commons.held.total <= 50_000
+            assert bench.connection.usage.held.total <= 50_000
             if ends:
-                assert data_of(said, 1) == body
+                assert data_of(reported, 1) == body
                 answered += 1
                 del at[bench]
         assert moved, "nobody was given window"
-    assert answered == 3 * FED_FIRST
+    assert answered == 3 * PRIORITY_REQUESTS
 
 
-def test_a_request_that_stands_still_is_ended_when_others_need_the_room() -> None:
-    slow, other = benches(2, CommonLimits(held_bytes_max=1000))
-    commons = slow.connection.commons
+def test_a_stalled_request_is_ended_when_others_need_the_memory() -> None:
+    slow, other = benches(2, SharedLimits(held_bytes_max=1000))
+    usage = slow.connection.usage
     slow.send(slow.peer.headers(1) + frame(f.DATA, 0, 1, message(bytes(5000))[:900]))
     slow.clock.now = other.clock.now = slow.clock.now + 11
-    answers = other.send(other.peer.headers(1) + frame(f.DATA, 0, 1, message(bytes(5000))[:600]))
-    assert other.status(answers) == TOO_MANY
-    assert commons.needs_room
-    commons.make_room(other.clock.now)
+    responses = other.send(other.peer.headers(1) + frame(f.DATA, 0, 1, message(bytes(5000))[:600]))
+    assert other.status(responses) == TOO_MANY
+    assert usage.needs_eviction
+    usage.evict_stalled(other.clock.now)
     assert slow.status(slow.take()) == TOO_MANY
-    assert commons.held.total == 0
+    assert usage.held.total == 0
     other.send(other.peer.headers(3) + frame(f.DATA, 0, 3, message(bytes(5000))[:600]))
     assert other.connection.held_bytes == 600
 
 
-def test_answers_that_are_not_read_past_the_share_fail_and_one_alone_does_not() -> None:
+def test_unread_responses_past_the_share_fail_but_a_single_one_does_not() -> None:
     closed = HELLO[: len(f.PREFACE)] + settings_frame(initial_window_size=0)
-    greedy, modest, alone = benches(3, CommonLimits(unread_bytes_max=10_000), hello=closed)
+    greedy, modest, alone = benches(3, SharedLimits(unread_bytes_max=10_000), hello=closed)
     assert greedy.status(greedy.send(greedy.peer.request(1, b"50000", BIG)) + greedy.take_rest(1)) == (0, "")
     greedy.send(greedy.peer.request(3, b"9000", BIG))
-    answers = modest.send(modest.peer.request(1, b"9000", BIG))
-    assert modest.status(answers) == TOO_MANY
+    responses = modest.send(modest.peer.request(1, b"9000", BIG))
+    assert modest.status(responses) == TOO_MANY
     assert alone.send(alone.peer.request(1, b"3000", BIG))[0].kind == f.HEADERS
     assert alone.connection.pending_bytes == 3005
 
 
-def test_who_does_not_read_is_ended_when_others_need_the_room() -> None:
+def test_a_client_that_does_not_read_is_disconnected_when_others_need_the_memory() -> None:
     closed = HELLO[: len(f.PREFACE)] + settings_frame(initial_window_size=0)
-    deaf, other = benches(2, CommonLimits(unread_bytes_max=10_000), hello=closed)
-    commons = deaf.connection.commons
+    deaf, other = benches(2, SharedLimits(unread_bytes_max=10_000), hello=closed)
+    usage = deaf.connection.usage
     deaf.send(deaf.peer.request(1, b"9000", BIG))
     deaf.clock.now = other.clock.now = deaf.clock.now + 11
     assert other.status(other.send(other.peer.request(1, b"9000", BIG))) == TOO_MANY
-    commons.make_room(other.clock.now)
+    usage.evict_stalled(other.clock.now)
     assert deaf.take()[-1].code is ErrorCode.ENHANCE_YOUR_CALM
     other.send(other.peer.request(3, b"9000", BIG))
     assert other.connection.pending_bytes == 9005
 
 
-def test_a_request_that_waits_behind_unread_answers_is_held_and_counted() -> None:
+def test_a_request_deferred_behind_unread_responses_is_buffered_and_counted() -> None:
     closed = HELLO[: len(f.PREFACE)] + settings_frame(initial_window_size=0)
     bench = Bench(Limits(pending_bytes_max=100), hello=closed)
     bench.send(bench.peer.request(1, b"1000", BIG))
@@ -320,7 +322,7 @@ def test_a_request_that_waits_behind_unread_answers_is_held_and_counted() -> Non
     assert (bench.connection.held_bytes, len(bench.member.waiting)) == (0, 1)
 
 
-def test_short_messages_that_wait_cost_little_more_than_their_bytes() -> None:
+def test_queued_short_messages_cost_little_more_than_their_bytes() -> None:
     closed = HELLO[: len(f.PREFACE)] + settings_frame(initial_window_size=0)
     bench = Bench(hello=closed)
     bench.send(bench.peer.request(1, b"10000", "/test.Echo/Count"))
@@ -328,12 +330,12 @@ def test_short_messages_that_wait_cost_little_more_than_their_bytes() -> None:
     assert outbox is not None
     assert len(outbox) <= bench.connection.pending_bytes // f.FRAME_BYTES_DEFAULT + 1
     bench.send(f.window_update_frame(1, 2**20))
-    said = bench.send(f.window_update_frame(0, 2**20))
+    reported = bench.send(f.window_update_frame(0, 2**20))
     assert bench.connection.pending_bytes == 0
-    assert said
+    assert reported
 
 
-def test_remembered_headers_are_bounded_by_their_bytes() -> None:
+def test_cached_headers_are_bounded_by_their_bytes() -> None:
     bench = Bench()
     for number in range(300):
         block = (
@@ -355,14 +357,14 @@ def create(key: bytes) -> bytes:
     return WatchRequest(create_request=WatchCreateRequest(key=key)).SerializeToString()
 
 
-def test_watches_past_the_share_are_refused_with_the_error_of_etcd() -> None:
+def test_watches_past_the_share_are_refused_with_etcds_error() -> None:
     plain = PlainMember()
     plain.member.watches = FairQuota(5)
     greedy, handler = plain.stream(watch.PATH)
     for _ in range(7):
         handler.on_message(create(b"k"))
-    answers = [(each.created, each.canceled, each.cancel_reason) for each in greedy.messages]
-    assert answers == [(True, False, "")] * 5 + [(True, True, "etcdserver: too many requests")] * 2
+    responses = [(each.created, each.canceled, each.cancel_reason) for each in greedy.messages]
+    assert responses == [(True, False, "")] * 5 + [(True, True, "etcdserver: too many requests")] * 2
     modest, other = plain.stream(watch.PATH)
     other.on_message(create(b"k"))
     assert [each.canceled for each in modest.messages] == [False]
@@ -372,7 +374,7 @@ def test_watches_past_the_share_are_refused_with_the_error_of_etcd() -> None:
     assert (plain.member.watches.total, plain.member.watches.users) == (0, 0)
 
 
-def test_a_watch_with_a_long_key_counts_for_several() -> None:
+def test_a_watch_with_a_long_key_counts_as_several() -> None:
     plain = PlainMember()
     call, handler = plain.stream(watch.PATH)
     handler.on_message(create(b"k" * 10 * watch.UNIT_BYTES))
@@ -384,7 +386,7 @@ def test_a_watch_with_a_long_key_counts_for_several() -> None:
 
 
 @pytest.mark.parametrize("how", ["share", "stream"])
-def test_keepalives_that_wait_are_bounded(how: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pending_keepalives_are_bounded(how: str, monkeypatch: pytest.MonkeyPatch) -> None:
     plain = PlainMember()
     if how == "share":
         plain.member.renewals = FairQuota(3)
@@ -414,7 +416,7 @@ def test_long_reads_take_turns_and_short_ones_do_not_wait() -> None:
     assert not plain.member.long_reads.full
 
 
-def test_a_long_read_that_waits_may_be_cancelled() -> None:
+def test_a_queued_long_read_may_be_cancelled() -> None:
     plain = PlainMember()
     plain.member.long_reads = Semaphore(1)
     for number in range(SLICE_KEYS + 1):
@@ -478,7 +480,7 @@ def test_proposals_are_bounded_by_number_and_by_bytes(monkeypatch: pytest.Monkey
     assert errors.RequestTooManyRequests().text == TOO_MANY[1]
 
 
-def test_a_large_change_counts_for_several() -> None:
+def test_a_large_change_counts_as_several() -> None:
     plain = PlainMember()
     before = plain.member.unsaved
     for size in (10, 10 * member.CHANGE_BYTES):

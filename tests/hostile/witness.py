@@ -1,4 +1,4 @@
-"""The normal client beside an attack: it writes and reads all the time, on its own connection."""
+"""The normal client during an attack: it writes and reads all the time, on its own connection."""
 
 from __future__ import annotations
 
@@ -52,8 +52,8 @@ class Witness:
         put = channel.unary_unary("/etcdserverpb.KV/Put")
         put(PutRequest(key=b"witness", value=value).SerializeToString(), timeout=timeout)
         read = channel.unary_unary("/etcdserverpb.KV/Range")
-        answer = RangeResponse.FromString(read(RangeRequest(key=b"witness").SerializeToString(), timeout=timeout))
-        assert [kv.value for kv in answer.kvs] == [value]
+        response = RangeResponse.FromString(read(RangeRequest(key=b"witness").SerializeToString(), timeout=timeout))
+        assert [kv.value for kv in response.kvs] == [value]
 
     def rounds(self, more: int) -> None:
         """Wait for `more` rounds that begin after this call. Raises the error that stopped the witness."""

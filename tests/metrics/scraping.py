@@ -71,6 +71,6 @@ def _family_of(name: str, families: dict[str, Scraped]) -> str:
 
 
 def scrape(url: str, tls: ssl.SSLContext | None = None) -> dict[str, Scraped]:
-    with urllib.request.urlopen(f"{url}/metrics", timeout=DEADLINE_S, context=tls) as answer:
-        assert answer.headers["content-type"].startswith("text/plain; version=0.0.4"), answer.headers
-        return read(answer.read().decode())
+    with urllib.request.urlopen(f"{url}/metrics", timeout=DEADLINE_S, context=tls) as response:
+        assert response.headers["content-type"].startswith("text/plain; version=0.0.4"), response.headers
+        return read(response.read().decode())

@@ -1,4 +1,4 @@
-"""Names, types, labels and bounds of /metrics are those of a real etcd; docs/metrics.md lists what is missing."""
+"""Names, types, labels and bounds of /metrics are those of real etcd; docs/metrics.md lists what is missing."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ DOCS = Path(__file__).parents[2] / "docs"
 NEWER = {
     "etcd_debugging_server_alarms", "etcd_server_healthcheck", "etcd_server_healthchecks_total",
 }  # fmt: skip
-#: In etcd 3.4, but only shown once they have a value, so a new etcd without peers does not have them.
+#: In etcd 3.4, but only shown once they have a value, so a new etcd server without peers does not have them.
 LATE = {
     "etcd_network_known_peers", "etcd_network_active_peers", "etcd_network_disconnected_peers_total",
     "etcd_network_peer_sent_bytes_total", "etcd_network_peer_received_bytes_total",
@@ -97,7 +97,7 @@ def ours(families: dict[str, Scraped]) -> set[str]:
     return {name for name in families if not name.startswith(("trimaran_", "python_", "go_", "promhttp_"))}
 
 
-def test_what_both_have_has_the_same_type_and_labels(both: Both) -> None:
+def test_shared_metrics_have_the_same_type_and_labels(both: Both) -> None:
     shared = both.etcd.keys() & both.own.keys()
     assert len(shared) > 60
     for name in sorted(shared):
@@ -108,12 +108,12 @@ def test_what_both_have_has_the_same_type_and_labels(both: Both) -> None:
             assert own.bounds == theirs.bounds, name
 
 
-def test_a_name_like_etcds_is_etcds(both: Both) -> None:
+def test_metrics_with_etcds_prefixes_exist_in_etcd(both: Both) -> None:
     unknown = ours(both.own) - both.etcd.keys() - NEWER - LATE
     assert not unknown
 
 
-def test_what_both_were_made_to_do_counts_the_same(both: Both) -> None:
+def test_the_same_workload_gives_the_same_counts(both: Both) -> None:
     for name in (
         "etcd_mvcc_put_total",
         "etcd_mvcc_delete_total",
@@ -146,8 +146,8 @@ def test_what_both_were_made_to_do_counts_the_same(both: Both) -> None:
         for name in ("grpc_server_started_total", "grpc_server_handling_seconds"):
             assert both.own[name].value(grpc_method=method) == both.etcd[name].value(grpc_method=method), (name, method)
         for code in ("OK", "OutOfRange"):
-            figures = [each["grpc_server_handled_total"].value(grpc_method=method, grpc_code=code) for each in both]
-            assert figures[0] == figures[1], (method, code)
+            results = [each["grpc_server_handled_total"].value(grpc_method=method, grpc_code=code) for each in both]
+            assert results[0] == results[1], (method, code)
 
 
 def test_every_alert_and_dashboard_of_etcds_mixin_finds_its_metrics(both: Both) -> None:
@@ -155,13 +155,13 @@ def test_every_alert_and_dashboard_of_etcds_mixin_finds_its_metrics(both: Both) 
     assert both.own.keys() >= MIXIN
 
 
-def test_every_metric_of_trimarans_own_is_served_and_all_are_described(both: Both) -> None:
+def test_every_trimaran_metric_is_served_and_described(both: Both) -> None:
     assert {name for name in both.own if name.startswith("trimaran_")} == OWN
     assert both.own.keys() >= NEWER | LATE
     assert not [name for name, family in both.own.items() if not family.help]
 
 
-def test_the_page_of_the_docs_lists_every_metric_that_is_missing(both: Both) -> None:
+def test_the_docs_list_every_missing_metric(both: Both) -> None:
     lacking, _ = split_names()
     rows = [name.replace("*", ".*") for name in lacking]
     missing = ours(both.etcd) - both.own.keys()
@@ -170,10 +170,10 @@ def test_the_page_of_the_docs_lists_every_metric_that_is_missing(both: Both) -> 
     assert not [row for row in rows if any(re.fullmatch(row, name) for name in both.own)]
 
 
-def test_the_pages_of_the_docs_name_metrics_that_are_served(both: Both) -> None:
-    _, told = split_names()
-    assert len(told) > 20
-    assert told <= both.own.keys(), told - both.own.keys()
+def test_the_docs_name_only_metrics_that_are_served(both: Both) -> None:
+    _, reported = split_names()
+    assert len(reported) > 20
+    assert reported <= both.own.keys(), reported - both.own.keys()
 
 
 def split_names() -> tuple[list[str], set[str]]:
@@ -182,8 +182,8 @@ def split_names() -> tuple[list[str], set[str]]:
     section = text.partition("## Metrics of etcd that are missing\n")[2].partition("\n## ")[0]
     cells = re.findall(r"^\| (`[^|]*) \| ", section, re.MULTILINE)
     lacking = [name for cell in cells for name in re.findall(r"`([^`]+)`", cell)]
-    told = re.findall(r"`((?:etcd|trimaran|grpc_server|python)_[a-z_]+)`", text + (DOCS / "tuning.md").read_text())
-    return lacking, set(told) - set(lacking)
+    reported = re.findall(r"`((?:etcd|trimaran|grpc_server|python)_[a-z_]+)`", text + (DOCS / "tuning.md").read_text())
+    return lacking, set(reported) - set(lacking)
 
 
 #: Metrics that only trimaran has.
@@ -196,7 +196,7 @@ OWN = {
     "trimaran_client_open_streams", "trimaran_client_open_streams_limit", "trimaran_client_held_bytes",
     "trimaran_client_held_bytes_limit", "trimaran_client_unread_bytes", "trimaran_client_unread_bytes_limit",
 }  # fmt: skip
-#: Metrics of newer etcds that trimaran does not have.
+#: Metrics of newer etcd versions that trimaran does not have.
 NOT_IN_34 = {
     "etcd_disk_wal_write_duration_seconds", "etcd_server_request_duration_seconds", "etcd_server_range_duration_seconds",
     "etcd_server_feature_enabled", "etcd_debugging_mvcc_db_compaction_last",

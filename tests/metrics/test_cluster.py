@@ -57,7 +57,7 @@ def test_members_count_their_links(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_a_member_that_takes_over_a_state_counts_on(tmp_path: Path) -> None:
+def test_a_member_keeps_counting_after_installing_a_snapshot(tmp_path: Path) -> None:
     """A new member receives a snapshot: both members count it, and the new one keeps its earlier counts."""
 
     async def main() -> None:

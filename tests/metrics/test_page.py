@@ -54,8 +54,8 @@ async def node(folder: Path, log: Log | None = None, **options: object) -> Async
 
 def post(url: str, path: str, body: str) -> int:
     try:
-        with urllib.request.urlopen(urllib.request.Request(url + path, body.encode()), timeout=DEADLINE_S) as answer:
-            return int(answer.status)
+        with urllib.request.urlopen(urllib.request.Request(url + path, body.encode()), timeout=DEADLINE_S) as response:
+            return int(response.status)
     except urllib.error.HTTPError as error:
         with error:
             return error.code
@@ -63,8 +63,8 @@ def post(url: str, path: str, body: str) -> int:
 
 def get(url: str) -> tuple[int, str]:
     try:
-        with urllib.request.urlopen(url, timeout=DEADLINE_S) as answer:
-            return answer.status, answer.read().decode()
+        with urllib.request.urlopen(url, timeout=DEADLINE_S) as response:
+            return response.status, response.read().decode()
     except urllib.error.HTTPError as error:
         with error:
             return error.code, error.read().decode()
@@ -81,38 +81,38 @@ def refused(url: str, said: bytes) -> bool:
             return True
 
 
-def test_nodes_in_one_process_count_each_their_own(tmp_path: Path) -> None:
+def test_nodes_in_one_process_have_separate_metrics(tmp_path: Path) -> None:
     async def main() -> None:
         async with node(tmp_path / "one") as (_, one), node(tmp_path / "two") as (_, two):
             put = '{"key":"YQ==","value":"Yg=="}'
             for url in (one, one, two):
                 assert await trio.to_thread.run_sync(post, url, "/v3/kv/put", put) == 200
             assert await trio.to_thread.run_sync(post, two, "/v3/lease/revoke", '{"ID":"7"}') == 404
-            figures = [await trio.to_thread.run_sync(scrape, url) for url in (one, two)]
-            assert [each["etcd_mvcc_put_total"].value() for each in figures] == [2, 1]
+            results = [await trio.to_thread.run_sync(scrape, url) for url in (one, two)]
+            assert [each["etcd_mvcc_put_total"].value() for each in results] == [2, 1]
             # Calls by the gateway count as gRPC calls, as in etcd.
-            handled = [each["grpc_server_handled_total"] for each in figures]
+            handled = [each["grpc_server_handled_total"] for each in results]
             assert [each.value(grpc_method="Put", grpc_code="OK") for each in handled] == [2, 1]
             assert handled[1].value(grpc_method="LeaseRevoke", grpc_code="NotFound") == 1
-            assert "grpc_server_handling_seconds" not in figures[0]
+            assert "grpc_server_handling_seconds" not in results[0]
 
     trio.run(main)
 
 
-def test_an_embedded_node_has_the_page_without_a_port(tmp_path: Path) -> None:
+def test_an_embedded_node_exposes_metrics_without_a_port(tmp_path: Path) -> None:
     async def main() -> None:
         async with trimaran.open_node(data_dir=tmp_path, storage="memory") as embedded:
             await embedded.put("k", b"v")
             text = Exposition(embedded.node.figures).text()
-            figures = read(text.decode())
-            assert figures["etcd_mvcc_put_total"].value() == 1
-            assert figures["trimaran_loop_turn_seconds"].value() >= 1
-            assert "process_resident_memory_bytes" in figures
+            results = read(text.decode())
+            assert results["etcd_mvcc_put_total"].value() == 1
+            assert results["trimaran_loop_turn_seconds"].value() >= 1
+            assert "process_resident_memory_bytes" in results
 
     trio.run(main)
 
 
-def test_ports_of_their_own_for_metrics_and_for_http(tmp_path: Path) -> None:
+def test_metrics_and_http_can_have_dedicated_ports(tmp_path: Path) -> None:
     """etcd's --listen-metrics-urls and --listen-client-http-urls."""
 
     async def main() -> None:
@@ -137,7 +137,7 @@ def test_ports_of_their_own_for_metrics_and_for_http(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_an_address_that_cannot_be_served_closes_the_others(tmp_path: Path) -> None:
+def test_an_unusable_address_closes_the_other_listeners(tmp_path: Path) -> None:
     async def main() -> None:
         with socket.create_server(("127.0.0.1", 0)) as taken:
             url = f"http://127.0.0.1:{taken.getsockname()[1]}"
@@ -148,29 +148,29 @@ def test_an_address_that_cannot_be_served_closes_the_others(tmp_path: Path) -> N
     trio.run(main)  # an unclosed listener would be a ResourceWarning, which is an error here
 
 
-def test_a_level_that_is_none_is_refused() -> None:
-    with pytest.raises(ValueError, match="metrics is 'all'; it is basic or extensive"):
+def test_an_invalid_metrics_level_is_refused() -> None:
+    with pytest.raises(ValueError, match="metrics is 'all'; expected basic or extensive"):
         EtcdOptions(metrics="all")
 
 
-def test_every_end_of_a_call_is_counted_once() -> None:
+def test_every_call_outcome_is_counted_once() -> None:
     """Calls with one response, with a stream, with an error, and cancelled by the client; sent as HTTP/2 frames."""
     bench = Bench()
     metrics = bench.metrics
     methods = bench.member.methods
     asked = (("Unary", b"hello"), ("Count", b"3"), ("Broken", b""), ("Open", b""))
-    for at, (method, said) in enumerate(asked):
-        bench.send(bench.peer.request(2 * at + 1, said, f"/test.Echo/{method}"))
+    for at, (method, reported) in enumerate(asked):
+        bench.send(bench.peer.request(2 * at + 1, reported, f"/test.Echo/{method}"))
     bench.send(reset_frame(7, ErrorCode.CANCEL))
-    figures = {family.name: family for family in metrics.families(methods)}
-    assert ended(figures, "Unary") == {"OK": 1}
-    assert ended(figures, "Count") == {"OK": 1}
-    assert ended(figures, "Broken") == {"Internal": 1}
-    assert ended(figures, "Open") == {"Canceled": 1}
-    assert of(figures, "grpc_server_msg_sent_total", "Count") == 3
-    assert of(figures, "grpc_server_msg_received_total", "Unary") == 1
-    assert of(figures, "grpc_server_started_total", "Chat") == 0
-    assert figures["etcd_network_client_grpc_received_bytes_total"].samples[0].value == len(b"hello") + 1
+    results = {family.name: family for family in metrics.families(methods)}
+    assert ended(results, "Unary") == {"OK": 1}
+    assert ended(results, "Count") == {"OK": 1}
+    assert ended(results, "Broken") == {"Internal": 1}
+    assert ended(results, "Open") == {"Canceled": 1}
+    assert of(results, "grpc_server_msg_sent_total", "Count") == 3
+    assert of(results, "grpc_server_msg_received_total", "Unary") == 1
+    assert of(results, "grpc_server_started_total", "Chat") == 0
+    assert results["etcd_network_client_grpc_received_bytes_total"].samples[0].value == len(b"hello") + 1
 
 
 def ended(figures: dict[str, Family], method: str) -> dict[str, float]:
@@ -183,18 +183,18 @@ def of(figures: dict[str, Family], name: str, method: str) -> object:
     return next(each.value for each in figures[name].samples if each.labels[2] == method)
 
 
-def test_clients_cannot_make_versions_without_end() -> None:
+def test_client_version_labels_are_bounded() -> None:
     metrics = CallMetrics()
     method = Method("/a.B/C", False, False, lambda *_: None)
     for version in range(1000):
         metrics.of(method, {"client-api-version": str(version)}).started += 1
-    figures = {family.name: family for family in metrics.families({method.path: method})}
-    samples = figures["etcd_server_client_requests_total"].samples
+    results = {family.name: family for family in metrics.families({method.path: method})}
+    samples = results["etcd_server_client_requests_total"].samples
     assert len(samples) == VERSIONS_MAX + 1
     assert {sample.labels: sample.value for sample in samples}["unary", "other"] == 1000 - VERSIONS_MAX
 
 
-def test_a_client_cannot_write_lines_of_its_own() -> None:
+def test_a_client_cannot_inject_lines() -> None:
     """The client's own version text is a label's value, and is escaped."""
     metrics = CallMetrics()
     method = Method("/a.B/C", False, False, lambda *_: None)

@@ -99,7 +99,7 @@ def stages(spans: Sequence[ReadableSpan], of: ReadableSpan) -> list[str]:
     return [span.name for span in inside]
 
 
-def test_a_write_is_followed_through_the_member(tmp_path: Path, exporter: InMemorySpanExporter) -> None:
+def test_a_write_is_traced_through_the_member(tmp_path: Path, exporter: InMemorySpanExporter) -> None:
     run(tmp_path, ALWAYS, calling(PUT, PutRequest(key=b"k", value=b"v")), calling(DELETE, DeleteRangeRequest()))
     spans = exporter.get_finished_spans()
     put, delete = calls(spans)
@@ -137,11 +137,11 @@ def test_a_stream_is_one_span_with_an_event_for_each_message(tmp_path: Path, exp
 def put_as_json(url: str) -> None:
     headers = {"traceparent": f"00-{TRACE}-{SPAN}-01"}
     request = urllib.request.Request(f"{url}/v3/kv/put", b'{"key": "aw==", "value": "dg=="}', headers)
-    with urllib.request.urlopen(request, timeout=DEADLINE_S) as answer:
-        assert answer.status == 200
+    with urllib.request.urlopen(request, timeout=DEADLINE_S) as response:
+        assert response.status == 200
 
 
-def test_a_call_in_json_is_traced_as_one_by_grpc(tmp_path: Path, exporter: InMemorySpanExporter) -> None:
+def test_a_json_call_is_traced_like_a_grpc_call(tmp_path: Path, exporter: InMemorySpanExporter) -> None:
     run(tmp_path, NEVER, put_as_json)
     spans = exporter.get_finished_spans()
     (put,) = calls(spans)
@@ -152,7 +152,9 @@ def test_a_call_in_json_is_traced_as_one_by_grpc(tmp_path: Path, exporter: InMem
 
 
 @pytest.mark.parametrize(("flags", "traced"), [("01", True), ("00", False)])
-def test_a_caller_s_own_trace_decides(flags: str, traced: bool, tmp_path: Path, exporter: InMemorySpanExporter) -> None:
+def test_the_caller_s_sampling_decision_is_respected(
+    flags: str, traced: bool, tmp_path: Path, exporter: InMemorySpanExporter
+) -> None:
     """As with etcd's parent-based sampler, the rate does not matter then."""
     rate = {**ALWAYS, "sampling_rate": 0 if traced else 1_000_000}
     caller = ("traceparent", f"00-{TRACE}-{SPAN}-{flags}")
@@ -167,18 +169,18 @@ def test_a_caller_s_own_trace_decides(flags: str, traced: bool, tmp_path: Path, 
 
 
 @pytest.mark.parametrize("written", ["", "00-zz-1-01", f"00-{'0' * 32}-{SPAN}-01"])
-def test_a_parent_that_cannot_be_read_is_none(written: str, tmp_path: Path, exporter: InMemorySpanExporter) -> None:
+def test_an_invalid_parent_is_ignored(written: str, tmp_path: Path, exporter: InMemorySpanExporter) -> None:
     run(tmp_path, ALWAYS, calling(PUT, PutRequest(key=b"k", value=b"v"), ("traceparent", written)))
     (span,) = calls(exporter.get_finished_spans())
     assert span.parent is None
 
 
-def test_nothing_is_traced_at_a_rate_of_none(tmp_path: Path, exporter: InMemorySpanExporter) -> None:
+def test_nothing_is_traced_at_a_rate_of_zero(tmp_path: Path, exporter: InMemorySpanExporter) -> None:
     run(tmp_path, NEVER, calling(PUT, PutRequest(key=b"k", value=b"v")))
     assert exporter.get_finished_spans() == ()
 
 
-def test_in_a_cluster_a_forwarded_write_and_a_read_are_followed_where_they_came(
+def test_forwarded_writes_and_reads_are_traced_on_the_member_that_received_them(
     tmp_path: Path, exporter: InMemorySpanExporter
 ) -> None:
     async def main() -> None:
@@ -207,13 +209,13 @@ def test_spans_arrive_at_a_collector(tmp_path: Path) -> None:
         sent = {"address": f"127.0.0.1:{collector.port}", "service_name": "stores", "instance_id": "one"}
         run(tmp_path, {**ALWAYS, **sent}, calling(PUT, PutRequest(key=b"k", value=b"v")))
         found = [each for request in collector.requests for each in request.resource_spans]
-    said = {pair.key: pair.value.string_value for each in found for pair in each.resource.attributes}
-    assert (said["service.name"], said["service.instance.id"]) == ("stores", "one")
+    reported = {pair.key: pair.value.string_value for each in found for pair in each.resource.attributes}
+    assert (reported["service.name"], reported["service.instance.id"]) == ("stores", "one")
     names = [span.name for each in found for scope in each.scope_spans for span in scope.spans]
     assert sorted(names) == sorted(["etcdserverpb.KV/Put", *WRITE])
 
 
-def test_without_its_library_the_start_names_the_extra(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_library_names_the_extra_at_startup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "opentelemetry.sdk.trace", None)
     with pytest.raises(FrontendError, match=r"pip install 'trimaran\[otel\]'"):
         run(tmp_path, NEVER)

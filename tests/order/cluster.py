@@ -1,4 +1,4 @@
-"""Clusters of real processes over a PostgreSQL, and what can happen to the database."""
+"""Clusters of real processes on a PostgreSQL database, and faults of the database."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def cut_connections(server: Postgres, load: Load, chance: Random) -> None:
 
 
 def pause_database(server: Postgres, load: Load, chance: Random) -> None:
-    """Nothing answers, and nothing is refused."""
+    """The server neither responds nor refuses connections."""
     server.pause()
     load.go_on(chance.uniform(0, 2 * FAULT_S))
     server.resume()

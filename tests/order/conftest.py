@@ -1,4 +1,4 @@
-"""A PostgreSQL for the tests of this folder that need one."""
+"""A PostgreSQL server for the tests of this folder that need one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A PostgreSQL of the test's own: a primary, and standbys that can take over."""
+"""Private PostgreSQL servers for tests: a primary, and standbys that can take over."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ class Postgres:
 
     def start(self, **settings: str) -> None:
         self.launch(**settings)
-        wait_for(f"{self.data.name} answers", self._answers)
+        wait_for(f"{self.data.name} answers", self._responds)
 
     def launch(self, **settings: str) -> None:
         """Start the server without waiting for it."""
@@ -71,7 +71,7 @@ class Postgres:
         with self._log.open("ab") as log:
             self._process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.folder)
 
-    def _answers(self) -> bool:
+    def _responds(self) -> bool:
         try:
             self.sql("SELECT 1")
         except psycopg.Error:

@@ -25,7 +25,7 @@ from trimaran_testing.recording import KeptLog
 class NewsContract(SharedLogContract):
     """More than the contract asks: a batch added just before a wait ends it too.
 
-    Without that, the kernel would hear of some entries half a second late.
+    Without that, the kernel would learn of some entries half a second late.
     """
 
     def test_a_wait_ends_when_another_member_adds_something(self, tmp_path: Path) -> None:
@@ -38,13 +38,13 @@ class NewsContract(SharedLogContract):
                 added.result()
 
 
-def test_the_example_hears_of_every_batch(tmp_path: Path) -> None:
+def test_the_example_is_notified_of_every_batch(tmp_path: Path) -> None:
     example = generated("order", {}, tmp_path / "package")
     NewsContract.test_a_wait_ends_when_another_member_adds_something(example, tmp_path / "log")
 
 
 class TestMemoryLog(SharedLogContract):
-    """The simulator's log promises what a real one does, so what it shows holds over both."""
+    """The simulator's log keeps the same contract as a real one, so its results apply to both."""
 
     kills = 0
     ahead_s = 0.0

@@ -1,10 +1,11 @@
-"""Members over a real PostgreSQL, under load and faults of the processes and of the database.
+"""Members on a real PostgreSQL server, under load and faults of the processes and of the database.
 
-After each fault, the record of all clients and watchers is judged. TRIMARAN_FAULT_SEED sets the random choices.
+After each fault, the history of all clients and watchers is checked. TRIMARAN_FAULT_SEED sets the random choices.
 """
 
 from __future__ import annotations
 
+import os
 import sys
 import threading
 from collections.abc import Iterator
@@ -16,7 +17,6 @@ import pytest
 from tests.cluster.harness import Cluster, events, wait_for
 from tests.cluster.history import Load, check_hashes, open_requests
 from tests.cluster.nemeses import SOME, Nemesis
-from tests.cluster.test_faults import SEED
 from tests.order.cluster import DATABASE_FAULTS, PROCESS_FAULTS, cluster_over
 from tests.order.server import Postgres, dsn_of, postgres_pair
 from trimaran.api import messages as pb
@@ -25,6 +25,8 @@ from trimaran_client import wire
 from trimaran_client.requests import WatchFrom
 
 pytestmark = pytest.mark.long
+
+SEED = int(os.environ.get("TRIMARAN_FAULT_SEED", "0")) or Random().getrandbits(32)
 
 
 @pytest.fixture(scope="module")
@@ -52,7 +54,7 @@ def test_guarantees_hold_under_fault(three: Cluster, nemesis: Nemesis) -> None:
 
 
 @pytest.mark.parametrize("name", DATABASE_FAULTS)
-def test_nothing_that_was_promised_is_broken_when_someone_does(three: Cluster, postgres: Postgres, name: str) -> None:
+def test_guarantees_hold_after_an_operator_action(three: Cluster, postgres: Postgres, name: str) -> None:
     chance = Random(SEED)
     sys.stderr.write(f"TRIMARAN_FAULT_SEED={SEED}\n")
     with Load(three, name.encode(), chance) as load:
@@ -72,7 +74,7 @@ def test_a_synchronous_standby_takes_over() -> None:
 
 
 def test_writes_wait_for_the_synchronous_standby() -> None:
-    """Without it, nothing is acknowledged, as the answer would be lost with the primary."""
+    """Without it, nothing is acknowledged, as the response would be lost with the primary."""
     with postgres_pair(synchronous=True) as (primary, standby), cluster_over(primary.dsn(), "ha", 1) as cluster:
         client = cluster.client("m1")
         client.put(b"a", b"1")
@@ -83,7 +85,7 @@ def test_writes_wait_for_the_synchronous_standby() -> None:
         wait_for("writes go on", lambda: client.put(b"a", b"3"))
 
 
-def test_a_standby_that_lagged_is_noticed() -> None:
+def test_a_lagging_standby_is_detected() -> None:
     """Members have applied, and clients have seen, what the new primary does not have."""
     with (
         postgres_pair(synchronous=False) as (primary, standby),

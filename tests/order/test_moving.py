@@ -1,4 +1,4 @@
-"""A cluster moves between Raft and a PostgreSQL, and is restored from a backup of the database."""
+"""A cluster moves between Raft and PostgreSQL, and is restored from a backup of the database."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def fill(server: Server) -> int:
 
 
 def state(server: Server, revision: int) -> tuple[object, ...]:
-    """Everything that must not change, and that a write goes on from there."""
+    """Everything that must not change, and that writes continue from there."""
     with Client(server.address) as client:
         found = client.range(b"\0", b"\0")
         kvs = [(kv.key, kv.value, kv.version, kv.create_revision, kv.mod_revision, kv.lease) for kv in found.kvs]
@@ -54,13 +54,13 @@ def state(server: Server, revision: int) -> tuple[object, ...]:
         return client.hash_kv(revision), kvs, old
 
 
-def test_from_raft_to_postgresql_and_back(postgres: Postgres, tmp_path: Path) -> None:
+def test_a_cluster_moves_from_raft_to_postgresql_and_back(postgres: Postgres, tmp_path: Path) -> None:
     there, back = order(postgres, "moved"), tmp_path / "back"
     with running(trimaran(tmp_path / "raft")) as raft:
         revision = fill(raft)
         before = state(raft, revision)
-        told = command("migrate", "--endpoints", raft.url, "--quiet", "100ms", *there)
-        assert f"moved to postgresql: revision {revision}, 39 keys, 1 leases" in told
+        reported = command("migrate", "--endpoints", raft.url, "--quiet", "100ms", *there)
+        assert f"moved to postgresql: revision {revision}, 39 keys, 1 leases" in reported
     with running(trimaran(tmp_path / "shared", *there)) as shared:
         assert state(shared, revision) == before
         command("migrate", "--endpoints", shared.url, "--quiet", "100ms", "--data-dir", back)

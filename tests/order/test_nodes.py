@@ -44,7 +44,7 @@ async def logged(log: KeptLog, event: str, times: int = 1) -> None:
         await trio.sleep(0.01)
 
 
-def test_what_one_writes_the_other_watches_and_reads() -> None:
+def test_writes_on_one_member_are_watched_and_read_on_another() -> None:
     async def body(one: EmbeddedNode, other: EmbeddedNode) -> None:
         async with other.watch_prefix("k") as events:
             put = await one.put("k", b"1")
@@ -57,12 +57,12 @@ def test_what_one_writes_the_other_watches_and_reads() -> None:
     with_two(ThreadedLog(), body)
 
 
-def test_members_come_and_go_by_themselves() -> None:
+def test_members_join_and_leave_automatically() -> None:
     shared = ThreadedLog()
 
     async def body(one: EmbeddedNode, other: EmbeddedNode) -> None:
         assert {member.name for member in await one.cluster.members()} == {"one", "two"}
-        with pytest.raises(errors.ApiError, match="the members of this cluster are the processes that run"):
+        with pytest.raises(errors.ApiError, match="the members of this cluster are its running processes"):
             await other.cluster.add(["http://localhost:1"])
 
     async def after(one: EmbeddedNode, _: EmbeddedNode) -> None:
@@ -84,8 +84,8 @@ def test_a_lease_is_kept_alive_through_any_member() -> None:
     with_two(ThreadedLog(), body)
 
 
-def test_without_the_log_old_data_is_served_and_the_rest_follows_when_it_is_back() -> None:
-    shared, said = ThreadedLog(), KeptLog()
+def test_stale_data_is_served_during_a_log_outage_and_the_rest_after_it() -> None:
+    shared, reported = ThreadedLog(), KeptLog()
 
     async def body(one: EmbeddedNode, other: EmbeddedNode) -> None:
         await one.put("k", b"1")
@@ -100,21 +100,21 @@ def test_without_the_log_old_data_is_served_and_the_rest_follows_when_it_is_back
             found = await other.get("k", serializable=True)
             assert found is not None
             assert found.value == b"1"
-            await logged(said, "order_not_reached")
+            await logged(reported, "order_not_reached")
             shared.failing = lambda: None
         found = await other.get("k")
         assert found is not None
         assert found.value == b"2"
 
-    with_two(shared, body, said)
+    with_two(shared, body, reported)
 
 
-def test_an_interrupted_snapshot_is_soon_tried_again_and_a_late_member_starts_from_it(
+def test_an_interrupted_snapshot_is_retried_soon_and_a_late_member_starts_from_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """At this pace, one that was saved is followed by no other."""
     monkeypatch.setattr(start, "SharedOrder", partial(start.SharedOrder, pace=SnapshotPace(1000, 2000.0)))
-    shared, said, value = ThreadedLog(), KeptLog(), bytes(range(256)) * 5000
+    shared, reported, value = ThreadedLog(), KeptLog(), bytes(range(256)) * 5000
 
     def broken(*_: object) -> bool:
         raise AwayError("the cable is out")
@@ -123,22 +123,22 @@ def test_an_interrupted_snapshot_is_soon_tried_again_and_a_late_member_starts_fr
         with monkeypatch.context() as outage:
             outage.setattr(shared.log, "save", broken)
             await one.put("large", value)
-            await logged(said, "snapshot_failed")
-        assert "snapshot_saved" not in dict(said.lines)
+            await logged(reported, "snapshot_failed")
+        assert "snapshot_saved" not in dict(reported.lines)
         await one.put("small", bytes(2000))
-        await logged(said, "snapshot_saved")
+        await logged(reported, "snapshot_saved")
         parts: list[bytes] = []
         shared.log.load(parts.append)
-        assert (len(parts), sum(map(len, parts))) == (3, dict(said.lines)["snapshot_saved"]["bytes"])
+        assert (len(parts), sum(map(len, parts))) == (3, dict(reported.lines)["snapshot_saved"]["bytes"])
         async with open_node(name="late", order=plugin_over(shared)) as late:
             assert (await late.get("large")).value == value
 
-    with_two(shared, body, said)
+    with_two(shared, body, reported)
 
 
 def test_deleted_data_leaves_the_log_long_before_as_much_is_written_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(start, "SharedOrder", partial(start.SharedOrder, pace=SnapshotPace(1000)))
-    shared, said, value = ThreadedLog(), KeptLog(), b"unwanted" * 150_000
+    shared, reported, value = ThreadedLog(), KeptLog(), b"unwanted" * 150_000
 
     def stored() -> bytes:
         parts = [batch.data for batch in shared.read(0).batches]
@@ -147,19 +147,19 @@ def test_deleted_data_leaves_the_log_long_before_as_much_is_written_again(monkey
 
     async def body(one: EmbeddedNode, _: EmbeddedNode) -> None:
         await one.put("k", value)
-        await logged(said, "snapshot_saved")
+        await logged(reported, "snapshot_saved")
         assert value in stored()
         put = await one.put("k", bytes(200))
         await one.compact(put.revision)
         written = 200
         while b"unwanted" in stored():
             assert written < len(value) // 4
-            saved = count(said, "snapshot_saved")
+            saved = count(reported, "snapshot_saved")
             await one.delete("x" * 10_000)  # adds to the log, but not to the state
             written += 10_000
-            await logged(said, "snapshot_saved", saved + 1)
+            await logged(reported, "snapshot_saved", saved + 1)
 
-    with_two(shared, body, said)
+    with_two(shared, body, reported)
 
 
 def test_an_error_of_the_plugin_itself_ends_the_node() -> None:
@@ -177,12 +177,12 @@ def test_an_error_of_the_plugin_itself_ends_the_node() -> None:
     failures = failures_of(raised.value) if isinstance(raised.value, BaseExceptionGroup) else [raised.value]
     for failure in failures:
         assert isinstance(failure, NodeError)
-        assert str(failure) == "the order of entries failed, so this member stops: a mistake"
+        assert str(failure) == "the replication backend failed, so this member stops: a mistake"
 
 
-def test_after_entries_were_lost_everything_goes_on() -> None:
-    """Also terms begin again: the leader of an earlier one is led by the log, not by its memory."""
-    shared, said = ThreadedLog(), KeptLog()
+def test_the_cluster_continues_after_entries_were_lost() -> None:
+    """Terms restart too: the leader of an earlier term follows the log, not its own memory."""
+    shared, reported = ThreadedLog(), KeptLog()
 
     async def body(one: EmbeddedNode, other: EmbeddedNode) -> None:
         kept = await one.put("kept", b"1")
@@ -192,7 +192,7 @@ def test_after_entries_were_lost_everything_goes_on() -> None:
         async with other.watch("lost", start_revision=kept.revision + 1) as events:
             assert (await anext(aiter(events))).kv.value == b"0"
             shared.lose(shared.log.last - last)
-            await logged(said, "snapshot_installed", 2)
+            await logged(reported, "snapshot_installed", 2)
         for node in (one, other):
             assert await node.get("lost") is None
             assert (await node.get("kept")).value == b"1"  # type: ignore[union-attr]
@@ -201,17 +201,17 @@ def test_after_entries_were_lost_everything_goes_on() -> None:
         while await one.get("leased") is not None:
             await trio.sleep(0.05)
 
-    with_two(shared, body, said)
+    with_two(shared, body, reported)
 
 
-def test_after_all_entries_were_lost_the_members_are_known_again() -> None:
-    shared, said = ThreadedLog(), KeptLog()
+def test_members_register_again_after_all_entries_were_lost() -> None:
+    shared, reported = ThreadedLog(), KeptLog()
 
     async def body(one: EmbeddedNode, other: EmbeddedNode) -> None:
         shared.lose(shared.log.last)
-        await logged(said, "snapshot_installed", 2)
+        await logged(reported, "snapshot_installed", 2)
         for node in (one, other):
             while len(await node.cluster.members()) < 2:
                 await trio.sleep(0.01)
 
-    with_two(shared, body, said)
+    with_two(shared, body, reported)

@@ -1,4 +1,4 @@
-"""What PostgreSQL may refuse, and what its users may have done to it: the text says what to do."""
+"""PostgreSQL's refusals and operator mistakes: each error names a remedy."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ pytestmark = pytest.mark.long
 
 @pytest.fixture
 def role(postgres: Postgres) -> Iterator[str]:
-    """A role with a password, as pg_hba.conf asks it for one, and without any right."""
+    """A role with a password, which pg_hba.conf requires, and without any privileges."""
     hba = postgres.data / "pg_hba.conf"
     before = hba.read_text()
     hba.write_text("host all guest 127.0.0.1/32 scram-sha-256\n" + before)
@@ -39,12 +39,12 @@ def role(postgres: Postgres) -> Iterator[str]:
     postgres.sql("DROP ROLE guest")
 
 
-def test_a_wrong_password(postgres: Postgres, role: str) -> None:
-    with pytest.raises(SharedLogError, match=r"password authentication failed.*PGPASSWORD or in ~/.pgpass"):
+def test_a_wrong_password_is_reported(postgres: Postgres, role: str) -> None:
+    with pytest.raises(SharedLogError, match=r"password authentication failed.*PGPASSWORD or ~/.pgpass"):
         opened(postgres.dsn(user=role, password="wrong"))
 
 
-def test_a_missing_right_and_the_one_that_is_enough(postgres: Postgres, role: str) -> None:
+def test_a_missing_privilege_is_reported_and_granting_it_suffices(postgres: Postgres, role: str) -> None:
     dsn = postgres.dsn(user=role, password="right")
     with pytest.raises(SharedLogError, match=r"permission denied for database.*CREATE SCHEMA \.\.\. AUTHORIZATION"):
         opened(dsn, "guests")
@@ -55,16 +55,18 @@ def test_a_missing_right_and_the_one_that_is_enough(postgres: Postgres, role: st
     log.close()
 
 
-def test_a_standby() -> None:
-    told = "this server is a standby: name the primary, or all servers"
-    with postgres_pair(synchronous=False) as (_, standby), pytest.raises(AwayError, match=told):
+def test_a_standby_is_reported() -> None:
+    reported = "this server is a standby: specify the primary, or list all servers"
+    with postgres_pair(synchronous=False) as (_, standby), pytest.raises(AwayError, match=reported):
         opened(standby.dsn())
 
 
-def test_a_dsn_that_is_none() -> None:
-    with pytest.raises(SharedLogError, match="dsn cannot be read: write postgresql://user@host/database"):
+def test_an_invalid_dsn_is_refused() -> None:
+    with pytest.raises(
+        SharedLogError, match="dsn option cannot be parsed: use the form postgresql://user@host/database"
+    ):
         opened("host=x nonsense")
-    with pytest.raises(SharedLogError, match="an @ in its password: write %40 for it") as raised:
+    with pytest.raises(SharedLogError, match="an @ in its password: encode it as %40") as raised:
         opened("postgresql://app:p@ss@db/app")
     assert "ss" not in str(raised.value).replace("password", "")
 
@@ -72,36 +74,36 @@ def test_a_dsn_that_is_none() -> None:
 @pytest.mark.parametrize(
     ("options", "told"),
     [
-        ({}, "dsn is missing: write dsn=postgresql://"),
-        ({"dsn": "host=x", "schema": ""}, "schema must have 1 to 63 bytes"),
-        ({"dsn": "host=x", "schema": "x" * 64}, "schema must have 1 to 63 bytes"),
-        ({"dsn": "host=x", "schema": "a$$b"}, "schema must not contain"),
-        ({"dsn": "host=x", "schema": "100%"}, "schema must not contain"),
+        ({}, "dsn is missing: set dsn=postgresql://"),
+        ({"dsn": "host=x", "schema": ""}, "schema must be 1 to 63 bytes long"),
+        ({"dsn": "host=x", "schema": "x" * 64}, "schema must be 1 to 63 bytes long"),
+        ({"dsn": "host=x", "schema": "a$$b"}, "must not contain"),
+        ({"dsn": "host=x", "schema": "100%"}, "must not contain"),
     ],
 )
-def test_options_that_cannot_be(options: dict[str, str], told: str) -> None:
+def test_invalid_options_are_refused(options: dict[str, str], told: str) -> None:
     with pytest.raises(PluginError, match=told):
         make_options(Plugins().order("postgresql"), options)
 
 
-def test_a_newer_schema(postgres: Postgres) -> None:
+def test_a_newer_schema_is_refused(postgres: Postgres) -> None:
     opened(postgres.dsn(), "newer").close()
     postgres.sql("UPDATE newer.head SET format = 99")
-    with pytest.raises(SharedLogError, match=r'the schema "newer" has format 99, .* install a newer trimaran'):
+    with pytest.raises(SharedLogError, match=r'the schema "newer" has format 99; .* upgrade trimaran'):
         opened(postgres.dsn(), "newer")
 
 
-def test_a_schema_is_used_once_it_is_restored_whole(postgres: Postgres) -> None:
+def test_a_schema_is_used_once_it_is_fully_restored(postgres: Postgres) -> None:
     """`pg_dump` restores tables, then their rows, then what connects them."""
     opened(postgres.dsn(), "half").close()
     connects = "ALTER TABLE half.snapshot_parts {} CONSTRAINT snapshot_parts_index_fkey"
     postgres.sql(connects.format("DROP"))
-    with pytest.raises(AwayError, match=r'the schema "half" lacks a part: it is being restored'):
+    with pytest.raises(AwayError, match=r'the schema "half" is incomplete: it is being restored'):
         opened(postgres.dsn(), "half")
     postgres.sql(connects.format("ADD") + " FOREIGN KEY (index) REFERENCES half.snapshots ON DELETE CASCADE")
     log = opened(postgres.dsn(), "half")
     postgres.sql("DELETE FROM half.head")
-    with pytest.raises(SharedLogError, match="head has no row"):
+    with pytest.raises(SharedLogError, match="head table has no row"):
         log.read(0)
     log.close()
 
@@ -119,10 +121,10 @@ def test_an_older_schema_is_migrated_and_keeps_its_data(postgres: Postgres, monk
     assert postgres.sql("SELECT format, new FROM older.head") == [(len(schema.SCRIPTS), None)]
 
 
-def test_members_want_no_notifications_while_many_clients_write(
+def test_members_turn_off_notifications_while_many_clients_write(
     postgres: Postgres, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each would wake all members. They read the log soon by themselves."""
+    """Each would wake all members. They poll the log instead."""
     log = opened(postgres.dsn(), "crowded")
     channel = f"trimaran_{log.cluster_id}"
     log.attend(1)
@@ -143,17 +145,17 @@ def test_members_want_no_notifications_while_many_clients_write(
         listener.execute(f"LISTEN {channel}")
         assert len(notified_of(1, 1)) == 1
         with monkeypatch.context() as long:
-            long.setattr("trimaran_postgresql.log._CROWDED_S", 3600.0)
+            long.setattr("trimaran_postgresql.log._BUSY_S", 3600.0)
             assert len(notified_of(2, 50)) == 1
             log.wait(1, 60)
             assert notified_of(3, 50) == []
-        monkeypatch.setattr("trimaran_postgresql.log._CROWDED_S", 0.0)
+        monkeypatch.setattr("trimaran_postgresql.log._BUSY_S", 0.0)
         log.wait(1, 60)
         assert len(notified_of(4, 50)) == 1
     log.close()
 
 
-def test_the_log_is_never_searched_row_by_row(postgres: Postgres) -> None:
+def test_the_log_is_never_scanned_sequentially(postgres: Postgres) -> None:
     """A server that has analyzed a short log would plan that, and keep the plan while the log grows."""
 
     def scans() -> object:
@@ -180,7 +182,7 @@ def test_the_log_is_never_searched_row_by_row(postgres: Postgres) -> None:
     assert scans() == before
 
 
-def test_the_log_is_searched_by_its_index_in_a_session_of_a_pooler_too(postgres: Postgres) -> None:
+def test_the_log_is_searched_by_index_behind_a_pooler(postgres: Postgres) -> None:
     """Such a session has none of a member's settings."""
     log = opened(postgres.dsn(), "unset")
     log.append(0, 1, 1, b"x")
@@ -199,7 +201,7 @@ def test_snapshots_and_trimming_are_spread_out_while_clients_write(
     postgres: Postgres, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(throttle, "IDLE_S", 3600.0)
-    monkeypatch.setattr(throttle, "BYTES_A_SECOND", 1000)
+    monkeypatch.setattr(throttle, "BYTES_PER_S", 1000)
     log, pauses = opened(postgres.dsn(), "spread"), []
     monkeypatch.setattr(log._closed, "wait", pauses.append)
     log.save(Position(0, 0, 0), iter([Random(0).randbytes(3000)]))
@@ -231,7 +233,7 @@ def test_large_batches_are_deleted_a_few_at_a_time(postgres: Postgres, monkeypat
     assert sizes == [2_000_000, 1_200_000, 10]
 
 
-def test_a_snapshot_waits_for_that_of_the_old_leader_whatever_the_timeouts(postgres: Postgres) -> None:
+def test_a_snapshot_waits_for_the_old_leaders_snapshot_regardless_of_timeouts(postgres: Postgres) -> None:
     log = opened(postgres.dsn(options="-c lock_timeout=200ms"), "patient")
     waits = "SELECT FROM pg_stat_activity WHERE wait_event = 'advisory' AND query_start < now() - interval '400ms'"
     with ThreadPoolExecutor() as threads, psycopg.connect(postgres.dsn()) as old:
@@ -243,7 +245,7 @@ def test_a_snapshot_waits_for_that_of_the_old_leader_whatever_the_timeouts(postg
 
 
 @pytest.mark.parametrize("name", ['a"; b', "it's", "{s}", "$1", "größer", "a.b\\"])
-def test_the_name_of_a_schema_is_only_text(postgres: Postgres, name: str) -> None:
+def test_a_schema_name_is_quoted(postgres: Postgres, name: str) -> None:
     log = opened(postgres.dsn(), name)
     assert log.append(0, 1, 1, b"x").last == 1
     assert log.save(Position(1, 0, 1), iter([b"state"]))
@@ -252,7 +254,7 @@ def test_the_name_of_a_schema_is_only_text(postgres: Postgres, name: str) -> Non
     assert (name,) in postgres.sql("SELECT nspname FROM pg_namespace")
 
 
-def test_a_connection_that_breaks_before_the_answer(postgres: Postgres) -> None:
+def test_a_connection_that_breaks_before_the_response_is_handled(postgres: Postgres) -> None:
     log = opened(postgres.dsn(), "broken")
     assert isinstance(log, AskableLog)
     assert log.ask_append(0, 1, 1, b"x") is None  # there is no connection yet
@@ -272,7 +274,7 @@ def test_a_connection_that_breaks_before_the_answer(postgres: Postgres) -> None:
     log.close()
 
 
-def test_members_that_start_at_the_same_time_make_one_log(postgres: Postgres) -> None:
+def test_members_that_start_concurrently_create_one_log(postgres: Postgres) -> None:
     found: list[int] = []
 
     def start() -> None:
@@ -289,8 +291,8 @@ def test_members_that_start_at_the_same_time_make_one_log(postgres: Postgres) ->
     assert len(set(found)) == 1
 
 
-def test_a_full_disk_is_reported_and_over_when_there_is_room(postgres: Postgres) -> None:
-    """Writes fail for want of room; reads and the other members go on, and nothing has to be restarted."""
+def test_a_full_disk_is_reported_and_recovers_when_space_is_freed(postgres: Postgres) -> None:
+    """Writes fail for lack of disk space; reads and the other members continue, and nothing has to be restarted."""
     with cluster_over(postgres.dsn(), "full", 1) as cluster:
         client = cluster.client("m1")
         client.put(b"a", b"1")
@@ -302,9 +304,9 @@ def test_a_full_disk_is_reported_and_over_when_there_is_room(postgres: Postgres)
         with pytest.raises(Exception, match="DEADLINE_EXCEEDED"):
             client.put(b"a", b"2", timeout_s=1)
         assert client.range(b"a").kvs[0].value == b"1"
-        [said] = wait_for("the reason is logged", lambda: events(cluster, "m1", "order_not_reached"))
-        assert said["reason"].startswith("could not extend file: No space left on device")
-        assert "give the server more room" in said["reason"]
+        [reported] = wait_for("the reason is logged", lambda: events(cluster, "m1", "order_not_reached"))
+        assert reported["reason"].startswith("could not extend file: No space left on device")
+        assert "free up disk space" in reported["reason"]
         assert not events(cluster, "m1", "order_accepts_writes")
         postgres.sql('DROP TRIGGER room ON "full".batches')
         wait_for("writes go on", lambda: client.put(b"a", b"3"))
@@ -312,7 +314,7 @@ def test_a_full_disk_is_reported_and_over_when_there_is_room(postgres: Postgres)
         assert len(wait_for("that is logged", lambda: events(cluster, "m1", "order_accepts_writes"))) == 1
 
 
-def test_the_command_says_why_it_ends(postgres: Postgres) -> None:
+def test_the_command_reports_why_it_exits(postgres: Postgres) -> None:
     command = [sys.executable, "-m", "trimaran", "serve", "--order", "postgresql", "--order-option"]
     ended = subprocess.run(
         [*command, f"dsn={postgres.dsn(dbname='none', password='secret')}"],
@@ -341,12 +343,12 @@ def test_the_command_says_why_it_ends(postgres: Postgres) -> None:
         ("42P01", SharedLogError),
     ],
 )
-def test_errors_that_pass_by_themselves_are_told_from_others(state: str, kind: type[Exception]) -> None:
+def test_temporary_errors_are_distinguished_from_permanent_ones(state: str, kind: type[Exception]) -> None:
     error = psycopg.errors.lookup(state)("why")
     assert type(explained(error)) is kind
 
 
-def test_a_pooler_that_shares_sessions_is_noticed(postgres: Postgres) -> None:
+def test_a_pooler_that_shares_sessions_is_detected(postgres: Postgres) -> None:
     """Nothing depends on a session's state, and without notifications the tables are polled."""
     with (
         pgbouncer(postgres, pool_mode="transaction", default_pool_size="3") as port,
@@ -355,5 +357,5 @@ def test_a_pooler_that_shares_sessions_is_noticed(postgres: Postgres) -> None:
     ):
         load.progress(300)
         load.judge()
-        [said] = events(cluster, "m1", "order_polled")
-        assert "give the server's own address" in said["next_step"]
+        [reported] = events(cluster, "m1", "order_polled")
+        assert "connect to the server directly" in reported["next_step"]

@@ -14,7 +14,7 @@ from trimaran.hooks.order import AwayError, Position
 pytestmark = pytest.mark.long
 
 WAITING = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
-#: Settings with which a session would neither wait for the standby nor hear that a wait was cancelled.
+#: Settings with which a session would neither wait for the standby nor learn that a wait was cancelled.
 CARELESS = "-c synchronous_commit=local -c client_min_messages=error"
 
 
@@ -95,7 +95,7 @@ def test_the_log_is_never_trimmed_beyond_its_snapshot(postgres: Postgres) -> Non
         assert (view.trimmed, [batch.last for batch in view.batches]) == (2, [2, 3, 4])
 
 
-def test_reads_and_letters_continue_while_an_append_waits_for_the_standby(postgres: Postgres) -> None:
+def test_reads_and_messages_continue_while_an_append_waits_for_the_standby(postgres: Postgres) -> None:
     with closing(opened(postgres.dsn(), "meanwhile")) as log:
         log.attend(1)
         log.wait(1, 60)  # appends now notify, and hold the server's lock for notifications while they wait
@@ -144,7 +144,7 @@ def test_a_commit_that_a_crash_made_visible_is_read_once_the_standby_has_it() ->
         assert standby.sql("SELECT mark FROM trimaran.batches") == [(7,)]
 
 
-def test_a_pooler_whose_server_became_a_standby_is_left() -> None:
+def test_a_pooler_whose_server_became_a_standby_is_abandoned() -> None:
     """Client connections outlive the switchover, and the pooler still greets new ones as a primary."""
     with (
         postgres_pair(synchronous=False) as (old, new),

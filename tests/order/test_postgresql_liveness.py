@@ -1,4 +1,4 @@
-"""Elections survive a change of the database's clock, and letters survive a broken connection."""
+"""Elections survive a change of the database's clock, and messages survive a broken connection."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_a_live_leader_stays_when_the_clock_is_set_back(postgres: Postgres) -> N
         assert log.read(0).leader == 1
 
 
-def test_letters_are_delivered_once_across_a_reconnect(postgres: Postgres) -> None:
+def test_messages_are_delivered_once_across_a_reconnect(postgres: Postgres) -> None:
     with (
         closing(opened(postgres.dsn(application_name="receiver"), "once")) as receiver,
         closing(opened(postgres.dsn(), "once")) as sender,
@@ -59,7 +59,7 @@ def test_letters_are_delivered_once_across_a_reconnect(postgres: Postgres) -> No
         assert letters(receiver) == [b"meanwhile"]
 
 
-def test_a_letter_is_sent_although_the_idle_connection_was_closed(postgres: Postgres) -> None:
+def test_a_message_is_sent_although_the_idle_connection_was_closed(postgres: Postgres) -> None:
     with closing(opened(postgres.dsn(application_name="sender"), "idle")) as log:
         log.wait(1, 0)
         log.attend(1)
@@ -69,7 +69,7 @@ def test_a_letter_is_sent_although_the_idle_connection_was_closed(postgres: Post
 
 
 @pytest.mark.parametrize("kept", [0, 1])
-def test_letters_arrive_after_their_ids_have_gone_back(postgres: Postgres, kept: int) -> None:
+def test_messages_arrive_after_their_ids_have_gone_back(postgres: Postgres, kept: int) -> None:
     """As after a crash, or a failover that a pooler hides from its clients."""
     name = f"lost{kept}"
     with closing(opened(postgres.dsn(), name)) as log:
@@ -83,7 +83,7 @@ def test_letters_arrive_after_their_ids_have_gone_back(postgres: Postgres, kept:
         assert letters(log) == [b"d"]
 
 
-def test_a_letter_without_a_notification_arrives_while_other_members_write(postgres: Postgres) -> None:
+def test_a_message_without_a_notification_arrives_while_other_members_write(postgres: Postgres) -> None:
     with closing(opened(postgres.dsn(), "busy")) as log, closing(opened(postgres.dsn(), "busy")) as writer:
         log.wait(1, 60)
         postgres.sql("INSERT INTO busy.letters (receiver, data) VALUES (1, 'quiet')")
@@ -96,8 +96,8 @@ def test_a_letter_without_a_notification_arrives_while_other_members_write(postg
         assert wait_for("the letter arrives", woken_by_a_write) == [b"quiet"]
 
 
-def test_old_letters_are_deleted_except_for_the_newest(postgres: Postgres, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("trimaran_postgresql.log._LETTERS_S", 0.0)
+def test_old_messages_are_deleted_except_for_the_newest(postgres: Postgres, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trimaran_postgresql.log._MESSAGE_TTL_S", 0.0)
     with closing(opened(postgres.dsn(), "old")) as log:
         for newest in (b"b", b"c"):
             log.post([(1, b"a"), (1, newest)])

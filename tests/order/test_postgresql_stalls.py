@@ -89,7 +89,7 @@ def test_a_view_is_limited_in_size(postgres: Postgres) -> None:
 
 
 @pytest.mark.usefixtures("short_deadline")
-def test_every_call_leaves_a_frozen_primary() -> None:
+def test_every_call_abandons_a_frozen_primary() -> None:
     with (
         postgres_pair(synchronous=True) as (primary, standby),
         closing(opened(dsn_of(primary, standby))) as log,
@@ -116,7 +116,7 @@ def test_every_call_leaves_a_frozen_primary() -> None:
         assert asker.append(0, 2, 1, b"y").last == 2
 
 
-def test_a_replaced_primary_that_responds_but_cannot_commit_is_left(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_replaced_primary_that_responds_but_cannot_commit_is_abandoned(monkeypatch: pytest.MonkeyPatch) -> None:
     with postgres_pair(synchronous=True) as (old, new), closing(opened(dsn_of(old, new))) as second:
         second.append(0, 1, 1, b"x")
         monkeypatch.setattr(deadline, "TIMEOUT_S", SHORT_S)
@@ -161,7 +161,7 @@ def test_time_that_the_member_takes_does_not_count_against_the_deadline(postgres
 
 
 @pytest.mark.usefixtures("short_deadline")
-def test_abandoned_calls_do_not_pile_up_while_the_standby_is_gone(postgres: Postgres) -> None:
+def test_abandoned_calls_do_not_pile_up_while_the_standby_is_down(postgres: Postgres) -> None:
     members = [opened(postgres.dsn(application_name="piling"), "piling") for _ in range(8)]
     members[0].append(0, 1, 1, b"x")
     backends = "SELECT wait_event FROM pg_stat_activity WHERE application_name = 'piling' AND state = 'active'"
@@ -177,7 +177,7 @@ def test_abandoned_calls_do_not_pile_up_while_the_standby_is_gone(postgres: Post
         log.close()
 
 
-def test_a_missing_standby_is_named(postgres: Postgres) -> None:
+def test_a_missing_standby_is_reported(postgres: Postgres) -> None:
     with (
         closing(opened(postgres.dsn(), "named")) as first,
         closing(opened(postgres.dsn(), "named")) as second,
@@ -189,7 +189,7 @@ def test_a_missing_standby_is_named(postgres: Postgres) -> None:
             second.append(0, 2, 1, b"y")
 
 
-def test_locks_of_other_sessions_are_named(postgres: Postgres) -> None:
+def test_locks_of_other_sessions_are_reported(postgres: Postgres) -> None:
     with (
         closing(opened(postgres.dsn(), "locked")) as log,
         psycopg.connect(postgres.dsn()) as other,
@@ -207,7 +207,7 @@ def test_locks_of_other_sessions_are_named(postgres: Postgres) -> None:
 
 
 @pytest.mark.usefixtures("short_deadline")
-def test_an_exhausted_pool_is_named(postgres: Postgres) -> None:
+def test_an_exhausted_pool_is_reported(postgres: Postgres) -> None:
     with (
         pgbouncer(postgres, pool_mode="session", default_pool_size="1") as port,
         closing(opened(postgres.dsn(port=str(port)), "pool")) as log,

@@ -1,4 +1,4 @@
-"""What a Raft cluster serves is served over a PostgreSQL too: etcd's answers, foreign clients, the kernel's promises."""
+"""PostgreSQL serves what a Raft cluster serves: etcd's responses, other projects' clients, the kernel's contract."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.long
 
 @pytest.fixture(scope="module", autouse=True)
 def everything_over(postgres: Postgres) -> Iterator[None]:
-    """From here on, each trimaran that a test starts is over this PostgreSQL."""
+    """From here on, every trimaran server that a test starts uses this PostgreSQL server."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv(DSN_VARIABLE, postgres.dsn())
         TestKernel.dsn = postgres.dsn()
@@ -38,7 +38,7 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
         yield made
 
 
-#: What is different by design: ids are random, and members come and go by themselves.
+#: What is different by design: ids are random, and members join and leave automatically.
 _OWN = (
     "cluster_id",
     "member_id",
@@ -54,7 +54,7 @@ _OWN = (
 
 
 @pytest.mark.parametrize("case", CASES[::3], ids=lambda case: case.name)
-def test_the_answers_are_etcds(pair: Pair, case: Any) -> None:
+def test_responses_match_etcd(pair: Pair, case: Any) -> None:
     if divergence_of(case.name) is not None:
         pytest.skip("compared with recorded answers elsewhere")
     lines = [line for line in compare(*pair.run(case)) if not any(own in line for own in _OWN)]

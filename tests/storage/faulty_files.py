@@ -18,13 +18,13 @@ _SECTOR = 512
 
 
 def at_once(job: Callable[[], None]) -> Callable[[], None]:
-    """Use as a log's `start_aside`: runs the job at once, so the order of operations is always the same."""
+    """Use as a log's `start_aside`: runs the job immediately, so the order of operations is always the same."""
     job()
     return lambda: None
 
 
 class CrashError(BaseException):
-    """The process ends here. Not an Exception: nothing may catch it and go on."""
+    """The process ends here. Not an Exception: nothing may catch it and continue."""
 
 
 class FaultyFiles(FileSystem):
@@ -36,7 +36,7 @@ class FaultyFiles(FileSystem):
         write_bytes_max: the most bytes that one pwrite writes, for short writes.
     """
 
-    #: `pwrite` syncs the end of the log by itself here, as O_DSYNC does.
+    #: `pwrite` also syncs the end of the log here, as O_DSYNC does.
     end_is_durable = True
 
     def __init__(self) -> None:

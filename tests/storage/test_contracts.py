@@ -58,7 +58,7 @@ class TestSegmentsBesideSqlite(StorageContract):
 
 
 @pytest.mark.parametrize("name", ["memory", "sqlite", "segments", "lmdb"])
-def test_each_package_declares_a_plugin_of_its_own_name(name: str) -> None:
+def test_each_package_declares_a_plugin_with_its_own_name(name: str) -> None:
     declared = plugin(name)
     assert declared.name == name
     assert declared.summary
@@ -75,11 +75,11 @@ def test_memory_never_touches_the_data_directory(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_segments_give_a_log_only() -> None:
+def test_segments_provide_only_a_log() -> None:
     assert plugin("segments").open_state is None
 
 
-def test_segments_have_16_mib_where_nothing_else_is_chosen(tmp_path: Path) -> None:
+def test_segments_default_to_16_mib(tmp_path: Path) -> None:
     opener = plugin("segments").open_log
     assert opener is not None
     log = opener(StorageOptions(tmp_path))

@@ -33,12 +33,12 @@ def test_an_existing_directory_is_made_private(tmp_path: Path) -> None:
         assert mode(tmp_path) == 0o700
 
 
-def test_a_second_open_is_refused_and_names_the_holder(tmp_path: Path) -> None:
+def test_a_second_open_is_refused_and_names_the_lock_holder(tmp_path: Path) -> None:
     with open_data_dir(tmp_path), pytest.raises(StorageLockedError, match=f"process {os.getpid()}:"):
         open_data_dir(tmp_path)
 
 
-def test_another_process_is_refused_until_the_first_one_is_gone(tmp_path: Path) -> None:
+def test_another_process_is_refused_until_the_first_one_exits(tmp_path: Path) -> None:
     code = """if True:
         import pathlib, sys
         from trimaran.disk.datadir import open_data_dir
@@ -79,9 +79,9 @@ def test_a_foreign_directory_is_refused_and_left_alone(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("part", ["snap", "wal"])
-def test_the_directory_of_an_etcd_is_refused_with_the_way_to_move_it(part: str, tmp_path: Path) -> None:
+def test_an_etcd_data_directory_is_refused_with_migration_advice(part: str, tmp_path: Path) -> None:
     (tmp_path / "member" / part).mkdir(parents=True)
-    with pytest.raises(StorageForeignError, match=r"of an etcd .*`trimaran migrate`.*`trimaran snapshot restore`"):
+    with pytest.raises(StorageForeignError, match=r"is an etcd data directory .*`trimaran migrate`.*`trimaran snapshot restore`"):
         open_data_dir(tmp_path)
     assert os.listdir(tmp_path) == ["member"]
 
@@ -92,7 +92,7 @@ def test_a_fresh_volume_counts_as_empty(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", [".keep", ".gitkeep", ".gitignore", ".placeholder", "nacl.key"])
-def test_a_file_that_only_keeps_the_directory_leaves_it_unused(name: str, tmp_path: Path) -> None:
+def test_a_placeholder_file_leaves_the_directory_unused(name: str, tmp_path: Path) -> None:
     (tmp_path / name).write_bytes(b"")
     with open_data_dir(tmp_path) as data_dir:
         data_dir.claim(log="segments", state="sqlite")
@@ -101,9 +101,9 @@ def test_a_file_that_only_keeps_the_directory_leaves_it_unused(name: str, tmp_pa
 
 
 @pytest.mark.parametrize("name", [".config", "keep", ".keep.db"])
-def test_a_file_of_another_name_is_somebodys(name: str, tmp_path: Path) -> None:
+def test_any_other_file_makes_the_directory_foreign(name: str, tmp_path: Path) -> None:
     (tmp_path / name).write_bytes(b"")
-    with pytest.raises(StorageForeignError, match=f"it holds '{name}'"):
+    with pytest.raises(StorageForeignError, match=f"it contains '{name}'"):
         open_data_dir(tmp_path)
 
 
@@ -121,7 +121,7 @@ def files(directory: Path) -> dict[str, bytes]:
     return {str(path.relative_to(directory)): path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
-def test_a_crash_while_a_directory_is_filled_leaves_it_refused_or_whole(
+def test_a_crash_while_a_directory_is_filled_leaves_it_refused_or_complete(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     target, copies, rename = tmp_path / "volume", tmp_path / "copies", os.rename
@@ -134,7 +134,7 @@ def test_a_crash_while_a_directory_is_filled_leaves_it_refused_or_whole(
 
     copies.mkdir()
     shutil.copytree(target, copies / "0")
-    with pytest.raises(StorageForeignError, match="was when a restore or a migration was interrupted"):
+    with pytest.raises(StorageForeignError, match="a running or interrupted restore or migration"):
         hold_unused(target)
     rename(target / f"{UNFINISHED_PREFIX}restore", tmp_path / "aside")
     with hold_unused(target) as held:
@@ -145,7 +145,7 @@ def test_a_crash_while_a_directory_is_filled_leaves_it_refused_or_whole(
         with pytest.raises(StorageLockedError):
             open_data_dir(target)
     for copy in copies.iterdir():
-        with pytest.raises(StorageForeignError, match="remove everything in it and begin that again"):
+        with pytest.raises(StorageForeignError, match="empty the directory and try again"):
             open_data_dir(copy)
     assert len(os.listdir(copies)) == 4, "as it was, and before each of log, state.db and format"
     shutil.rmtree(target / f"{UNFINISHED_PREFIX}restore")
@@ -153,13 +153,13 @@ def test_a_crash_while_a_directory_is_filled_leaves_it_refused_or_whole(
     open_data_dir(target).close()
 
 
-def test_a_directory_that_is_in_use_is_not_held_as_unused(tmp_path: Path) -> None:
+def test_a_directory_that_is_in_use_is_not_locked_as_unused(tmp_path: Path) -> None:
     open_data_dir(tmp_path).close()
-    with pytest.raises(StorageForeignError, match="is a trimaran data directory already"):
+    with pytest.raises(StorageForeignError, match="is already a trimaran data directory"):
         hold_unused(tmp_path)
 
 
-def test_a_crash_while_the_directory_is_set_up_is_no_obstacle(tmp_path: Path) -> None:
+def test_a_crash_during_directory_setup_is_recoverable(tmp_path: Path) -> None:
     (tmp_path / "lock").write_bytes(b"")
     (tmp_path / "format.new").write_bytes(b"trimaran da")
     open_data_dir(tmp_path).close()
@@ -168,7 +168,7 @@ def test_a_crash_while_the_directory_is_set_up_is_no_obstacle(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("text", ["", "something else 1\n", "trimaran data directory one\n", "\xff\n"])
-def test_a_strange_format_file_is_refused(tmp_path: Path, text: str) -> None:
+def test_an_invalid_format_file_is_refused(tmp_path: Path, text: str) -> None:
     (tmp_path / "format").write_text(text, encoding="latin-1")
     with pytest.raises(StorageForeignError, match="not written by trimaran"):
         open_data_dir(tmp_path)
@@ -181,13 +181,13 @@ def test_a_newer_format_is_refused(tmp_path: Path) -> None:
         open_data_dir(tmp_path)
 
 
-def test_a_path_that_is_a_file_is_an_error_of_the_seam(tmp_path: Path) -> None:
+def test_a_path_that_is_a_file_is_a_storage_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"")
     with pytest.raises(StorageError, match="cannot be used"):
         open_data_dir(tmp_path / "file")
 
 
-def test_a_directory_keeps_to_the_plugins_that_wrote_it(tmp_path: Path) -> None:
+def test_a_directory_is_bound_to_the_plugins_that_wrote_it(tmp_path: Path) -> None:
     with open_data_dir(tmp_path) as data_dir:
         data_dir.claim(log="segments", state="sqlite")
         data_dir.claim(log="segments", state="sqlite")
@@ -197,7 +197,7 @@ def test_a_directory_keeps_to_the_plugins_that_wrote_it(tmp_path: Path) -> None:
         data_dir.claim(log="segments", state="sqlite")
 
 
-def test_a_directory_in_use_that_names_nobody_is_left_as_it_is(tmp_path: Path) -> None:
+def test_a_used_directory_without_recorded_plugins_is_left_unchanged(tmp_path: Path) -> None:
     """An older release wrote it, without the stores' names. If the start fails later, nothing may have changed."""
     with open_data_dir(tmp_path) as data_dir:
         (tmp_path / "state.db").write_bytes(b"")

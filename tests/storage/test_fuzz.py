@@ -207,7 +207,7 @@ LIVES = ["one file", "many files", "cut and compacted", "reset"]
 
 
 @pytest.mark.parametrize("kind", LIVES)
-def test_a_life_is_what_it_is_meant_to_be(kind: str) -> None:
+def test_the_generated_log_history_is_as_intended(kind: str) -> None:
     files, history, places = life(kind)
     assert loaded(files) == history[-1]
     assert (kind == "one file") == (len([name for name in files if name.endswith(".seg")]) == 1)
@@ -217,9 +217,7 @@ def test_a_life_is_what_it_is_meant_to_be(kind: str) -> None:
 @fuzz
 @given(st.sampled_from(LIVES), st.lists(_in_a_file | _of_files, min_size=1, max_size=4))
 @example("one file", [add(f"{10**16 - 1:016d}.seg", 0)])
-def test_a_changed_log_is_a_prefix_of_what_was_written_or_declared_corrupt(
-    kind: str, mutations: list[Mutation]
-) -> None:
+def test_a_mutated_log_is_a_prefix_of_the_original_or_reported_corrupt(kind: str, mutations: list[Mutation]) -> None:
     intact, history, places = life(kind)
     files = dict(intact)
     for mutate in mutations:
@@ -245,7 +243,7 @@ def test_a_changed_log_is_a_prefix_of_what_was_written_or_declared_corrupt(
 
 @fuzz
 @given(st.binary(max_size=3000))
-def test_any_bytes_behind_a_header_are_a_log_or_declared(data: bytes) -> None:
+def test_arbitrary_bytes_after_a_header_load_or_are_reported(data: bytes) -> None:
     loaded(one_segment(data))
 
 
@@ -264,14 +262,14 @@ _bodies = st.one_of(
 
 @fuzz
 @given(st.lists(_bodies, max_size=8))
-def test_records_that_pass_their_checksum_are_a_log_or_declared(bodies: list[bytes]) -> None:
+def test_records_with_a_valid_checksum_load_or_are_reported(bodies: list[bytes]) -> None:
     """Such records can come from a bug, a newer release or an attacker."""
     loaded(one_segment(records_of(bodies)))
 
 
 @fuzz
 @given(st.binary(max_size=200) | st.binary(min_size=HEADER_BYTES, max_size=HEADER_BYTES + 200))
-def test_any_bytes_in_place_of_a_segment_are_declared(data: bytes) -> None:
+def test_arbitrary_bytes_in_place_of_a_segment_are_reported(data: bytes) -> None:
     assert isinstance(loaded({f"{1:016d}.seg": data}), StorageCorruptError)
 
 
@@ -298,7 +296,7 @@ def snapshot() -> tuple[bytes, list[Any]]:
 
 @fuzz
 @given(st.lists(_in_a_file, min_size=1, max_size=3))
-def test_a_changed_snapshot_is_read_as_it_was_or_declared(mutations: list[Mutation]) -> None:
+def test_a_mutated_snapshot_is_read_unchanged_or_reported(mutations: list[Mutation]) -> None:
     data, items = snapshot()
     files = {"snapshot": data}
     for mutate in mutations:
@@ -335,7 +333,7 @@ _frames = st.lists(
 @example([b"\3short"])
 @example([b"\2" + bytes(8) + bytes(8) + b"\0" + b"\0\0\0\x01" + b"\x0a"])
 @example([b"\4"])
-def test_frames_that_pass_their_checksum_are_read_or_declared(payloads: list[bytes]) -> None:
+def test_frames_with_a_valid_checksum_are_read_or_reported(payloads: list[bytes]) -> None:
     found = read_snapshot(framed(payloads))
     assert isinstance(found, (list, DumpError))
     if isinstance(found, list):
@@ -345,7 +343,7 @@ def test_frames_that_pass_their_checksum_are_read_or_declared(payloads: list[byt
 
 @fuzz
 @given(st.binary(max_size=300))
-def test_any_bytes_are_no_snapshot(data: bytes) -> None:
+def test_arbitrary_bytes_are_not_a_snapshot(data: bytes) -> None:
     for given_bytes in (data, MAGIC + data):
         assert isinstance(read_snapshot(given_bytes), DumpError)
 
@@ -368,7 +366,7 @@ def databases(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @settings(fuzz, max_examples=max(1, EXAMPLES // 2))
 @given(st.lists(_in_a_file, min_size=1, max_size=4))
-def test_a_changed_database_is_read_or_an_error_of_the_seam(
+def test_a_mutated_database_is_read_or_raises_a_storage_error(
     databases: Path, tmp_path: Path, mutations: list[Mutation]
 ) -> None:
     for name in ("log.db", "state.db"):

@@ -47,39 +47,39 @@ def names(folder: Path) -> list[str]:
 # --- a file's owner
 
 
-def test_a_file_of_another_program_is_refused_and_left_as_it_was(tmp_path: Path) -> None:
+def test_a_file_of_another_program_is_refused_and_left_unchanged(tmp_path: Path) -> None:
     path = tmp_path / "state-1.mdb"
     with lmdb.open(str(path), subdir=False, max_dbs=1) as env, env.begin(write=True) as txn:
         txn.put(b"theirs", b"x")
     before = path.read_bytes()
-    with pytest.raises(StorageForeignError, match=r"state-1\.mdb was not written as a state by trimaran"):
+    with pytest.raises(StorageForeignError, match=r"state-1\.mdb is not a trimaran state"):
         LmdbState(tmp_path)
     assert path.read_bytes() == before
 
 
-def test_what_is_no_file_of_lmdbs_is_refused(tmp_path: Path) -> None:
+def test_a_non_lmdb_file_is_refused(tmp_path: Path) -> None:
     (tmp_path / "log-1.mdb").write_bytes(b"SQLite format 3\0" * 1000)
     with pytest.raises(StorageForeignError, match=r"log-1\.mdb is not an LMDB file"):
         LmdbLog(tmp_path)
 
 
-def test_a_state_in_the_place_of_a_log_is_refused(tmp_path: Path) -> None:
+def test_a_state_file_in_place_of_a_log_is_refused(tmp_path: Path) -> None:
     filled(tmp_path).rename(tmp_path / "log-1.mdb")
-    with pytest.raises(StorageForeignError, match="was not written as a log"):
+    with pytest.raises(StorageForeignError, match="is not a trimaran log"):
         LmdbLog(tmp_path)
 
 
 def test_a_file_of_a_newer_release_is_refused(tmp_path: Path) -> None:
     path = filled(tmp_path)
     edited(path, None, b"trimaran", b"state 99")
-    with pytest.raises(StorageForeignError, match="has format 99, this plugin knows up to 1: use the newer release"):
+    with pytest.raises(StorageForeignError, match="has format 99; this plugin supports up to 1: use the newer release"):
         LmdbState(tmp_path)
 
 
 # --- damage
 
 
-def test_a_page_that_lies_is_found_before_lmdb_follows_it(tmp_path: Path) -> None:
+def test_a_corrupt_page_is_detected_before_lmdb_follows_it(tmp_path: Path) -> None:
     """LMDB does not check what it reads; any of these damages could crash the process."""
     path = filled(tmp_path)
     whole = path.read_bytes()
@@ -91,9 +91,9 @@ def test_a_page_that_lies_is_found_before_lmdb_follows_it(tmp_path: Path) -> Non
         damaged[at : at + 8] = chance.randbytes(8)
         path.write_bytes(damaged)
         with forked(lambda tell: read_all(tmp_path, tell)) as child:
-            told = child.rest()
+            reported = child.rest()
             assert child.wait() == 0, f"damage at {at} ended the process"
-        refused += told[0].startswith("refused")
+        refused += reported[0].startswith("refused")
     assert refused > 30  # the other damages are in empty pages, or change no value
 
 
@@ -113,11 +113,11 @@ def content_of_short_reads(state: LmdbState) -> None:
     assert state.scan("b") == [(b"k", b"v")]
 
 
-def test_a_value_that_was_changed_behind_its_checksum_is_found(tmp_path: Path) -> None:
+def test_a_modified_value_fails_its_checksum(tmp_path: Path) -> None:
     path = filled(tmp_path)
     edited(path, b"pairs", pair_key(prefix_of("b"), b"k"), sealed(b"another key", b"v"))
     state = LmdbState(tmp_path)
-    with pytest.raises(StorageCorruptError, match=r"state-1\.mdb: .*does not have its checksum"):
+    with pytest.raises(StorageCorruptError, match=r"state-1\.mdb: .*checksum mismatch"):
         state.get("b", b"k")
     snapshot = state.snapshot()
     with pytest.raises(StorageCorruptError, match="checksum"):
@@ -132,7 +132,7 @@ def test_a_log_with_an_entry_missing_is_refused(tmp_path: Path) -> None:
     log.close()
     with lmdb.open(str(tmp_path / "log-1.mdb"), subdir=False, max_dbs=4) as env, env.begin(write=True) as txn:
         txn.delete((3).to_bytes(8, "big"), db=env.open_db(b"entries", txn))
-    with pytest.raises(StorageCorruptError, match="entry 3 is missing, entry 4 next"):
+    with pytest.raises(StorageCorruptError, match="entry 3 is missing; the next entry is 4"):
         LmdbLog(tmp_path).load()
 
 
@@ -156,7 +156,7 @@ def test_a_full_map_is_an_error_that_names_its_option(tmp_path: Path) -> None:
 
     with pytest.raises(StorageError, match=r"state-1\.mdb has reached its maximum of 1048576 bytes.*raise map_bytes"):
         fill_up()
-    with pytest.raises(StorageError, match="takes no more writes"):
+    with pytest.raises(StorageError, match="rejects further writes"):
         state.commit(batch_of([record(20_000)]))
     committed = len(state.revisions((0, 0), 10_000))
     state.close()
@@ -178,21 +178,21 @@ def test_too_little_address_space_is_an_error_that_names_its_option(tmp_path: Pa
             tell(str(error))
 
     with forked(work) as child:
-        [told] = child.rest()
-    assert "bytes of address space needed; lower map_bytes" in told
+        [reported] = child.rest()
+    assert "bytes of address space needed; lower map_bytes" in reported
 
 
 @pytest.mark.parametrize(
     ("values", "said"),
     [
-        ({"map_bytes": 5}, "map_bytes is 5; at least 1048576"),
+        ({"map_bytes": 5}, "map_bytes is 5; it must be at least 1048576"),
         ({"map_bytes": "1G"}, "map_bytes is '1G'"),
         ({"snapshot_growth_bytes": -1}, "snapshot_growth_bytes is -1"),
         ({"verify_bytes_max": 1.5}, "verify_bytes_max is 1.5"),
-        ({"mapsize": 1}, "does not know the option mapsize"),
+        ({"mapsize": 1}, "has no option mapsize"),
     ],
 )
-def test_options_that_cannot_be_are_refused_by_name(values: dict[str, Any], said: str) -> None:
+def test_invalid_options_are_refused_by_name(values: dict[str, Any], said: str) -> None:
     with pytest.raises(PluginError, match=said):
         make_options(Plugins().storage("lmdb"), values)
 
@@ -211,14 +211,14 @@ def test_a_snapshot_that_stays_open_does_not_grow_the_file_without_bound(tmp_pat
         state.commit(batch_of(pairs={"b": {b"%d" % (n % 8): bytes([n % 256]) * 50_000}}))
     bound = at_first.total + max(2 * MIB, at_first.in_use) + MIB
     assert state.size().total < bound, "the file went on growing"
-    with pytest.raises(StorageError, match=r"a snapshot was ended, because the file has grown to .*take another"):
+    with pytest.raises(StorageError, match=r"a snapshot was aborted because the file grew to .*take another"):
         list(reading)
     snapshot.close()
     assert len(content_of(state.snapshot())[1]) == 998
     state.close()
 
 
-def test_space_is_used_again_once_a_snapshot_is_closed(tmp_path: Path) -> None:
+def test_space_is_reused_once_a_snapshot_is_closed(tmp_path: Path) -> None:
     state = LmdbState(tmp_path)
 
     def rewrite(times: int) -> int:
@@ -261,7 +261,7 @@ def test_a_snapshot_is_read_while_another_thread_commits_and_is_ended(tmp_path: 
     state.close()
 
 
-def test_readers_of_a_process_that_was_killed_hold_nothing(tmp_path: Path) -> None:
+def test_readers_of_a_killed_process_pin_no_pages(tmp_path: Path) -> None:
     def work(tell: Any) -> None:
         state = LmdbState(tmp_path)
         state.commit(batch_of([record(2)], {"b": {b"k": bytes(1000)}}))
@@ -271,7 +271,7 @@ def test_readers_of_a_process_that_was_killed_hold_nothing(tmp_path: Path) -> No
         snapshot.close()
 
     with forked(work) as child:
-        assert child.told() == "open"
+        assert child.read_line() == "open"
         child.kill()
     state = LmdbState(tmp_path)
     for n in range(300):
@@ -283,7 +283,7 @@ def test_readers_of_a_process_that_was_killed_hold_nothing(tmp_path: Path) -> No
 # --- files that replace each other
 
 
-def test_defragmentation_puts_one_file_in_the_place_of_another(tmp_path: Path) -> None:
+def test_defragmentation_replaces_the_file(tmp_path: Path) -> None:
     state = LmdbState(tmp_path)
     state.commit(batch_of([record(2)]))
     assert names(tmp_path) == ["state-1.mdb", "state-1.mdb-lock"]
@@ -312,7 +312,7 @@ def test_the_file_may_be_replaced_after_any_step_of_taking_a_snapshot(
     state.close()
 
 
-def test_what_a_crash_left_of_a_replacement_is_removed_by_the_first_write(tmp_path: Path) -> None:
+def test_leftovers_of_a_crashed_replacement_are_removed_by_the_first_write(tmp_path: Path) -> None:
     """The newest complete file is used: the crash came either after its name was durable, or before it had a name."""
     filled(tmp_path)
     state = LmdbState(tmp_path)
@@ -331,7 +331,7 @@ def test_what_a_crash_left_of_a_replacement_is_removed_by_the_first_write(tmp_pa
     state.close()
 
 
-def test_no_room_for_a_defragmentation_leaves_the_store_as_it_was(tmp_path: Path) -> None:
+def test_defragmentation_on_a_full_disk_leaves_the_store_unchanged(tmp_path: Path) -> None:
     filled(tmp_path)
 
     def work(tell: Any) -> None:
@@ -354,11 +354,11 @@ def test_no_room_for_a_defragmentation_leaves_the_store_as_it_was(tmp_path: Path
     assert after == "399 ['state-1.mdb', 'state-1.mdb-lock']"
 
 
-def test_an_append_that_fails_is_the_last(tmp_path: Path) -> None:
+def test_a_failed_append_is_final(tmp_path: Path) -> None:
     log = LmdbLog(tmp_path, map_bytes=MIB)
     with pytest.raises(StorageError, match="map_bytes"):
         log.append([entry(1, data=bytes(2 * MIB))], None)
-    with pytest.raises(StorageError, match="takes no more writes, restart the member"):
+    with pytest.raises(StorageError, match="rejects further writes: restart the member"):
         log.append([entry(1)], None)
     log.close()
 
@@ -373,14 +373,14 @@ def state(tmp_path: Path) -> Iterator[LmdbState]:
     store.close()
 
 
-def test_keys_about_the_limit_of_lmdb_are_all_kept(state: LmdbState) -> None:
+def test_keys_around_lmdbs_size_limit_are_all_kept(state: LmdbState) -> None:
     keys = [b"k" * size for size in range(KEY_BYTES_MAX - 60, KEY_BYTES_MAX + 60)]
     state.commit(batch_of(pairs={"bucket": {key: b"%d" % len(key) for key in keys}}))
     assert state.scan("bucket") == [(key, b"%d" % len(key)) for key in keys]
     assert all(len(pair_key(prefix_of("bucket"), key)) <= KEY_BYTES_MAX for key in keys)
 
 
-def test_a_key_is_stored_once_where_the_wire_form_has_it(state: LmdbState) -> None:
+def test_a_key_is_stored_once_if_the_wire_form_contains_it(state: LmdbState) -> None:
     with_key = Revision(2, 0, b"key" * 500, 2, 1, 0, False, b"\x0a" + b"key" * 500)
     without = Revision(3, 0, b"other", 3, 1, -1, True, b"no such word")
     state.commit(batch_of([with_key, without]))

@@ -72,7 +72,7 @@ def test_an_append_at_an_earlier_index_replaces_the_tail(open_log: Opener) -> No
     assert open_log().load().entries == entries(1, 5) + entries(6, 2, term=2)
 
 
-def test_a_compacted_log_starts_behind_the_cut(open_log: Opener) -> None:
+def test_a_compacted_log_starts_after_the_compacted_index(open_log: Opener) -> None:
     log = open_log()
     log.load()
     for first in range(1, 2001, 100):
@@ -85,7 +85,7 @@ def test_a_compacted_log_starts_behind_the_cut(open_log: Opener) -> None:
     assert [entry.index for entry in contents.entries] == list(range(1501, 2002))
 
 
-def test_a_reset_log_goes_on_behind_the_snapshot(open_log: Opener) -> None:
+def test_a_reset_log_continues_after_the_snapshot(open_log: Opener) -> None:
     log = open_log()
     log.load()
     log.append(entries(1, 5), HardState(1, 1, 5))
@@ -127,7 +127,7 @@ def test_a_torn_last_record_is_dropped_and_nothing_else(tmp_path: Path) -> None:
         path.write_bytes(whole)
 
 
-def test_a_flipped_bit_is_a_dropped_last_record_or_declared_corruption(tmp_path: Path) -> None:
+def test_a_flipped_bit_is_a_dropped_last_record_or_reported_corruption(tmp_path: Path) -> None:
     """The log never returns unwritten entries, never has a gap, and never drops acknowledged entries silently."""
     path, start = written_segments(tmp_path / "log")
     whole = path.read_bytes()
@@ -184,7 +184,7 @@ class Faulty(FileSystem):
         super().fdatasync(fd)
 
 
-def test_short_writes_are_gone_on_with(tmp_path: Path) -> None:
+def test_short_writes_are_completed(tmp_path: Path) -> None:
     log = SegmentLog(tmp_path / "log", segment_bytes=SMALL_BYTES, files=Faulty("short"))
     log.load()
     log.append(entries(1, 50), HardState(1, 1, 0))
@@ -193,7 +193,7 @@ def test_short_writes_are_gone_on_with(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("fault", ["full", "sync"])
-def test_a_failed_write_is_final_and_what_was_acknowledged_is_kept(fault: str, tmp_path: Path) -> None:
+def test_a_failed_write_is_final_and_acknowledged_entries_are_kept(fault: str, tmp_path: Path) -> None:
     """The write is never retried: after a failed fsync the kernel may have dropped the pages."""
     files = Faulty(fault)
     log = SegmentLog(tmp_path / "log", segment_bytes=SMALL_BYTES, files=files)
@@ -211,7 +211,7 @@ def test_a_failed_write_is_final_and_what_was_acknowledged_is_kept(fault: str, t
     assert found[:5] == entries(1, 5)
 
 
-def test_segments_are_used_again_and_their_old_records_stay_dead(tmp_path: Path) -> None:
+def test_segments_are_reused_and_their_old_records_are_ignored(tmp_path: Path) -> None:
     log = SegmentLog(tmp_path / "log", segment_bytes=SMALL_BYTES)
     log.load()
     for first in range(1, 6_001, 100):

@@ -1,4 +1,4 @@
-"""The pages of the storage in memory, beside a dict."""
+"""The pages of the in-memory storage backend, compared with a dict."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ from random import Random
 
 import pytest
 
-from tests.storage.test_states import batch, record
+from tests.storage.batches import batch, record
 from trimaran_memory.state import MemoryState
 from trimaran_memory.table import PAGE_ROWS, Table
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_table_that_grows_and_shrinks_has_the_rows_of_a_dict_and_its_copies_stay(seed: int) -> None:
+def test_a_table_matches_a_dict_as_it_grows_and_shrinks_and_its_copies_are_unchanged(seed: int) -> None:
     chance, table, model, copies = Random(seed), Table(), {}, []
     for deleting in (0.1, 0.9, 0.3, 1.0):
         for key in chance.sample(range(1000), 1000):

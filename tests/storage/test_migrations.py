@@ -77,7 +77,7 @@ def opened(path: Path) -> Iterator[SqliteState]:
         yield store
 
 
-def test_a_released_version_is_what_it_was(version_1: Path) -> None:
+def test_a_released_migration_is_unchanged(version_1: Path) -> None:
     """schema.py: a released migration is never edited, because files exist that were upgraded by it."""
     assert {1: schema_of(version_1 / "state.db")} == RELEASED
 
@@ -101,7 +101,7 @@ def test_an_upgrade_keeps_the_content_and_shows_more_of_it(version_1: Path) -> N
     assert asked(path, "PRAGMA integrity_check") == [("ok",)]
 
 
-def test_a_file_is_read_before_it_is_upgraded_and_not_upgraded_by_that(version_1: Path) -> None:
+def test_reading_a_file_does_not_upgrade_it(version_1: Path) -> None:
     path = version_1 / "state.db"
     before = path.read_bytes()
     with opened(path) as store:
@@ -110,13 +110,13 @@ def test_a_file_is_read_before_it_is_upgraded_and_not_upgraded_by_that(version_1
     assert path.read_bytes() == before
 
 
-def test_a_member_goes_on_with_a_file_of_version_1(version_1: Path) -> None:
+def test_a_member_continues_with_a_file_of_version_1(version_1: Path) -> None:
     """Opened as by `trimaran serve`; the hash of the history is the same as before the upgrade."""
 
     async def look() -> tuple[int, dict[bytes, bytes]]:
         async with open_node(settings(version_1), log=QUIET) as node:
-            answer = (await call(node, "/etcdserverpb.Maintenance/HashKV", pb.HashKVRequest(revision=80))).answer
-            return answer.hash, await everything(node)
+            response = (await call(node, "/etcdserverpb.Maintenance/HashKV", pb.HashKVRequest(revision=80))).answer
+            return response.hash, await everything(node)
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("trimaran_sqlite.state.STATE", VERSION_1)
@@ -173,7 +173,7 @@ KILLED = """if True:
 
 
 @pytest.mark.long
-def test_an_upgrade_that_is_killed_anywhere_has_happened_or_has_not(version_1: Path, tmp_path: Path) -> None:
+def test_an_upgrade_killed_at_any_point_is_atomic(version_1: Path, tmp_path: Path) -> None:
     (tmp_path / "copies").mkdir()
     environment = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
     arguments = [sys.executable, "-c", KILLED, str(version_1 / "state.db"), str(tmp_path / "copies")]
@@ -195,7 +195,7 @@ def test_an_upgrade_that_is_killed_anywhere_has_happened_or_has_not(version_1: P
 
 
 @pytest.mark.parametrize("room_bytes", [0, 4096])
-def test_an_upgrade_without_room_is_an_error_and_leaves_the_file_as_it_was(version_1: Path, room_bytes: int) -> None:
+def test_an_upgrade_on_a_full_disk_fails_and_leaves_the_file_unchanged(version_1: Path, room_bytes: int) -> None:
     path = version_1 / "state.db"
     before, content = schema_of(path), content_of(path)
     limits = resource.getrlimit(resource.RLIMIT_FSIZE)
@@ -227,7 +227,7 @@ def unprivileged() -> Iterator[None]:
         os.seteuid(0)
 
 
-def test_an_upgrade_of_a_read_only_file_is_an_error_and_leaves_it_as_it_was(version_1: Path) -> None:
+def test_an_upgrade_of_a_read_only_file_fails_and_leaves_it_unchanged(version_1: Path) -> None:
     directory = Path(tempfile.mkdtemp(dir="/tmp"))
     try:
         path = Path(shutil.copy(version_1 / "state.db", directory))

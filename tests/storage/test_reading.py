@@ -52,7 +52,7 @@ def await_state(server: Server, client: Client) -> None:
             time.sleep(0.02)
 
 
-def test_the_page_shows_what_happens(member: Server, tmp_path: Path) -> None:
+def test_the_documented_queries_match_the_output(member: Server, tmp_path: Path) -> None:
     require_tool("etcdctl")
     client = Client(member.address)
     programs = os.pathsep.join([str(Path(sys.executable).parent), "/usr/local/bin", "/usr/bin", "/bin"])
@@ -143,7 +143,7 @@ def one_view_in_a_transaction(reader: sqlite3.Connection) -> None:
     reader.execute("COMMIT")
 
 
-def test_readers_see_whole_transactions_and_are_in_nobodys_way(tmp_path: Path) -> None:
+def test_readers_see_whole_transactions_and_do_not_block_writers(tmp_path: Path) -> None:
     server = trimaran(tmp_path)
     ledgers = [Ledger(writer) for writer in range(WRITERS)]
     looks = [whole_transactions, whole_history, one_view_in_a_transaction]
@@ -158,7 +158,7 @@ def test_readers_see_whole_transactions_and_are_in_nobodys_way(tmp_path: Path) -
     check(server)
 
 
-def test_a_transaction_that_is_left_open_keeps_its_view_and_stops_nobody(tmp_path: Path) -> None:
+def test_a_transaction_that_is_left_open_keeps_its_view_and_does_not_block_writers(tmp_path: Path) -> None:
     """It does not block a checkpoint either: after a checkpoint and a normal stop, one file contains all data."""
     server = trimaran(tmp_path)
     ledgers = [Ledger(writer) for writer in range(WRITERS)]
@@ -185,7 +185,7 @@ def test_a_transaction_that_is_left_open_keeps_its_view_and_stops_nobody(tmp_pat
     check(server)
 
 
-def test_a_member_that_stops_while_somebody_reads_leaves_a_file_that_holds(tmp_path: Path) -> None:
+def test_a_member_that_stops_during_a_read_leaves_a_valid_file(tmp_path: Path) -> None:
     server = trimaran(tmp_path)
     with running(server):
         with Load(server.address, [Ledger(0)], writes_max=20) as load:

@@ -92,7 +92,7 @@ def test_segments_are_filled_one_after_another_and_recycled(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("reopen", [False, True])
-def test_a_segment_whose_entries_were_replaced_is_not_kept_for_them(tmp_path: Path, reopen: bool) -> None:
+def test_a_segment_whose_entries_were_replaced_is_released(tmp_path: Path, reopen: bool) -> None:
     log, _ = open_log(tmp_path)
     for index in range(1, 13):
         log.append([entry(index, data=bytes(1000))], None)
@@ -106,7 +106,7 @@ def test_a_segment_whose_entries_were_replaced_is_not_kept_for_them(tmp_path: Pa
     assert reopened(tmp_path) == LogContents(HardState(), 2, 2, [])
 
 
-def test_records_of_a_segments_earlier_life_are_never_read(tmp_path: Path) -> None:
+def test_records_from_a_segments_earlier_use_are_never_read(tmp_path: Path) -> None:
     """Checksums continue from the header's, which has a number and a nonce that are new at each use of the file."""
     log, _ = open_log(tmp_path)
     for index in range(1, 9):
@@ -123,7 +123,7 @@ def test_records_of_a_segments_earlier_life_are_never_read(tmp_path: Path) -> No
     log.close()
 
 
-def test_a_log_goes_on_in_segments_of_another_size(tmp_path: Path) -> None:
+def test_a_log_continues_with_segments_of_another_size(tmp_path: Path) -> None:
     log, _ = open_log(tmp_path)
     for index in range(1, 12):
         log.append([entry(index, data=bytes(900))], None)
@@ -147,7 +147,7 @@ def test_a_leftover_of_an_interrupted_creation_is_used_or_removed(tmp_path: Path
     assert reopened(tmp_path).entries == run_of(1, 2)
 
 
-def test_a_strange_file_is_refused(tmp_path: Path) -> None:
+def test_a_foreign_file_is_refused(tmp_path: Path) -> None:
     (tmp_path / "log").mkdir()
     (tmp_path / "log" / "0.wal").write_bytes(b"etcd's")
     with pytest.raises(StorageForeignError, match=r"0\.wal"):
@@ -197,7 +197,7 @@ def test_a_failed_operation_is_reported_and_every_later_call_raises(
     assert files.count == done
 
 
-def test_a_full_disk_is_met_when_a_segment_is_made_and_loses_nothing(tmp_path: Path) -> None:
+def test_a_full_disk_fails_at_segment_creation_and_loses_nothing(tmp_path: Path) -> None:
     files = FaultyFiles()
     log, _ = open_log(tmp_path, files)
     log.append([entry(1, data=bytes(3000))], None)
@@ -218,16 +218,16 @@ def test_short_writes_are_completed(tmp_path: Path, limit: int) -> None:
     assert reopened(tmp_path) == LogContents(HardState(1, 1, 0), 0, 0, run_of(1, 2))
 
 
-def test_a_write_that_gets_nowhere_is_an_error(tmp_path: Path) -> None:
+def test_a_stalled_write_is_an_error(tmp_path: Path) -> None:
     files = FaultyFiles()
     log, _ = open_log(tmp_path, files)
     files.write_bytes_max = 0
-    with pytest.raises(StorageError, match="then nothing"):
+    with pytest.raises(StorageError, match="the write stalled"):
         log.append(run_of(1, 2), None)
     log.close()
 
 
-def test_what_a_killed_process_wrote_is_written_and_synced_again_before_it_counts(tmp_path: Path) -> None:
+def test_data_from_a_killed_process_is_rewritten_and_synced_before_it_counts(tmp_path: Path) -> None:
     """After a failed fsync the page cache may contain data that the disk does not have."""
     files = FaultyFiles()
     log, _ = open_log(tmp_path, files)
@@ -250,7 +250,7 @@ def test_what_a_killed_process_wrote_is_written_and_synced_again_before_it_count
 # Crashes
 
 
-class Story:
+class Scenario:
     """A fixed series of calls, with the log's contents after each, so that a test can crash at any operation."""
 
     def __init__(self, seed: int) -> None:
@@ -287,23 +287,23 @@ class Story:
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(4))
-def test_a_crash_at_any_operation_keeps_what_was_promised_and_nothing_by_halves(tmp_path: Path, seed: int) -> None:
+def test_a_crash_at_any_operation_keeps_acknowledged_data_and_no_partial_appends(tmp_path: Path, seed: int) -> None:
     """Every acknowledged write is there; the unfinished one is there completely or not at all."""
     files = FaultyFiles()
     (tmp_path / "whole").mkdir()
     log, _ = open_log(tmp_path / "whole", files)
-    Story(seed).play(log)
+    Scenario(seed).play(log)
     log.close()
     for crash_at in range(1, files.count + 1):
         path = tmp_path / str(crash_at)
         path.mkdir()
-        story, files_now = Story(seed), FaultyFiles()
+        scenario, files_now = Scenario(seed), FaultyFiles()
         files_now.crash_at = crash_at
         with pytest.raises(CrashError):
-            crash(path, story, files_now)
+            crash(path, scenario, files_now)
         files_now.lose(random.Random(crash_at))
         survived, contents = open_log(path, FaultyFiles())
-        assert contents in (story.model, story.next_model), f"seed {seed}, crash at operation {crash_at}"
+        assert contents in (scenario.model, scenario.next_model), f"seed {seed}, crash at operation {crash_at}"
         # The log can still be used.
         after = contents.start_index + len(contents.entries) + 1
         survived.append([entry(after, 99, bytes(5000))], HardState(99, 0, 0))
@@ -314,9 +314,9 @@ def test_a_crash_at_any_operation_keeps_what_was_promised_and_nothing_by_halves(
         shutil.rmtree(path)
 
 
-def crash(path: Path, story: Story, files: FaultyFiles) -> None:
+def crash(path: Path, scenario: Scenario, files: FaultyFiles) -> None:
     log, _ = open_log(path, files)
-    story.play(log)
+    scenario.play(log)
 
 
 # Damage
@@ -336,7 +336,7 @@ def damaged_log(path: Path) -> tuple[list[LogContents], Path, list[int]]:
     return history, segments(path)[0], ends
 
 
-def test_any_flipped_bit_gives_a_prefix_or_declared_corruption(tmp_path: Path) -> None:
+def test_any_flipped_bit_gives_a_prefix_or_reported_corruption(tmp_path: Path) -> None:
     """An incomplete last record is removed; a bad record before valid ones is corruption."""
     history, file, ends = damaged_log(tmp_path)
     intact = file.read_bytes()
@@ -363,7 +363,7 @@ def loaded_or_corrupt(path: Path, name: str, offset: int) -> LogContents | None:
         return None
 
 
-def test_any_damage_to_a_header_is_declared(tmp_path: Path) -> None:
+def test_any_damage_to_a_header_is_reported(tmp_path: Path) -> None:
     """A file gets its name only after its header is durable, so a crash cannot leave a bad header."""
     _, file, _ = damaged_log(tmp_path)
     intact = file.read_bytes()
@@ -383,7 +383,7 @@ def test_a_tail_torn_at_any_byte_loses_the_last_append_only(tmp_path: Path) -> N
         assert contents == expected, f"zeros from byte {cut} on"
 
 
-def test_a_torn_tail_is_reported_and_written_over(tmp_path: Path) -> None:
+def test_a_torn_tail_is_reported_and_overwritten(tmp_path: Path) -> None:
     history, file, ends = damaged_log(tmp_path)
     intact = file.read_bytes()
     file.write_bytes(intact[: ends[5] - 40].ljust(len(intact), b"\0"))
@@ -398,7 +398,7 @@ def test_a_torn_tail_is_reported_and_written_over(tmp_path: Path) -> None:
     log.close()
 
 
-def test_a_file_that_was_cut_is_corruption(tmp_path: Path) -> None:
+def test_a_truncated_file_is_corruption(tmp_path: Path) -> None:
     """A file has its full size before it gets its name, so a crash cannot leave a short one."""
     _, file, ends = damaged_log(tmp_path)
     intact = file.read_bytes()
@@ -408,8 +408,8 @@ def test_a_file_that_was_cut_is_corruption(tmp_path: Path) -> None:
             reopened(tmp_path)
 
 
-def test_a_bad_end_of_a_full_segment_is_corruption(tmp_path: Path) -> None:
-    """No record follows the bad one in its own file, but the next file shows that the log went on."""
+def test_an_invalid_end_of_a_full_segment_is_corruption(tmp_path: Path) -> None:
+    """No record follows the bad one in its own file, but the next file shows that the log continued."""
     log, _ = open_log(tmp_path)
     for index in range(1, 9):
         log.append([entry(index, data=bytes(1000))], None)
@@ -420,7 +420,7 @@ def test_a_bad_end_of_a_full_segment_is_corruption(tmp_path: Path) -> None:
     at = HEADER_BYTES + 2 * record_bytes(len(encode_append([entry(1, data=bytes(1000))], None)))
     data[at + 30] ^= 1
     first.write_bytes(data)
-    with pytest.raises(StorageCorruptError, match=rf"{first.name} offset {at}: bad end"):
+    with pytest.raises(StorageCorruptError, match=rf"{first.name} offset {at}: invalid end"):
         reopened(tmp_path)
 
 
@@ -466,7 +466,7 @@ def test_a_newer_format_is_refused(tmp_path: Path) -> None:
 # Blocks
 
 
-def test_records_written_in_blocks_lie_one_behind_another(tmp_path: Path) -> None:
+def test_records_written_in_blocks_are_contiguous(tmp_path: Path) -> None:
     sizes = [8, 4080, 8, 4096, 4088, 16, 300_000, 8, 100]
     file = bytearray(b"\xff" * 400_000)
     tail, offset, expected = Tail(b"begun"), 5, b"begun"
@@ -479,7 +479,7 @@ def test_records_written_in_blocks_lie_one_behind_another(tmp_path: Path) -> Non
     assert file.startswith(expected.ljust(-(-offset // BLOCK_BYTES) * BLOCK_BYTES, b"\0") + b"\xff")
 
 
-def test_an_append_is_synced_where_a_write_is_not_durable_by_itself(tmp_path: Path) -> None:
+def test_an_append_is_synced_if_writes_are_not_durable_without_a_sync(tmp_path: Path) -> None:
     """On macOS, O_DSYNC writes only to the disk's cache."""
     calls: list[str] = []
 
@@ -503,7 +503,7 @@ def test_an_append_is_synced_where_a_write_is_not_durable_by_itself(tmp_path: Pa
     log.close()
 
 
-def test_a_disk_that_wants_other_blocks_is_written_through_the_page_cache(
+def test_a_disk_with_a_different_block_size_is_written_through_the_page_cache(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def preadv(*_: object) -> int:
@@ -531,7 +531,7 @@ hard_states = st.builds(HardState, *[st.integers(0, (1 << 64) - 1)] * 3)
 
 
 @given(entries, st.none() | hard_states)
-def test_an_append_reads_back_as_it_was_written(new: list[Entry], hard_state: HardState | None) -> None:
+def test_an_append_round_trips(new: list[Entry], hard_state: HardState | None) -> None:
     record = decode_body(encode_append(new, hard_state))
     assert record.__class__.__name__ == "Append"
     assert getattr(record, "entries") == new  # noqa: B009 -- one of three classes
@@ -539,7 +539,7 @@ def test_an_append_reads_back_as_it_was_written(new: list[Entry], hard_state: Ha
 
 
 @given(st.binary(max_size=200))
-def test_decoding_any_bytes_gives_a_record_or_valueerror(data: bytes) -> None:
+def test_decoding_arbitrary_bytes_gives_a_record_or_valueerror(data: bytes) -> None:
     for decode in (decode_body, decode_header):
         try:
             decode(data)
@@ -548,7 +548,7 @@ def test_decoding_any_bytes_gives_a_record_or_valueerror(data: bytes) -> None:
 
 
 @given(st.binary(min_size=20, max_size=100), st.integers(0, 1 << 32), st.integers(0, 1 << 60))
-def test_a_record_is_valid_at_its_own_place_only(body: bytes, seed: int, sequence: int) -> None:
+def test_a_record_is_valid_only_at_its_own_offset(body: bytes, seed: int, sequence: int) -> None:
     seed &= 0xFFFFFFFF
     record = encode_record(seed, 64, sequence, body)
     assert body_at(bytes(64) + record, seed, 64) == (sequence, body)
@@ -557,6 +557,6 @@ def test_a_record_is_valid_at_its_own_place_only(body: bytes, seed: int, sequenc
 
 
 @given(st.lists(st.integers(0, (1 << 64) - 1), min_size=7, max_size=7), hard_states)
-def test_a_header_reads_back_as_it_was_written(numbers: list[int], hard_state: HardState) -> None:
+def test_a_header_round_trips(numbers: list[int], hard_state: HardState) -> None:
     header = Header(*numbers, hard_state)  # type: ignore[arg-type, call-arg] # mypy does not count a list's items
     assert decode_header(header.encode()) == header

@@ -37,18 +37,18 @@ def file_contents(path: Path) -> dict[str, bytes]:
 
 
 @pytest.mark.parametrize("store", [SqliteState, SqliteLog])
-def test_a_sqlite_that_is_too_old_is_refused_and_makes_no_file(
+def test_an_outdated_sqlite_is_refused_and_creates_no_file(
     store: Callable[[Path], object], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """RHEL 8 has SQLite 3.26, where a generated column is a syntax error."""
     monkeypatch.setattr(sqlite3, "sqlite_version_info", (3, 30, 1))
     monkeypatch.setattr(sqlite3, "sqlite_version", "3.30.1")
-    with pytest.raises(StorageError, match=r"has SQLite 3\.30\.1, and 3\.31 or newer is needed: install"):
+    with pytest.raises(StorageError, match=r"has SQLite 3\.30\.1, but 3\.31 or newer is required: install"):
         store(tmp_path / "a.db")
     assert not list(tmp_path.iterdir())
 
 
-def test_no_statement_uses_what_the_oldest_sqlite_does_not_know() -> None:
+def test_every_statement_works_on_the_oldest_supported_sqlite() -> None:
     """Newer SQL, with its first release: iif 3.32, sqlite_schema 3.33, RETURNING and upserts without a target 3.35,
     STRICT 3.37, DISTINCT FROM 3.39.
     """
@@ -122,7 +122,7 @@ def test_a_wal_that_ends_anywhere_gives_a_prefix_of_the_batches(tmp_path: Path) 
     store.close()
 
 
-def test_a_full_disk_takes_no_part_of_a_batch_and_ends_the_store(tmp_path: Path) -> None:
+def test_a_full_disk_writes_no_partial_batch_and_fails_the_store(tmp_path: Path) -> None:
     store = SqliteState(tmp_path / "state.db")
     store.commit(batch_of([record(2)], {"b": {b"k": b"old"}}))
     assert store._writer is not None
@@ -134,13 +134,13 @@ def test_a_full_disk_takes_no_part_of_a_batch_and_ends_the_store(tmp_path: Path)
     store._writer.connection.execute("PRAGMA max_page_count = 1000000")
     refused: list[Callable[[], None]] = [lambda: store.commit(batch_of([record(3)])), store.sync, store.defragment]
     for call in refused:
-        with pytest.raises(StorageError, match="takes no more writes"):
+        with pytest.raises(StorageError, match="rejects further writes"):
             call()
     assert content_of(store.snapshot()) == before
     store.close()
 
 
-def test_a_failed_sync_ends_the_store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_sync_fails_the_store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A second fsync would succeed, although the data is lost."""
     store = SqliteState(tmp_path / "state.db")
     calls = []
@@ -159,7 +159,7 @@ def test_a_failed_sync_ends_the_store(tmp_path: Path, monkeypatch: pytest.Monkey
     store.close()
 
 
-def test_no_sync_has_much_to_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_data_per_sync_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A long sync would delay the log's syncs, so committed data is written to the disk in small parts."""
     fdatasync, synced_at, written = os.fdatasync, [0], 0
 
@@ -178,7 +178,7 @@ def test_no_sync_has_much_to_write(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     store.close()
 
 
-def test_the_wal_starts_over_when_it_is_long_enough(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_wal_restarts_when_it_is_long_enough(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """An open snapshot prevents this; once it is closed, the file is shortened."""
     monkeypatch.setattr(database, "_CHECKPOINT_BYTES", 500_000)
     monkeypatch.setattr(database, "_WAL_BYTES_KEPT", 2_000_000)
@@ -200,7 +200,7 @@ def test_the_wal_starts_over_when_it_is_long_enough(tmp_path: Path, monkeypatch:
     store.close()
 
 
-def test_a_revision_past_the_limits_is_refused_whole(tmp_path: Path) -> None:
+def test_a_revision_past_the_limits_is_refused_atomically(tmp_path: Path) -> None:
     """schema.py: a record's position is one integer of 63 bits."""
     store = SqliteState(tmp_path / "state.db")
     last = record(MAIN_MAX, SUB_MAX)
@@ -210,7 +210,7 @@ def test_a_revision_past_the_limits_is_refused_whole(tmp_path: Path) -> None:
     assert store.revision(MAIN_MAX, SUB_MAX) == last.wire
     assert store.revision(MAIN_MAX + 1, 0) is store.revision(0, SUB_MAX + 1) is None
     for bad in (record(MAIN_MAX + 1, 0), record(3, SUB_MAX + 1)):
-        with pytest.raises(StorageError, match="past what SQLite storage can hold"):
+        with pytest.raises(StorageError, match="exceeds SQLite's maximum"):
             store.commit(batch_of([record(2), bad]))
     assert store.revision(2, 0) is None
     store.close()
@@ -231,9 +231,7 @@ def test_a_log_with_a_gap_is_corrupt(tmp_path: Path) -> None:
     damaged.close()
 
 
-def test_what_a_log_loads_is_written_and_synced_again_as_it_was(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_loaded_log_is_rewritten_and_synced_unchanged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A process killed between a commit's write and its sync leaves entries that are readable, but not durable.
     After a failed fsync a second one does nothing, so the bytes are written once more.
     """
@@ -276,16 +274,14 @@ def test_what_a_log_loads_is_written_and_synced_again_as_it_was(
 @pytest.mark.parametrize(
     ("statement", "told"),
     [
-        ("DELETE FROM promises", "the row of promises is invalid: None"),
-        ("UPDATE promises SET vote = 'x'", "the row of promises is invalid"),
+        ("DELETE FROM promises", "invalid Raft hard state in the promises table: None"),
+        ("UPDATE promises SET vote = 'x'", "invalid Raft hard state in the promises table"),
         ("UPDATE entries SET kind = 99 WHERE log_index = 4", "entry 4 is invalid: term 1, kind 99"),
         ("UPDATE entries SET data = 'text' WHERE log_index = 4", "entry 4 is invalid"),
         ("UPDATE entries SET term = 'x' WHERE log_index = 4", "entry 4 is invalid: term 'x'"),
     ],
 )
-def test_a_log_that_somebody_wrote_into_is_corrupt_and_told_by_its_place(
-    tmp_path: Path, statement: str, told: str
-) -> None:
+def test_a_modified_log_is_reported_corrupt_with_its_location(tmp_path: Path, statement: str, told: str) -> None:
     log = SqliteLog(tmp_path / "log.db")
     log.load()
     log.append(run_of(1, 9), None)
@@ -338,7 +334,7 @@ def test_a_wal_is_read_without_being_recovered_or_checkpointed(tmp_path: Path, i
     assert sorted(file_contents(path.parent)) == ["state.db"]
 
 
-def test_a_reader_of_another_process_is_no_obstacle_to_a_start_after_a_crash(tmp_path: Path) -> None:
+def test_a_reader_in_another_process_does_not_block_a_start_after_a_crash(tmp_path: Path) -> None:
     """For example Datasette, which has the file of a killed member open, and with it the WAL's index."""
     path = crashed_state(tmp_path)
     code = (
@@ -369,10 +365,10 @@ def test_a_wal_without_its_file_is_refused_and_kept(tmp_path: Path) -> None:
     assert file_contents(path.parent) == before
 
 
-def test_a_store_that_could_not_be_begun_takes_no_more_writes(tmp_path: Path) -> None:
+def test_a_store_that_failed_to_open_rejects_writes(tmp_path: Path) -> None:
     store = SqliteState(tmp_path / "gone" / "state.db")
-    for told in ("unable to open|No such file", "could not be opened for writing"):
-        with pytest.raises(StorageError, match=told):
+    for reported in ("unable to open|No such file", "could not be opened for writing"):
+        with pytest.raises(StorageError, match=reported):
             store.sync()
     with pytest.raises(StorageError):
         store.get("meta", b"applied")
@@ -440,7 +436,7 @@ def test_views_show_history_current_keys_and_leases(tmp_path: Path) -> None:
     store.close()
 
 
-def test_the_view_of_members_reads_their_messages(tmp_path: Path) -> None:
+def test_the_members_view_decodes_their_messages(tmp_path: Path) -> None:
     store = SqliteState(tmp_path / "state.db")
     members = [
         pb.Member(ID=0x8E9E05C52164694D, name="ada", peerURLs=["http://a:1", "http://b:2"], clientURLs=["http://c:3"]),
@@ -484,7 +480,7 @@ def one_store(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @example(1, 1, 1, b"k", b"a" * 1500 + b"\x01", 5)
 @example(1, 1, 1, b"k", "é".encode() * 700, 5)
 @example(1, 1, 1, b"k\0", b"a\0b", 5)
-def test_the_value_is_cut_out_of_the_record_exactly(
+def test_the_value_is_extracted_from_the_record_exactly(
     one_store: Path, main: int, created: int, version: int, key: bytes, value: bytes, lease: int
 ) -> None:
     store = SqliteState(one_store)
@@ -513,7 +509,7 @@ def expected_kind(value: bytes) -> str:
 
 
 @pytest.mark.parametrize("content", [b"", b"not a database, but long enough to hold the header of one" * 4])
-def test_a_file_that_is_no_database_is_refused(tmp_path: Path, content: bytes) -> None:
+def test_a_file_that_is_not_a_database_is_refused(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "state.db").write_bytes(content)
     with pytest.raises(StorageForeignError, match="not a trimaran state file"):
         SqliteState(tmp_path / "state.db")

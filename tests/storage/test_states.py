@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.storage.batches import batch, record
 from trimaran.api.wire import encode_kv, encode_tombstone
 from trimaran.disk.datadir import open_data_dir
 from trimaran.hooks.storage import StateStore, StorageError, StorageForeignError, StorageLockedError
@@ -30,19 +31,7 @@ def open_state(request: pytest.FixtureRequest, tmp_path: Path) -> Opener:
     return openers[request.param]
 
 
-def record(main: int, sub: int = 0, key: bytes = b"k", value: bytes = b"v") -> Revision:
-    return Revision(main, sub, key, main, 1, 0, False, encode_kv(key, main, main, 1, value, 0))
-
-
-def batch(*records: Revision, **pairs: bytes) -> WriteBatch:
-    made = WriteBatch()
-    made.revisions.extend(records)
-    for key, value in pairs.items():
-        made.put("meta", key.encode(), value)
-    return made
-
-
-def test_what_was_committed_is_there_after_reopening(open_state: Opener) -> None:
+def test_committed_data_survives_reopening(open_state: Opener) -> None:
     store = open_state()
     store.commit(batch(record(2), record(3, 0), record(3, 1), applied=b"7"))
     store.sync()
@@ -134,7 +123,7 @@ def test_install_replaces_everything_or_nothing(open_state: Opener) -> None:
     store.close()
 
 
-def test_defragmenting_keeps_the_content_and_gives_space_back(open_state: Opener) -> None:
+def test_defragmenting_keeps_the_content_and_reclaims_space(open_state: Opener) -> None:
     store = open_state()
     store.commit(batch(*(record(main, value=bytes(3_000)) for main in range(2, 500))))
     store.sync()
@@ -170,7 +159,7 @@ def test_reads_from_another_thread_see_whole_batches(open_state: Opener) -> None
     store.close()
 
 
-def test_people_can_read_the_file_while_it_is_open(tmp_path: Path) -> None:
+def test_other_tools_can_read_the_file_while_it_is_open(tmp_path: Path) -> None:
     store = SqliteState(tmp_path / "state.db")
     text = "grüße".encode()
     store.commit(
@@ -194,7 +183,7 @@ def test_people_can_read_the_file_while_it_is_open(tmp_path: Path) -> None:
     store.close()
 
 
-def test_a_file_of_another_program_is_refused_and_left_as_it_was(tmp_path: Path) -> None:
+def test_a_file_of_another_program_is_refused_and_left_unchanged(tmp_path: Path) -> None:
     path = tmp_path / "state.db"
     other = sqlite3.connect(path)
     other.execute("CREATE TABLE theirs (x)")
@@ -206,7 +195,7 @@ def test_a_file_of_another_program_is_refused_and_left_as_it_was(tmp_path: Path)
     assert path.read_bytes() == before
 
 
-def test_a_data_directory_is_private_and_held_by_one(tmp_path: Path) -> None:
+def test_a_data_directory_is_private_and_locked_by_one_process(tmp_path: Path) -> None:
     with open_data_dir(tmp_path / "d"):
         assert (tmp_path / "d").stat().st_mode & 0o777 == 0o700
         with pytest.raises(StorageLockedError):
@@ -214,7 +203,7 @@ def test_a_data_directory_is_private_and_held_by_one(tmp_path: Path) -> None:
     open_data_dir(tmp_path / "d").close()
 
 
-def test_a_directory_of_others_is_refused(tmp_path: Path) -> None:
+def test_a_foreign_directory_is_refused(tmp_path: Path) -> None:
     (tmp_path / "notes.txt").write_text("mine")
     with pytest.raises(StorageForeignError, match="notes.txt|" + str(tmp_path)):
         open_data_dir(tmp_path)

@@ -1,6 +1,6 @@
 """Compares the peer transports on one machine: `python -m tests.transport.bench`.
 
-Both sides share a process and a trio loop, so a figure is one core's work for sender and receiver together.
+Both sides share a process and a trio loop, so a result is one core's work for sender and receiver together.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from pathlib import Path
 
 import trio
 
-from tests.transport.test_contracts import TestNacl, TestTcp, TestTls
+from tests.transport.suites import NaclSuite, TcpSuite, TlsSuite
 from trimaran.hooks.transport import Link
 from trimaran_testing.transport import Members
 from trimaran_testing.transport_bench import Bench
@@ -73,7 +73,7 @@ def main() -> None:
     write(
         "| transport | dial and accept | round trip | 1 MiB messages | 300-byte messages, 32 a send |\n|---|---|---|---|---|\n"
     )
-    for case in (TestTcp(), TestTls(), TestNacl()):
+    for case in (TcpSuite(), TlsSuite(), NaclSuite()):
         with tempfile.TemporaryDirectory() as folder:
             write(trio.run(_measure, case.open(Path(folder))) + "\n")
 

@@ -23,7 +23,7 @@ def write_pair(certificate: trustme.LeafCert, stem: Path) -> tuple[str, str]:
 
 
 def member_files(folder: Path, authority: trustme.CA, *names: str, common_name: str | None = None) -> PeerTlsFiles:
-    """A member's files, with a certificate for the names, in a folder of its own."""
+    """A member's files, with a certificate for the names, in a separate folder."""
     folder.mkdir(parents=True, exist_ok=True)
     trusted = write_authority(authority, folder / "ca.pem")
     pem, key = write_pair(authority.issue_cert(*names, common_name=common_name), folder / "member")

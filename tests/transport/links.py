@@ -27,7 +27,7 @@ def run(test: Callable[[], Awaitable[None]]) -> None:
     trio.run(bounded)
 
 
-class Told(NamedTuple):
+class Setup(NamedTuple):
     """A transport's options, and the log that they write to."""
 
     options: TransportOptions
@@ -38,15 +38,15 @@ class Told(NamedTuple):
         return self.log.refusals
 
 
-def told(
+def configured(
     folder: Path,
     listen: Sequence[str] = (),
     known: Callable[[], Iterable[KnownPeer]] = tuple,
     tls: PeerTlsFiles = PeerTlsFiles(),  # noqa: B008 - an immutable value
     handshake_s: float = 10.0,
-) -> Told:
+) -> Setup:
     log = KeptLog()
-    return Told(TransportOptions(listen, folder, log, known, tls, handshake_s=handshake_s), log)
+    return Setup(TransportOptions(listen, folder, log, known, tls, handshake_s=handshake_s), log)
 
 
 @asynccontextmanager

@@ -96,7 +96,7 @@ def test_members_elect_write_and_read(scheme: str, tmp_path: Path) -> None:
     trio.run(test)
 
 
-def test_a_key_is_rotated_while_the_cluster_answers(tmp_path: Path) -> None:
+def test_a_key_is_rotated_while_the_cluster_stays_available(tmp_path: Path) -> None:
     """docs/peer-transports.md, how to change a key: its four steps, with a write after each."""
 
     async def test() -> None:

@@ -34,7 +34,7 @@ async def received(link: StreamLink) -> list[bytes]:
 
 @UNHURRIED
 @given(st.lists(st.binary(max_size=60), max_size=6), st.booleans())
-def test_any_bytes_are_a_link_error_or_messages(pieces: list[bytes], greets: bool) -> None:
+def test_arbitrary_bytes_yield_messages_or_a_link_error(pieces: list[bytes], greets: bool) -> None:
     async def test() -> None:
         link = await fed([GREETED] * greets + pieces)
         try:
@@ -53,7 +53,7 @@ def test_any_bytes_are_a_link_error_or_messages(pieces: list[bytes], greets: boo
 
 @UNHURRIED
 @given(st.lists(st.binary(max_size=LIMIT), max_size=20), st.integers(1, 200))
-def test_messages_come_out_however_the_stream_is_cut(messages: list[bytes], step: int) -> None:
+def test_messages_are_decoded_however_the_stream_is_split(messages: list[bytes], step: int) -> None:
     async def test() -> None:
         stream = GREETED + b"".join(len(message).to_bytes(4, "big") + message for message in messages)
         link = await fed([stream[at : at + step] for at in range(0, len(stream), step)])
@@ -68,17 +68,17 @@ def test_messages_come_out_however_the_stream_is_cut(messages: list[bytes], step
     ("stream", "reason"),
     [
         (b"SSH-2.0-OpenSSH_9.2p1\r\n", "does not speak trimaran's peer protocol"),
-        (PREFACE[:-1], "closed the link before it had greeted"),
-        (PREFACE + (GREETING_BYTES_MAX + 1).to_bytes(4, "big"), "greets with 1025 bytes"),
-        (PREFACE + b"\xff\xff\xff\xff", "greets with 4294967295 bytes"),
-        (GREETED[:-1], "closed the link before it had greeted"),
-        (GREETED + b"\xff\xff\xff\xff", "announces 4294967295 bytes; at most 1000"),
-        (GREETED + (LIMIT + 1).to_bytes(4, "big"), "announces 1001 bytes"),
-        (GREETED + b"\0\0\0\2x", "closed in the middle of a message"),
-        (GREETED + b"\0", "closed in the middle of a message"),
+        (PREFACE[:-1], "closed the link before it sent its greeting"),
+        (PREFACE + (GREETING_BYTES_MAX + 1).to_bytes(4, "big"), "sent a greeting of 1025 bytes"),
+        (PREFACE + b"\xff\xff\xff\xff", "sent a greeting of 4294967295 bytes"),
+        (GREETED[:-1], "closed the link before it sent its greeting"),
+        (GREETED + b"\xff\xff\xff\xff", "announced 4294967295 bytes; at most 1000"),
+        (GREETED + (LIMIT + 1).to_bytes(4, "big"), "announced 1001 bytes"),
+        (GREETED + b"\0\0\0\2x", "closed the link in the middle of a message"),
+        (GREETED + b"\0", "closed the link in the middle of a message"),
     ],
 )
-def test_a_stream_that_is_wrong_says_how(stream: bytes, reason: str) -> None:
+def test_an_invalid_stream_is_reported_with_the_reason(stream: bytes, reason: str) -> None:
     async def test() -> None:
         link = await fed([stream])
         with pytest.raises(LinkError, match=reason):
@@ -92,7 +92,7 @@ async def _welcome_and_receive(link: StreamLink) -> None:
     await received(link)
 
 
-def test_a_dial_that_is_answered_by_something_else_says_so() -> None:
+def test_a_dial_to_another_protocol_is_reported() -> None:
     async def test() -> None:
         near, far = trio.testing.memory_stream_pair()
         await far.send_all(b"HTTP/1.1 400 Bad Request\r\n\r\n")
@@ -102,7 +102,7 @@ def test_a_dial_that_is_answered_by_something_else_says_so() -> None:
     trio.run(test)
 
 
-def test_messages_sent_at_once_share_a_write() -> None:
+def test_messages_sent_together_share_a_write() -> None:
     async def test() -> None:
         near, far = trio.testing.memory_stream_pair()
         await StreamLink(near, "somebody", LIMIT).send([b"a" * 100] * 50)
@@ -123,7 +123,7 @@ def test_nothing_of_a_batch_is_sent_with_a_message_above_the_limit() -> None:
     trio.run(test)
 
 
-def test_what_is_sent_at_once_comes_out_whole_and_in_order_however_full_the_socket_is() -> None:
+def test_send_now_delivers_complete_messages_in_order_however_full_the_socket_is() -> None:
     async def test() -> None:
         near, far = trio.socket.socketpair()
         near.setsockopt(trio.socket.SOL_SOCKET, trio.socket.SO_SNDBUF, 4096)
@@ -152,7 +152,7 @@ def test_what_is_sent_at_once_comes_out_whole_and_in_order_however_full_the_sock
     trio.run(test)
 
 
-def test_a_stream_that_seals_has_to_be_waited_for() -> None:
+def test_an_encrypting_stream_does_not_support_send_now() -> None:
     async def test() -> None:
         link = await fed([])
         assert not link.send_now([b"message"])

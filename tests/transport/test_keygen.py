@@ -13,7 +13,7 @@ from trimaran.disk.datadir import open_data_dir
 from trimaran_cli import main
 
 
-def test_a_key_is_made_and_shown(tmp_path: Path) -> None:
+def test_a_key_is_generated_and_shown(tmp_path: Path) -> None:
     path = tmp_path / "member.key"
     made = CliRunner().invoke(main, ["keygen", str(path)])
     assert made.exit_code == 0
@@ -36,7 +36,7 @@ def test_a_key_is_never_overwritten(tmp_path: Path) -> None:
     assert path.read_bytes() == before
 
 
-def test_without_a_file_the_key_goes_where_serve_looks_for_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_key_is_written_to_serves_default_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A data directory with only a key in it still counts as new."""
     monkeypatch.chdir(tmp_path)
     made = CliRunner().invoke(main, ["keygen"])
@@ -45,7 +45,7 @@ def test_without_a_file_the_key_goes_where_serve_looks_for_it(tmp_path: Path, mo
     open_data_dir(tmp_path / "default.trimaran").close()
 
 
-def test_a_transport_without_keys_is_said_to_have_none() -> None:
+def test_a_transport_without_keys_is_reported_as_such() -> None:
     refused = CliRunner().invoke(main, ["keygen", "--transport", "tcp"])
     assert refused.exit_code == 1
     assert "transport tcp does not use keys" in refused.stderr
@@ -55,7 +55,7 @@ def test_a_transport_without_keys_is_said_to_have_none() -> None:
     )
 
 
-def test_no_key_to_show_names_the_command_that_makes_one(tmp_path: Path) -> None:
+def test_a_missing_key_names_the_command_that_generates_one(tmp_path: Path) -> None:
     shown = CliRunner().invoke(main, ["key", "show", str(tmp_path / "none")])
     assert shown.exit_code == 1
     assert f"trimaran keygen {tmp_path / 'none'}" in shown.stderr

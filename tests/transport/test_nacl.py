@@ -14,7 +14,7 @@ import trio
 import trio.testing
 
 import trimaran_nacl
-from tests.transport.links import Told, refused, run, serving, told
+from tests.transport.links import Setup, configured, refused, run, serving
 from trimaran.hooks.loader import PluginError, make_options
 from trimaran.hooks.transport import KnownPeer, Link, LinkError, Transport, TransportError, TransportOptions
 from trimaran_nacl.handshake import Dialing
@@ -49,17 +49,17 @@ class Cluster:
         make_key(folder / "nacl.key")
         return Member(folder, read_key(folder / "nacl.key"))
 
-    def told(self, member: Member, listen: Iterable[str] = ()) -> Told:
-        return told(member.folder, list(listen), lambda: self.known)
+    def configured(self, member: Member, listen: Iterable[str] = ()) -> Setup:
+        return configured(member.folder, list(listen), lambda: self.known)
 
-    def listening(self) -> tuple[Transport, Told]:
+    def listening(self) -> tuple[Transport, Setup]:
         """Member 1."""
-        member = self.told(self.one, LISTEN)
+        member = self.configured(self.one, LISTEN)
         return open_nacl(member.options), member
 
     def dialing(self, member: Member | None = None) -> Transport:
         """The transport of member 2, or of the given member."""
-        return open_nacl(self.told(member or self.two).options)
+        return open_nacl(self.configured(member or self.two).options)
 
 
 @pytest.fixture
@@ -75,7 +75,7 @@ async def raw(url: str) -> trio.SocketStream:
     return await trio.open_tcp_stream("127.0.0.1", port_of(url))
 
 
-async def refusals(member: Told, count: int) -> list[str]:
+async def refusals(member: Setup, count: int) -> list[str]:
     while len(member.refusals) < count:
         await trio.sleep(0.01)
     return member.refusals
@@ -84,13 +84,13 @@ async def refusals(member: Told, count: int) -> list[str]:
 # --- who may connect
 
 
-def test_urls_carry_the_key_and_can_be_dialed_as_they_stand(cluster: Cluster) -> None:
+def test_urls_carry_the_key_and_can_be_dialed_unchanged(cluster: Cluster) -> None:
     server, _ = cluster.listening()
     assert key_in(server.urls[0]) == cluster.one.pair.public
     server.close()
 
 
-def test_both_sides_prove_which_members_they_are(cluster: Cluster) -> None:
+def test_both_sides_prove_their_identity(cluster: Cluster) -> None:
     async def test() -> None:
         server, _ = cluster.listening()
         async with serving(server) as links:
@@ -102,7 +102,7 @@ def test_both_sides_prove_which_members_they_are(cluster: Cluster) -> None:
     run(test)
 
 
-def test_a_key_proves_its_own_member_whatever_the_greeting_says(cluster: Cluster) -> None:
+def test_a_key_identifies_its_member_regardless_of_the_greeting(cluster: Cluster) -> None:
     async def test() -> None:
         three = cluster.member("three")
         cluster.known.append(KnownPeer(3, three.url))
@@ -117,16 +117,16 @@ def test_a_key_proves_its_own_member_whatever_the_greeting_says(cluster: Cluster
     run(test)
 
 
-def test_a_stranger_is_refused_and_its_key_logged(cluster: Cluster) -> None:
+def test_an_unknown_peer_is_refused_and_its_key_logged(cluster: Cluster) -> None:
     async def test() -> None:
         stranger = cluster.member("stranger")
         server, member = cluster.listening()
         async with serving(server):
-            said = await refused(cluster.dialing(stranger), server.urls[0])
-            assert f"this member's key {stranger.pair.public.hex()} is in no known peer URL" in said
+            reported = await refused(cluster.dialing(stranger), server.urls[0])
+            assert f"this member's key {stranger.pair.public.hex()} is in no known peer URL" in reported
             (logged,) = await refusals(member, 1)
             assert f"its key {stranger.pair.public.hex()} is in no known member's peer URL" in logged
-            assert stranger.pair.secret.hex() not in said + logged
+            assert stranger.pair.secret.hex() not in reported + logged
 
     run(test)
 
@@ -147,7 +147,7 @@ def test_a_member_is_refused_from_the_handshake_after_its_removal(cluster: Clust
     run(test)
 
 
-def test_one_that_others_do_not_know_yet_is_told_so(cluster: Cluster) -> None:
+def test_a_member_that_others_do_not_know_yet_gets_an_explanation(cluster: Cluster) -> None:
     async def test() -> None:
         server, member = cluster.listening()
         behind = dataclasses.replace(member.options, known=lambda: cluster.known[:1])
@@ -159,7 +159,7 @@ def test_one_that_others_do_not_know_yet_is_told_so(cluster: Cluster) -> None:
     run(test)
 
 
-def test_links_of_a_revoked_key_end_with_the_next_thing_said_on_them(cluster: Cluster) -> None:
+def test_links_of_a_revoked_key_end_at_the_next_message(cluster: Cluster) -> None:
     async def test() -> None:
         server, _ = cluster.listening()
         async with serving(server) as links:
@@ -180,7 +180,7 @@ def test_links_of_a_revoked_key_end_with_the_next_thing_said_on_them(cluster: Cl
     run(test)
 
 
-def test_a_key_is_rotated_by_two_urls_with_both_in_between(cluster: Cluster) -> None:
+def test_a_key_is_rotated_through_a_period_with_two_urls(cluster: Cluster) -> None:
     """Member 2 changes its key; at each step it can connect to the other member, and the other to it."""
 
     async def test() -> None:
@@ -205,11 +205,11 @@ def test_a_key_is_rotated_by_two_urls_with_both_in_between(cluster: Cluster) -> 
     run(test)
 
 
-def test_the_new_key_answers_at_its_own_url_only(cluster: Cluster) -> None:
+def test_the_new_key_is_accepted_only_at_its_own_url(cluster: Cluster) -> None:
     async def test() -> None:
         new = cluster.member("one-new")
         cluster.known.append(KnownPeer(1, new.url))
-        server = open_nacl(cluster.told(new, LISTEN).options)
+        server = open_nacl(cluster.configured(new, LISTEN).options)
         async with serving(server):
             address = server.urls[0].rpartition("@")[2]
             await refused(cluster.dialing(), f"nacl://{cluster.one.pair.public.hex()}@{address}")
@@ -220,18 +220,18 @@ def test_the_new_key_answers_at_its_own_url_only(cluster: Cluster) -> None:
     run(test)
 
 
-def test_a_url_with_another_key_is_not_answered_and_the_other_log_says_why(cluster: Cluster) -> None:
+def test_a_url_with_the_wrong_key_gets_no_response_and_the_peer_logs_why(cluster: Cluster) -> None:
     async def test() -> None:
         server, member = cluster.listening()
         async with serving(server):
             address = server.urls[0].rpartition("@")[2]
-            said = await refused(cluster.dialing(), f"nacl://{cluster.two.pair.public.hex()}@{address}")
-            assert "has another one than the URL says; its log says which" in said
+            reported = await refused(cluster.dialing(), f"nacl://{cluster.two.pair.public.hex()}@{address}")
+            assert "its own key differs from the one in the URL; its log says which" in reported
             (logged,) = await refusals(member, 1)
-            assert "it dials another key than this member's" in logged
-            assert "names no key: write nacl://KEY@host:port" in await refused(cluster.dialing(), f"nacl://{address}")
+            assert "it dialed a key that is not this member's" in logged
+            assert "has no key: use nacl://KEY@host:port" in await refused(cluster.dialing(), f"nacl://{address}")
             for text in ("ab", cluster.one.pair.public.hex().upper(), f"{cluster.one.pair.public.hex()}:pw"):
-                assert "no key before the @" in await refused(cluster.dialing(), f"nacl://{text}@{address}")
+                assert "no valid key before the @" in await refused(cluster.dialing(), f"nacl://{text}@{address}")
 
     run(test)
 
@@ -245,16 +245,16 @@ async def recorded(cluster: Cluster, url: str) -> tuple[bytes, bytes]:
     stream = await raw(url)
     async with stream:
         await stream.send_all(handshake.flight)
-        answer = b""
-        while len(answer) < 48:
-            answer += await stream.receive_some(48 - len(answer))
-        sealer = Sealer(handshake.finish(answer)[0], 0.0)
+        response = b""
+        while len(response) < 48:
+            response += await stream.receive_some(48 - len(response))
+        sealer = Sealer(handshake.finish(response)[0], 0.0)
         records = sealer.mark(RecordKind.HELLO) + sealer.seal(b"\0\0\0\x07message", 0.0) + sealer.mark(RecordKind.CLOSE)
         await stream.send_all(records)
     return handshake.flight, records
 
 
-def test_a_replayed_session_makes_no_link(cluster: Cluster) -> None:
+def test_a_replayed_session_creates_no_link(cluster: Cluster) -> None:
     async def test() -> None:
         server, member = cluster.listening()
         async with serving(server) as links:
@@ -266,14 +266,14 @@ def test_a_replayed_session_makes_no_link(cluster: Cluster) -> None:
                 stream = await raw(server.urls[0])
                 async with stream:
                     await stream.send_all(flight + records)
-                    assert "a wrong tag" in (await refusals(member, number + 1))[number]
+                    assert "authentication failed" in (await refusals(member, number + 1))[number]
             with pytest.raises(trio.WouldBlock):
                 links.receive_nowait()
 
     run(test)
 
 
-def test_a_replayed_flight_alone_is_never_taken_for_a_member(cluster: Cluster) -> None:
+def test_a_replayed_flight_alone_is_never_accepted_as_a_member(cluster: Cluster) -> None:
     async def test() -> None:
         server, member = cluster.listening()
         flight = Dialing(cluster.two.pair, cluster.one.pair.public, b"I am 2").flight
@@ -284,7 +284,7 @@ def test_a_replayed_flight_alone_is_never_taken_for_a_member(cluster: Cluster) -
                 await stream.aclose()
                 del number
             reasons = await refusals(member, 20)
-            assert all("closed the connection during" in reason or "broke" in reason for reason in reasons)
+            assert all("closed the connection during" in reason or "handshake failed" in reason for reason in reasons)
             with pytest.raises(trio.WouldBlock):
                 links.receive_nowait()
             dialed = await cluster.dialing().dial(server.urls[0], b"the real one")
@@ -294,7 +294,7 @@ def test_a_replayed_flight_alone_is_never_taken_for_a_member(cluster: Cluster) -
     run(test)
 
 
-def test_a_mirror_is_not_taken_for_a_member(cluster: Cluster) -> None:
+def test_a_reflected_handshake_is_not_accepted_as_a_member(cluster: Cluster) -> None:
     async def test() -> None:
         listener = (await trio.open_tcp_listeners(0, host="127.0.0.1"))[0]
         port = listener.socket.getsockname()[1]
@@ -305,8 +305,8 @@ def test_a_mirror_is_not_taken_for_a_member(cluster: Cluster) -> None:
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(trio.serve_listeners, reflect, [listener])
-            said = await refused(cluster.dialing(), f"nacl://{cluster.one.pair.public.hex()}@127.0.0.1:{port}")
-            assert "does not have the key in its URL" in said
+            reported = await refused(cluster.dialing(), f"nacl://{cluster.one.pair.public.hex()}@127.0.0.1:{port}")
+            assert "does not have the key in its URL" in reported
             nursery.cancel_scope.cancel()
 
     run(test)
@@ -363,11 +363,11 @@ def through(cluster: Cluster, test: Callable[[Between, Link, Link], Awaitable[No
     run(whole)
 
 
-def test_an_altered_record_breaks_the_link_on_both_sides_without_a_word(cluster: Cluster) -> None:
+def test_an_altered_record_breaks_the_link_on_both_sides_silently(cluster: Cluster) -> None:
     async def test(between: Between, dialed: Link, accepted: Link) -> None:
         between.meddle = lambda data: data[:-1] + bytes([data[-1] ^ 1])
         await dialed.send([b"second"])
-        with pytest.raises(LinkError, match="a wrong tag"):
+        with pytest.raises(LinkError, match="authentication failed"):
             await accepted.receive()
         await accepted.aclose()
         # Without a close record this looks to the other side like a broken connection.
@@ -377,7 +377,7 @@ def test_an_altered_record_breaks_the_link_on_both_sides_without_a_word(cluster:
     through(cluster, test)
 
 
-def test_an_end_between_two_records_is_a_cut(cluster: Cluster) -> None:
+def test_an_end_between_two_records_is_a_truncation(cluster: Cluster) -> None:
     async def test(between: Between, _dialed: Link, accepted: Link) -> None:
         between.cut.set()
         with pytest.raises(LinkError, match="without a close record"):
@@ -386,7 +386,7 @@ def test_an_end_between_two_records_is_a_cut(cluster: Cluster) -> None:
     through(cluster, test)
 
 
-def test_an_orderly_close_cannot_be_left_out(cluster: Cluster) -> None:
+def test_an_orderly_close_cannot_be_omitted(cluster: Cluster) -> None:
     async def test(between: Between, dialed: Link, accepted: Link) -> None:
         between.meddle = lambda _data: b""
         await dialed.aclose()
@@ -401,20 +401,20 @@ async def _receive_for_ever(link: Link) -> None:
         await link.receive()
 
 
-def test_a_record_left_out_or_repeated_breaks_the_link(cluster: Cluster) -> None:
+def test_a_dropped_or_repeated_record_breaks_the_link(cluster: Cluster) -> None:
     async def left_out(between: Between, dialed: Link, accepted: Link) -> None:
         between.meddle = lambda _data: b""
         await dialed.send([b"lost"])
         await trio.testing.wait_all_tasks_blocked(0.05)
         between.meddle = bytes
         await dialed.send([b"after it"])
-        with pytest.raises(LinkError, match="a wrong tag"):
+        with pytest.raises(LinkError, match="authentication failed"):
             await accepted.receive()
 
     async def repeated(between: Between, dialed: Link, accepted: Link) -> None:
         between.meddle = lambda data: data + data
         await dialed.send([b"once"])
-        with pytest.raises(LinkError, match="a wrong tag"):
+        with pytest.raises(LinkError, match="authentication failed"):
             await _receive_for_ever(accepted)
 
     through(cluster, left_out)
@@ -424,7 +424,7 @@ def test_a_record_left_out_or_repeated_breaks_the_link(cluster: Cluster) -> None
 # --- timeouts
 
 
-def test_a_link_breaks_itself_after_a_day(cluster: Cluster) -> None:
+def test_a_link_expires_after_a_day(cluster: Cluster) -> None:
     async def test() -> None:
         server, _ = cluster.listening()
         async with serving(server) as links:
@@ -468,7 +468,7 @@ def test_a_link_changes_its_keys_every_hour(cluster: Cluster) -> None:
 # --- keys in files and URLs
 
 
-def test_a_key_is_made_once_and_for_its_owner(tmp_path: Path) -> None:
+def test_a_key_is_generated_once_and_readable_only_by_its_owner(tmp_path: Path) -> None:
     path = tmp_path / "new" / "nacl.key"
     public = make_key(path)
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
@@ -480,7 +480,7 @@ def test_a_key_is_made_once_and_for_its_owner(tmp_path: Path) -> None:
     assert path.read_bytes() == before
 
 
-def test_a_key_is_made_private_under_any_umask(tmp_path: Path) -> None:
+def test_a_key_is_private_under_any_umask(tmp_path: Path) -> None:
     before = os.umask(0)
     try:
         make_key(tmp_path / "open.key")
@@ -497,13 +497,13 @@ def test_a_key_that_others_can_read_is_not_used(tmp_path: Path, mode: int) -> No
         read_key(tmp_path / "nacl.key")
 
 
-def test_a_missing_key_names_the_command_that_makes_one(tmp_path: Path) -> None:
+def test_a_missing_key_names_the_command_that_generates_one(tmp_path: Path) -> None:
     with pytest.raises(TransportError, match=rf"trimaran keygen {tmp_path}/nacl.key"):
-        open_nacl(told(tmp_path, LISTEN).options)
+        open_nacl(configured(tmp_path, LISTEN).options)
 
 
 @pytest.mark.parametrize("content", ["", "nonsense", "ab" * 32, "trimaran-nacl-secret-key-1:" + "AB" * 32])
-def test_a_file_that_holds_no_key_is_refused_without_showing_it(tmp_path: Path, content: str) -> None:
+def test_a_file_without_a_key_is_refused_without_quoting_it(tmp_path: Path, content: str) -> None:
     path = tmp_path / "nacl.key"
     path.touch(mode=0o600)
     path.write_text(content)
@@ -516,23 +516,23 @@ def test_a_key_file_may_be_elsewhere(cluster: Cluster, tmp_path: Path) -> None:
     plugin = trimaran_nacl.trimaran_transport()
     options = make_options(plugin, {"key_file": str(cluster.two.folder / "nacl.key")})
     assert options == NaclOptions(str(cluster.two.folder / "nacl.key"))
-    server = open_nacl(TransportOptions(LISTEN, tmp_path, told(tmp_path).log, tuple, options=options))
+    server = open_nacl(TransportOptions(LISTEN, tmp_path, configured(tmp_path).log, tuple, options=options))
     assert key_in(server.urls[0]) == cluster.two.pair.public
     server.close()
-    with pytest.raises(PluginError, match="does not know the option keyfile"):
+    with pytest.raises(PluginError, match="has no option keyfile"):
         make_options(plugin, {"keyfile": "x"})
 
 
 def test_a_listen_url_with_another_key_is_refused(cluster: Cluster) -> None:
     theirs = f"nacl://{cluster.two.pair.public.hex()}@127.0.0.1:0"
-    with pytest.raises(TransportError, match=f"another key than .*{cluster.one.pair.public.hex()}"):
-        open_nacl(cluster.told(cluster.one, [theirs]).options)
-    server = open_nacl(cluster.told(cluster.one, [f"nacl://{cluster.one.pair.public.hex()}@127.0.0.1:0"]).options)
+    with pytest.raises(TransportError, match=f"differs from .*{cluster.one.pair.public.hex()}"):
+        open_nacl(cluster.configured(cluster.one, [theirs]).options)
+    server = open_nacl(cluster.configured(cluster.one, [f"nacl://{cluster.one.pair.public.hex()}@127.0.0.1:0"]).options)
     server.close()
 
 
-def test_own_urls_must_have_the_key_and_may_have_another_beside_it(cluster: Cluster) -> None:
-    options = cluster.told(cluster.one).options
+def test_own_urls_must_include_the_key_and_may_include_another(cluster: Cluster) -> None:
+    options = cluster.configured(cluster.one).options
 
     def opened(*own_urls: str) -> None:
         open_nacl(
@@ -547,7 +547,7 @@ def test_own_urls_must_have_the_key_and_may_have_another_beside_it(cluster: Clus
             opened(wrong)
 
 
-def test_only_urls_that_read_as_such_give_a_member_a_key(cluster: Cluster) -> None:
+def test_only_well_formed_urls_give_a_member_a_key(cluster: Cluster) -> None:
     key, text = cluster.one.pair.public, cluster.one.pair.public.hex()
     known = [
         KnownPeer(1, f"nacl://{text}@host:1"),

@@ -36,7 +36,7 @@ def split(stream: bytes) -> list[bytes]:
 
 @UNHURRIED
 @given(st.lists(st.binary(max_size=300), max_size=20), st.integers(1, 50))
-def test_what_is_sealed_comes_out_however_it_is_cut(pieces: list[bytes], step: int) -> None:
+def test_sealed_data_is_decrypted_however_it_is_split(pieces: list[bytes], step: int) -> None:
     sealer, opener = pair()
     stream = b"".join(sealer.seal(piece, 0.0) for piece in pieces)
     out = b"".join(opener.open(stream[at : at + step]) for at in range(0, len(stream), step))
@@ -101,7 +101,7 @@ def test_keys_change_at_their_age_with_the_next_data() -> None:
     assert sealer._cipher.key == second_noise.next_key(KEY)
 
 
-def test_a_close_still_fits_under_a_key_that_is_used_up() -> None:
+def test_a_close_still_fits_under_an_exhausted_key() -> None:
     for limits in (RecordLimits(records=4), RecordLimits(size_bytes=53)):
         sealer, opener = pair(limits)
         opener.open(sealer.seal(b"x", 0.0) + sealer.seal(b"y", 0.0) + sealer.mark(RecordKind.CLOSE))
@@ -109,7 +109,7 @@ def test_a_close_still_fits_under_a_key_that_is_used_up() -> None:
 
 
 @pytest.mark.parametrize("limits", [RecordLimits(records=10), RecordLimits(size_bytes=200)], ids=["records", "bytes"])
-def test_a_sender_that_keeps_its_key_too_long_is_cut_off(limits: RecordLimits) -> None:
+def test_a_sender_that_keeps_its_key_too_long_is_disconnected(limits: RecordLimits) -> None:
     careless = Sealer(CipherState(KEY), 0.0)
     opener = Opener(CipherState(KEY), expects_hello=False, limits=limits)
     stream = b"".join(careless.seal(b"x" * 10, 0.0) for _ in range(100))
@@ -117,14 +117,14 @@ def test_a_sender_that_keeps_its_key_too_long_is_cut_off(limits: RecordLimits) -
         opener.open(stream)
 
 
-def test_the_limits_are_those_of_the_documentation() -> None:
+def test_the_limits_match_the_documentation() -> None:
     assert RecordLimits(1 << 20, 1 << 30, 3600.0) == LIMITS
 
 
 # --- changed records
 
 
-def test_an_altered_bit_anywhere_in_a_record_ends_it() -> None:
+def test_an_altered_bit_anywhere_in_a_record_ends_the_stream() -> None:
     sealer, _ = pair()
     stream = sealer.seal(b"some data", 0.0) + sealer.seal(b"more", 0.0)
     for bit in range(len(stream) * 8):
@@ -142,15 +142,15 @@ def test_an_altered_bit_anywhere_in_a_record_ends_it() -> None:
         assert out != b"some datamore"
 
 
-def test_records_out_of_order_repeated_or_left_out_end_it() -> None:
+def test_reordered_repeated_or_dropped_records_end_the_stream() -> None:
     sealer, _ = pair()
     one, two, three = (sealer.seal(body, 0.0) for body in (b"1", b"2", b"3"))
     for stream in (two, one + one, one + three, two + one, one + two + one):
-        with pytest.raises(NoiseError, match="a wrong tag"):
+        with pytest.raises(NoiseError, match="authentication failed"):
             opener().open(stream)
 
 
-def test_a_record_of_the_other_direction_does_not_open() -> None:
+def test_a_record_of_the_other_direction_does_not_decrypt() -> None:
     """Reflected records are refused, because each direction has its own key."""
     _, _, there, back, _ = second_noise.handshake(b"", b"1" * 32, b"2" * 32, b"3" * 32, b"4" * 32)
     sealer = Sealer(CipherState(there), 0.0)
@@ -159,8 +159,8 @@ def test_a_record_of_the_other_direction_does_not_open() -> None:
 
 
 @pytest.mark.parametrize("size", range(17))
-def test_a_record_too_short_to_be_one_is_refused_at_its_length(size: int) -> None:
-    with pytest.raises(NoiseError, match="the smallest has 17"):
+def test_an_undersized_record_is_refused_at_its_length(size: int) -> None:
+    with pytest.raises(NoiseError, match="below the minimum of 17"):
         opener().open(size.to_bytes(2, "big"))
 
 
@@ -174,13 +174,13 @@ def test_a_record_too_short_to_be_one_is_refused_at_its_length(size: int) -> Non
         b"\xff" + b"x" * 10,
     ],
 )
-def test_records_that_no_sealer_makes_are_refused(plaintext: bytes) -> None:
+def test_malformed_records_are_refused(plaintext: bytes) -> None:
     ciphertext = second_noise.encrypt(KEY, 0, plaintext)
-    with pytest.raises(NoiseError, match="a record of kind"):
+    with pytest.raises(NoiseError, match=r"unexpected .*record of kind"):
         opener().open(len(ciphertext).to_bytes(2, "big") + ciphertext)
 
 
-def test_nothing_comes_before_hello_where_one_is_expected() -> None:
+def test_no_record_is_accepted_before_an_expected_hello() -> None:
     for kind in (RecordKind.CLOSE, RecordKind.DATA):
         sealer, opener = pair(expects_hello=True)
         with pytest.raises(NoiseError):
@@ -191,7 +191,7 @@ def test_nothing_comes_before_hello_where_one_is_expected() -> None:
         opener.open(sealer.mark(RecordKind.HELLO))
 
 
-def test_what_follows_a_close_is_ignored() -> None:
+def test_data_after_a_close_is_ignored() -> None:
     sealer, opener = pair()
     assert opener.open(sealer.seal(b"last", 0.0) + sealer.mark(RecordKind.CLOSE) + b"\0\0garbage") == b"last"
     assert opener.closed
@@ -200,7 +200,7 @@ def test_what_follows_a_close_is_ignored() -> None:
 
 @UNHURRIED
 @given(st.lists(st.binary(max_size=40), max_size=10))
-def test_any_bytes_are_refused_or_waited_for(pieces: list[bytes]) -> None:
+def test_arbitrary_bytes_are_refused_or_incomplete(pieces: list[bytes]) -> None:
     victim = opener()
     try:
         for piece in pieces:

@@ -49,7 +49,7 @@ def sides(vector: dict[str, Any]) -> tuple[HandshakeState, HandshakeState]:
 
 
 @pytest.mark.parametrize("vector", PUBLISHED, ids=lambda vector: vector["source"])
-def test_published_vectors_come_out(vector: dict[str, Any]) -> None:
+def test_published_vectors_match(vector: dict[str, Any]) -> None:
     initiator, responder = sides(vector)
     messages = [(bytes.fromhex(payload), bytes.fromhex(text)) for payload, text in vector["messages"]]
     for (payload, text), writer, reader in zip(messages, (initiator, responder), (responder, initiator), strict=False):
@@ -67,7 +67,7 @@ def test_published_vectors_come_out(vector: dict[str, Any]) -> None:
 
 @UNHURRIED
 @given(st.binary(max_size=100), SECRETS, SECRETS, SECRETS, SECRETS, st.binary(max_size=50), st.binary(max_size=50))
-def test_a_second_implementation_says_the_same(
+def test_a_second_implementation_agrees(
     prologue: bytes, s_i: bytes, e_i: bytes, s_r: bytes, e_r: bytes, one: bytes, two: bytes
 ) -> None:
     first, second, there, back, final = second_noise.handshake(prologue, s_i, e_i, s_r, e_r, (one, two))
@@ -83,7 +83,7 @@ def test_a_second_implementation_says_the_same(
     assert initiator.symmetric.hash == final
 
 
-def test_messages_have_the_lengths_that_the_flights_count_on() -> None:
+def test_messages_have_the_lengths_that_the_flights_expect() -> None:
     responder = HandshakeState(fresh_key_pair(), b"")
     initiator = HandshakeState(fresh_key_pair(), b"", remote_static=responder.static.public)
     first = initiator.write_message()
@@ -91,10 +91,10 @@ def test_messages_have_the_lengths_that_the_flights_count_on() -> None:
     assert (len(first), len(responder.write_message())) == (FIRST_BYTES, SECOND_BYTES)
 
 
-def test_another_prologue_is_another_handshake() -> None:
+def test_a_different_prologue_gives_a_different_handshake() -> None:
     responder = HandshakeState(fresh_key_pair(), b"cluster one")
     initiator = HandshakeState(fresh_key_pair(), b"cluster two", remote_static=responder.static.public)
-    with pytest.raises(NoiseError, match="a wrong tag"):
+    with pytest.raises(NoiseError, match="authentication failed"):
         responder.read_message(initiator.write_message())
 
 
@@ -122,7 +122,7 @@ def test_an_ephemeral_key_of_low_order_ends_the_handshake() -> None:
         responder.read_message(bytes(FIRST_BYTES))
 
 
-def test_admission_is_asked_before_the_static_keys_are_multiplied() -> None:
+def test_admission_is_checked_before_the_static_keys_are_multiplied() -> None:
     asked: list[bytes] = []
 
     class NotAdmittedError(Exception):
@@ -143,7 +143,7 @@ def test_admission_is_asked_before_the_static_keys_are_multiplied() -> None:
 
 @UNHURRIED
 @given(st.binary(max_size=200))
-def test_any_first_message_is_refused_or_has_nothing_to_say(message: bytes) -> None:
+def test_an_arbitrary_first_message_is_refused(message: bytes) -> None:
     with pytest.raises(NoiseError):
         HandshakeState(fresh_key_pair(), b"").read_message(message)
 
@@ -153,12 +153,12 @@ def test_the_reserved_nonce_is_never_used_for_a_message() -> None:
     cipher.nonce = NONCE_RESERVED - 1
     cipher.encrypt(b"the last one")
     for use in (cipher.encrypt, cipher.decrypt):
-        with pytest.raises(NoiseError, match="no nonces are left"):
+        with pytest.raises(NoiseError, match="nonces are exhausted"):
             use(bytes(16))
 
 
 def test_rekeying_changes_the_key_and_not_the_counter() -> None:
-    """Noise, section 4.2: REKEY is ENCRYPT under nonce 2^64-1 of 32 zeros, cut to 32 bytes."""
+    """Noise, section 4.2: REKEY is ENCRYPT under nonce 2^64-1 of 32 zeros, truncated to 32 bytes."""
     cipher = CipherState(b"k" * 32)
     cipher.encrypt(b"")
     cipher.rekey()

@@ -11,14 +11,14 @@ import trio
 from trimaran_client import open_node
 
 
-def test_version_and_members_are_told_on_a_peer_port(tmp_path: Path) -> None:
+def test_version_and_members_are_served_on_a_peer_port(tmp_path: Path) -> None:
     def ask(url: str, method: str, path: str) -> tuple[int, bytes]:
         connection = http.client.HTTPConnection(url.partition("://")[2], timeout=20)
         connection.request(method, path)
-        with connection.getresponse() as answer:
-            body = answer.read()
+        with connection.getresponse() as response:
+            body = response.read()
         connection.close()
-        return answer.status, body
+        return response.status, body
 
     async def main() -> None:
         peer = "http://127.0.0.1:0"

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from tests.transport.links import refused, run, serving, told
+from tests.transport.links import configured, refused, run, serving
 from trimaran.hooks.transport import Link, TransportError
 from trimaran_support import sockets
 from trimaran_support.sockets import address_of, host_and_port
@@ -33,31 +33,31 @@ def test_urls_give_host_and_port(url: str, host: str, port: int) -> None:
 @pytest.mark.parametrize(
     "url", ["tcp://", "tcp://:2380", "host:2380", "tcp://host:port", "tcp://host:70000", "tcp://[::1"]
 )
-def test_urls_that_are_none_are_quoted(url: str) -> None:
+def test_invalid_urls_are_quoted_in_the_error(url: str) -> None:
     with pytest.raises(TransportError) as error:
         host_and_port(url)
     assert repr(url) in str(error.value)
-    assert "write scheme://host:port" in str(error.value)
+    assert "expected scheme://host:port" in str(error.value)
 
 
-def test_an_address_is_written_as_a_url_has_it() -> None:
+def test_an_address_is_formatted_as_in_a_url() -> None:
     assert (address_of("10.0.0.1", 1), address_of("::1", 2)) == ("10.0.0.1:1", "[::1]:2")
 
 
-def test_a_port_that_is_taken_is_named_with_the_flag_to_change(tmp_path: Path) -> None:
+def test_a_port_in_use_is_reported_with_the_flag_to_change(tmp_path: Path) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
         url = f"tcp://127.0.0.1:{taken.getsockname()[1]}"
         with pytest.raises(TransportError, match=rf"{url}: Address already in use; .*--listen-peer-urls"):
-            open_tcp(told(tmp_path, ["tcp://127.0.0.1:0", url]).options)
+            open_tcp(configured(tmp_path, ["tcp://127.0.0.1:0", url]).options)
 
 
 def test_a_transport_listens_on_all_its_urls(tmp_path: Path) -> None:
     async def test() -> None:
-        server = open_tcp(told(tmp_path, ["tcp://127.0.0.1:0", "http://127.0.0.2:0"]).options)
+        server = open_tcp(configured(tmp_path, ["tcp://127.0.0.1:0", "http://127.0.0.2:0"]).options)
         assert [url.rpartition(":")[0] for url in server.urls] == ["tcp://127.0.0.1", "tcp://127.0.0.2"]
-        dialing = open_tcp(told(tmp_path).options)
+        dialing = open_tcp(configured(tmp_path).options)
         async with serving(server) as links:
             for url in server.urls:
                 link = await dialing.dial(url, url.encode())
@@ -67,23 +67,23 @@ def test_a_transport_listens_on_all_its_urls(tmp_path: Path) -> None:
     run(test)
 
 
-def test_a_dial_that_fails_says_what_the_system_said(tmp_path: Path) -> None:
+def test_a_failed_dial_reports_the_system_error(tmp_path: Path) -> None:
     async def test() -> None:
         with socket.socket() as free:
             free.bind(("127.0.0.1", 0))
             url = f"tcp://127.0.0.1:{free.getsockname()[1]}"
-            said = await refused(open_tcp(told(tmp_path).options), url)
-            assert said.startswith(f"{url} cannot be reached: ")
-            assert said.endswith("Connection refused")
+            reported = await refused(open_tcp(configured(tmp_path).options), url)
+            assert reported.startswith(f"{url} cannot be reached: ")
+            assert reported.endswith("Connection refused")
 
     run(test)
 
 
-def test_the_oldest_of_a_crowd_gives_way_to_the_newest(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_oldest_pending_handshake_is_dropped_at_the_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sockets, "HALF_OPEN_MAX", 3)
 
     async def test() -> None:
-        member = told(tmp_path, ["tcp://127.0.0.1:0"], handshake_s=1000)
+        member = configured(tmp_path, ["tcp://127.0.0.1:0"], handshake_s=1000)
         server = open_tcp(member.options)
         async with serving(server):
             port = int(server.urls[0].rpartition(":")[2])
@@ -92,7 +92,7 @@ def test_the_oldest_of_a_crowd_gives_way_to_the_newest(tmp_path: Path, monkeypat
                 assert await pushed_out.receive_some() == b""
             assert len(member.refusals) == 2
             assert all("was disconnected: 3 newer connections" in reason for reason in member.refusals)
-            link = await open_tcp(told(tmp_path).options).dial(server.urls[0], b"a member")
+            link = await open_tcp(configured(tmp_path).options).dial(server.urls[0], b"a member")
             await link.aclose()
             for stranger in crowd:
                 await stranger.aclose()
@@ -100,9 +100,9 @@ def test_the_oldest_of_a_crowd_gives_way_to_the_newest(tmp_path: Path, monkeypat
     run(test)
 
 
-def test_refusals_beyond_some_are_counted_not_logged(tmp_path: Path) -> None:
+def test_refusals_above_the_limit_are_counted_not_logged(tmp_path: Path) -> None:
     async def test() -> None:
-        member = told(tmp_path, ["tcp://127.0.0.1:0"])
+        member = configured(tmp_path, ["tcp://127.0.0.1:0"])
         server = open_tcp(member.options)
         clock = trio.lowlevel.current_clock()
         assert isinstance(clock, trio.testing.MockClock)
@@ -125,11 +125,11 @@ def test_refusals_beyond_some_are_counted_not_logged(tmp_path: Path) -> None:
     trio.run(test, clock=trio.testing.MockClock())
 
 
-def test_a_failed_accept_is_logged_and_not_the_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_accept_is_logged_and_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without free file descriptors, no new links are accepted for a while; existing links stay."""
 
     async def test() -> None:
-        member = told(tmp_path, ["tcp://127.0.0.1:0"])
+        member = configured(tmp_path, ["tcp://127.0.0.1:0"])
         server = open_tcp(member.options)
         with trio.socket.socket() as any_socket:
             kind = type(any_socket)
@@ -145,7 +145,7 @@ def test_a_failed_accept_is_logged_and_not_the_end(tmp_path: Path, monkeypatch: 
         monkeypatch.setattr(kind, "accept", failing)
         monkeypatch.setattr(sockets, "_ACCEPT_PAUSE_S", 0.001)
         async with serving(server) as links:
-            link = await open_tcp(told(tmp_path).options).dial(server.urls[0], b"after it")
+            link = await open_tcp(configured(tmp_path).options).dial(server.urls[0], b"after it")
             accepted: Link = await links.receive()
             assert accepted.greeting == b"after it"
             await link.aclose()

@@ -17,7 +17,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
 from tests.transport.certificates import member_files, write_authority, write_pair
-from tests.transport.links import Told, refused, run, serving, told
+from tests.transport.links import Setup, configured, refused, run, serving
 from trimaran.hooks.transport import KnownPeer, Link, LinkError, PeerTlsFiles, Transport, TransportError
 from trimaran_support.certificate_names import names_of
 from trimaran_tcp.tls import open_tls
@@ -29,15 +29,15 @@ HERE = [KnownPeer(1, "tls://127.0.0.1:2380"), KnownPeer(2, "https://two.example.
 
 def listening(
     folder: Path, files: PeerTlsFiles | None = None, known: Sequence[KnownPeer] = HERE
-) -> tuple[Transport, Told]:
+) -> tuple[Transport, Setup]:
     files = files or member_files(folder / "listening", AUTHORITY, "127.0.0.1", "localhost")
-    member = told(folder, LISTEN, lambda: known, files)
+    member = configured(folder, LISTEN, lambda: known, files)
     return open_tls(member.options), member
 
 
 def dialing(folder: Path, files: PeerTlsFiles | None = None) -> Transport:
     files = files or member_files(folder / "dialing", AUTHORITY, "two.example.org", "127.0.0.1")
-    return open_tls(told(folder, (), lambda: HERE, files).options)
+    return open_tls(configured(folder, (), lambda: HERE, files).options)
 
 
 async def link_of(files: PeerTlsFiles, folder: Path, known: Sequence[KnownPeer] = HERE) -> Link:
@@ -55,10 +55,10 @@ async def refusal_of(files: PeerTlsFiles, folder: Path, listens: PeerTlsFiles | 
     """The error at the dialing side, and the accepting side's log entry."""
     server, member = listening(folder, listens)
     async with serving(server):
-        said = await refused(dialing(folder, files), server.urls[0])
+        reported = await refused(dialing(folder, files), server.urls[0])
         while not member.refusals:
             await trio.sleep(0.01)
-    return said, member.refusals[0]
+    return reported, member.refusals[0]
 
 
 # --- which member a certificate proves
@@ -81,7 +81,7 @@ def test_a_certificate_proves_the_members_whose_hosts_it_names(tmp_path: Path) -
     run(test)
 
 
-def test_the_dialing_side_knows_as_well_who_answered(tmp_path: Path) -> None:
+def test_the_dialing_side_also_identifies_its_peer(tmp_path: Path) -> None:
     async def test() -> None:
         server, _ = listening(tmp_path)
         async with serving(server):
@@ -92,7 +92,7 @@ def test_the_dialing_side_knows_as_well_who_answered(tmp_path: Path) -> None:
     run(test)
 
 
-def test_a_joiner_whose_address_fits_its_certificate_is_let_in_and_proves_nobody(tmp_path: Path) -> None:
+def test_a_joiner_whose_address_matches_its_certificate_is_accepted_without_an_identity(tmp_path: Path) -> None:
     """etcd's rule: the certificate contains the client's address, or a name that resolves to it."""
 
     async def test() -> None:
@@ -104,16 +104,16 @@ def test_a_joiner_whose_address_fits_its_certificate_is_let_in_and_proves_nobody
     run(test)
 
 
-def test_a_certificate_that_fits_no_member_and_no_address_is_refused(tmp_path: Path) -> None:
+def test_a_certificate_that_matches_no_member_and_no_address_is_refused(tmp_path: Path) -> None:
     async def test() -> None:
-        said, logged = await refusal_of(member_files(tmp_path, AUTHORITY, "no-such-host.invalid"), tmp_path)
-        assert said.endswith("its log may say why")
-        assert "its certificate is for no-such-host.invalid, of which none is the host of a known member" in logged
+        reported, logged = await refusal_of(member_files(tmp_path, AUTHORITY, "no-such-host.invalid"), tmp_path)
+        assert reported.endswith("its log may say why")
+        assert "its certificate is for no-such-host.invalid; none of these is the host of a known member" in logged
 
     run(test)
 
 
-def test_nothing_is_proved_where_no_certificate_is_demanded(tmp_path: Path) -> None:
+def test_no_identity_is_proved_if_no_certificate_is_required(tmp_path: Path) -> None:
     async def test() -> None:
         pair = member_files(tmp_path / "listening", AUTHORITY, "127.0.0.1")
         open_to_all = PeerTlsFiles(pair.cert_file, pair.key_file)
@@ -126,17 +126,17 @@ def test_nothing_is_proved_where_no_certificate_is_demanded(tmp_path: Path) -> N
     run(test)
 
 
-def test_a_trusted_authority_alone_demands_certificates_as_in_etcd(tmp_path: Path) -> None:
+def test_a_trusted_ca_alone_requires_certificates_as_in_etcd(tmp_path: Path) -> None:
     async def test() -> None:
         files = member_files(tmp_path / "listening", AUTHORITY, "127.0.0.1")
         nobody = PeerTlsFiles(trusted_ca_file=files.trusted_ca_file)
-        said, _ = await refusal_of(nobody, tmp_path, dataclasses.replace(files, client_cert_auth=False))
-        assert "it demands a certificate" in said
+        reported, _ = await refusal_of(nobody, tmp_path, dataclasses.replace(files, client_cert_auth=False))
+        assert "it requires a certificate" in reported
 
     run(test)
 
 
-def test_names_are_compared_as_certificates_mean_them() -> None:
+def test_names_are_matched_by_certificate_rules() -> None:
     names = names_of(
         {
             "subject": ((("organizationName", "o"),), (("commonName", "cn.example.org"),)),
@@ -170,33 +170,33 @@ def test_names_are_compared_as_certificates_mean_them() -> None:
 # --- refusals and their texts
 
 
-def test_a_dialing_side_that_does_not_know_the_authority_says_which_file(tmp_path: Path) -> None:
+def test_a_dialer_that_does_not_trust_the_ca_names_the_file(tmp_path: Path) -> None:
     async def test() -> None:
         files = member_files(tmp_path / "dialing", STRANGER, "127.0.0.1")
-        said, _ = await refusal_of(files, tmp_path)
-        assert f"its certificate was not verified by {files.trusted_ca_file}" in said
+        reported, _ = await refusal_of(files, tmp_path)
+        assert f"its certificate was not verified by {files.trusted_ca_file}" in reported
 
     run(test)
 
 
-def test_a_certificate_of_another_authority_is_refused_and_its_owner_told(tmp_path: Path) -> None:
+def test_a_certificate_from_another_ca_is_refused_and_its_owner_gets_the_reason(tmp_path: Path) -> None:
     async def test() -> None:
         ours, theirs = (
             member_files(tmp_path / name, by, "127.0.0.1") for name, by in (("a", AUTHORITY), ("b", STRANGER))
         )
-        said, logged = await refusal_of(dataclasses.replace(theirs, trusted_ca_file=ours.trusted_ca_file), tmp_path)
-        assert "does not trust the authority that signed our --peer-cert-file" in said
+        reported, logged = await refusal_of(dataclasses.replace(theirs, trusted_ca_file=ours.trusted_ca_file), tmp_path)
+        assert "does not trust the CA that signed our --peer-cert-file" in reported
         assert "its certificate was not verified by" in logged
 
     run(test)
 
 
-def test_a_member_without_a_certificate_is_told_that_one_is_demanded(tmp_path: Path) -> None:
+def test_a_member_without_a_certificate_learns_that_one_is_required(tmp_path: Path) -> None:
     async def test() -> None:
         trusted = write_authority(AUTHORITY, tmp_path / "ca.pem")
-        said, logged = await refusal_of(PeerTlsFiles(trusted_ca_file=trusted), tmp_path)
-        assert "it demands a certificate, and none was given: set --peer-cert-file" in said
-        assert "it gave no certificate" in logged
+        reported, logged = await refusal_of(PeerTlsFiles(trusted_ca_file=trusted), tmp_path)
+        assert "it requires a certificate, but none was sent: set --peer-cert-file" in reported
+        assert "it sent no certificate" in logged
 
     run(test)
 
@@ -204,13 +204,13 @@ def test_a_member_without_a_certificate_is_told_that_one_is_demanded(tmp_path: P
 def test_a_certificate_for_another_host_is_not_dialed(tmp_path: Path) -> None:
     async def test() -> None:
         files = member_files(tmp_path, AUTHORITY, "two.example.org")
-        said, _ = await refusal_of(member_files(tmp_path / "d", AUTHORITY, "127.0.0.1"), tmp_path, files)
-        assert "its certificate is not for '127.0.0.1'" in said
+        reported, _ = await refusal_of(member_files(tmp_path / "d", AUTHORITY, "127.0.0.1"), tmp_path, files)
+        assert "its certificate is not for '127.0.0.1'" in reported
 
     run(test)
 
 
-def test_a_common_name_is_no_host(tmp_path: Path) -> None:
+def test_a_common_name_is_not_a_host_name(tmp_path: Path) -> None:
     async def test() -> None:
         files = member_files(tmp_path, AUTHORITY, "elsewhere.example.org", common_name="localhost")
         server, _ = listening(tmp_path, files)
@@ -226,8 +226,8 @@ def test_an_expired_certificate_is_refused(tmp_path: Path) -> None:
         files = member_files(tmp_path / "dialing", AUTHORITY, "127.0.0.1")
         past = datetime.datetime.now(datetime.UTC) - datetime.timedelta(days=1)
         pem, key = write_pair(AUTHORITY.issue_cert("127.0.0.1", not_after=past), tmp_path / "expired")
-        said, logged = await refusal_of(dataclasses.replace(files, cert_file=pem, key_file=key), tmp_path)
-        assert "our --peer-cert-file has expired" in said
+        reported, logged = await refusal_of(dataclasses.replace(files, cert_file=pem, key_file=key), tmp_path)
+        assert "our --peer-cert-file has expired" in reported
         assert "expired" in logged
 
     run(test)
@@ -237,7 +237,7 @@ def _narrowed(files: PeerTlsFiles, change: dict[str, Any]) -> PeerTlsFiles:
     return dataclasses.replace(files, **change)
 
 
-def test_allowed_names_narrow_down_who_is_let_in(tmp_path: Path) -> None:
+def test_allowed_names_restrict_which_peers_are_accepted(tmp_path: Path) -> None:
     async def test() -> None:
         ours = member_files(tmp_path / "l", AUTHORITY, "127.0.0.1", "db.example.org", common_name="etcd")
         for number, (change, names, common_name, reason) in enumerate(
@@ -247,7 +247,7 @@ def test_allowed_names_narrow_down_who_is_let_in(tmp_path: Path) -> None:
                     {"allowed_cn": "etcd"},
                     ["127.0.0.1"],
                     "web",
-                    "common name 'web', and --peer-cert-allowed-cn is 'etcd'",
+                    "common name 'web', but --peer-cert-allowed-cn is 'etcd'",
                 ),
                 ({"allowed_cn": " ,"}, ["127.0.0.1"], "etcd", "--peer-cert-allowed-cn is ''"),
                 ({"allowed_hostname": "db.example.org"}, ["127.0.0.1", "*.example.org"], None, ""),
@@ -304,7 +304,7 @@ def test_a_certificate_is_refused_from_the_moment_it_is_revoked(tmp_path: Path) 
     run(test)
 
 
-def test_neither_side_speaks_less_than_tls_1_3(tmp_path: Path) -> None:
+def test_neither_side_accepts_less_than_tls_1_3(tmp_path: Path) -> None:
     async def test() -> None:
         server, member = listening(tmp_path)
         async with serving(server):
@@ -322,7 +322,7 @@ def test_neither_side_speaks_less_than_tls_1_3(tmp_path: Path) -> None:
     run(test)
 
 
-def test_plain_http_on_a_tls_port_is_called_that(tmp_path: Path) -> None:
+def test_plain_http_on_a_tls_port_is_reported(tmp_path: Path) -> None:
     async def test() -> None:
         server, member = listening(tmp_path)
         async with serving(server):
@@ -336,7 +336,7 @@ def test_plain_http_on_a_tls_port_is_called_that(tmp_path: Path) -> None:
     run(test)
 
 
-def test_a_tls_link_that_ends_without_a_farewell_was_cut(tmp_path: Path) -> None:
+def test_a_tls_link_that_ends_without_close_notify_is_truncated(tmp_path: Path) -> None:
     """If a link ends between two messages, only close_notify shows that no attacker cut it."""
 
     async def test() -> None:
@@ -357,7 +357,7 @@ def test_a_tls_link_that_ends_without_a_farewell_was_cut(tmp_path: Path) -> None
 # --- files
 
 
-def test_new_connections_use_a_rotated_certificate_and_old_links_go_on(tmp_path: Path) -> None:
+def test_new_connections_use_a_rotated_certificate_and_old_links_stay_open(tmp_path: Path) -> None:
     async def test() -> None:
         files = member_files(tmp_path / "listening", AUTHORITY, "127.0.0.1")
         server, member = listening(tmp_path, files)
@@ -388,7 +388,7 @@ def _serial(link: Link) -> int:
     return int(link._stream.certificate["serialNumber"], 16)  # type: ignore[attr-defined]
 
 
-def test_files_that_cannot_be_used_are_named(tmp_path: Path) -> None:
+def test_unusable_files_are_reported(tmp_path: Path) -> None:
     good = member_files(tmp_path / "good", AUTHORITY, "127.0.0.1")
     other = member_files(tmp_path / "other", AUTHORITY, "127.0.0.1")
     nonsense = tmp_path / "nonsense.pem"
@@ -407,26 +407,26 @@ def test_files_that_cannot_be_used_are_named(tmp_path: Path) -> None:
         ({"cert_file": str(nonsense)}, f"--peer-cert-file {nonsense}"),
         ({"key_file": other.key_file}, "KEY_VALUES_MISMATCH"),
         ({"key_file": str(encrypted)}, f"--peer-key-file {encrypted} is encrypted"),
-        ({"key_file": ""}, "go together"),
+        ({"key_file": ""}, "must be set together"),
         ({"cert_file": "", "key_file": ""}, "need --peer-cert-file and --peer-key-file"),
         ({"trusted_ca_file": str(nonsense)}, f"--peer-trusted-ca-file {nonsense} cannot be read as PEM"),
         ({"trusted_ca_file": ""}, "needs --peer-trusted-ca-file"),
-        ({"trusted_ca_file": "", "client_cert_auth": False, "allowed_cn": "x"}, "which is not set"),
+        ({"trusted_ca_file": "", "client_cert_auth": False, "allowed_cn": "x"}, "but it is not set"),
         ({"crl_file": str(nonsense)}, f"--peer-crl-file {nonsense} cannot be read as PEM"),
-        ({"allowed_cn": "a", "allowed_hostname": "b"}, "exclude each other"),
+        ({"allowed_cn": "a", "allowed_hostname": "b"}, "are mutually exclusive"),
     ):
         files = dataclasses.replace(good, **change)
         with pytest.raises(TransportError) as error:
-            open_tls(told(tmp_path, LISTEN, tuple, files).options)
+            open_tls(configured(tmp_path, LISTEN, tuple, files).options)
         assert words in str(error.value), change
         assert "PRIVATE" not in str(error.value)
 
 
-def test_no_error_shows_what_is_in_a_key_file(tmp_path: Path) -> None:
+def test_no_error_reveals_the_contents_of_a_key_file(tmp_path: Path) -> None:
     files = member_files(tmp_path, AUTHORITY, "127.0.0.1")
     secret = "SECRETSECRETSECRET"
     Path(files.key_file).write_text(f"-----BEGIN PRIVATE KEY-----\n{secret}\n-----END PRIVATE KEY-----\n")
     os.chmod(files.key_file, 0o600)
     with pytest.raises(TransportError) as error:
-        open_tls(told(tmp_path, LISTEN, tuple, files).options)
+        open_tls(configured(tmp_path, LISTEN, tuple, files).options)
     assert secret not in str(error.value)

@@ -1,8 +1,8 @@
 """trimaran_argon2: hashes passwords with Argon2id, and also checks the bcrypt hashes of users imported from etcd.
 
 options.py     the plugin's options: the cost of a hash
-kept.py        recognises the type and cost of a stored hash; pure
-passwords.py   makes and checks hashes
+hashes.py      recognises the type and cost of a stored hash; pure
+passwords.py   computes and verifies hashes
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _hookimpl = pluggy.HookimplMarker("trimaran")
 def trimaran_auth() -> AuthPlugin:
     return AuthPlugin(
         name="argon2",
-        summary="passwords as Argon2id hashes by libsodium; bcrypt hashes of etcd's users are checked as well",
+        summary="Argon2id password hashes (libsodium); also verifies the bcrypt hashes of users imported from etcd",
         open_passwords=open_passwords,
         options_type=Argon2Options,
     )

@@ -1,4 +1,4 @@
-"""The type of a stored password hash, found by its text: Argon2id in libsodium's format, or bcrypt as in etcd.
+"""Identifies the format of a stored password hash: Argon2id in libsodium's format, or bcrypt as in etcd.
 
 Pure. Owns the limits for the cost of a check. The cost is written in the hash itself, and hashes are replicated state,
 so a hash with a higher cost is never checked. Knows neither library.

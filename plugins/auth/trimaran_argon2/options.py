@@ -26,9 +26,9 @@ MEMLIMIT_MAX: Final = 1 << 30
 class Argon2Options:
     """`opslimit`: passes over the memory. `memlimit`: its size in bytes. Both may be names (`interactive`, `moderate`).
 
-    `new_hashes`: "argon2id", or "bcrypt" with `bcrypt_cost` for users who will later sign in at an etcd
-    (docs/move-from-etcd.md). bcrypt is weaker: it uses only the first 72 bytes of a password, and ignores zeros at its
-    end.
+    `new_hashes`: "argon2id", or "bcrypt" with `bcrypt_cost` for users who will later log in to an etcd cluster
+    (docs/move-from-etcd.md). bcrypt is weaker: it uses only the first 72 bytes of a password, and ignores trailing zero
+    bytes.
     """
 
     opslimit: int | str = "interactive"
@@ -38,10 +38,10 @@ class Argon2Options:
 
     def __post_init__(self) -> None:
         if self.new_hashes not in ("argon2id", "bcrypt"):
-            raise ValueError(f"new_hashes is {self.new_hashes!r}: give argon2id or bcrypt")
+            raise ValueError(f"new_hashes is {self.new_hashes!r}; expected argon2id or bcrypt")
         if not (isinstance(self.bcrypt_cost, int) and BCRYPT_COST_MIN <= self.bcrypt_cost <= BCRYPT_COST_MAX):
             raise ValueError(
-                f"bcrypt_cost is {self.bcrypt_cost!r}: give a number from {BCRYPT_COST_MIN} to {BCRYPT_COST_MAX}"
+                f"bcrypt_cost is {self.bcrypt_cost!r}; expected a number from {BCRYPT_COST_MIN} to {BCRYPT_COST_MAX}"
             )
         _number("opslimit", self.opslimit, OPSLIMIT_NAMES, argon2id.OPSLIMIT_MIN, OPSLIMIT_MAX)
         _number("memlimit", self.memlimit, MEMLIMIT_NAMES, argon2id.MEMLIMIT_MIN, MEMLIMIT_MAX)
@@ -59,4 +59,4 @@ def _number(option: str, value: int | str, names: Mapping[str, int], least: int,
     found = names.get(value) if isinstance(value, str) else value
     if isinstance(found, int) and not isinstance(found, bool) and least <= found <= most:
         return found
-    raise ValueError(f"{option} is {value!r}: give {' or '.join(names)}, or a number from {least} to {most}")
+    raise ValueError(f"{option} is {value!r}; expected {' or '.join(names)}, or a number from {least} to {most}")

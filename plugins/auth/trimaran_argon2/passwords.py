@@ -1,7 +1,7 @@
-"""Hashes and checks passwords. Called on several threads at a time.
+"""Hashes and checks passwords. Called concurrently from several threads.
 
-If a stored hash cannot be checked (unknown format, or too expensive), the answer is False after the time of a normal
-check. So users without a password, or with an unusual hash, cannot be recognised by time.
+If a stored hash cannot be checked (unknown format, or too expensive), the result is False after the time of a normal
+check. So users without a password, or with an unusual hash, cannot be identified by timing.
 Invariants: no password and no hash appears in an error, a log line or a repr.
 Source: hooks/auth.py; golang.org/x/crypto/bcrypt (only 72 bytes of a password are used).
 """
@@ -21,7 +21,7 @@ from trimaran.hooks.log import Logger
 from trimaran_argon2 import hashes as forms
 from trimaran_argon2.options import MEMLIMIT_NAMES, OPSLIMIT_MAX, Argon2Options
 
-#: bcrypt ignores the rest of a longer password. Go cuts it silently when comparing; Python's bcrypt 5 raises an error.
+#: bcrypt ignores the rest of a longer password. Go truncates it when comparing; Python's bcrypt 5 raises an error.
 _BCRYPT_PASSWORD_BYTES: Final = 72
 
 
@@ -33,8 +33,8 @@ def open_passwords(options: AuthOptions) -> Passwords:
             passwords.hash(b"")  # check now whether this machine can use these settings, not at the first login
     except (CryptoError, MemoryError, RuntimeError) as error:
         raise AuthError(
-            f"no Argon2id hash can be made with memlimit {chosen.memlimit!r} ({chosen.memory_bytes} bytes): "
-            "does the member have that much memory to itself? Choose a smaller memlimit, or give it more"
+            f"cannot compute an Argon2id hash with memlimit {chosen.memlimit!r} ({chosen.memory_bytes} bytes): "
+            "the member may not have enough memory; lower memlimit or give it more"
         ) from error
     return passwords
 
@@ -73,22 +73,22 @@ class Argon2Passwords:
         return False
 
     def _warn(self, form: forms.Argon2id | forms.Bcrypt | None) -> None:
-        """Log each reason once, because a user who cannot log in tries again and again."""
-        reason = _why_not(form, self._memory_bytes_max)
+        """Log each reason once, because a user who cannot log in keeps retrying."""
+        reason = _rejection_reason(form, self._memory_bytes_max)
         if reason and reason not in self._warned:
             self._warned.add(reason)
             self._log.warning("password_hash_not_checked", reason=reason)
 
 
-def _why_not(form: forms.Argon2id | forms.Bcrypt | None, memory_bytes_max: int) -> str:
+def _rejection_reason(form: forms.Argon2id | forms.Bcrypt | None, memory_bytes_max: int) -> str:
     if isinstance(form, forms.Argon2id):
         return (
-            f"a user's Argon2id hash needs more than {memory_bytes_max} bytes or {OPSLIMIT_MAX} passes, and such users "
-            "cannot log in at this member: raise its memlimit, or set new passwords for them"
+            f"a user's Argon2id hash needs more than {memory_bytes_max} bytes or {OPSLIMIT_MAX} passes; such users "
+            "cannot log in to this member: raise its memlimit, or set new passwords for them"
         )
     if isinstance(form, forms.Bcrypt):
         return (
-            f"a user's bcrypt hash has a cost outside 4 to {forms.BCRYPT_COST_MAX}, and such users cannot log in: "
+            f"a user's bcrypt hash has a cost outside 4 to {forms.BCRYPT_COST_MAX}; such users cannot log in: "
             "set new passwords for them"
         )
     return ""

@@ -17,7 +17,7 @@ _hookimpl = pluggy.HookimplMarker("trimaran")
 def trimaran_auth() -> AuthPlugin:
     return AuthPlugin(
         name="certificate",
-        summary="the common name of a client certificate, verified by --trusted-ca-file, is the user",
+        summary="takes the user name from the common name of a client certificate verified by --trusted-ca-file",
         open_callers=open_callers,
         options_type=CertificateOptions,
     )

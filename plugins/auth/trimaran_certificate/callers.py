@@ -29,11 +29,11 @@ class CertificateOptions:
 
     def __post_init__(self) -> None:
         if not isinstance(self.users, Mapping) or not all(map(_is_pair, self.users.items())):
-            raise ValueError('users must be a table of common names and users: users = {"common name" = "user"}')
+            raise ValueError('users must be a table from common names to users: users = {"common name" = "user"}')
         if not isinstance(self.strip_suffix, str):
-            raise TypeError(f"strip_suffix is {self.strip_suffix!r}: give the text that common names end in")
+            raise TypeError(f"strip_suffix is {self.strip_suffix!r}; expected a string, the suffix of the common names")
         if self.users and self.strip_suffix:
-            raise ValueError("users and strip_suffix exclude each other: set one")
+            raise ValueError("users and strip_suffix are mutually exclusive: set only one")
 
 
 def _is_pair(pair: tuple[object, object]) -> bool:

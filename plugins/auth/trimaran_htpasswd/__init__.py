@@ -1,6 +1,6 @@
-"""trimaran_htpasswd: users sign in with the passwords of an htpasswd file, as Apache and nginx have them.
+"""trimaran_htpasswd: users log in with passwords from an htpasswd file, as used by Apache and nginx.
 
-lines.py       the users in the text of a file; pure
+lines.py       parses the file; pure
 passwords.py   reads the file and checks passwords
 """
 
@@ -18,7 +18,7 @@ _hookimpl = pluggy.HookimplMarker("trimaran")
 def trimaran_auth() -> AuthPlugin:
     return AuthPlugin(
         name="htpasswd",
-        summary="passwords of users that were added without one, from a file that `htpasswd -B` writes",
+        summary="passwords from a file written by `htpasswd -B`, for users added without a password",
         open_user_passwords=open_user_passwords,
         options_type=HtpasswdOptions,
     )

@@ -1,7 +1,7 @@
 """The users in an htpasswd file: a name, a colon and a bcrypt hash on each line.
 
-Pure. Reads files as editors and Windows save them. Whatever else a line has is an error with its number.
-Invariant: no text of the file is in an error, because any part may be a password or a hash.
+Pure. Accepts files as saved by editors and on Windows. Any other content is an error that gives the line number.
+Invariant: errors never quote the file, because any part may be a password or a hash.
 Source: Apache's htpasswd and mod_authn_file (comments, blanks, what follows a second colon); crypt_blowfish (the last
 character of a salt has two bits).
 """
@@ -15,17 +15,17 @@ from typing import Final
 
 from trimaran_support.text import NotTextError, text_of
 
-#: `htpasswd -C` allows 4 to 17, and has 5 by default.
+#: `htpasswd -C` allows 4 to 17, and defaults to 5.
 COST_MIN: Final = 4
 COST_MAX: Final = 17
 
 _BCRYPT = re.compile(r"\$2[aby]\$([0-9]{2})\$[./A-Za-z0-9]{21}[.Oeu][./A-Za-z0-9]{31}")
-#: Beginnings of the other formats that `htpasswd` writes.
+#: Prefixes of the other formats that `htpasswd` writes.
 _FORMATS: Final = {"$apr1$": "MD5", "$1$": "MD5", "{SHA}": "SHA-1", "$5$": "SHA-256", "$6$": "SHA-512"}
 
 
 class FileError(Exception):
-    """The file cannot be used. The text says where, why, and what to do."""
+    """The file cannot be used. The message says where, why, and what to do."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,9 +48,9 @@ def read_users(content: bytes) -> Users:
         name, colon, rest = line.partition(":")
         name, kept = name.strip(), rest.partition(":")[0].strip()
         if not (name and colon):
-            raise FileError(f"line {number} is not a user, a colon and a hash: write it with `htpasswd -B FILE USER`")
+            raise FileError(f"line {number} is not of the form USER:HASH: write it with `htpasswd -B FILE USER`")
         if name in numbers:
-            raise FileError(f"line {number} has the user of line {numbers[name]} again: remove one of them")
+            raise FileError(f"line {number} repeats the user from line {numbers[name]}: remove one of them")
         cost_max = max(cost_max, _cost(kept, number))
         hashes[name], numbers[name] = kept.encode("ascii"), number
     return Users(hashes, cost_max)
@@ -63,7 +63,7 @@ def _cost(kept: str, number: int) -> int:
     cost = int(found[1])
     if not COST_MIN <= cost <= COST_MAX:
         raise FileError(
-            f"line {number} has a bcrypt hash of cost {cost}, and {COST_MIN} to {COST_MAX} can be checked: set the "
+            f"line {number} has a bcrypt hash of cost {cost}, but only {COST_MIN} to {COST_MAX} is supported: set the "
             "password again with `htpasswd -B -C 10 FILE USER`"
         )
     return cost
@@ -72,10 +72,10 @@ def _cost(kept: str, number: int) -> int:
 def _form(kept: str) -> str:
     for beginning, name in _FORMATS.items():
         if kept.startswith(beginning):
-            return f"a hash of the format {beginning} ({name}), and only bcrypt is accepted"
+            return f"a hash in the {beginning} format ({name}), but only bcrypt is accepted"
     if kept.startswith("$2"):
-        return "a bcrypt hash that is not whole"
-    return "no bcrypt hash, but crypt's, plain text or nothing"
+        return "an incomplete bcrypt hash"
+    return "a crypt hash, plain text or nothing instead of a bcrypt hash"
 
 
 def _text(content: bytes) -> str:

@@ -1,9 +1,9 @@
-"""Checks passwords against an htpasswd file. Called on several threads at a time.
+"""Checks passwords against an htpasswd file. Called concurrently from several threads.
 
-The file is read for each check, and parsed if its bytes have changed: `htpasswd` can replace a hash within the same
-tick of the file's clock, and without changing its size. If the new content cannot be used, the last good one holds, so
-a slip in an editor locks nobody out; the log says so.
-Invariants: a check costs what the highest cost in the file does, whoever asks; no password and no hash appears in an
+The file is read for each check, and parsed if its bytes have changed: `htpasswd` can replace a hash within one
+timestamp tick without changing the file's size. If the new content is invalid, the last valid content stays in use,
+so that an editing mistake does not lock users out; this is logged.
+Invariants: every check takes as long as the highest cost in the file; no password and no hash appears in an
 error, a log line or a repr.
 """
 
@@ -19,9 +19,9 @@ from trimaran.hooks.auth import AuthError, AuthOptions, UserPasswords
 from trimaran.hooks.log import Logger
 from trimaran_htpasswd.lines import FileError, Users, read_users
 
-#: Some 200,000 users.
+#: About 200,000 users.
 _FILE_BYTES_MAX: Final = 16 << 20
-#: bcrypt uses no more, and the package refuses longer ones.
+#: bcrypt ignores further bytes, and the bcrypt package rejects longer passwords.
 _PASSWORD_BYTES: Final = 72
 
 
@@ -33,12 +33,12 @@ class HtpasswdOptions:
 
     def __post_init__(self) -> None:
         if not isinstance(self.file, str) or not self.file:
-            raise ValueError(f"file is {self.file!r}: give the path of a file that `htpasswd -B` writes")
+            raise ValueError(f"file is {self.file!r}; expected the path of a file written by `htpasswd -B`")
 
 
 def open_user_passwords(options: AuthOptions) -> UserPasswords:
     if not isinstance(options.options, HtpasswdOptions):
-        raise AuthError("htpasswd has no file: set file in the table [auth.htpasswd]")
+        raise AuthError("htpasswd has no file: set file in the [auth.htpasswd] table")
     try:
         return HtpasswdPasswords(Path(options.options.file), options.log)
     except FileError as error:
@@ -57,7 +57,7 @@ class HtpasswdPasswords:
         self._path = path
         self._log = log
         self._known = self._read(None)
-        self._told = ""
+        self._logged = ""
 
     def verify_user(self, user: str, password: bytes) -> bool:
         users = self._current()
@@ -66,7 +66,7 @@ class HtpasswdPasswords:
         if kept is None:
             _spend(given, users.cost_max)
             return False
-        # Each step of the cost doubles the work, so this and the steps up to the highest cost make one of that.
+        # Each cost step doubles the work, so this check plus the steps up to the highest cost equal one at that cost.
         matches = bcrypt.checkpw(given, kept)
         for cost in range(int(kept[4:6]), users.cost_max):
             _spend(given, cost)
@@ -76,13 +76,13 @@ class HtpasswdPasswords:
         try:
             self._known = known = self._read(self._known)
         except FileError as error:
-            if str(error) != self._told:
-                self._told = str(error)
+            if str(error) != self._logged:
+                self._logged = str(error)
                 self._log.error(
-                    "htpasswd_file_refused", path=str(self._path), reason=str(error), used="the last good one"
+                    "htpasswd_file_refused", path=str(self._path), reason=str(error), used="the last valid version"
                 )
             return self._known.users
-        self._told = ""
+        self._logged = ""
         return known.users
 
     def _read(self, known: _Known | None) -> _Known:
@@ -93,7 +93,7 @@ class HtpasswdPasswords:
             reason = (error.strerror if isinstance(error, OSError) else None) or error
             raise FileError(f"it cannot be read: {reason}") from error
         if len(content) > _FILE_BYTES_MAX:
-            raise FileError(f"it is larger than {_FILE_BYTES_MAX} bytes: is it another file?")
+            raise FileError(f"it is larger than {_FILE_BYTES_MAX} bytes: check the path")
         return known if known is not None and content == known.content else _Known(content, read_users(content))
 
 

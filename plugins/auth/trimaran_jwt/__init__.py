@@ -27,7 +27,7 @@ _hookimpl = pluggy.HookimplMarker("trimaran")
 def trimaran_auth() -> AuthPlugin:
     return AuthPlugin(
         name="jwt",
-        summary="signed tokens (EdDSA, or RS, PS, ES, HS), good at every member that has the public key",
+        summary="signed tokens (EdDSA, or RS, PS, ES, HS), accepted by every member that has the public key",
         open_tokens=open_tokens,
         options_type=JwtOptions,
     )

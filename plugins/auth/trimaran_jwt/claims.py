@@ -26,7 +26,7 @@ class Claims(NamedTuple):
     expires_s: float
     not_before_s: float
 
-    def hold_at(self, time_s: float, leeway_s: float) -> bool:
+    def valid_at(self, time_s: float, leeway_s: float) -> bool:
         return self.not_before_s - leeway_s <= time_s < self.expires_s + leeway_s
 
 
@@ -51,7 +51,7 @@ def read(payload: bytes, audience: str) -> Claims | None:
 
 
 def valid(bearer: Bearer, claims: Mapping[str, Any]) -> Claims | None:
-    """None if the claims say no time at which they end, or times that are none."""
+    """None if `exp` is missing, or if `exp` or `nbf` is not a valid time."""
     expires_s, not_before_s = _time(claims.get("exp")), _time(claims.get("nbf", 0))
     if expires_s is None or not_before_s is None:
         return None

@@ -33,7 +33,7 @@ class Parts(NamedTuple):
     signature: bytes
 
 
-def take_apart(token: str) -> Parts | None:
+def split_token(token: str) -> Parts | None:
     if len(token) > TOKEN_CHARACTERS_MAX or not token.isascii():
         return None
     parts = token.encode("ascii").split(b".")
@@ -48,11 +48,11 @@ def take_apart(token: str) -> Parts | None:
     return Parts(header, parts[0] + b"." + parts[1], parts[1], signature)
 
 
-def to_be_signed(header: Mapping[str, Any], claims: Mapping[str, Any]) -> bytes:
+def signing_input(header: Mapping[str, Any], claims: Mapping[str, Any]) -> bytes:
     return encode(_text(header)) + b"." + encode(_text(claims))
 
 
-def put_together(signed: bytes, signature: bytes) -> str:
+def join_token(signed: bytes, signature: bytes) -> str:
     return (signed + b"." + encode(signature)).decode("ascii")
 
 
@@ -82,4 +82,4 @@ def _text(value: Mapping[str, Any]) -> bytes:
 
 
 def _refuse(constant: str) -> None:
-    raise ValueError(f"{constant} is not JSON")
+    raise ValueError(f"{constant} is not valid JSON")

@@ -43,24 +43,24 @@ class Keyring:
 
 def read_keyring(options: JwtOptions, log: Logger) -> Keyring:
     """Raises AuthError."""
-    kind = kind_named(options.sign_method)
+    kind = key_kind_for(options.sign_method)
     private = _private(kind, options, log)
     own = _own(kind, options, private)
     named = {name: _public(kind, f"pub_keys {name!r}", path) for name, path in options.pub_keys.items()}
     if options.kid and own is None:
         raise AuthError(
-            f"kid is {options.kid!r}, and there is no key to name: set priv_key or pub_key, or use pub_keys"
+            f"kid is {options.kid!r}, but there is no key to name: set priv_key or pub_key, or use pub_keys"
         )
     if options.kid and own is not None:
         if named.get(options.kid, own).identity != own.identity:
             raise AuthError(
-                f"pub_keys has another key named {options.kid!r} than priv_key or pub_key: give each its own kid"
+                f"the key named {options.kid!r} in pub_keys differs from priv_key or pub_key: give each its own kid"
             )
         named[options.kid] = own
     keys = {each.identity: each.verify for each in ([own] if own else []) + list(named.values())}
     if not keys:
         raise AuthError(
-            "jwt has no key: set priv_key (issues and checks tokens), or pub_key or pub_keys (only checks them)"
+            "jwt has no key: set priv_key (to issue and verify tokens), or pub_key or pub_keys (to verify only)"
         )
     return Keyring(
         options.kid,
@@ -70,7 +70,7 @@ def read_keyring(options: JwtOptions, log: Logger) -> Keyring:
     )
 
 
-def kind_named(method: str) -> KeyKind:
+def key_kind_for(method: str) -> KeyKind:
     """Raises AuthError if a package is missing."""
     if method == "EdDSA":
         return Ed25519()
@@ -78,8 +78,8 @@ def kind_named(method: str) -> KeyKind:
         from trimaran_jwt.library import kind_of
     except ImportError as error:
         raise AuthError(
-            f"sign_method {method} needs the packages PyJWT and cryptography ({error}): pip install 'trimaran[jwt]', "
-            "or use EdDSA, which does without"
+            f"sign_method {method} needs the PyJWT and cryptography packages ({error}): pip install 'trimaran[jwt]', "
+            "or use EdDSA, which does not need PyJWT"
         ) from error
     return kind_of(method)
 
@@ -93,20 +93,20 @@ def _private(kind: KeyKind, options: JwtOptions, log: Logger) -> Private | None:
             "auth_key_open_to_others",
             path=options.priv_key,
             mode=f"{mode:04o}",
-            advice="its readers can act as any user: chmod 600, and replace the key if others may have read it",
+            advice="anyone who reads it can act as any user: chmod 600, and replace the key if it may have leaked",
         )
     try:
         return kind.private(content)
     except BadKeyError as error:
-        raise AuthError(f"priv_key {options.priv_key} does not fit: it must be {error}") from error
+        raise AuthError(f"priv_key {options.priv_key} is invalid: expected {error}") from error
 
 
 def _own(kind: KeyKind, options: JwtOptions, private: Private | None) -> Public | None:
     public = _public(kind, "pub_key", options.pub_key) if options.pub_key else None
     if private and public and private.public.identity != public.identity:
         raise AuthError(
-            f"pub_key {options.pub_key} is not the public half of priv_key {options.priv_key}: leave it out, or put it into "
-            "pub_keys if tokens of that key must be accepted"
+            f"pub_key {options.pub_key} does not match priv_key {options.priv_key}: omit it, or move it to "
+            "pub_keys if tokens signed with that key must be accepted"
         )
     return private.public if private else public
 
@@ -116,7 +116,7 @@ def _public(kind: KeyKind, option: str, path: str) -> Public:
     try:
         return kind.public(content)
     except BadKeyError as error:
-        raise AuthError(f"{option} {path} does not fit: it must be {error}") from error
+        raise AuthError(f"{option} {path} is invalid: expected {error}") from error
 
 
 def _content(option: str, path: str) -> tuple[bytes, int]:
@@ -130,7 +130,7 @@ def _content(option: str, path: str) -> tuple[bytes, int]:
         raise AuthError(f"{option} {path} cannot be read: {reason}") from error
     if len(content) > _FILE_BYTES_MAX:
         raise AuthError(
-            f"{option} {path} is larger than {_FILE_BYTES_MAX} bytes, so it cannot be a key: is it another file?"
+            f"{option} {path} is larger than {_FILE_BYTES_MAX} bytes, so it cannot be a key: check the path"
         )
     if is_utf16(content) and "-----BEGIN" in content.decode("utf-16", "replace"):  # a secret may begin like this too
         raise AuthError(f"{option} {path} is UTF-16: save it as UTF-8")

@@ -49,7 +49,7 @@ class KeyPairs:
         try:
             key = load_pem_private_key(content, password=None)
         except (ValueError, TypeError, UnsupportedAlgorithm) as error:
-            raise BadKeyError(f"{self._wanted('private')}, in PEM without a password") from error
+            raise BadKeyError(f"{self._wanted('private')}, in unencrypted PEM") from error
         if not isinstance(key, (RSAPrivateKey, EllipticCurvePrivateKey)):
             raise BadKeyError(self._wanted("private"))
         public = self._of(key.public_key())
@@ -59,7 +59,7 @@ class KeyPairs:
         try:
             key = _public_key_in(content)
         except (ValueError, TypeError, UnsupportedAlgorithm) as error:
-            raise BadKeyError(f"{self._wanted('public')}, in PEM, or a certificate of one") from error
+            raise BadKeyError(f"{self._wanted('public')}, in PEM, or a certificate containing one") from error
         return self._of(key)
 
     def from_jwk(self, jwk: Mapping[str, Any]) -> Public:
@@ -98,22 +98,22 @@ class Secret:
         least = _HS_BYTES_MIN[self._method]
         if len(content) < least:
             raise BadKeyError(
-                f"a secret of at least {least} bytes, for {self._method}: `openssl rand {least}` makes one"
+                f"a secret of at least {least} bytes, for {self._method}: `openssl rand {least}` generates one"
             )
         try:
             key = self._algorithm.prepare_key(content)
         except (jwt.InvalidKeyError, ValueError, TypeError) as error:
-            raise BadKeyError(f"a secret for {self._method}, and not a key that others may have") from error
+            raise BadKeyError(f"a secret for {self._method}, not a public key or certificate") from error
         return Private(
             lambda signed: self._algorithm.sign(signed, key),
             Public(sha256(content).digest(), lambda signed, signature: self._algorithm.verify(signed, key, signature)),
         )
 
-    def public(self, content: bytes) -> Public:  # noqa: ARG002 - whatever is in the file
-        raise BadKeyError(f"nothing: {self._method} has one secret, given by priv_key, and no public keys")
+    def public(self, content: bytes) -> Public:  # noqa: ARG002 - part of the interface
+        raise BadKeyError(f"no public key: {self._method} uses a single secret, set by priv_key")
 
-    def from_jwk(self, jwk: Mapping[str, Any]) -> Public:  # noqa: ARG002 - whatever is in it
-        raise BadKeyError(f"nothing: {self._method} has no public keys")
+    def from_jwk(self, jwk: Mapping[str, Any]) -> Public:  # noqa: ARG002 - part of the interface
+        raise BadKeyError(f"no public key: {self._method} uses a secret")
 
 
 def _public_key_in(content: bytes) -> Any:

@@ -49,15 +49,15 @@ class JwtOptions:
 
     def __post_init__(self) -> None:
         if self.sign_method not in METHODS:
-            raise ValueError(f"sign_method is {self.sign_method!r}: give one of {', '.join(METHODS)}")
+            raise ValueError(f"sign_method is {self.sign_method!r}; expected one of {', '.join(METHODS)}")
         for option in ("priv_key", "pub_key", "kid", "audience"):
             if not isinstance(getattr(self, option), str):
-                raise TypeError(f"{option} is {getattr(self, option)!r}: give a text")
+                raise TypeError(f"{option} is {getattr(self, option)!r}; expected a string")
         _check_named(self.pub_keys)
         if self.ttl_s is not None and not 0 < self.ttl_s < 1e10:
-            raise ValueError(f"ttl is {self.ttl!r}: give a time such as 5m, more than 0")
+            raise ValueError(f"ttl is {self.ttl!r}; expected a positive duration such as 5m")
         if not _is_number(self.leeway_s) or not 0 <= self.leeway_s <= _LEEWAY_S_MAX:
-            raise ValueError(f"leeway_s is {self.leeway_s!r}: give seconds from 0 to {_LEEWAY_S_MAX:g}")
+            raise ValueError(f"leeway_s is {self.leeway_s!r}; expected 0 to {_LEEWAY_S_MAX:g} seconds")
 
     @property
     def ttl_s(self) -> float | None:
@@ -72,10 +72,12 @@ def _check_named(pub_keys: object) -> None:
         isinstance(part, str) and part for pair in pub_keys.items() for part in pair
     )
     if not fits:
-        raise ValueError('pub_keys must be a table of names and files: pub_keys = {"2026-10" = "/etc/trimaran/10.pem"}')
+        raise ValueError(
+            'pub_keys must be a table from names to files: pub_keys = {"2026-10" = "/etc/trimaran/10.pem"}'
+        )
     assert isinstance(pub_keys, Mapping)
     if len(pub_keys) > PUB_KEYS_MAX:
-        raise ValueError(f"pub_keys has {len(pub_keys)} keys, more than {PUB_KEYS_MAX}: leave out those of old tokens")
+        raise ValueError(f"pub_keys has {len(pub_keys)} keys, more than {PUB_KEYS_MAX}: remove the keys of old tokens")
 
 
 def _is_number(value: object) -> bool:
@@ -85,5 +87,5 @@ def _is_number(value: object) -> bool:
 def seconds(option: str, text: object) -> float:
     """Reads a Go duration. Raises ValueError."""
     if not isinstance(text, str) or not re.fullmatch(f"(?:{_PART.pattern})+", text):
-        raise ValueError(f"{option} is {text!r}: write for example 90s, 10m or 1h30m")
+        raise ValueError(f"{option} is {text!r}; expected a duration such as 90s, 10m or 1h30m")
     return sum(float(number) * _UNITS_S[unit] for number, unit in _PART.findall(text))

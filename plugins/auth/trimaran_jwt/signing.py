@@ -14,7 +14,7 @@ Verify = Callable[[bytes, bytes], bool]
 class BadKeyError(Exception):
     """The bytes are not a key of the required type.
 
-    The text says what they should be, and nothing about their content.
+    The message says what was expected, and never quotes the content.
     """
 
 

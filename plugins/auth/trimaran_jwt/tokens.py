@@ -24,9 +24,7 @@ def open_tokens(options: AuthOptions) -> Tokens:
     chosen = options.options if isinstance(options.options, JwtOptions) else JwtOptions()
     ttl_s = options.token_ttl_s if chosen.ttl_s is None else chosen.ttl_s
     if not ttl_s >= 1:
-        raise AuthError(
-            f"tokens would be valid for {ttl_s:g} s: jwt counts whole seconds; set ttl, or --auth-token-ttl"
-        )
+        raise AuthError(f"the token TTL is {ttl_s:g} s, but jwt counts whole seconds: raise ttl or --auth-token-ttl")
     return JwtTokens(chosen, read_keyring(chosen, options.log), options.unix_time, ttl_s)
 
 
@@ -44,16 +42,16 @@ class JwtTokens:
     def issue(self, user: str, auth_revision: int) -> str:
         if self._keys.sign is None:
             raise AuthError(
-                "this member has only public keys, so it checks tokens but issues none: set priv_key here, "
-                "or let clients authenticate at a member that has it"
+                "this member has only public keys, so it can verify tokens but not issue them: set priv_key here, "
+                "or let clients authenticate with a member that has it"
             )
-        said = dict(claims.write(Bearer(user, auth_revision), self._unix_time(), self._ttl_s))
+        payload_claims = dict(claims.write(Bearer(user, auth_revision), self._unix_time(), self._ttl_s))
         if self._options.audience:
-            said["aud"] = self._options.audience
-        signed = compact.to_be_signed(self._header, said)
-        token = compact.put_together(signed, self._keys.sign(signed))
+            payload_claims["aud"] = self._options.audience
+        signed = compact.signing_input(self._header, payload_claims)
+        token = compact.join_token(signed, self._keys.sign(signed))
         if len(token) > compact.TOKEN_CHARACTERS_MAX:
-            raise AuthError(f"the user's name of {len(user)} characters makes a token of more than 8 KiB: shorten it")
+            raise AuthError(f"a user name of {len(user)} characters makes the token larger than 8 KiB: shorten it")
         return token
 
     def resolve(self, token: str) -> Bearer | None:

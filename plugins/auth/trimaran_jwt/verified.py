@@ -1,8 +1,8 @@
 """Checks signatures, and caches the tokens that have passed.
 
 Clients send the same token with each request, and checking a signature takes tens of microseconds. Cached tokens are
-kept with their expiry time, which is checked for every request, under a hash that is keyed for this process. Whoever
-changes the keys clears the cache.
+kept with their expiry time, which is checked for every request, under a hash that is keyed for this process. The caller
+must clear the cache when the keys change.
 Source: RFC 8725 (the token must not choose the algorithm); RFC 7515, 4.1.11 (`crit`).
 """
 
@@ -20,12 +20,12 @@ from trimaran_jwt.claims import Claims
 from trimaran_jwt.signing import Verify
 
 #: Number of cached tokens, each about 0.4 KiB.
-REMEMBERED_MAX: Final = 8192
+CACHED_TOKENS_MAX: Final = 8192
 
 
 def signed_payload(token: str, method: str, keys_for: Callable[[Mapping[str, Any]], Iterable[Verify]]) -> bytes | None:
     """The payload of a token, if one of the keys for its header has signed it with this method."""
-    parts = compact.take_apart(token)
+    parts = compact.split_token(token)
     if parts is None or parts.header.get("alg") != method or "crit" in parts.header:
         return None
     if not any(verify(parts.signed, parts.signature) for verify in keys_for(parts.header)):
@@ -53,7 +53,7 @@ class Verified:
         found = self._known.get(known_by) or self._verify(token)
         if found is None:
             return None
-        if not found.hold_at(self._unix_time(), self._leeway_s):
+        if not found.valid_at(self._unix_time(), self._leeway_s):
             self._known.pop(known_by, None)
             return None
         self._remember(known_by, found)
@@ -69,5 +69,5 @@ class Verified:
     def _remember(self, known_by: bytes, found: Claims) -> None:
         self._known[known_by] = found
         self._known.move_to_end(known_by)
-        while len(self._known) > REMEMBERED_MAX:
+        while len(self._known) > CACHED_TOKENS_MAX:
             self._known.popitem(last=False)

@@ -17,7 +17,7 @@ _hookimpl = pluggy.HookimplMarker("trimaran")
 def trimaran_auth() -> AuthPlugin:
     return AuthPlugin(
         name="simple",
-        summary="random tokens, kept in the memory of the member that gave them",
+        summary="random tokens, kept in the memory of the member that issued them",
         open_tokens=open_tokens,
         options_type=SimpleOptions,
     )

@@ -2,7 +2,7 @@
 
 static/        the page: HTML, one style sheet, ES modules; served unchanged, without a build step
 files.py       the files as pages, with their headers
-reading.py     the methods that scripts may call if the console is read-only
+read_only.py   the methods that scripts may call if the console is read-only
 options.py     [pages.console]
 plugin.py      the entry point for the kernel's loader
 """

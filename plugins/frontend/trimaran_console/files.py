@@ -56,10 +56,8 @@ def read_pages(write: bool) -> Mapping[str, Page]:
         files = {path.name: path.read_bytes() for path in sorted(STATIC.iterdir()) if path.suffix in CONTENT_TYPES}
         index = files[INDEX]
     except (OSError, KeyError) as error:
-        raise PagesError(
-            f"the console's files in {STATIC} cannot be read ({error!r}): install trimaran again"
-        ) from error
-    assert _READING in index, "index.html says whether it may write"
+        raise PagesError(f"the console's files in {STATIC} cannot be read ({error!r}): reinstall trimaran") from error
+    assert _READING in index, "index.html must contain the read-only marker"
     if write:
         files[INDEX] = index.replace(_READING, _WRITING)
     pages = {f"{PREFIX}/{name}": _page(name, body) for name, body in files.items()}

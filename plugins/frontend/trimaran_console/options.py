@@ -12,4 +12,4 @@ class ConsoleOptions:
 
     def __post_init__(self) -> None:
         if not isinstance(self.write, bool):
-            raise TypeError(f"write is {self.write!r}; it is true or false")
+            raise TypeError(f"write is {self.write!r}; expected true or false")

@@ -10,7 +10,7 @@ from trimaran.api.call import Method
 from trimaran.hooks.pages import Page, PagesOptions, PagesPlugin
 from trimaran_console.files import read_pages
 from trimaran_console.options import ConsoleOptions
-from trimaran_console.read_only import only_reading
+from trimaran_console.read_only import read_only_methods
 
 hookimpl = pluggy.HookimplMarker("trimaran")
 
@@ -23,7 +23,7 @@ def trimaran_pages() -> PagesPlugin:
 def open_console(options: PagesOptions) -> Console:
     """Read the files. Raises PagesError."""
     own = options.options if isinstance(options.options, ConsoleOptions) else ConsoleOptions()
-    methods = options.methods if own.write else only_reading(options.methods)
+    methods = options.methods if own.write else read_only_methods(options.methods)
     return Console(read_pages(own.write), methods)
 
 

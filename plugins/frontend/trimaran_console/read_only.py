@@ -16,7 +16,7 @@ from trimaran.api.call import Call, Method
 from trimaran.api.errors import StatusCode
 from trimaran.api.messages import AlarmRequest
 
-READ_ONLY: Final = "the console only reads: use etcdctl, or set write = true in the table [pages.console]"
+READ_ONLY: Final = "the console is read-only: use etcdctl, or set write = true in the [pages.console] table"
 #: Authenticate and AuthStatus are needed to log in.
 READS: Final = frozenset(
     f"/etcdserverpb.{name}"
@@ -39,7 +39,7 @@ READS: Final = frozenset(
 ALARM: Final = "/etcdserverpb.Maintenance/Alarm"
 
 
-def only_reading(methods: Mapping[str, Method]) -> Mapping[str, Method]:
+def read_only_methods(methods: Mapping[str, Method]) -> Mapping[str, Method]:
     """The same methods, but all except reads refuse every call."""
     return {path: _reading(path, method) for path, method in methods.items()}
 

@@ -12,7 +12,7 @@ client_tls.py  TLS of the client ports, by etcd's flags
 tracing.py     spans of calls, with OpenTelemetry
 wire.py        the socket of one connection
 poll.py        finds the sockets that are ready: one wait for all connections
-frontend.py    accept loops, deadlines, the graceful end
+frontend.py    accept loops, deadlines, graceful shutdown
 listeners.py   binds the sockets of client URLs
 plugin.py      the entry point for the kernel's loader
 """

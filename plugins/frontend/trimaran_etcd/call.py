@@ -1,9 +1,9 @@
 """A gRPC call: an HTTP/2 stream in the form of a `Call` for the member; and the session that creates a connection's
 calls.
 
-Owns message framing (5-byte prefix, gzip), the order of answer headers, messages and trailers, deadlines of calls, and
-the handling of exceptions in handlers, which end only their own call. Knows no socket and no trio: the frame layer is
-below, and the wire above sends the connection's output.
+Owns message framing (5-byte prefix, gzip), the order of response headers, messages and trailers, deadlines of calls,
+and the handling of exceptions in handlers, which end only their own call. Knows no socket and no trio: the frame layer
+is below, and the wire above sends the connection's output.
 
 A unary request takes one `accept`, one `on_data` and one `reply`: three appends to the connection's output, without a
 task, event or queue. Everything else takes the general path.
@@ -59,7 +59,7 @@ if TYPE_CHECKING:
 PREFIX: Final = Struct(">BI")
 _LENGTH: Final = Struct(">I")
 
-#: HEADERS with the constant block of every answer, then the header of a DATA frame and the message prefix.
+#: HEADERS with the constant block of every response, then the header of a DATA frame and the message prefix.
 _REPLY_START: Final = Struct(f">IBI{len(RESPONSE_BLOCK)}sIBIBI")
 _REPLY_END: Final = Struct(f">IBI{len(OK_BLOCK)}s")
 _START_WORD: Final = len(RESPONSE_BLOCK) << 8 | HEADERS
@@ -141,7 +141,7 @@ class CallSession:
         elif seconds <= 0:
             call.fail(DEADLINE_PASSED.code, DEADLINE_PASSED.text)
         elif seconds != float("inf"):
-            self.context.end_by(call, seconds)
+            self.context.set_deadline(call, seconds)
 
 
 class GrpcCall(Stream):
@@ -218,7 +218,7 @@ class GrpcCall(Stream):
 
     def _on_data_slow(self, payload: bytes, end: bool) -> None:
         if self.ended:
-            return  # already answered: further data is ignored
+            return  # the response is complete: further data is ignored
         self.received_bytes += len(payload)
         length = self.head.content_length
         if length >= 0 and (self.received_bytes > length or (end and self.received_bytes != length)):
@@ -240,7 +240,7 @@ class GrpcCall(Stream):
         connection = self.connection
         connection.hold(self, held - self.held_bytes)
         if connection.held_bytes > connection.limits.held_hard_bytes or (
-            held and connection.commons.refuses_held(connection.held_bytes)
+            held and connection.usage.refuses_held(connection.held_bytes)
         ):
             self.fail(TOO_MANY.code, TOO_MANY.text)
 
@@ -396,9 +396,9 @@ class GrpcCall(Stream):
             return True
         connection, size = self.connection, len(message) + PREFIX.size
         if (
-            (self.outbox_bytes or size > self.send_window or size > connection.send_window or not connection.has_room)
-            and connection.commons.unread.total
-            and connection.commons.refuses_unread(connection.unread_bytes, size)
+            (self.outbox_bytes or size > self.send_window or size > connection.send_window or not connection.can_write)
+            and connection.usage.unread.total
+            and connection.usage.refuses_unread(connection.unread_bytes, size)
         ):
             self._give_up(TOO_MANY.code, TOO_MANY.text)
             return True
@@ -482,12 +482,12 @@ class GrpcCall(Stream):
             self._give_up(TOO_MANY.code, TOO_MANY.text)
 
     def _give_up(self, code: int, text: str) -> None:
-        """End the call for a reason on this side. The member is told that the client has cancelled it."""
+        """End the call for a reason on this side. The member is notified as if the client has cancelled it."""
         on_cancel, self.on_cancel = self.on_cancel, None
         self.cancelled = True
         self.forget_output()
         self.fail(code, text)
-        self.context.tell_cancelled(self, on_cancel)
+        self.context.notify_cancelled(self, on_cancel)
 
     def _cancel(self) -> None:
         on_cancel, self.on_cancel = self.on_cancel, None
@@ -496,4 +496,4 @@ class GrpcCall(Stream):
         self.on_writable = None
         self.handler = None
         self.body = self.message = None
-        self.context.tell_cancelled(self, on_cancel)
+        self.context.notify_cancelled(self, on_cancel)

@@ -14,20 +14,21 @@ from typing import Final
 
 from trimaran.hooks.frontend import TlsFiles
 from trimaran.hooks.log import Logger
-from trimaran_support.tls import Renewed, read_revoked, refusal, warn_of_dates
+from trimaran_support.tls import Renewed, read_revoked, refusal, warn_if_outside_validity
 from trimaran_support.tls_files import TlsFileError, TlsPipe, make_context
 
 VERSIONS: Final = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
 #: Cipher suites of TLS 1.3, which are always enabled, as in Go.
 _ALWAYS_ON: Final = ("TLS_AES_", "TLS_CHACHA20_")
 _FILES: Final = ("--cert-file", "--key-file", "--trusted-ca-file")
-#: Texts for OpenSSL's errors, by the ends of `SSLError.reason`.
+#: Explanations of OpenSSL errors, by the suffix of `SSLError.reason`.
 _FAILURES: Final = {
-    "CERTIFICATE_EXPIRED": "the client says that our --cert-file has expired: renew it",
-    "UNKNOWN_CA": "the client does not trust the authority that signed our --cert-file: give it that authority's certificate",
-    "BAD_CERTIFICATE": "the client refuses our --cert-file: does it have the name or address that the client uses?",
-    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "the client gave no certificate, and --client-cert-auth or --trusted-ca-file demands one",
-    "HTTP_REQUEST": "the client speaks plain HTTP: its URL must begin with https://",
+    "CERTIFICATE_EXPIRED": "the client reports that our --cert-file has expired: renew it",
+    "UNKNOWN_CA": "the client does not trust the CA that signed our --cert-file: give it that CA's certificate",
+    "BAD_CERTIFICATE": "the client rejected our --cert-file: check that it covers the name or address the client uses",
+    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "the client sent no certificate; "
+    "--client-cert-auth and --trusted-ca-file require one",
+    "HTTP_REQUEST": "the client sent plain HTTP: its URL must start with https://",
 }
 
 
@@ -61,7 +62,7 @@ class ClientPipe(TlsPipe):
         return refusal("client", self.certificate, self._revoked, *allowed)
 
 
-def in_words(failure: ssl.SSLError) -> str:
+def describe_tls_error(failure: ssl.SSLError) -> str:
     reason = failure.reason or str(failure)
     return next((text for end, text in _FAILURES.items() if reason.endswith(end)), reason)
 
@@ -100,28 +101,28 @@ def _make(files: TlsFiles, rules: TlsRules, protocols: list[str], log: Logger) -
         raise TlsFileError(
             "--client-crl-file, --client-cert-allowed-hostname and --client-cert-allowed-cn need --trusted-ca-file"
         )
-    warn_of_dates("--cert-file", files.cert_file, log)
+    warn_if_outside_validity("--cert-file", files.cert_file, log)
     return context, revoked
 
 
 def _version(flag: str, name: str) -> ssl.TLSVersion:
     if name not in VERSIONS:
-        raise TlsFileError(f"{flag} is {name!r}; it is one of {', '.join(VERSIONS)}")
+        raise TlsFileError(f"{flag} is {name!r}; expected one of {', '.join(VERSIONS)}")
     return VERSIONS[name]
 
 
 def _choose_ciphers(context: ssl.SSLContext, suites: Sequence[str]) -> None:
-    chosen = {suite: _openssls(suite) for suite in suites if not suite.startswith(_ALWAYS_ON)}
+    chosen = {suite: _openssl_name(suite) for suite in suites if not suite.startswith(_ALWAYS_ON)}
     for suite, name in chosen.items():
         try:
             context.set_ciphers(name)
         except ssl.SSLError as error:
-            raise TlsFileError(f"--cipher-suites names {suite!r}, which this OpenSSL does not have") from error
+            raise TlsFileError(f"--cipher-suites names {suite!r}, which this OpenSSL does not support") from error
     if chosen:
         context.set_ciphers(":".join(chosen.values()))
 
 
-def _openssls(suite: str) -> str:
+def _openssl_name(suite: str) -> str:
     """OpenSSL's name: ECDHE-RSA-AES128-GCM-SHA256 for TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256."""
     name = suite.removeprefix("TLS_").replace("_WITH_", "_").replace("AES_", "AES").replace("_CBC", "")
     return name.replace("POLY1305_SHA256", "POLY1305").removeprefix("RSA_").replace("_", "-")

@@ -52,13 +52,13 @@ class CallContext:
         self.stopwatch = stopwatch
         self.tracing = tracing
 
-    def end_by(self, call: Expiring, seconds: float) -> None:
+    def set_deadline(self, call: Expiring, seconds: float) -> None:
         """Call `call.expire` after `seconds`."""
         self.wheel.add(call, self.clock() + seconds)
         self.on_deadline()
 
-    def tell_cancelled(self, call: Call, on_cancel: Callable[[], None] | None) -> None:
-        """Tell the member that the client has cancelled the call. An exception there must not end the connection."""
+    def notify_cancelled(self, call: Call, on_cancel: Callable[[], None] | None) -> None:
+        """Notify the member that the client has cancelled the call. An exception there must not end the connection."""
         if on_cancel is not None:
             try:
                 on_cancel()

@@ -1,6 +1,6 @@
 """The current time in HTTP's format, updated once a second.
 
-Source: RFC 9110 sections 5.6.7 and 6.6.1 (a server with a clock sends it in every answer).
+Source: RFC 9110 sections 5.6.7 and 6.6.1 (a server with a clock sends it in every response).
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from email.utils import formatdate
 
 
 class Dates:
-    """Call it for the `Date` header of an answer."""
+    """Call it for the `Date` header of a response."""
 
     __slots__ = ("_second", "_text")
 

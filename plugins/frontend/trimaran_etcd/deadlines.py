@@ -1,7 +1,7 @@
 """Deadlines of calls and connections, cheap to add and to remove.
 
 Pure: the time is an argument. A wheel of ticks, because nearly every deadline is removed before it is due: clients send
-one with each request, and the answer comes long before it. Adding and removing are O(1); empty ticks are dropped.
+one with each request, and the response is sent long before it. Adding and removing are O(1); empty ticks are dropped.
 Invariant: an entry's `tick` is the key of its bucket, or 0 if it is in none.
 """
 

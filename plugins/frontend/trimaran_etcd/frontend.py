@@ -1,4 +1,4 @@
-"""The client frontend: accepts connections, and runs their I/O, deadlines and graceful end.
+"""The client frontend: accepts connections, and runs their I/O, deadlines and graceful shutdown.
 
 Owns the nursery of its connections. Knows nothing of what the methods do. It calls the member behind `served` only on
 the trio thread, and is called back through `at_turn_end`.
@@ -33,7 +33,7 @@ from trimaran_etcd.metrics.exposition import Exposition
 from trimaran_etcd.options import EXTENSIVE, EtcdOptions
 from trimaran_etcd.poll import Poll
 from trimaran_etcd.tracing import Tracing
-from trimaran_etcd.wire import ClientWire, Surroundings
+from trimaran_etcd.wire import ClientWire, FrontendState
 
 #: Connections accepted in one turn of an accept loop.
 ACCEPTS_PER_TURN: Final = 64
@@ -85,7 +85,7 @@ class EtcdFrontend:
         self._sleep = trio.CancelScope()
         self._wires: dict[ClientWire, None] = {}
         self._accepting = trio.CancelScope()
-        self._around: Surroundings | None = None
+        self._shared: FrontendState | None = None
         self._idle = trio.Event()
         self._drained = trio.Event()
         self._queue = SliceQueue(self._on_queued)
@@ -110,9 +110,9 @@ class EtcdFrontend:
         return len(self._wires)
 
     async def serve(self) -> None:
-        """Answer clients until cancelled, or until `drain` has finished. Closes the listeners in both cases.
+        """Serve clients until cancelled, or until `drain` has finished. Closes the listeners in both cases.
 
-        If cancelled, it sends every connection a final GOAWAY, if the socket accepts it at once, and closes it.
+        If cancelled, it sends every connection a final GOAWAY, if the socket accepts it immediately, and closes it.
         """
         poll = Poll(self._served)
         try:
@@ -122,16 +122,16 @@ class EtcdFrontend:
                 own = self._pages[-1].methods if self._pages else None
                 parse = head_parser(served.methods, shown, own, self._calls)
                 site, probes = self._make_sites()
-                self._around = around = Surroundings(
+                self._shared = shared = FrontendState(
                     self._context, self._options, parse, poll, self._ended, site, probes
                 )
-                self._served.at_turn_end(around.flush)
-                nursery.start_soon(poll.run, around.flush)
+                self._served.at_turn_end(shared.flush)
+                nursery.start_soon(poll.run, shared.flush)
                 nursery.start_soon(self._run_deadlines)
                 nursery.start_soon(self._run_queue)
                 nursery.start_soon(partial(trio.to_thread.run_sync, self._exposition.prepare, abandon_on_cancel=True))
                 try:
-                    await self._accept_all(around)
+                    await self._accept_all(shared)
                     await self._drained.wait()
                 finally:
                     self._abort_all()
@@ -145,7 +145,7 @@ class EtcdFrontend:
                 await self._tracing.aclose()
 
     async def drain(self) -> None:
-        """Accept no more connections, tell clients to go elsewhere (GOAWAY), and let open calls end.
+        """Stop accepting connections, send GOAWAY to clients, and let open calls finish.
 
         Returns when the last connection has ended, or after `drain_timeout`; the remaining ones are then closed.
         """
@@ -154,8 +154,8 @@ class EtcdFrontend:
         self._idle = trio.Event()
         for wire in list(self._wires):
             wire.drain()
-        if self._around is not None:
-            self._around.flush()
+        if self._shared is not None:
+            self._shared.flush()
         with trio.move_on_after(self._options.drain_timeout):
             if self._wires:
                 await self._idle.wait()
@@ -174,20 +174,20 @@ class EtcdFrontend:
 
     # ---- accepting
 
-    async def _accept_all(self, around: Surroundings) -> None:
+    async def _accept_all(self, shared: FrontendState) -> None:
         with self._accepting:
             async with trio.open_nursery() as nursery:
                 for listener in self._listeners:
-                    nursery.start_soon(self._accept_loop, listener, around)
+                    nursery.start_soon(self._accept_loop, listener, shared)
                 await trio.sleep_forever()
 
-    async def _accept_loop(self, listener: Listener, around: Surroundings) -> None:
+    async def _accept_loop(self, listener: Listener, shared: FrontendState) -> None:
         while listener.socket.fileno() >= 0:  # a drain may come before the first turn of this loop
             await trio.lowlevel.wait_readable(listener.socket)
             try:
                 for _ in range(ACCEPTS_PER_TURN):
                     accepted, address = listener.socket.accept()
-                    self._welcome(accepted, address, listener, around)
+                    self._welcome(accepted, address, listener, shared)
             except BlockingIOError:
                 continue
             except OSError as error:
@@ -196,8 +196,8 @@ class EtcdFrontend:
                     self._served.log.warning("accept_failed", url=listener.url, reason=error.strerror)
                     await trio.sleep(ACCEPT_PAUSE_S)
 
-    def _welcome(self, accepted: socket.socket, address: object, listener: Listener, around: Surroundings) -> None:
-        if len(self._wires) >= self.connections_max and not self._make_place():
+    def _welcome(self, accepted: socket.socket, address: object, listener: Listener, shared: FrontendState) -> None:
+        if len(self._wires) >= self.connections_max and not self._evict_idle():
             accepted.close()
             self._log_refusal(listener)
             return
@@ -211,12 +211,12 @@ class EtcdFrontend:
             return
         tls = None if listener.tls is None else listener.tls.layer()
         wire = ClientWire(
-            around, accepted, _peer_name(address, listener), tls, listener.serves, bool(listener.plain_url)
+            shared, accepted, _peer_name(address, listener), tls, listener.serves, bool(listener.plain_url)
         )
         self._wires[wire] = None
         wire.start()
 
-    def _make_place(self) -> bool:
+    def _evict_idle(self) -> bool:
         """Close the connection that has been idle longest among those checked; False if all are busy."""
         looked_at = list(islice(self._wires, LOOKED_AT_MAX))
         idle = min(looked_at, key=lambda wire: wire.idle_since)
@@ -264,13 +264,13 @@ class EtcdFrontend:
         yield from self._checks.families()
         yield gauge("trimaran_client_connections", "Number of client connections.", self.connections)
         yield gauge("trimaran_client_connections_limit", "Maximum number of client connections.", self.connections_max)
-        if self._around is None:
+        if self._shared is None:
             return
-        commons = self._around.commons
+        usage = self._shared.usage
         for name, help, share in (
-            ("open_streams", "Number of open calls.", commons.streams),
-            ("held_bytes", "Bytes of incomplete requests.", commons.held),
-            ("unread_bytes", "Bytes of answers that clients have not read yet.", commons.unread),
+            ("open_streams", "Number of open calls.", usage.streams),
+            ("held_bytes", "Bytes of incomplete requests.", usage.held),
+            ("unread_bytes", "Bytes of responses that clients have not read yet.", usage.unread),
         ):
             yield gauge(f"trimaran_client_{name}", help, share.total)
             yield gauge(f"trimaran_client_{name}_limit", f"Maximum: {help[0].lower()}{help[1:]}", share.limit)
@@ -283,8 +283,8 @@ class EtcdFrontend:
                 await self._queued.wait()
             while self._queue:
                 self._queue.step()
-                assert self._around is not None
-                self._around.flush()
+                assert self._shared is not None
+                self._shared.flush()
                 await trio.lowlevel.checkpoint()
 
     def _on_queued(self) -> None:
@@ -303,8 +303,8 @@ class EtcdFrontend:
             with trio.CancelScope(deadline=self._wheel.next_at()) as self._sleep:
                 await trio.sleep_forever()
             self._wheel.expire(trio.current_time())
-            assert self._around is not None
-            self._around.flush()
+            assert self._shared is not None
+            self._shared.flush()
 
 
 def _files_for_clients() -> int:

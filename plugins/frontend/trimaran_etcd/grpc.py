@@ -1,4 +1,4 @@
-"""gRPC over HTTP/2: reads the headers of requests, and makes the header bytes of answers.
+"""gRPC over HTTP/2: reads the headers of requests, and makes the header bytes of responses.
 
 Pure. Knows no stream and no socket. Error texts are grpc-go's, because etcd's clients know them.
 Source: grpc/grpc doc/PROTOCOL-HTTP2.md; grpc-go internal/transport/http2_server.go, server.go, rpc_util.go (behaviour).
@@ -36,7 +36,7 @@ OK_BLOCK: Final = literal(b"grpc-status", b"0")
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """An answer that depends only on the headers, sent at once."""
+    """A response that depends only on the headers, sent immediately."""
 
     http_status: int
     error: ApiError
@@ -192,13 +192,13 @@ def percent_encoded(text: str) -> bytes:
 
 
 def status_block(code: int, text: str) -> bytes:
-    """The trailers after an answer."""
+    """The trailers after a response."""
     block = literal(b"grpc-status", str(int(code)).encode())
     return block + literal(b"grpc-message", percent_encoded(text)) if text else block
 
 
 def trailers_only_block(code: int, text: str, http_status: int = 200) -> bytes:
-    """The complete answer of a call that fails before it has sent anything."""
+    """The complete response of a call that fails before it has sent anything."""
     if http_status == 200:
         return RESPONSE_BLOCK + status_block(code, text)
     # Name index 8 of the static table is ":status". The literal is not added to a table.

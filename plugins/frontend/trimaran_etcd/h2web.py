@@ -1,6 +1,6 @@
-"""A request of the gateway over HTTP/2: a stream as the `AnswerSink` of an exchange.
+"""A request of the gateway over HTTP/2: a stream as the `ResponseSink` of an exchange.
 
-Knows no socket. Flow control, and limits for incomplete requests and unread answers, are the same as for gRPC calls
+Knows no socket. Flow control, and limits for incomplete requests and unread responses, are the same as for gRPC calls
 (`call.py`).
 Source: RFC 9113 section 8.1.
 """
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class WebStream(Stream):
-    """One request, and its answer."""
+    """One request, and its response."""
 
     __slots__ = ("_begun", "_complete", "_exchange", "_head_only", "_length", "_received", "_site")
 
@@ -68,7 +68,7 @@ class WebStream(Stream):
         if payload:
             exchange.on_body(payload)
             if exchange.held > exchange.body_bytes_max:
-                exchange.give_up(TOO_MANY.code, f"a message of more than {exchange.body_bytes_max} bytes")
+                exchange.give_up(TOO_MANY.code, f"the message is larger than {exchange.body_bytes_max} bytes")
         if self.ended:
             return
         if end:
@@ -142,7 +142,7 @@ class WebStream(Stream):
             return
         connection.hold(self, held - self.held_bytes)
         if connection.held_bytes > connection.limits.held_hard_bytes or (
-            held and connection.commons.refuses_held(connection.held_bytes)
+            held and connection.usage.refuses_held(connection.held_bytes)
         ):
             self._exchange.give_up(TOO_MANY.code, TOO_MANY.text)
 
@@ -151,9 +151,9 @@ class WebStream(Stream):
 
     def refuses(self, size: int) -> bool:
         connection = self.connection
-        waits = self.outbox_bytes or size > self.send_window or size > connection.send_window or not connection.has_room
+        waits = (
+            self.outbox_bytes or size > self.send_window or size > connection.send_window or not connection.can_write
+        )
         return bool(
-            waits
-            and connection.commons.unread.total
-            and connection.commons.refuses_unread(connection.unread_bytes, size)
+            waits and connection.usage.unread.total and connection.usage.refuses_unread(connection.unread_bytes, size)
         )

@@ -8,7 +8,7 @@ Invariants
 * A turn handles EVENTS_PER_TURN events of h11, each about ten microseconds, however small a client makes them. Events
   with hardly any data have a limit, like HTTP/2's control frames.
 * The headers of a request are limited to 16 KiB (by h11), its body by its exchange. Incomplete requests and unread
-  output count in the limits for all connections (`h2/commons.py`).
+  output count in the limits for all connections (`h2/shared_limits.py`).
 Source: RFC 9112; h11's docs; Go net/http server.go (a closed connection ends its call; 413 closes).
 """
 
@@ -21,39 +21,38 @@ from urllib.parse import unquote
 import h11
 
 from trimaran.api.errors import RequestTooManyRequests
-from trimaran_etcd.gateway.exchange import JSON, TEXT, Exchange, Fields, FixedAnswer, Request, too_large
+from trimaran_etcd.gateway.exchange import JSON, TEXT, Exchange, Fields, FixedResponse, Request, too_large
 from trimaran_etcd.gateway.statuses import reason
 from trimaran_h2.budget import Budget
 
 if TYPE_CHECKING:
     from trimaran_etcd.gateway.site import Site
-    from trimaran_etcd.h2.shared_limits import Commons
+    from trimaran_etcd.h2.shared_limits import SharedUsage
     from trimaran_h2.frames import ErrorCode
 
 EVENTS_PER_TURN: Final = 32
 BACKLOG_BYTES_MAX: Final = 64 * 1024
-#: Output that may wait for a client that reads slowly. Above this, a stream is told to wait.
+#: Output that may wait for a client that reads slowly. Above this, a stream must wait.
 OUT_HIGH_BYTES: Final = 256 * 1024
-#: Smaller chunks cost more than they carry, so a client may send only a limited number at once, and per second.
+#: Smaller chunks cost more than they carry, so a client may send only a limited number per burst and per second.
 SMALL_CHUNK_BYTES: Final = 512
 SMALL_CHUNKS_BURST: Final = 1000
 SMALL_CHUNKS_PER_S: Final = 100.0
 TOO_MANY: Final = RequestTooManyRequests()
 
-#: h11 state for every connection that has sent its last answer.
+#: h11 state for every connection that has sent its last response.
 _OVER: Final = h11.Connection(h11.SERVER)
 _OVER.send_failed()
 
 
 class Http1Connection:
-    """See the module. Also the `AnswerSink` of the current request."""
+    """See the module. Also the `ResponseSink` of the current request."""
 
     __slots__ = (
         "_ahead",
         "_backlog",
         "_budget",
         "_common_name",
-        "_commons",
         "_connection",
         "_draining",
         "_exchange",
@@ -68,6 +67,7 @@ class Http1Connection:
         "_starved",
         "_unread",
         "_unsent",
+        "_usage",
         "_waiting",
         "_written",
         "failed",
@@ -81,7 +81,7 @@ class Http1Connection:
     def __init__(
         self,
         site: Site,
-        commons: Commons,
+        usage: SharedUsage,
         on_output: Callable[[], None],
         now: float,
         peer: str = "",
@@ -89,7 +89,7 @@ class Http1Connection:
     ) -> None:
         """`on_output` is called when the owner must act: on output, at the end, or if `more` is set."""
         self._site = site
-        self._commons = commons
+        self._usage = usage
         self._on_output = on_output
         self._now = now
         self._peer = peer
@@ -128,7 +128,7 @@ class Http1Connection:
 
     def proceed(self, now: float) -> None:
         """Handle waiting input, for one turn."""
-        self._now = self._commons.now = now
+        self._now = self._usage.now = now
         self.more = False
         try:
             for _ in range(EVENTS_PER_TURN):
@@ -184,10 +184,10 @@ class Http1Connection:
 
     def note_moved(self, size: int) -> None:
         del size
-        self._commons.moved(self)
+        self._usage.moved(self)
 
     def drain(self) -> None:
-        """Accept no more requests. The answer to the current one says that it is the last."""
+        """Accept no more requests. The response to the current one says that it is the last."""
         self._draining = True
         if self._exchange is None:
             self.finished = True
@@ -205,7 +205,7 @@ class Http1Connection:
             exchange.on_lost()
         self._count_open(False)
         self._starved = False
-        self._commons.starving.pop(self, None)
+        self._usage.starving.pop(self, None)
         self._hold()
         self.note_unsent(0)
 
@@ -244,9 +244,9 @@ class Http1Connection:
         if isinstance(event, h11.Request):
             self._open(event)
         elif isinstance(event, h11.Data):
-            # The answer may begin with this data, and the connection can only be kept open if the request is complete.
-            # After "connection: close", Python's http.client releases the socket. A client like Patroni, which reads a
-            # watch in one thread and ends it from another, could then not do that.
+            # The response may begin with this data, and the connection can only be kept open if the request is
+            # complete. After "connection: close", Python's http.client releases the socket. A client like Patroni,
+            # which reads a watch in one thread and ends it from another, could then not do that.
             ahead = self._connection.next_event()
             self._ahead = ahead if isinstance(ahead, h11.Event) else None
             self._take(bytes(event.data))
@@ -263,14 +263,14 @@ class Http1Connection:
         self._received = 0
         self._head_only = event.method == b"HEAD"
         request = _request(event, self._peer, self._common_name)
-        streams = self._commons.streams
+        streams = self._usage.streams
         if streams.total >= streams.limit and streams.refuses(0, 1):
-            self._exchange = FixedAnswer(self, 503, (("content-type", TEXT),), b"too many open requests\n")
+            self._exchange = FixedResponse(self, 503, (("content-type", TEXT),), b"too many open requests\n")
         else:
             self._count_open(True)
             exchange = self._site.open(request, self)
             if self._connection.our_state is not h11.SEND_RESPONSE:
-                return  # answered at once
+                return  # the response was immediate
             self._exchange = exchange
         length = request.headers.get("content-length", "0")
         if not self._exchange.streaming and int(length) > self._exchange.body_bytes_max:
@@ -291,7 +291,7 @@ class Http1Connection:
             return
         exchange.on_body(data)
         if exchange.held > exchange.body_bytes_max:
-            exchange.give_up(int(TOO_MANY.code), f"a message of more than {exchange.body_bytes_max} bytes")
+            exchange.give_up(int(TOO_MANY.code), f"the message is larger than {exchange.body_bytes_max} bytes")
 
     def _too_large(self) -> None:
         exchange = self._exchange
@@ -300,7 +300,7 @@ class Http1Connection:
         self.respond(413, (("content-type", JSON),), too_large(exchange))
 
     def _refuse(self, status: int) -> None:
-        """Answer an invalid request with an error, if that is still possible, and end the connection."""
+        """Respond to an invalid request with an error, if that is still possible, and end the connection."""
         if self._exchange is not None:
             self._exchange.on_lost()
         if self._connection.our_state in (h11.IDLE, h11.SEND_RESPONSE):
@@ -315,23 +315,23 @@ class Http1Connection:
         held = self._backlog + (0 if self._exchange is None else self._exchange.held)
         if held == self._held:
             return
-        commons = self._commons
-        commons.held.change(self._held, held)
+        usage = self._usage
+        usage.held.change(self._held, held)
         self._held = held
         if not held:
-            commons.completed(self)
+            usage.completed(self)
             return
-        commons.begun(self)
-        if commons.refuses_held(held):
+        usage.begun(self)
+        if usage.refuses_held(held):
             self.on_starved()
-        elif commons.crowded and not commons.goes_first(self):
+        elif usage.under_pressure and not usage.goes_first(self):
             self._starved = True
-            commons.starving[self] = None
+            usage.starving[self] = None
 
     def _count_open(self, is_open: bool) -> None:
         if is_open != self._open_counted:
             self._open_counted = is_open
-            self._commons.streams.change(int(not is_open), int(is_open))
+            self._usage.streams.change(int(not is_open), int(is_open))
 
     # ---- the sink
 
@@ -378,9 +378,9 @@ class Http1Connection:
         self._note_unread()
 
     def refuses(self, size: int) -> bool:
-        commons = self._commons
+        usage = self._usage
         large = self._unsent or self._written or size > BACKLOG_BYTES_MAX
-        return bool(large and commons.unread.total and commons.refuses_unread(self._unread, size))
+        return bool(large and usage.unread.total and usage.refuses_unread(self._unread, size))
 
     def _finish(self) -> None:
         connection = self._connection
@@ -412,7 +412,7 @@ class Http1Connection:
     def _note_unread(self) -> None:
         unread = self._written + (self._unsent + self.out_bytes if self._unsent else 0)
         if unread != self._unread:
-            self._commons.unread_changed(self, self._unread, unread)
+            self._usage.unread_changed(self, self._unread, unread)
             self._unread = unread
 
 

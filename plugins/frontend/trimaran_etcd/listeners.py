@@ -119,9 +119,9 @@ def _open(url: str, tls: ClientTls | None) -> list[Listener]:
         parts = urlsplit(url)
         port = parts.port
     except ValueError as error:
-        raise FrontendError(f"{url}: not a URL ({error})") from error
+        raise FrontendError(f"{url}: not a valid URL ({error})") from error
     if parts.scheme not in SCHEMES:
-        raise FrontendError(f"{url}: unknown scheme; one of {', '.join(SCHEMES)} is needed")
+        raise FrontendError(f"{url}: unknown scheme; expected one of {', '.join(SCHEMES)}")
     secure = tls if parts.scheme in ("https", "unixs") else None
     try:
         if parts.scheme.startswith("unix"):
@@ -171,5 +171,5 @@ def _bind(family: int, address: tuple[object, ...]) -> socket.socket:
 
 def _open_unix(url: str, path: str, tls: ClientTls | None) -> Listener:
     if not path:
-        raise FrontendError(f"{url}: no path; unix:///run/trimaran.sock would do")
+        raise FrontendError(f"{url}: the path is missing; for example, unix:///run/trimaran.sock")
     return Listener(url, bind_file(path, BACKLOG), tls, path)

@@ -9,13 +9,13 @@ from typing import Any, Final
 from trimaran.hooks.option_types import checked
 from trimaran_etcd.client_tls import TlsRules
 from trimaran_etcd.h2.connection import Limits
-from trimaran_etcd.h2.shared_limits import CommonLimits
+from trimaran_etcd.h2.shared_limits import SharedLimits
 
 BASIC: Final = "basic"
 EXTENSIVE: Final = "extensive"
 
 
-#: Options that are lists, or texts with commas.
+#: Options that are lists, or comma-separated strings.
 _LISTS: Final = (
     "listen_metrics_urls",
     "listen_client_http_urls",
@@ -45,7 +45,7 @@ class TracingOptions:
     def __post_init__(self) -> None:
         if not 0 <= self.sampling_rate <= PER_MILLION:
             raise ValueError(
-                f"tracing.sampling_rate is {self.sampling_rate}; it counts per million, from 0 to {PER_MILLION}"
+                f"tracing.sampling_rate is {self.sampling_rate}; expected samples per million, from 0 to {PER_MILLION}"
             )
 
 
@@ -57,14 +57,14 @@ class EtcdOptions:
     max_concurrent_streams: int = 2**32 - 1
     #: --grpc-keepalive-min-time: pings of a client at shorter intervals end its connection.
     grpc_keepalive_min_time: float = 5.0
-    #: --grpc-keepalive-interval and -timeout: our pings to a silent client, and how long its answer may take.
+    #: --grpc-keepalive-interval and -timeout: our pings to a silent client, and the timeout for the ACK.
     grpc_keepalive_interval: float = 2 * 60 * 60.0
     grpc_keepalive_timeout: float = 20.0
     #: Timeout for the TLS handshake, preface and first SETTINGS, for an HTTP/1.1 request, and for any header block.
     handshake_timeout: float = 10.0
     #: A client that reads none of its waiting output for this long is disconnected.
     write_timeout: float = 120.0
-    #: How long the client may take to close the connection after GOAWAY or the last answer.
+    #: How long the client may take to close the connection after GOAWAY or the last response.
     linger: float = 2.0
     #: How long a drain waits for open streams, and for the ping that shows that the first GOAWAY was read.
     drain_timeout: float = 5.0
@@ -74,7 +74,7 @@ class EtcdOptions:
     #: Timeout of an HTTP/1.1 connection without a request, and for receiving a request's body, unless that is a stream.
     http_idle_timeout: float = 300.0
     http_body_timeout: float = 60.0
-    #: --cors: origins whose pages may read answers, separated by commas; "*" for any.
+    #: --cors: origins whose pages may read responses, separated by commas; "*" for any.
     cors: str = "*"
     #: --host-whitelist: allowed host names for HTTP without TLS; "*" for any.
     host_whitelist: Sequence[str] = ("*",)
@@ -83,7 +83,7 @@ class EtcdOptions:
     #: --metrics: "extensive" also measures the duration of calls.
     metrics: str = BASIC
     #: --listen-metrics-urls: additional URLs for /metrics and the health pages. --listen-client-http-urls: URLs for
-    #: HTTP, which is then not served on the others. In a configuration file, lists or texts with commas.
+    #: HTTP, which is then not served on the others. In a configuration file, lists or comma-separated strings.
     listen_metrics_urls: Sequence[str] = ()
     listen_client_http_urls: Sequence[str] = ()
     #: --enable-distributed-tracing and its related flags; also a table.
@@ -101,10 +101,10 @@ class EtcdOptions:
     #: In a configuration file, a table with these names.
     limits: Limits = field(default_factory=Limits)
     #: Totals for all connections; also a table.
-    common: CommonLimits = field(default_factory=CommonLimits)
+    common: SharedLimits = field(default_factory=SharedLimits)
 
     def __post_init__(self) -> None:
-        for name, table_type in (("limits", Limits), ("common", CommonLimits), ("tracing", TracingOptions)):
+        for name, table_type in (("limits", Limits), ("common", SharedLimits), ("tracing", TracingOptions)):
             if isinstance(table := getattr(self, name), Mapping):
                 object.__setattr__(self, name, _from_table(name, table_type, table))
         for name in _LISTS:
@@ -112,17 +112,17 @@ class EtcdOptions:
             given = value.split(",") if isinstance(value, str) else value
             names = tuple(each.strip() for each in given if each.strip())
             if value and not names:  # an empty list of names would allow any name
-                raise ValueError(f"{name} is {value!r}, which has no value in it: leave it out for the default")
+                raise ValueError(f"{name} is {value!r}, which contains no values: omit it to use the default")
             object.__setattr__(self, name, names)
         for name in ("grpc_keepalive_min_time", "grpc_keepalive_interval", "grpc_keepalive_timeout"):
             if getattr(self, name) < 0:
-                raise ValueError(f"{name} is {getattr(self, name)}, and may not be negative")
+                raise ValueError(f"{name} is {getattr(self, name)}; it must not be negative")
         positive = ("max_concurrent_streams", "connections_max", "handshake_timeout", "write_timeout")
         for name in (*positive, "http_idle_timeout", "http_body_timeout"):
             if getattr(self, name) <= 0:
-                raise ValueError(f"{name} is {getattr(self, name)}, and must be above 0")
+                raise ValueError(f"{name} is {getattr(self, name)}; it must be greater than 0")
         if self.metrics not in (BASIC, EXTENSIVE):
-            raise ValueError(f"metrics is {self.metrics!r}; it is {BASIC} or {EXTENSIVE}")
+            raise ValueError(f"metrics is {self.metrics!r}; expected {BASIC} or {EXTENSIVE}")
 
     @property
     def tls_rules(self) -> TlsRules:

@@ -18,7 +18,7 @@ hookimpl = pluggy.HookimplMarker("trimaran")
 def trimaran_frontend() -> FrontendPlugin:
     return FrontendPlugin(
         "etcd",
-        "etcd's API by gRPC, and as JSON over HTTP; pages for probes; on one port",
+        "etcd's API over gRPC and as JSON over HTTP, and health endpoints, on one port",
         open_frontend,
         EtcdOptions,
         check=check_frontend,

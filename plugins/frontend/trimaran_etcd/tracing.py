@@ -1,8 +1,8 @@
 """Traces: each call is a span, with its stages in the member as child spans, made with OpenTelemetry.
 
-Owns the choice of traced calls, and the import of OpenTelemetry, which is the extra `otel`. A call that is not traced costs a look
-at its metadata and a random number, and nothing at all while tracing is off. Spans are sent when their call ends, by a thread
-of the SDK, which drops what it cannot keep up with.
+Owns sampling, and the import of OpenTelemetry (the `otel` extra). An untraced call costs a metadata lookup and a random
+number, and nothing while tracing is off. Spans are exported when their call ends, by an SDK thread that drops spans if
+it falls behind.
 Source: etcd server/embed/config_tracing.go (a parent's sampling decides, then the rate); W3C Trace Context;
 OpenTelemetry's semantic conventions for RPC.
 """
@@ -26,15 +26,15 @@ if TYPE_CHECKING:
     from opentelemetry.sdk.trace import TracerProvider
     from opentelemetry.sdk.trace.export import SpanExporter
 
-#: How long the end of a member waits for the last spans to be sent.
+#: How long shutdown waits for the last spans to be sent.
 FLUSH_S: Final = 2.0
-#: gRPC codes that are the server's failure, and not the client's.
+#: gRPC codes that indicate a server error rather than a client error.
 _FAILURES: Final = frozenset({2, 4, 12, 13, 14, 15})
 _PARENT: Final = "traceparent"
 
 
 def open_tracing(options: TracingOptions, served: Served) -> Tracing:
-    """Raises FrontendError where OpenTelemetry is not installed."""
+    """Raises FrontendError if OpenTelemetry is not installed."""
     try:
         from opentelemetry.sdk.resources import Resource
         from opentelemetry.sdk.trace import TracerProvider
@@ -43,7 +43,7 @@ def open_tracing(options: TracingOptions, served: Served) -> Tracing:
         exporter = make_exporter(options.address)
     except ImportError as error:
         raise FrontendError(
-            f"--enable-distributed-tracing needs OpenTelemetry ({error}): pip install 'trimaran[otel]', and start again"
+            f"--enable-distributed-tracing needs OpenTelemetry ({error}): pip install 'trimaran[otel]', and restart"
         ) from error
     attributes = {"service.name": options.service_name}
     if options.instance_id:
@@ -54,7 +54,7 @@ def open_tracing(options: TracingOptions, served: Served) -> Tracing:
 
 
 def make_exporter(address: str) -> SpanExporter:
-    """Without TLS, as etcd's."""
+    """Without TLS, as in etcd."""
     from opentelemetry.exporter.otlp.proto.grpc.trace_exporter import OTLPSpanExporter
 
     return OTLPSpanExporter(endpoint=address, insecure=True)
@@ -80,7 +80,7 @@ class Tracing:
         if _PARENT in metadata:
             parent, sampled = self._parent(metadata)
         if sampled is None:
-            sampled = random.random() < self._rate  # noqa: S311 - which calls are looked at is no secret
+            sampled = random.random() < self._rate  # noqa: S311 - sampling need not be unpredictable
         return CallSpan(self, method, parent, peer) if sampled else None
 
     def _parent(self, metadata: Mapping[str, str]) -> tuple[Context, bool | None]:

@@ -1,7 +1,7 @@
 """The I/O of one accepted connection: its non-blocking socket, TLS, and the choice between HTTP/2 and HTTP/1.1.
 
 Never waits: poll.py reports when the socket is readable, and, after it was full, when it is writable again. Code that
-produces output sends it at once.
+produces output sends it immediately.
 
 Invariants
 * `flush` never raises and never blocks. After a socket error it marks the connection as broken and makes the socket
@@ -22,12 +22,12 @@ from typing import Final
 import trio
 
 from trimaran_etcd.call import CallSession
-from trimaran_etcd.client_tls import ClientPipe, in_words
+from trimaran_etcd.client_tls import ClientPipe, describe_tls_error
 from trimaran_etcd.context import CallContext
 from trimaran_etcd.gateway.site import Site
 from trimaran_etcd.grpc import RequestHead
 from trimaran_etcd.h2.connection import Connection, Limits
-from trimaran_etcd.h2.shared_limits import Commons
+from trimaran_etcd.h2.shared_limits import SharedUsage
 from trimaran_etcd.http1 import Http1Connection
 from trimaran_etcd.listeners import Serves
 from trimaran_etcd.options import EtcdOptions
@@ -51,12 +51,11 @@ PIECE_BYTES_MIN: Final = 4096
 _FOREIGN_LINE: Final = re.compile(rb"(?![^ \n]+ [^ \n]+ HTTP/1\.[0-9]\r?\n)[^\n]*\n")
 
 
-class Surroundings:
+class FrontendState:
     """The data shared by the connections of one frontend."""
 
     __slots__ = (
         "calls",
-        "commons",
         "dirty",
         "limits",
         "on_end",
@@ -66,6 +65,7 @@ class Surroundings:
         "poll",
         "probes",
         "site",
+        "usage",
         "wheel",
     )
 
@@ -83,7 +83,7 @@ class Surroundings:
         self.wheel = calls.wheel
         self.options = options
         self.limits: Limits = options.connection_limits()
-        self.commons = Commons(options.common)
+        self.usage = SharedUsage(options.common)
         self.parse = parse
         self.poll = poll
         self.on_end = on_end
@@ -94,8 +94,8 @@ class Surroundings:
 
     def flush(self) -> None:
         """Send the collected output of every connection. Called at the end of a turn."""
-        if self.commons.needs_room:
-            self.commons.make_room(trio.current_time())
+        if self.usage.needs_eviction:
+            self.usage.evict_stalled(trio.current_time())
         dirty = self.dirty
         while dirty:
             dirty.pop().flush()
@@ -109,7 +109,6 @@ class ClientWire:
     """One connection, from `start` to `end`."""
 
     __slots__ = (
-        "_around",
         "_broken",
         "_common_name",
         "_due",
@@ -121,6 +120,7 @@ class ClientWire:
         "_paused",
         "_read_at",
         "_serves",
+        "_shared",
         "_sniffed",
         "_socket",
         "_tls",
@@ -134,7 +134,7 @@ class ClientWire:
 
     def __init__(
         self,
-        around: Surroundings,
+        shared: FrontendState,
         accepted: socket.socket,
         peer: str,
         tls: ClientPipe | None,
@@ -142,7 +142,7 @@ class ClientWire:
         may_be_plain: bool = False,
     ) -> None:
         """`may_be_plain`: both TLS and plain connections are accepted; the first byte shows which it is."""
-        self._around = around
+        self._shared = shared
         self._serves = serves
         self._socket = accepted
         self._tls = tls
@@ -166,17 +166,17 @@ class ClientWire:
     # ---- start and end
 
     def start(self) -> None:
-        self._around.schedule(self, self._read_at + self._around.options.handshake_timeout)
+        self._shared.schedule(self, self._read_at + self._shared.options.handshake_timeout)
         self._watch()
 
     def end(self) -> None:
         """Close the socket, and notify all waiting calls. Later calls do nothing."""
         if self._ended:
             return
-        around = self._around
+        shared = self._shared
         self._ended = self._broken = True
         self._watch()
-        around.wheel.remove(self)
+        shared.wheel.remove(self)
         self._unsent = None
         self._socket.close()
         if self.http2 is not None:
@@ -184,12 +184,12 @@ class ClientWire:
             self.http2.out.clear()
         if self._http1 is not None:
             self._http1.lose()
-        around.on_end(self)
-        around.flush()
+        shared.on_end(self)
+        shared.flush()
 
     def _watch(self) -> None:
         """Update the events that the poll watches."""
-        if self._paused and (self._broken or not self._held_up):
+        if self._paused and (self._broken or not self._must_pause):
             self._paused = False
         events = 0
         if not self._ended:
@@ -197,12 +197,12 @@ class ClientWire:
             if (self._unsent is not None or self._has_more) and not self._broken:
                 events |= WRITE
         if events != self._watched:
-            self._around.poll.watch(self._socket, self, self._watched, events)
+            self._shared.poll.watch(self._socket, self, self._watched, events)
             self._watched = events
 
     def _fail(self, error: Exception) -> None:
         """An exception of one connection must not affect another."""
-        self._around.calls.log.error("connection_failed", peer=self.peer, exc_info=error)
+        self._shared.calls.log.error("connection_failed", peer=self.peer, exc_info=error)
         self.end()
 
     # ---- reading
@@ -234,7 +234,7 @@ class ClientWire:
             if data[0] != TLS_HANDSHAKE:
                 self._tls = None
         http2 = self.http2
-        answered = -1 if http2 is None else http2.progress
+        progress_before = -1 if http2 is None else http2.progress
         if self._tls is not None:
             if not self._receive_tls(data, now):
                 return False
@@ -242,22 +242,22 @@ class ClientWire:
             http2.receive(data, now)
         else:
             self._first(data, now)
-        # Control frames alone can go with the answers of the member's turn: Go's clients send a ping with most requests.
-        if http2 is None or http2.progress != answered:
-            self._around.flush()
+        # Control frames alone can go with the responses of this turn: Go clients send a ping with most requests.
+        if http2 is None or http2.progress != progress_before:
+            self._shared.flush()
         self._after_read(now)
-        if self._held_up and not self._broken:
+        if self._must_pause and not self._broken:
             self._paused = True
             self._watch()
         return True
 
     @property
-    def _held_up(self) -> bool:
+    def _must_pause(self) -> bool:
         """Whether to stop reading, because too much output or input is waiting."""
         http1, http2 = self._http1, self.http2
         if self._unsent is None and (http1 is None or not http1.full):
             return False
-        return http2 is None or not http2.has_room
+        return http2 is None or not http2.can_write
 
     @property
     def _has_more(self) -> bool:
@@ -283,17 +283,17 @@ class ClientWire:
             else:
                 self._first(plain, now)
         if tls.failure is not None:
-            refused = in_words(tls.failure)
+            refused = describe_tls_error(tls.failure)
         if refused:
-            self._around.calls.log.warning("tls_failed", peer=self.peer, reason=refused)
+            self._shared.calls.log.warning("tls_failed", peer=self.peer, reason=refused)
         elif not tls.closed:
             return True
-        self._around.flush()
+        self._shared.flush()
         return False
 
     @property
     def _site(self) -> Site:
-        return self._around.plain_site if self._tls is None else self._around.site
+        return self._shared.plain_site if self._tls is None else self._shared.site
 
     def _first(self, data: bytes, now: float) -> None:
         """Find out the protocol from the first bytes: HTTP/2's preface is not a valid HTTP/1.1 request."""
@@ -302,14 +302,14 @@ class ClientWire:
             return
         data = self._sniffed + data
         if not data.startswith(PREFACE[: len(data)]):
-            around = self._around
+            shared = self._shared
             self._sniffed = b""
             if self._serves is Serves.GRPC or _FOREIGN_LINE.match(data):
-                self._break()  # HTTP has its own ports; other clients would not understand an answer
+                self._break()  # HTTP has its own ports; other clients would not understand a response
                 return
             self._http1 = http1 = Http1Connection(
-                around.probes if self._serves is Serves.METRICS else self._site,
-                around.commons,
+                shared.probes if self._serves is Serves.METRICS else self._site,
+                shared.usage,
                 self._on_output,
                 now,
                 self.peer,
@@ -322,10 +322,10 @@ class ClientWire:
             self._break()  # this port does not serve gRPC
         else:
             self._sniffed = b""
-            around = self._around
+            shared = self._shared
             site = None if self._serves is Serves.GRPC else self._site
-            session = CallSession(around.calls, self.peer, self._common_name, site)
-            self.http2 = Connection(around.limits, around.parse, session.accept, self._on_output, now, around.commons)
+            session = CallSession(shared.calls, self.peer, self._common_name, site)
+            self.http2 = Connection(shared.limits, shared.parse, session.accept, self._on_output, now, shared.usage)
             self.http2.receive(data, now)
 
     def _after_read(self, now: float) -> None:
@@ -340,7 +340,7 @@ class ClientWire:
         elif http2.block_open:
             if self._due in ("handshake", "keepalive", "ping"):
                 self._due = "headers"
-                self._around.schedule(self, now + self._around.options.handshake_timeout)
+                self._shared.schedule(self, now + self._shared.options.handshake_timeout)
         elif self._due in ("handshake", "headers", "ping") and http2.established:
             self._arm_keepalive()
 
@@ -351,19 +351,19 @@ class ClientWire:
             return
         self._http1_seen = seen
         self._due = http1.phase
-        options = self._around.options
+        options = self._shared.options
         if self._due == "call":
-            self._around.wheel.remove(self)
+            self._shared.wheel.remove(self)
         elif self._due == "head":
-            self._around.schedule(self, now + options.handshake_timeout)
+            self._shared.schedule(self, now + options.handshake_timeout)
         else:
             idle = self._due == "idle"
-            self._around.schedule(self, now + (options.http_idle_timeout if idle else options.http_body_timeout))
+            self._shared.schedule(self, now + (options.http_idle_timeout if idle else options.http_body_timeout))
 
     # ---- sending
 
     def _on_output(self) -> None:
-        self._around.dirty.append(self)
+        self._shared.dirty.append(self)
 
     def flush(self) -> None:
         """Send the HTTP/2 connection's output now, in one write. The rest is sent when the socket is writable."""
@@ -383,7 +383,7 @@ class ClientWire:
             if not self._send(*self._taken(http2)):
                 break
             http2.out_bytes = 0
-            if not http2.goes_on:
+            if not http2.has_pending_work:
                 break
             http2.pump()
         if http2.out and self._unsent is None and not self._broken:
@@ -421,8 +421,8 @@ class ClientWire:
 
     def _taken(self, http2: Connection[RequestHead]) -> Sequence[Piece]:
         """The collected output for the socket: long pieces unchanged, short ones joined."""
-        if http2.table_news:
-            http2.tell_table_size()
+        if http2.table_size_pending:
+            http2.announce_table_size()
         out = http2.out
         if self._tls is None and http2.out_bytes > PIECE_BYTES_MIN * len(out):
             http2.out = []
@@ -466,7 +466,7 @@ class ClientWire:
     def _start_writing(self) -> None:
         """The socket is full, or the connection has used its share of a turn: wait until the socket is writable."""
         if self._due != "linger":
-            self._around.schedule(self, trio.current_time() + self._around.options.write_timeout)
+            self._shared.schedule(self, trio.current_time() + self._shared.options.write_timeout)
             self._due = "write"
         self._watch()
 
@@ -479,7 +479,7 @@ class ClientWire:
                     break
             if self._http1 is not None and self._has_more:
                 self._http1.proceed(trio.current_time())
-                self._around.flush()
+                self._shared.flush()
         except Exception as error:  # noqa: BLE001, RUF100
             self._fail(error)
             return
@@ -509,9 +509,9 @@ class ClientWire:
         if http2 is None:
             self._write_more_http1()
             return True
-        # Everything sent leaves the account at once: `out` now has exactly the output collected since then.
+        # Everything sent is subtracted in one step: `out` now has exactly the output collected since then.
         http2.out_bytes = sum(map(len, http2.out))
-        if http2.goes_on:
+        if http2.has_pending_work:
             http2.pump()
         if http2.out:
             self._keep_unsent(self._taken(http2))
@@ -554,7 +554,7 @@ class ClientWire:
         """All output is complete. Close the sending side once it is sent, and give the client a moment to close its
         own.
 
-        To close both sides at once would reset the connection, and the client might lose the GOAWAY with the reason.
+        Closing both directions would reset the connection, and the client might lose the GOAWAY with the reason.
         """
         if self._half_closed or self._unsent is not None or self._broken:
             return
@@ -564,7 +564,7 @@ class ClientWire:
             return
         self._half_closed = True
         if self.http2 is not None and self.http2.failure:
-            self._around.calls.log.info("connection_ended", peer=self.peer, reason=self.http2.failure)
+            self._shared.calls.log.info("connection_ended", peer=self.peer, reason=self.http2.failure)
         try:
             self._socket.shutdown(socket.SHUT_WR)
         except OSError:
@@ -575,11 +575,11 @@ class ClientWire:
     def _linger(self) -> None:
         """End the connection after this time, whatever the client does."""
         self._due = "linger"
-        self._around.schedule(self, trio.current_time() + self._around.options.linger)
+        self._shared.schedule(self, trio.current_time() + self._shared.options.linger)
 
     @property
     def idle_since(self) -> float:
-        """When the client last sent something; infinity while it has an open call, or was told to leave."""
+        """When the client last sent something; infinity while it has an open call, or was sent GOAWAY."""
         http1, http2 = self._http1, self.http2
         if self._broken or self._half_closed or (http2 is not None and (http2.streams or http2.draining)):
             return float("inf")
@@ -589,15 +589,15 @@ class ClientWire:
 
     def _arm_keepalive(self) -> None:
         self._due = "keepalive"
-        options = self._around.options
+        options = self._shared.options
         if options.grpc_keepalive_interval > 0 and options.grpc_keepalive_timeout > 0:
-            self._around.schedule(self, self._read_at + options.grpc_keepalive_interval)
+            self._shared.schedule(self, self._read_at + options.grpc_keepalive_interval)
         else:
-            self._around.wheel.remove(self)
+            self._shared.wheel.remove(self)
 
     def expire(self, now: float) -> None:
         """A timer has expired; `_due` names it."""
-        options = self._around.options
+        options = self._shared.options
         http2 = self.http2
         if self._due == "keepalive" and http2 is not None:
             if now < self._read_at + options.grpc_keepalive_interval:
@@ -605,9 +605,9 @@ class ClientWire:
                 return
             http2.ping()
             self._due = "ping"
-            self._around.schedule(self, now + options.grpc_keepalive_timeout)
+            self._shared.schedule(self, now + options.grpc_keepalive_timeout)
         elif self._due == "write" and now < self._wrote_at + options.write_timeout:
-            self._around.schedule(self, self._wrote_at + options.write_timeout)
+            self._shared.schedule(self, self._wrote_at + options.write_timeout)
         elif self._due == "headers" and http2 is not None and not http2.block_open:
             self._arm_keepalive()
         elif self._due == "drain" and http2 is not None:
@@ -615,11 +615,11 @@ class ClientWire:
             self._arm_keepalive()
         else:
             if self._due != "linger":
-                self._around.calls.log.info("connection_timed_out", peer=self.peer, waited_for=self._due)
+                self._shared.calls.log.info("connection_timed_out", peer=self.peer, waited_for=self._due)
             self._break()
 
     def drain(self) -> None:
-        """Begin the graceful end: GOAWAY, then a second one, then wait for the open streams."""
+        """Start a graceful shutdown: GOAWAY, then a second one, then wait for the open streams."""
         http2 = self.http2
         if http2 is None:
             if self._http1 is None:
@@ -630,10 +630,10 @@ class ClientWire:
         http2.drain()
         if self._unsent is None:
             self._due = "drain"
-            self._around.schedule(self, trio.current_time() + self._around.options.drain_ping_timeout)
+            self._shared.schedule(self, trio.current_time() + self._shared.options.drain_ping_timeout)
 
     def abort(self, reason: str = "shutting down") -> None:
-        """End the connection now. The client is notified if the socket accepts the message at once."""
+        """End the connection now. The client is notified if the socket accepts the message immediately."""
         if self.http2 is not None:
             self.http2.fail(ErrorCode.NO_ERROR, reason)
             self.flush()

@@ -68,8 +68,8 @@ class ClientConnection(BaseConnection[ClientStream, ClientLimits], Generic[Head]
 
     Attributes:
         accepting: whether `open` may be called; False after GOAWAY, a failure, or the last stream id.
-        late: answers to PINGs, which may wait a short time to be sent with other output (`take_output`). Servers that
-            measure the bandwidth send a PING with each response, and a separate answer would cost as much as a request.
+        late: PING ACKs, which may wait a short time to be sent with other output (`take_output`). Servers that
+            measure the bandwidth send a PING with each response, and a separate ACK would cost as much as a request.
     """
 
     __slots__ = (
@@ -237,7 +237,7 @@ class ClientConnection(BaseConnection[ClientStream, ClientLimits], Generic[Head]
             self._exhaust()
 
     def _exhaust(self) -> None:
-        self.retire("no stream id is left")
+        self.retire("stream IDs are exhausted")
 
     def _begin_waiting(self) -> None:
         while self._waiting and self.accepting and len(self.streams) < self._peer_streams_max:
@@ -309,9 +309,9 @@ class ClientConnection(BaseConnection[ClientStream, ClientLimits], Generic[Head]
         """
         if not self.established:
             if data.startswith(b"HTTP/"):
-                return "it answered in HTTP/1: is it an etcd?"
+                return "it responded with HTTP/1: is it an etcd server?"
             if data.startswith(b"\x15\x03"):
-                return "it answered in TLS: is it https?"
+                return "it responded with TLS: should the URL use https?"
         return f"frame of {length} bytes"
 
     def _data(self, stream: ClientStream, payload: bytes, size: int, end: bool) -> None:
@@ -380,7 +380,7 @@ class ClientConnection(BaseConnection[ClientStream, ClientLimits], Generic[Head]
 
     def _goaway(self, last_stream_id: int, code: int, words: bytes) -> None:
         if last_stream_id > self._goaway_last:
-            raise ConnectionViolation(ErrorCode.PROTOCOL_ERROR, "GOAWAY that takes back an earlier one")
+            raise ConnectionViolation(ErrorCode.PROTOCOL_ERROR, "GOAWAY raised the last stream ID")
         self._goaway_last = last_stream_id
         self.accepting = False
         text = words[:200].decode("utf-8", "replace")
@@ -435,8 +435,8 @@ class ClientConnection(BaseConnection[ClientStream, ClientLimits], Generic[Head]
             _, stream = self.streams.popitem()
             stream.remote_closed = True
             stream.forget_output()
-            cut = stream.whole_request and (not stream.local_closed or stream.ended_at > sent)
-            stream.on_lost(Ending(text, unprocessed=cut or stream.begun_at >= sent))
+            incomplete = stream.whole_request and (not stream.local_closed or stream.ended_at > sent)
+            stream.on_lost(Ending(text, unprocessed=incomplete or stream.begun_at >= sent))
 
 
 def code_name(code: int) -> str:

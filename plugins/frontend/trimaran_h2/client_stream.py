@@ -94,7 +94,7 @@ class ClientStream:
         """The stream ended before its response did. Nothing more arrives, and nothing can be sent."""
 
     def on_drained(self) -> None:
-        """There is room again, after `waiting` was set."""
+        """The outbox has drained since `waiting` was set."""
 
     # Called by the layer above.
 
@@ -123,11 +123,11 @@ class ClientStream:
             elif end:
                 self.take_frames(0)
 
-    def take_frames(self, room: int) -> None:
-        """Move up to `room` bytes of the outbox into the connection's output; the last part ends the stream."""
+    def take_frames(self, size_max: int) -> None:
+        """Move up to `size_max` bytes of the outbox into the connection's output; the last part ends the stream."""
         connection = self.connection
         assert connection is not None
-        size = min(room, self.outbox_bytes)
+        size = min(size_max, self.outbox_bytes)
         self.outbox_bytes -= size
         self.send_window -= size
         end = self.last_queued and not self.outbox_bytes

@@ -96,8 +96,8 @@ class BaseStream(Protocol):
     #: Whether `on_drained` must be called.
     waiting: bool
 
-    def take_frames(self, room: int) -> None:
-        """Move up to `room` bytes of the outbox into the connection's output (`write_data`)."""
+    def take_frames(self, size_max: int) -> None:
+        """Move up to `size_max` bytes of the outbox into the connection's output (`write_data`)."""
         ...
 
     def on_drained(self) -> None: ...
@@ -225,7 +225,7 @@ class BaseConnection(Generic[Stream, Limits]):
     # ---- different for each side
 
     def lose_streams(self) -> None:
-        """The connection has ended: tell every stream."""
+        """The connection has ended: notify every stream."""
         raise NotImplementedError
 
     def _frames(self, data: bytes) -> int:

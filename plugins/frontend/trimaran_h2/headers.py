@@ -116,7 +116,7 @@ class HeaderDecoder(Generic[Head]):
         try:
             return self._walk(block)
         except (HPACKDecodingError, IndexError) as error:
-            raise ConnectionViolation(ErrorCode.COMPRESSION_ERROR, "header block does not decode") from error
+            raise ConnectionViolation(ErrorCode.COMPRESSION_ERROR, "cannot decode header block") from error
 
     def _walk(self, block: bytes) -> tuple[Fields, str, bool]:
         table = self._table
@@ -124,7 +124,7 @@ class HeaderDecoder(Generic[Head]):
         fields: list[Field] = []
         timeout = b""
         changed = False
-        at, end, room = 0, len(block), self.list_bytes_max
+        at, end, bytes_left = 0, len(block), self.list_bytes_max
         while at < end:
             first = block[at]
             if first & 0x80:  # 6.1: an indexed field
@@ -154,8 +154,8 @@ class HeaderDecoder(Generic[Head]):
                 if add:
                     changed = True
                     self._add(field)
-            room -= FIELD_OVERHEAD_BYTES + len(field[0]) + len(field[1])
-            if room < 0:
+            bytes_left -= FIELD_OVERHEAD_BYTES + len(field[0]) + len(field[1])
+            if bytes_left < 0:
                 raise ConnectionViolation(ErrorCode.ENHANCE_YOUR_CALM, "header list too large")
             if field[0] == TIMEOUT_NAME:
                 timeout = field[1]

@@ -53,7 +53,7 @@ class RequestEncoder:
             return known
         check_request(path, metadata)
         if self._sizes is not None:
-            self._tell_sizes(*self._sizes)
+            self._announce_sizes(*self._sizes)
         more = [(name.encode(), value.encode()) for name, value in metadata]
         table = self._encoder.header_table
         entries = table.dynamic_entries
@@ -76,7 +76,7 @@ class RequestEncoder:
         self._sizes = (smallest, size)
         self._remembered.clear()
 
-    def _tell_sizes(self, smallest: int, last: int) -> None:
+    def _announce_sizes(self, smallest: int, last: int) -> None:
         """Send only these two of several changes since the last block (RFC 7541 4.2); `hpack` would send all."""
         self._sizes = None
         for size in (smallest, last):
@@ -110,13 +110,13 @@ _RESERVED: Final = b"grpc-"
 def check_request(path: str, metadata: Metadata) -> None:
     """Raises ValueError for a path or metadata that is not allowed in headers."""
     if not _PATH.fullmatch(path):
-        raise ValueError(f"{path!r} is not the path of an RPC: use the form /package.Service/Method")
+        raise ValueError(f"{path!r} is not a valid RPC path: use the form /package.Service/Method")
     for name, value in metadata:
         lowered = name.encode("ascii", "replace")
         reserved = lowered.startswith(_RESERVED) and lowered != b"grpc-encoding"
         if not NAME.fullmatch(lowered) or lowered in _OWN or reserved:
             raise ValueError(
-                f"metadata name {name!r}: use lower-case letters, digits, '-', '_' and '.', and no name of HTTP or gRPC"
+                f"metadata name {name!r}: use lower-case letters, digits, '-', '_' and '.', but no HTTP or gRPC name"
             )
         if not _VALUE.fullmatch(value):
             raise ValueError(f"the value of metadata {name!r} must be printable ASCII, without a space at either end")

@@ -7,7 +7,7 @@ schema.py     the tables and their migrations; format4.py has the procedures tha
 session.py    a connection that is reopened after it broke, with a deadline.py for each call
 servers.py    finds the primary; dial.py connects to one address
 dsn.py        validates the DSN
-errors.py     tells temporary errors from permanent ones
+errors.py     classifies errors as temporary or permanent
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _hookimpl = pluggy.HookimplMarker("trimaran")
 def trimaran_order() -> OrderPlugin:
     return OrderPlugin(
         name="postgresql",
-        summary="the entries are in a PostgreSQL that all members reach; nothing is stored on their disks",
+        summary="stores the log in a PostgreSQL database shared by all members, and nothing on their disks",
         open_shared_log=open_log,
         options_type=PostgresqlOptions,
     )

@@ -20,7 +20,7 @@ TIMEOUT_S: Final = 10.0
 
 
 class Deadline:
-    """Watches one connection from a thread of its own. Starting and stopping costs no system call and wakes no thread.
+    """Watches one connection from a dedicated thread. Starting and stopping costs no system call and wakes no thread.
 
     Attributes:
         missed_s: the time limit that was exceeded; 0 as long as none was.

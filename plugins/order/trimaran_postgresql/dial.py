@@ -59,7 +59,7 @@ def dial(conninfo: str, address: str, timeout_s: float, cancelled: Callable[[], 
 
 
 def _poll(line: PGconn, until: float, cancelled: Callable[[], bool]) -> bool:
-    """Run the handshake until it succeeds or fails. False if it was given up."""
+    """Run the handshake until it succeeds or fails. False if it was abandoned."""
     step: int = pq.PollingStatus.WRITING
     while line.status not in (pq.ConnStatus.OK, pq.ConnStatus.BAD):
         ready = select.poll()  # the socket changes when libpq retries without TLS

@@ -51,7 +51,7 @@ def conninfo(dsn: str) -> str:
     _check_addresses(given)
     for name in _INTEGERS:
         if not re.fullmatch(r"\s*[+-]?[0-9]+\s*", given.get(name, "0")):
-            raise SharedLogError(f"the parameter {name} in the option dsn must be an integer")
+            raise SharedLogError(f"the {name} parameter in the dsn option must be an integer")
     return make_conninfo("", **{**_DEFAULTS, **given})
 
 
@@ -68,22 +68,22 @@ def _check_delimiters(dsn: str) -> None:
     if url is None or ":" not in url["authority"]:
         return
     if url["authority"].partition("@")[2].partition("?")[0].count("@"):
-        raise SharedLogError("the option dsn has an @ in its password: write %40 for it")
+        raise SharedLogError("the dsn option has an @ in its password: encode it as %40")
     if "@" in url["path"] and "?" not in url["authority"].partition("@")[2]:
-        raise SharedLogError(f"the option dsn has a / in its password or an @ in its database name: {_ESCAPE}")
+        raise SharedLogError(f"the dsn option has a / in its password or an @ in its database name: {_ESCAPE}")
 
 
 def _check_addresses(given: Mapping[str, str]) -> None:
     hosts, addresses, ports = (given[key].split(",") if given.get(key) else [] for key in ("host", "hostaddr", "port"))
     if any("@" in host for host in hosts if not host.startswith(("/", "@"))):
-        raise SharedLogError("the option dsn has an @ in a host name: write %40 for an @ in the user name or password")
+        raise SharedLogError("the dsn option has an @ in a host name: encode an @ in the user name or password as %40")
     if not all(re.fullmatch(r"[0-9]{1,5}", port.strip()) and 0 < int(port) < 65536 for port in ports if port):
-        raise SharedLogError(f"the option dsn has a port that is not a number from 1 to 65535; {_ESCAPE}")
+        raise SharedLogError(f"the dsn option has a port that is not a number from 1 to 65535; {_ESCAPE}")
     if "://" in given.get("dbname", ""):
-        raise SharedLogError("the option dsn has a URL as its database name: give the URL as the whole DSN")
+        raise SharedLogError("the dsn option has a URL as its database name: use the URL as the whole DSN")
     counts = {len(hosts), len(addresses), len(ports) if len(ports) > 1 else 0} - {0}
     if len(counts) > 1:
-        raise SharedLogError("the lists host, hostaddr and port in the option dsn must have the same length")
+        raise SharedLogError("the host, hostaddr and port lists in the dsn option must have the same length")
 
 
 def _syntax_error(dsn: str) -> str:
@@ -93,15 +93,15 @@ def _syntax_error(dsn: str) -> str:
     for name in _parameter_names(dsn):
         if name not in known and after_password:
             return (
-                "the option dsn has an unknown parameter after the password: remove it, or, if it is a part of the "
+                "the dsn option has an unknown parameter after the password: remove it, or, if it is part of the "
                 f"password, put the password in single quotes; {_ESCAPE}"
             )
         if name not in known and _NAME.fullmatch(name):
-            return f'the option dsn has the parameter "{name}", which libpq does not know: remove it'
+            return f'the dsn option has a parameter "{name}" that libpq does not recognize: remove it'
         if name not in known:
             break
         after_password = after_password or name.endswith("password")
-    return f"the option dsn cannot be read: write postgresql://user@host/database; {_ESCAPE}"
+    return f"the dsn option cannot be parsed: use the form postgresql://user@host/database; {_ESCAPE}"
 
 
 def _parameter_names(dsn: str) -> list[str]:

@@ -1,4 +1,4 @@
-"""Decides whether an error is temporary or needs an operator, and adds the next step to its text.
+"""Decides whether an error is temporary or needs an operator, and adds the next step to its message.
 
 Decisions depend on the SQLSTATE alone, because the server translates its messages. The codes are those of "PostgreSQL
 Error Codes" in the manual; class TR is raised by the schema's own functions.
@@ -27,21 +27,21 @@ _TEMPORARY: Final = (
 #: 08P01, a wrong password as well as a server that is down, so they are retried.
 _TEMPORARY_REFUSALS: Final = ("08", "40", "53", "55", "57", "58", "XX")
 
-PASSWORD_ADVICE: Final = "give the right one in the DSN, in PGPASSWORD or in ~/.pgpass"  # noqa: S105 - not a password
+PASSWORD_ADVICE: Final = "set the correct password in the DSN, PGPASSWORD or ~/.pgpass"  # noqa: S105 - not a password
 STANDBY_ADVICE: Final = "check the standby, pg_stat_replication and synchronous_standby_names"
-_GONE: Final = "the log's tables are gone or changed: restore a backup of the schema"
+_GONE: Final = "the log's tables are missing or were altered: restore a backup of the schema"
 _ADVICE: Final[Mapping[str, str]] = {
     "25006": "the server is a standby, or default_transaction_read_only is on",
     "3F000": _GONE,
-    "42501": "let an administrator run CREATE SCHEMA ... AUTHORIZATION with this role, or GRANT it what is missing",
+    "42501": "have an administrator run CREATE SCHEMA ... AUTHORIZATION for this role, or GRANT the missing privileges",
     "42883": _GONE,
     "42P01": _GONE,
     "53000": "give the server more resources; members resume automatically",
-    "53100": "give the server more room on its disk; members resume automatically",
+    "53100": "free up disk space on the server; members resume automatically",
     "55P03": "another session holds a lock that members need; see pg_locks",
     "TR002": "members need read committed: ALTER ROLE ... SET default_transaction_isolation = 'read committed'",
     "TR003": STANDBY_ADVICE,
-    "TR004": "end that process with pg_terminate_backend if it is stuck",
+    "TR004": "terminate that process with pg_terminate_backend if it is stuck",
 }
 _REFUSAL_ADVICE: Final[Mapping[str, str]] = {
     "28000": "check that the role exists and may log in, and that pg_hba.conf allows this host",

@@ -4,7 +4,7 @@ A procedure commits before the server sends its result, so a member that stops r
 for a synchronous standby does not notice that its client has gone. So every such commit takes an advisory lock first, and
 every wait for a lock has a timeout: that bounds the number of backends that abandoned calls leave behind.
 
-Advisory locks, as offsets from the cluster ID: 0 appends and elections, 1 letters, 2 snapshots, 3 members that want
+Advisory locks, as offsets from the cluster ID: 0 appends and elections, 1 messages, 2 snapshots, 3 members that want
 notifications, 4 to 7 confirmations.
 """
 

@@ -4,8 +4,8 @@ A commit becomes visible before a synchronous standby has it if its wait is canc
 returned only after a later commit has waited for the standby: the append itself, or one that the read makes if the view is
 new to this member.
 
-Notifications only save waiting: what they announce is read from the tables, and also without them. While many clients write,
-each commit would wake every member. So then members want none, and read when they have not seen the log for a moment.
+Notifications only reduce latency: what they announce is read from the tables, with or without them. Under heavy write
+load each commit would wake every member, so members then turn them off and poll the log instead.
 """
 
 from __future__ import annotations
@@ -35,22 +35,22 @@ from trimaran_postgresql.view import HEADER, decode_view
 
 #: Without notifications, the tables are read this often, in seconds.
 _POLL_S: Final = 0.05
-#: Many clients write, if there was a batch of so many entries within this time, in seconds.
-_CROWD: Final = 8
-_CROWDED_S: Final = 0.1
-#: Then the log is read if it has not been seen for this long, in seconds.
+#: The write load is heavy if a batch had this many entries within this time, in seconds.
+_BUSY_BATCH_ENTRIES: Final = 8
+_BUSY_S: Final = 0.1
+#: Under heavy load, the log is read if it has not been seen for this long, in seconds.
 _PAUSE_S: Final = 0.02
-#: Letters older than this are deleted, in seconds.
-_LETTERS_S: Final = 60.0
-#: Letters are read at least this often, in seconds: their notification may be lost.
-_LETTERS_POLL_S: Final = 0.5
-#: No letter has a higher ID.
+#: Messages older than this are deleted, in seconds.
+_MESSAGE_TTL_S: Final = 60.0
+#: Messages are read at least this often, in seconds: their notification may be lost.
+_MESSAGES_POLL_S: Final = 0.5
+#: No message has a higher ID.
 _ID_MAX: Final = (1 << 63) - 1
 
 
 @dataclass(frozen=True, slots=True)
 class PostgresqlOptions:
-    """`dsn` as libpq has it: a URL, or `host=... dbname=...`; what it lacks comes from PGPASSWORD and the like.
+    """`dsn` is a libpq URL or `host=... dbname=...`; missing parameters come from PGPASSWORD and similar variables.
 
     Clusters in one database have different schemas.
     """
@@ -60,12 +60,12 @@ class PostgresqlOptions:
 
     def __post_init__(self) -> None:
         if not self.dsn:
-            raise ValueError("dsn is missing: write dsn=postgresql://user@host/database")
+            raise ValueError("dsn is missing: set dsn=postgresql://user@host/database")
         if not 0 < len(self.schema.encode()) < 64:
-            raise ValueError(f"schema must have 1 to 63 bytes, and {self.schema!r} has {len(self.schema.encode())}")
-        # Even within quotes, the first would end the text of a function, and psycopg takes the second for a value.
+            raise ValueError(f"schema must be 1 to 63 bytes long; {self.schema!r} has {len(self.schema.encode())}")
+        # Even quoted, `$$` would end a function's body, and psycopg treats `%` as a placeholder.
         if "$$" in self.schema or "%" in self.schema:
-            raise ValueError(f"schema must not contain $$ or %, and is {self.schema!r}: choose another name")
+            raise ValueError(f"schema {self.schema!r} must not contain $$ or %: choose another name")
 
 
 def open_log(options: SharedLogOptions) -> SharedLog:
@@ -91,15 +91,15 @@ class PostgresqlLog:
         # Whether others notify this member of what they add.
         self._notified = False
         # When the log was last seen, and when it last had a batch from many clients.
-        self._viewed_at = self._crowded_at = 0.0
+        self._viewed_at = self._busy_at = 0.0
         # The headers of the last views of `append` and `read`. The standby has these states of the log.
         self._appended_header = self._read_header = b""
-        # The first read lowers this to the newest letter: earlier ones were not for this process.
-        self._letters_seen = _ID_MAX
-        self._letters_read_at = -inf
-        # The newest letter at some time, and those deleted before.
-        self._letters_at = (time.monotonic(), 0)
-        self._letters_deleted = 0
+        # The first read lowers this to the newest message: earlier ones were not for this process.
+        self._messages_seen = _ID_MAX
+        self._messages_read_at = -inf
+        # The newest message at some time, and those deleted before.
+        self._messages_at = (time.monotonic(), 0)
+        self._messages_deleted = 0
         self._throttle = Throttle()
         self._closed = Event()
 
@@ -109,12 +109,12 @@ class PostgresqlLog:
         self._attend_query = query("CALL {s}.heartbeat(%s, make_interval(secs => %s), NULL)")
         self._leave_query = query("CALL {s}.remove_member(%s)")
         self._post_query = query("CALL {s}.send_letters(%s, %s)")
-        self._delete_letters_query = query("CALL {s}.delete_letters(%s, %s, NULL)")
+        self._delete_messages_query = query("CALL {s}.delete_letters(%s, %s, NULL)")
 
         # For Session.rows, which needs no connection to make its text.
         self._append_text = query("CALL {s}.append_batch($1, $2, $3, $4, $5, NULL)").as_bytes()
         self._read_text = query("CALL {s}.read_log($1, $2, NULL)").as_bytes()
-        self._letters_text = query("SELECT * FROM {s}.letters_after($1, $2)").as_bytes()
+        self._messages_text = query("SELECT * FROM {s}.letters_after($1, $2)").as_bytes()
 
         self._lock_text = b"SELECT pg_try_advisory_lock_shared($1)"
         self._unlock_text = b"SELECT pg_advisory_unlock_shared($1)"
@@ -123,7 +123,7 @@ class PostgresqlLog:
         servers = servers or Servers(info)
         self._appending = Session(info, servers=servers)
         self._reading = Session(info, servers=servers)
-        self._telling = Session(info, servers=servers)
+        self._messaging = Session(info, servers=servers)
         self._waiting = Session(info, self._listen, servers)
         self._snapshots = Snapshots(info, servers, schema, self._pause)
 
@@ -135,7 +135,11 @@ class PostgresqlLog:
 
     def ask_append(self, after: int, mark: int, count: int, data: bytes) -> PendingCall | None:
         socket = self._appending.ask(self._append_text, after, mark, count, data, self._sender)
-        return None if socket is None else _Asked(socket, self._appending, partial(self._append_view, after, len(data)))
+        return (
+            None
+            if socket is None
+            else _PendingCall(socket, self._appending, partial(self._append_view, after, len(data)))
+        )
 
     def _append_view(self, after: int, own_bytes: int, rows: list[list[bytes]]) -> View:
         self._appended_header = rows[0][0][: HEADER.size]
@@ -149,7 +153,7 @@ class PostgresqlLog:
 
     def ask_read(self, after: int) -> PendingCall | None:
         socket = self._reading.ask(self._read_text, after, self._appended_header + self._read_header)
-        return None if socket is None else _Asked(socket, self._reading, partial(self._read_view, after))
+        return None if socket is None else _PendingCall(socket, self._reading, partial(self._read_view, after))
 
     def _read_view(self, after: int, rows: list[list[bytes]]) -> View:
         self._read_header = rows[0][0][: HEADER.size]
@@ -160,42 +164,42 @@ class PostgresqlLog:
         view = decode_view(packed)
         batches = view.batches
         self._viewed_at = time.monotonic()
-        if any(batch.count >= _CROWD for batch in batches if batch.last > after):
-            self._crowded_at = self._viewed_at
+        if any(batch.count >= _BUSY_BATCH_ENTRIES for batch in batches if batch.last > after):
+            self._busy_at = self._viewed_at
         if grown := own_bytes + sum([len(batch.data) for batch in batches]):
             self._throttle.grown(grown, self._viewed_at)
         return view
 
-    # What members tell each other.
+    # Messages between members.
 
     def attend(self, member: int) -> Sequence[int]:
         def work(connection: psycopg.Connection[Any]) -> Sequence[int]:
             [(alive,)] = connection.execute(self._attend_query, [member, ALIVE_S]).fetchall()
-            self._delete_letters(connection)
+            self._delete_messages(connection)
             return list(alive)
 
-        return self._telling.run(work)
+        return self._messaging.run(work)
 
-    def _delete_letters(self, connection: psycopg.Connection[Any]) -> None:
-        at, newest = self._letters_at
-        if time.monotonic() - at < _LETTERS_S:
+    def _delete_messages(self, connection: psycopg.Connection[Any]) -> None:
+        at, newest = self._messages_at
+        if time.monotonic() - at < _MESSAGE_TTL_S:
             return
-        [(newer,)] = connection.execute(self._delete_letters_query, [self._letters_deleted, newest]).fetchall()
-        self._letters_deleted = newest if newer >= newest else 0  # IDs may go back in a crash or a failover
-        self._letters_at = time.monotonic(), newer
+        [(newer,)] = connection.execute(self._delete_messages_query, [self._messages_deleted, newest]).fetchall()
+        self._messages_deleted = newest if newer >= newest else 0  # IDs may go back in a crash or a failover
+        self._messages_at = time.monotonic(), newer
 
     def leave(self, member: int) -> None:
-        self._telling.run(lambda connection: connection.execute(self._leave_query, [member]))
+        self._messaging.run(lambda connection: connection.execute(self._leave_query, [member]))
 
     def post(self, letters: Sequence[tuple[int, bytes]]) -> None:
         receivers, messages = [receiver for receiver, _ in letters], [message for _, message in letters]
 
         def work(connection: psycopg.Connection[Any]) -> None:
-            # Only the notification fails with this error. The letters are committed, and their receivers poll for them.
+            # Only the notification fails with this error. The messages are committed, and receivers poll for them.
             with suppress(psycopg.errors.LockNotAvailable):
                 connection.execute(self._post_query, [receivers, messages])
 
-        self._telling.run(work)
+        self._messaging.run(work)
 
     # Waiting.
 
@@ -204,25 +208,25 @@ class PostgresqlLog:
         self._waiting.connect()
         if self._polls:
             time.sleep(min(timeout_s, _POLL_S))
-        elif not self._letters_due(timeout_s) and time.monotonic() < self._letters_read_at + _LETTERS_POLL_S:
+        elif not self._messages_due(timeout_s) and time.monotonic() < self._messages_read_at + _MESSAGES_POLL_S:
             return ()
-        return self._new_letters(member)
+        return self._new_messages(member)
 
-    def _new_letters(self, member: int) -> list[bytes]:
-        rows = self._waiting.rows(self._letters_text, self._letters_seen, member)
-        self._letters_read_at = time.monotonic()
-        # The next read continues after the newest letter, also if IDs have gone back in a crash or a failover.
-        self._letters_seen = int.from_bytes(rows[0][0])
+    def _new_messages(self, member: int) -> list[bytes]:
+        rows = self._waiting.rows(self._messages_text, self._messages_seen, member)
+        self._messages_read_at = time.monotonic()
+        # The next read continues after the newest message, even if IDs have gone back in a crash or a failover.
+        self._messages_seen = int.from_bytes(rows[0][0])
         return [data for _, number, data in rows if number]
 
-    def _letters_due(self, timeout_s: float) -> bool:
-        """Wait until there may be letters, or until another member may have added something."""
+    def _messages_due(self, timeout_s: float) -> bool:
+        """Wait until there may be messages, or until another member may have added something."""
         until = time.monotonic() + timeout_s
         while (now := time.monotonic()) < until:
-            crowded = now < self._crowded_at + _CROWDED_S
-            if crowded == self._notified:
-                [[done]] = self._waiting.rows(self._unlock_text if crowded else self._lock_text, self._notified_lock)
-                self._notified = not crowded and done == b"\1"  # an append that is under way keeps the lock
+            busy = now < self._busy_at + _BUSY_S
+            if busy == self._notified:
+                [[done]] = self._waiting.rows(self._unlock_text if busy else self._lock_text, self._notified_lock)
+                self._notified = not busy and done == b"\1"  # an append in progress keeps the lock
                 if self._notified:
                     return False  # entries that were added before the lock came without a notification
             wake = until if self._notified else min(until, self._viewed_at + _PAUSE_S)
@@ -237,15 +241,15 @@ class PostgresqlLog:
         return True
 
     def _listen(self, connection: psycopg.Connection[Any]) -> None:
-        """Notifications need a session of the server's own."""
+        """Notifications need a dedicated server session."""
         if self._waiting.pooled and not self._polls:
             self._log.warning(
                 "order_polled",
-                reason="there is a pooler before the server, which may keep its notifications back",
+                reason="the server is behind a connection pooler, which may not deliver notifications",
                 interval_s=_POLL_S,
-                next_step="give the server's own address for faster watches and less load",
+                next_step="connect to the server directly for faster watches and less load",
             )
-        self._polls, self._notified, self._letters_read_at = self._waiting.pooled, False, -inf
+        self._polls, self._notified, self._messages_read_at = self._waiting.pooled, False, -inf
         if not self._polls:
             for channel in (f"trimaran_{self.cluster_id}", self._mailbox):
                 connection.execute(sql.SQL("LISTEN {}").format(sql.Identifier(channel)))
@@ -267,11 +271,11 @@ class PostgresqlLog:
 
     def close(self) -> None:
         self._closed.set()
-        for part in (self._appending, self._reading, self._telling, self._waiting, self._snapshots):
+        for part in (self._appending, self._reading, self._messaging, self._waiting, self._snapshots):
             part.close()
 
 
-class _Asked:
+class _PendingCall:
     """Implements trimaran.hooks.order.PendingCall."""
 
     def __init__(self, socket: int, session: Session, view: Callable[[list[list[bytes]]], View]) -> None:
@@ -283,5 +287,5 @@ class _Asked:
         return self._socket
 
     def view(self) -> View | None:
-        rows = self._session.answer()
+        rows = self._session.poll_rows()
         return None if rows is None else self._view(rows)

@@ -250,7 +250,7 @@ def prepare(connection: Connection[Any], schema: str, new_cluster: int) -> int:
             return cluster
         if found > len(SCRIPTS):
             raise SharedLogError(
-                f'the schema "{schema}" has format {found}, and this build knows {len(SCRIPTS)}: install a newer trimaran'
+                f'the schema "{schema}" has format {found}; this build supports up to {len(SCRIPTS)}: upgrade trimaran'
             )
         try:
             connection.execute(_migration(schema, found, new_cluster), prepare=False)
@@ -263,13 +263,13 @@ def _inspect(connection: Connection[Any], schema: str) -> tuple[int, int]:
     if not connection.execute(sql.SQL(_HEAD).format(name=schema)).rowcount:
         return 0, 0
     if not connection.execute(_WHOLE, [schema]).rowcount:
-        raise AwayError(f'the schema "{schema}" lacks a part: it is being restored, or a restore has failed')
+        raise AwayError(f'the schema "{schema}" is incomplete: it is being restored, or a restore has failed')
     query = sql.SQL("SET LOCAL lock_timeout = '3s'; SELECT format, cluster FROM {s}.head")
     results = connection.execute(query.format(s=sql.Identifier(schema)), prepare=False)
     results.nextset()
     row = results.fetchone()
     if row is None:
-        raise SharedLogError(f'the schema "{schema}" has no row in its table head: restore a backup of it')
+        raise SharedLogError(f'the schema "{schema}" has no row in its head table: restore it from a backup')
     return row[0], row[1]
 
 

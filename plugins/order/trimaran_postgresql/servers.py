@@ -1,7 +1,7 @@
 """Finds the primary among the servers of a DSN.
 
-Each address is asked with a query. libpq's `target_session_attrs` relies on what a server reports at login, and a pooler
-repeats what it has cached from before a switchover.
+Each address is probed with a query. libpq's `target_session_attrs` relies on what a server reports at login, and a
+pooler repeats what it has cached from before a switchover.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class Servers:
         except psycopg.OperationalError as error:
             raise explained(error) from error
         except UnicodeError as error:
-            raise SharedLogError(f"the option dsn has an invalid host name: {error}") from error
+            raise SharedLogError(f"the dsn option has an invalid host name: {error}") from error
         return sorted(attempts, key=lambda attempt: _address(attempt) != self.primary)
 
 
@@ -112,7 +112,9 @@ def _check_primary(link: Link) -> int:
         raise explained(error) from error
     link.deadline.stop()
     if standby:
-        raise AwayError(f"{link.address}: this server is a standby: name the primary, or all servers (host=a,b,c)")
+        raise AwayError(
+            f"{link.address}: this server is a standby: specify the primary, or list all servers (host=a,b,c)"
+        )
     if read_only:
         raise AwayError(
             f"{link.address} is a primary, but read-only: turn off default_transaction_read_only for the server, the "

@@ -31,8 +31,8 @@ _NUMBER: Final = Struct(">q")
 #: A query of this size fits into the buffer of an idle socket.
 _ASKED_BYTES: Final = 16 * 1024
 
-#: Each query finds its rows by an index. Without these settings the server plans some queries anew each time, or reads the
-#: whole log for each append, if it made the plan while the log was short. Versions before 12 know some of the settings.
+#: Each query finds its rows by an index. Without these settings the server plans some queries again each time, or reads
+#: the whole log for each append, if it planned while the log was short. Versions before 12 lack some of the settings.
 _PLANS: Final = """
 SELECT set_config(name, wanted, false) FROM pg_settings JOIN (
   VALUES ('plan_cache_mode', 'force_generic_plan'), ('enable_seqscan', 'off'), ('jit', 'off')
@@ -41,10 +41,10 @@ SELECT set_config(name, wanted, false) FROM pg_settings JOIN (
 
 
 class Session:
-    """Makes one call at a time, from any thread; `close` may come meanwhile. `greet` is called with each new connection.
+    """One call at a time, from any thread; `close` may run concurrently. `greet` is called with each new connection.
 
     Attributes:
-        pooled: whether there is a pooler before the server. It may give each transaction another session of the server.
+        pooled: whether the server is behind a pooler. It may give each transaction another session of the server.
     """
 
     def __init__(
@@ -56,7 +56,7 @@ class Session:
         self._servers = servers or Servers(conninfo)
         self._greet = greet
         self._link: Link | None = None
-        # Of the newest connection, which may not be set up yet.
+        # Belongs to the newest connection, which may not be set up yet.
         self._deadline: Deadline | None = None
         # The address at which the last call made no progress, if any.
         self._stalled = ""
@@ -65,7 +65,7 @@ class Session:
         self.pooled = False
         # By query: the name of its prepared statement.
         self._prepared: dict[bytes, bytes] = {}
-        self._answer: list[list[bytes]] = []
+        self._pending_rows: list[list[bytes]] = []
         self._unreplicated = False
 
     def connect(self) -> None:
@@ -130,10 +130,10 @@ class Session:
         return self.run(work)
 
     def ask(self, query: bytes, *values: int | bytes) -> int | None:
-        """Send a query without waiting. Returns the socket that becomes readable with its answer, or at the deadline.
+        """Send a query without waiting. Returns the socket that becomes readable with its result, or at the deadline.
 
         None if `rows` must be called: there is no connection to the primary yet, it has not run the query before, or the
-        query may be too large to be sent at once.
+        query may be too large to be sent without blocking.
         """
         given, binary = _packed(values)
         if sum(map(len, given)) > _ASKED_BYTES:
@@ -154,7 +154,7 @@ class Session:
             link.deadline.start()
             return line.socket
 
-    def answer(self) -> list[list[bytes]] | None:
+    def poll_rows(self) -> list[list[bytes]] | None:
         """The rows for `ask`, or None as long as they are not complete. Raises what `rows` raises."""
         with self._in_use:
             link = self._open_link()
@@ -166,14 +166,14 @@ class Session:
                     if result is None:  # only now has the server committed
                         link.deadline.stop()
                         self._check_replicated()
-                        return self._answer
-                    self._answer = _rows(result)
+                        return self._pending_rows
+                    self._pending_rows = _rows(result)
             except psycopg.Error as error:
                 raise self._failed(error) from error
             return None
 
     def notices(self, timeout_s: float) -> list[tuple[bytes, bytes]]:
-        """Channel and payload of each notification that has come. Waits for the first; none after the timeout."""
+        """Channel and payload of each notification received. Waits for the first; none after the timeout."""
 
         def work(connection: psycopg.Connection[Any]) -> list[tuple[bytes, bytes]]:
             line = connection.pgconn

@@ -21,7 +21,7 @@ from trimaran_postgresql.session import Session, execute
 _TRIM_BYTES: Final = 1024 * 1024
 #: The commit of a snapshot waits until all of it is on disk and on the standby. In seconds.
 _COMMIT_S: Final = 60.0
-#: A transfer takes long, but a member that stops in the middle must not keep the database from cleaning up. LZ4 is chosen
+#: A transfer is slow, but a member that stops in the middle must not keep the database from cleaning up. LZ4 is chosen
 #: here and not for the column, so that any server can restore a dump. Settings that the server lacks are left out.
 _SETTINGS: Final = """
 SELECT {s}.begin_call();

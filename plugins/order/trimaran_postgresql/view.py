@@ -15,7 +15,7 @@ _BATCH: Final = Struct(">qiqqi")
 
 def decode_view(packed: bytes) -> View:
     if not packed:
-        raise SharedLogError("the table head has no row: restore a backup of the schema")
+        raise SharedLogError("the head table has no row: restore a backup of the schema")
     term, leader, trimmed, newest, _ = HEADER.unpack_from(packed)
     batches, offset = [], HEADER.size
     while offset < len(packed):

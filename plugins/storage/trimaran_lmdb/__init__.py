@@ -39,7 +39,7 @@ class LmdbOptions:
 
     def __post_init__(self) -> None:
         if not isinstance(self.map_bytes, int) or self.map_bytes < _MAP_BYTES_MIN:
-            raise ValueError(f"map_bytes is {self.map_bytes!r}; at least {_MAP_BYTES_MIN} (1 MiB)")
+            raise ValueError(f"map_bytes is {self.map_bytes!r}; it must be at least {_MAP_BYTES_MIN} (1 MiB)")
         for name in ("verify_bytes_max", "snapshot_growth_bytes"):
             value = getattr(self, name)
             if not isinstance(value, int) or value < 0:
@@ -63,7 +63,7 @@ def open_state(options: StorageOptions) -> StateStore:
 def trimaran_storage() -> StoragePlugin:
     return StoragePlugin(
         name="lmdb",
-        summary="state (and, where asked, the log) in memory-mapped B+trees",
+        summary="state (and optionally the log) in memory-mapped B+trees",
         open_log=open_log,
         open_state=open_state,
         # LMDB syncs twice per commit: the data, then the page that refers to it. A segment is synced once

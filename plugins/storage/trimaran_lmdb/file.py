@@ -34,7 +34,7 @@ VERIFY_BYTES_MAX: Final = 1 << 30
 #: Increased when older releases can no longer read the tables.
 FORMAT_VERSION: Final = 1
 
-#: Key in the unnamed table, beside the names of the other tables: identifies the file's owner.
+#: Key in the unnamed table, next to the names of the other tables: identifies the file's owner.
 _MARK: Final = b"trimaran"
 _META_BYTES: Final = 8192
 #: After the header of the first page, in this machine's byte order.
@@ -132,10 +132,10 @@ class LmdbFile:
             mark = txn.get(_MARK)
         name, _, version = bytes(mark or b"").partition(b" ")
         if name != self._kind.name.encode() or not version.isdigit():
-            raise StorageForeignError(f"{path} was not written as a {self._kind.name} by trimaran: move it away")
+            raise StorageForeignError(f"{path} is not a trimaran {self._kind.name}: move it elsewhere")
         if int(version) > FORMAT_VERSION:
             raise StorageForeignError(
-                f"{path} has format {int(version)}, this plugin knows up to {FORMAT_VERSION}: use the newer release"
+                f"{path} has format {int(version)}; this plugin supports up to {FORMAT_VERSION}: use the newer release"
             )
         try:
             return {table: env.open_db(table.encode(), create=False) for table in self._kind.tables}
@@ -230,18 +230,18 @@ class LmdbFile:
         number = max(self._found(), default=0) + 1
         path = self._path(number)
         fresh = path.with_name(f"{path.name}.new")
-        with self.errors(fresh, "making room for it"):
+        with self.errors(fresh, "removing a leftover copy"):
             _remove(fresh)
         try:
             self._build(fresh, fill)
-            with self.errors(fresh, "putting it in its place"):
+            with self.errors(fresh, "renaming it into place"):
                 os.rename(fresh, path)
                 fsync_dir(self._folder)
         except BaseException:
             with suppress(OSError):
                 _remove(fresh)
             raise
-        self._turn_to(number)
+        self._switch_to(number)
         self._remove_others(number)
         assert self.opened is not None
         return self.opened
@@ -262,7 +262,7 @@ class LmdbFile:
             with suppress(FileNotFoundError):
                 os.unlink(_lock_of(fresh))
 
-    def _turn_to(self, number: int) -> None:
+    def _switch_to(self, number: int) -> None:
         """Use only the new file from now on. If it cannot be opened, the store fails."""
         try:
             opened = self._open(number, writable=True)
@@ -277,7 +277,7 @@ class LmdbFile:
                     before.env.close()
 
     def _remove_others(self, number: int) -> None:
-        with self.errors(self._folder, "removing what has been replaced"):
+        with self.errors(self._folder, "removing replaced files"):
             for name in os.listdir(self._folder):
                 if re.fullmatch(rf"{self._kind.name}-\d+\.mdb(-lock|\.new|\.new-lock)?", name):
                     path = self._folder / name
@@ -286,7 +286,9 @@ class LmdbFile:
 
     def check(self) -> None:
         if self._failure is not None:
-            raise StorageError(f"{self._failure} (earlier; the store takes no more writes, restart the member)")
+            raise StorageError(
+                f"{self._failure} (an earlier failure; the store rejects further writes: restart the member)"
+            )
 
     def close(self) -> None:
         with self.lock:
@@ -305,7 +307,7 @@ class LmdbFile:
         except lmdb.MapFullError as error:
             raise StorageError(
                 f"{path} has reached its maximum of {self._map_bytes} bytes while {doing}: raise map_bytes in "
-                "[storage.lmdb] and start again; then compact and defragment"
+                "[storage.lmdb] and restart; then compact and defragment"
             ) from error
         except lmdb.VersionMismatchError as error:
             raise StorageForeignError(
@@ -363,7 +365,7 @@ def _check_whole(path: Path, verify_bytes_max: int) -> None:
         head = file.read(_MAGIC_AT + len(_MAGIC))
         size = file.seek(0, os.SEEK_END)
     if size and head[_MAGIC_AT:] != _MAGIC:
-        raise StorageForeignError(f"{path} is not an LMDB file: move it away, or choose another data directory")
+        raise StorageForeignError(f"{path} is not an LMDB file: move it elsewhere, or choose another data directory")
     if size > verify_bytes_max:
         return
     try:
@@ -372,5 +374,5 @@ def _check_whole(path: Path, verify_bytes_max: int) -> None:
         problems = [str(error)]
     if problems:
         raise StorageCorruptError(
-            f"{path} has {len(problems)} faults, first: {problems[0]}; restore the member from its peers"
+            f"{path} has {len(problems)} errors, the first is: {problems[0]}; restore the member from its peers"
         )

@@ -23,8 +23,8 @@ from trimaran_lmdb.records import entry_key, entry_of, entry_row, sealed, unseal
 _LOG: Final = StoreKind("log", ("entries", "promises"))
 _HARD_STATE: Final = b"hard state"
 _START: Final = b"start"
-_PROMISE: Final = Struct(">QQQ")
-_PLACE: Final = Struct(">QQ")
+_HARD_STATE_FORMAT: Final = Struct(">QQQ")
+_POSITION_FORMAT: Final = Struct(">QQ")
 
 
 class LmdbLog:
@@ -63,13 +63,13 @@ class LmdbLog:
                         pass
                 cursor.putmulti(rows, append=True)
             if hard_state is not None:
-                _keep(opened, txn, _HARD_STATE, _PROMISE.pack(*hard_state))
+                _keep(opened, txn, _HARD_STATE, _HARD_STATE_FORMAT.pack(*hard_state))
         if rows:
             self._last = entries[-1].index
 
     def compact(self, index: int, term: int) -> None:
         if index > self._last:
-            raise ValueError(f"compaction to index {index} of a log that ends at {self._last}")
+            raise ValueError(f"cannot compact to index {index}: the log ends at {self._last}")
         if index <= self._start:
             return
         with self._file.transaction("compacting the log") as (opened, txn):
@@ -77,14 +77,14 @@ class LmdbLog:
             for gone in range(self._start + 1, index + 1):
                 if cursor.set_key(entry_key(gone)):
                     cursor.delete()
-            _keep(opened, txn, _START, _PLACE.pack(index, term))
+            _keep(opened, txn, _START, _POSITION_FORMAT.pack(index, term))
         self._start = index
 
     def reset(self, index: int, term: int, hard_state: HardState) -> None:
         with self._file.transaction("resetting the log") as (opened, txn):
             txn.drop(opened.tables["entries"], delete=False)
-            _keep(opened, txn, _START, _PLACE.pack(index, term))
-            _keep(opened, txn, _HARD_STATE, _PROMISE.pack(*hard_state))
+            _keep(opened, txn, _START, _POSITION_FORMAT.pack(index, term))
+            _keep(opened, txn, _HARD_STATE, _HARD_STATE_FORMAT.pack(*hard_state))
         self._start = self._last = index
 
     def close(self) -> None:
@@ -101,10 +101,10 @@ def _kept(opened: Opened, txn: lmdb.Transaction, name: bytes, form: Struct) -> t
 
 
 def _contents(opened: Opened, txn: lmdb.Transaction) -> LogContents:
-    hard_state = HardState(*_kept(opened, txn, _HARD_STATE, _PROMISE))
-    start_index, start_term = _kept(opened, txn, _START, _PLACE) or (0, 0)
+    hard_state = HardState(*_kept(opened, txn, _HARD_STATE, _HARD_STATE_FORMAT))
+    start_index, start_term = _kept(opened, txn, _START, _POSITION_FORMAT) or (0, 0)
     entries = [entry_of(key, value) for key, value in rows_of(txn.cursor(opened.tables["entries"]))]
     for expected, entry in enumerate(entries, start=start_index + 1):
         if entry.index != expected:
-            raise ValueError(f"entry {expected} is missing, entry {entry.index} next")
+            raise ValueError(f"entry {expected} is missing; the next entry is {entry.index}")
     return LogContents(hard_state, start_index, start_term, entries)

@@ -3,7 +3,7 @@
 Owns keys that sort as the storage interface requires, values with a checksum over key and value (LMDB has none), and
 the encoding of keys that are too long for LMDB. Pure: knows no file.
 Invariants: stored keys of a bucket have the same order as the original keys, except for long keys with the same
-beginning, which are sorted when read; incomplete data never passes as valid.
+prefix, which are sorted when read; incomplete data never passes as valid.
 """
 
 from __future__ import annotations
@@ -42,40 +42,40 @@ def unsealed(key: bytes, stored: bytes) -> bytes:
     """Check and remove the checksum. Raises ValueError if the value was not stored under this key, or has changed."""
     payload = stored[_CHECKSUM.size :]
     if len(stored) < _CHECKSUM.size or sealed(key, payload) != stored:
-        raise ValueError(f"the value under {key.hex()} does not have its checksum")
+        raise ValueError(f"checksum mismatch in the value of key {key.hex()}")
     return payload
 
 
-# -- pairs: bucket, NUL, key. A long key is stored as its beginning and a digest; the value then includes the whole key.
+# -- pairs: bucket, NUL, key. A long key is stored as its prefix and a digest; the value then includes the whole key.
 
 
 def prefix_of(bucket: str) -> bytes:
     name = bucket.encode()
-    assert 0 < len(name) < 256, f"a bucket of this name: {bucket!r}"
-    assert b"\0" not in name, f"a bucket of this name: {bucket!r}"
+    assert 0 < len(name) < 256, f"invalid bucket name: {bucket!r}"
+    assert b"\0" not in name, f"invalid bucket name: {bucket!r}"
     return name + b"\0"
 
 
-def _room(prefix: bytes) -> int:
+def _short_key_bytes_max(prefix: bytes) -> int:
     return KEY_BYTES_MAX - _DIGEST_BYTES - len(prefix)
 
 
 def pair_key(prefix: bytes, key: bytes) -> bytes:
-    room = _room(prefix)
-    if len(key) <= room:
+    short_max = _short_key_bytes_max(prefix)
+    if len(key) <= short_max:
         return prefix + key
-    return prefix + key[:room] + hashlib.sha256(key).digest()
+    return prefix + key[:short_max] + hashlib.sha256(key).digest()
 
 
 def pair_row(prefix: bytes, key: bytes, value: bytes) -> Row:
     stored = pair_key(prefix, key)
-    payload = value if len(key) <= _room(prefix) else _LENGTH.pack(len(key)) + key + value
+    payload = value if len(key) <= _short_key_bytes_max(prefix) else _LENGTH.pack(len(key)) + key + value
     return stored, sealed(stored, payload)
 
 
 def pair_of(prefix: bytes, stored: bytes, value: bytes) -> tuple[bytes, bytes]:
     payload = unsealed(stored, value)
-    if len(stored) <= len(prefix) + _room(prefix):
+    if len(stored) <= len(prefix) + _short_key_bytes_max(prefix):
         return stored[len(prefix) :], payload
     end = _LENGTH.size + _LENGTH.unpack_from(payload)[0]
     return payload[_LENGTH.size : end], payload[end:]
@@ -84,16 +84,16 @@ def pair_of(prefix: bytes, stored: bytes, value: bytes) -> tuple[bytes, bytes]:
 def pairs_of(prefix: bytes, rows: Iterable[Row]) -> Iterator[tuple[bytes, bytes]]:
     """The pairs of one bucket in key order, from rows in the order of their stored keys.
 
-    Long keys with the same beginning are collected and sorted; all others pass through.
+    Long keys with the same prefix are collected and sorted; all others pass through.
     """
-    room = _room(prefix)
+    short_max = _short_key_bytes_max(prefix)
     alike: list[tuple[bytes, bytes]] = []
     for stored, value in rows:
         pair = pair_of(prefix, stored, value)
-        if alike and (len(pair[0]) <= room or pair[0][:room] != alike[0][0][:room]):
+        if alike and (len(pair[0]) <= short_max or pair[0][:short_max] != alike[0][0][:short_max]):
             yield from sorted(alike)
             alike = []
-        if len(pair[0]) > room:
+        if len(pair[0]) > short_max:
             alike.append(pair)
         else:
             yield pair
@@ -146,4 +146,4 @@ def entry_of(stored: bytes, value: bytes) -> Entry:
         term, kind = _ENTRY.unpack_from(payload)
         return Entry(term, _INDEX.unpack(stored)[0], _KINDS[kind], payload[_ENTRY.size :])
     except (error, KeyError) as reason:
-        raise ValueError(f"the entry under {stored.hex()} cannot be decoded: {reason!r}") from reason
+        raise ValueError(f"the entry at key {stored.hex()} cannot be decoded: {reason!r}") from reason

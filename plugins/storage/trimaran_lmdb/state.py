@@ -132,11 +132,11 @@ class LmdbState:
 
     def install(self, buckets: Mapping[str, Iterable[tuple[bytes, bytes]]], revisions: Iterable[Revision]) -> None:
         def fill(env: lmdb.Environment, tables: dict[str, Any]) -> None:
-            self._pour(env, tables["revisions"], map(revision_row, revisions), in_order=True)
+            self._copy_rows(env, tables["revisions"], map(revision_row, revisions), in_order=True)
             for bucket, pairs in buckets.items():
                 prefix = prefix_of(bucket)
                 # Sorted except for long keys, whose digests may be out of order: appending them would fail.
-                self._pour(env, tables["pairs"], (pair_row(prefix, *pair) for pair in pairs), in_order=False)
+                self._copy_rows(env, tables["pairs"], (pair_row(prefix, *pair) for pair in pairs), in_order=False)
 
         self._file.replace(fill)
 
@@ -146,14 +146,14 @@ class LmdbState:
         def fill(env: lmdb.Environment, tables: dict[str, Any]) -> None:
             with self._file.errors(held.path, "defragmenting"), held.env.begin() as txn:
                 for name, table in held.tables.items():
-                    self._pour(env, tables[name], rows_of(txn.cursor(table)), in_order=True)
+                    self._copy_rows(env, tables[name], rows_of(txn.cursor(table)), in_order=True)
 
         try:
             self._file.replace(fill)
         finally:
             self._file.release(held)
 
-    def _pour(self, env: lmdb.Environment, table: Any, rows: Iterator[Row], *, in_order: bool) -> None:
+    def _copy_rows(self, env: lmdb.Environment, table: Any, rows: Iterator[Row], *, in_order: bool) -> None:
         """Write the rows. Exceptions of their source are raised unchanged."""
         while page := list(islice(rows, _PAGE_ROWS)):
             with self._file.errors(Path(env.path()), "writing"), env.begin(write=True) as txn:
@@ -170,7 +170,7 @@ class LmdbSnapshot:
     """One read transaction. It is ended by `close`, or by the store if it has made the file grow too much."""
 
     def __init__(self, file: LmdbFile, open_ones: list[LmdbSnapshot], growth_bytes: int) -> None:
-        self._file, self._open_ones = file, open_ones
+        self._file, self._open_snapshots = file, open_ones
         self._lock = threading.Lock()
         self._ended = ""
         self._opened = opened = file.hold()
@@ -232,8 +232,8 @@ class LmdbSnapshot:
         size = self._opened.path.stat().st_size if not self._opened.replaced else 0
         if size > self._bytes_max:
             self._end(
-                f"{self._opened.path}: a snapshot was ended, because the file has grown to {size} bytes while it was open "
-                f"and may grow to {self._bytes_max}: take another, or raise snapshot_growth_bytes in [storage.lmdb]"
+                f"{self._opened.path}: a snapshot was aborted because the file grew to {size} bytes while it was open "
+                f"(the limit is {self._bytes_max}): take another, or raise snapshot_growth_bytes in [storage.lmdb]"
             )
 
     def _end(self, why: str) -> None:
@@ -242,8 +242,8 @@ class LmdbSnapshot:
                 return
             self._ended = why
             self._txn.abort()
-        if self in self._open_ones:
-            self._open_ones.remove(self)
+        if self in self._open_snapshots:
+            self._open_snapshots.remove(self)
         self._file.release(self._opened)
 
     def close(self) -> None:
@@ -256,7 +256,7 @@ def _append(txn: lmdb.Transaction, table: Any, rows: list[Row]) -> None:
     append = not cursor.last() or bytes(cursor.key()) < rows[0][0]
     _, added = cursor.putmulti(rows, append=append)
     if append and added != len(rows):
-        raise ValueError(f"{len(rows) - added} of {len(rows)} rows do not ascend")
+        raise ValueError(f"{len(rows) - added} of {len(rows)} rows are not in ascending order")
 
 
 def _rows_under(cursor: lmdb.Cursor, prefix: bytes) -> Iterator[Row]:

@@ -46,7 +46,7 @@ class MemoryLog:
         image = self._image
         last = image.start_index + len(image.entries)
         if index > last:
-            raise ValueError(f"compaction to index {index} of a log that ends at {last}")
+            raise ValueError(f"cannot compact to index {index}: the log ends at {last}")
         if index > image.start_index:
             del image.entries[: index - image.start_index]
             image.start_index, image.start_term = index, term

@@ -23,7 +23,7 @@ _DSYNC: int = getattr(os, "O_DSYNC", 0) if full_fsync() is None else 0
 
 
 class FileSystem:
-    #: Whether a write to a file from `open_end` is durable by itself; otherwise a sync is needed.
+    #: Whether a write to a file from `open_end` is durable without a separate sync.
     end_is_durable: bool = bool(_DSYNC)
 
     def mkdir(self, path: Path) -> None:
@@ -41,7 +41,7 @@ class FileSystem:
         return os.open(path, flags, 0o600)
 
     def open_end(self, path: Path) -> int:
-        """Open a file for writes of whole blocks from aligned memory (tail.py). Each is durable by itself if
+        """Open a file for writes of whole blocks from aligned memory (tail.py). Each is durable without a sync if
         `end_is_durable`.
 
         Bypasses the page cache if possible: its copying and bookkeeping are half the cost of a short write, and useless
@@ -93,12 +93,12 @@ class FileSystem:
 
 
 def write_all(files: FileSystem, fd: int, data: bytes | memoryview, offset: int) -> None:
-    """Write everything. An incomplete write is not an error by itself; the next write reports the reason."""
+    """Write everything. A short write is not itself an error; the next write reports the reason."""
     written = files.pwrite(fd, data, offset)
     while written < len(data):
         more = files.pwrite(fd, memoryview(data)[written:], offset + written)
         if more == 0:
-            raise OSError(f"wrote {written} of {len(data)} bytes, then nothing")
+            raise OSError(f"the write stalled after {written} of {len(data)} bytes")
         written += more
 
 

@@ -88,13 +88,13 @@ class Header(NamedTuple):
 def decode_header(data: Content) -> Header:
     """Raises ValueError; NewerFormatError for an unknown version."""
     if len(data) < HEADER_BYTES:
-        raise ValueError(f"{len(data)} bytes, less than a header")
+        raise ValueError(f"{len(data)} bytes is too short for a header")
     magic, version, _, *fields = _HEADER.unpack_from(data)
     (crc,) = _CRC.unpack_from(data, _HEADER.size)
     if magic != MAGIC or crc != google_crc32c.value(data[: _HEADER.size]):
-        raise ValueError("the header has a wrong checksum")
+        raise ValueError("header checksum mismatch")
     if version != VERSION:
-        raise NewerFormatError(f"format version {version}, this plugin knows {VERSION}")
+        raise NewerFormatError(f"format version {version}, but this plugin supports {VERSION}")
     file_bytes, number, nonce, first_sequence, base_index, start_index, start_term, *promise = fields
     hard_state = HardState(*promise)
     return Header(file_bytes, number, nonce, first_sequence, base_index, start_index, start_term, hard_state)
@@ -151,7 +151,7 @@ def decode_body(body: bytes) -> Append | Start | Reset:
             return Reset(index, term, HardState(*_HARD_STATE.unpack_from(body, _BODY.size + _TERM.size)))
     except (error, KeyError) as problem:
         raise ValueError(f"malformed record: {problem}") from problem
-    raise NewerFormatError(f"record of kind {kind}")
+    raise NewerFormatError(f"unknown record kind {kind}")
 
 
 def _decode_append(body: bytes, has_hard_state: bool, count: int, index: int) -> Append:
@@ -167,7 +167,7 @@ def _decode_append(body: bytes, has_hard_state: bool, count: int, index: int) ->
         entries.append(Entry(term, index + offset, _KINDS[kind], body[at : at + size]))
         at += size
     if at != len(body):
-        raise ValueError(f"a record of {len(body)} bytes whose content takes {at}")
+        raise ValueError(f"the record has {len(body)} bytes, but its content takes {at}")
     return Append(entries, hard_state)
 
 
@@ -212,7 +212,7 @@ def record_begun(data: Content, offset: int, sequence: int) -> bool:
     return offset + _RECORD.size <= len(data) and _RECORD.unpack_from(data, offset)[2] == sequence
 
 
-def record_behind(data: Content, seed: int, offset: int, sequence: int) -> int | None:
+def find_later_record(data: Content, seed: int, offset: int, sequence: int) -> int | None:
     """Offset of a valid record at or after `offset`, where the record with this sequence number is missing; or None.
 
     A crash can only damage the last record, because each was synced before the next was started. So a valid record
@@ -226,7 +226,7 @@ def record_behind(data: Content, seed: int, offset: int, sequence: int) -> int |
     words = array("Q", data[offset : max(offset, end)])
     if sys.byteorder == "big":
         words.byteswap()
-    # Check the sequence number first: a checksum costs as much as the record is long, at up to two million positions.
+    # Check the sequence number first: a checksum's cost grows with the record's length, at up to two million positions.
     highest = sequence + len(data) // record_bytes(_BODY.size)
     for place in [place for place, word in enumerate(words) if sequence < word <= highest]:
         at = offset + (place - 1) * _ALIGN

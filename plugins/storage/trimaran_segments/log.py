@@ -39,8 +39,8 @@ from trimaran_segments.format import (
     encode_record,
     encode_reset,
     encode_start,
+    find_later_record,
     record_begun,
-    record_behind,
     record_bytes,
     records,
 )
@@ -100,7 +100,7 @@ class SegmentLog:
         """`start_aside` starts a job in parallel to the log's calls, and returns a function that waits for its end."""
         if segment_bytes < 2 * HEADER_BYTES or segment_bytes % HEADER_BYTES:
             raise ValueError(
-                f"segment_bytes is {segment_bytes}, it must be a multiple of {HEADER_BYTES}, and at least twice that"
+                f"segment_bytes is {segment_bytes}; it must be a multiple of {HEADER_BYTES}, and at least twice that"
             )
         self._directory = directory
         self._segment_bytes = segment_bytes
@@ -150,7 +150,9 @@ class SegmentLog:
                     self._segments[-1].last_index = replay.last_index
             except ValueError as error:
                 ended = self._segments[-1].path
-                raise StorageCorruptError(f"{ended} offset {self._offset}: bad end before {path}: {error}") from error
+                raise StorageCorruptError(
+                    f"{ended} offset {self._offset}: invalid end before {path}: {error}"
+                ) from error
             segment = _Segment(path, header, header.seed)
             self._segments.append(segment)
             self._replay_segment(replay, segment, data, last=number == numbers[-1])
@@ -174,7 +176,9 @@ class SegmentLog:
             elif _SPARE.fullmatch(name):
                 self._spares.append(self._directory / name)
             else:
-                raise StorageForeignError(f"{self._directory / name} does not belong to a segment log: move it away")
+                raise StorageForeignError(
+                    f"{self._directory / name} does not belong to a segment log: move it elsewhere"
+                )
         if numbers and numbers[-1] - numbers[0] >= len(numbers):
             raise StorageCorruptError(f"{self._directory}: a segment is missing among {numbers}")
         return numbers
@@ -194,7 +198,7 @@ class SegmentLog:
             except ValueError as error:
                 raise StorageCorruptError(f"{segment.path} offset {offset}: {error}") from error
             offset += record_bytes(len(body))
-        behind = record_behind(data, segment.seed, offset, replay.sequence)
+        behind = find_later_record(data, segment.seed, offset, replay.sequence)
         if behind is not None:
             raise StorageCorruptError(
                 f"{segment.path} offset {offset}: bad record before a valid one at {behind}; restore the member"
@@ -255,7 +259,7 @@ class SegmentLog:
     def compact(self, index: int, term: int) -> None:
         self._check()
         if index > self._last_index:
-            raise ValueError(f"compaction to index {index} of a log that ends at {self._last_index}")
+            raise ValueError(f"cannot compact to index {index}: the log ends at {self._last_index}")
         if index <= self._start_index:
             return
         self._write(encode_start(index, term), "compacting the log")
@@ -279,7 +283,7 @@ class SegmentLog:
 
     def _check(self) -> None:
         if self._failure is not None:
-            raise StorageError(f"{self._failure} (the log takes no more calls)")
+            raise StorageError(f"{self._failure} (the log rejects further calls)")
 
     def _final(self, error: OSError, doing: str) -> StorageError:
         """Any failed operation ends the use of the log: the state on disk is unknown until it is loaded again."""
@@ -288,7 +292,7 @@ class SegmentLog:
 
     def _write(self, body: bytes, doing: str) -> None:
         if len(body) > _BODY_BYTES_MAX:
-            raise ValueError(f"an append of {len(body)} bytes, more than {_BODY_BYTES_MAX}")
+            raise ValueError(f"an append of {len(body)} bytes exceeds the limit of {_BODY_BYTES_MAX}")
         try:
             size = record_bytes(len(body))
             if not self._segments or self._offset + size > self._segments[-1].header.file_bytes:
@@ -374,9 +378,7 @@ class SegmentLog:
         return fd
 
     def _prepare(self) -> None:
-        """Create the next segment's file in parallel to appends, which would otherwise wait for some hundredths of a
-        second.
-        """
+        """Create the next segment's file in the background; otherwise appends would stall for tens of milliseconds."""
         path = self._spare_path(self._segments[-1].header.number + 1)
         try:
             self._files.close(self._new_file(path, self._segment_bytes))
@@ -417,6 +419,6 @@ def _read_header(path: Path, number: int, data: Content) -> Header:
         raise StorageCorruptError(f"{path} offset 0: {error}; restore the member from its peers") from error
     if header.number != number or header.file_bytes != len(data):
         raise StorageCorruptError(
-            f"{path} offset 0: segment {header.number} of {header.file_bytes} bytes in a file of {len(data)}"
+            f"{path} offset 0: segment {header.number} should have {header.file_bytes} bytes, but has {len(data)}"
         )
     return header

@@ -1,4 +1,4 @@
-"""Combines the records of a log to its contents, in order from the oldest remaining segment.
+"""Replays the records of a log into its contents, in order from the oldest remaining segment.
 
 Pure. Knows records and headers, but no files.
 Invariants: `entries` are contiguous and follow `base_index`. Entries between start_index and base_index, if any, were
@@ -32,7 +32,7 @@ class Replay:
         mine = (self.sequence, self.last_index, self.start_index, self.hard_state)
         theirs = (header.first_sequence, header.base_index, header.start_index, header.hard_state)
         if mine != theirs:
-            raise ValueError(f"it continues a log at {theirs}, the segments before it end at {mine}")
+            raise ValueError(f"it continues the log at {theirs}, but the previous segments end at {mine}")
 
     def apply(self, record: Append | Start | Reset) -> None:
         """Raises ValueError for a record that cannot follow the previous ones."""
@@ -53,7 +53,7 @@ class Replay:
     def _append(self, entries: list[Entry]) -> None:
         first = entries[0].index
         if not self.start_index < first <= self.last_index + 1:
-            raise ValueError(f"entry {first} follows a log of ({self.start_index}, {self.last_index}]")
+            raise ValueError(f"entry {first} cannot follow the log range ({self.start_index}, {self.last_index}]")
         if first <= self.base_index:
             # It replaces entries in removed segments, and all later ones.
             self.base_index = first - 1
@@ -61,7 +61,9 @@ class Replay:
 
     def _compact(self, record: Start) -> None:
         if not self.start_index < record.index <= self.last_index:
-            raise ValueError(f"compaction to {record.index} of a log of ({self.start_index}, {self.last_index}]")
+            raise ValueError(
+                f"compaction to {record.index} is outside the log range ({self.start_index}, {self.last_index}]"
+            )
         self.start_index, self.start_term = record.index, record.term
         if self.base_index < self.start_index:
             del self.entries[: self.start_index - self.base_index]

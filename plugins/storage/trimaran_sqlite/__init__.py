@@ -1,8 +1,8 @@
 """Storage in SQLite: the state in `state.db`, and optionally the log in `log.db`, to use one format for both.
 
 Any SQLite tool can read both files while the member runs (never write to them). The views `history`, `current`,
-`leases`, `members` and `meta` are made for people (docs/state-file.md). The segment log is faster, and is the default;
-the configuration selects the log.
+`leases`, `members` and `meta` are for manual inspection (docs/state-file.md). The segment log is faster, and is the
+default; the configuration selects the log.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def open_state(options: StorageOptions) -> StateStore:
 def trimaran_storage() -> StoragePlugin:
     return StoragePlugin(
         name="sqlite",
-        summary="state (and, where asked, the log) in SQLite files that people can read",
+        summary="state (and optionally the log) in SQLite files that any SQLite tool can read",
         open_log=open_log,
         open_state=open_state,
         # An fsync of a preallocated file takes half the time of a WAL commit (docs/performance.md).

@@ -32,7 +32,7 @@ _MAGIC = b"SQLite format 3\0"
 _HEADER_BYTES = 100
 _USER_VERSION_AT = 60
 _APPLICATION_ID_AT = 68
-#: A checkpoint copies the WAL to the database file when it has about this size: some 10 ms of writing on the store's
+#: A checkpoint copies the WAL to the database file when it has about this size: about 10 ms of writing on the store's
 #: own thread. This also limits what must be read again after a crash.
 _CHECKPOINT_BYTES = 16 << 20
 #: The WAL is synced after about this much new data: a longer sync would delay those of the log on the same disk.
@@ -80,8 +80,8 @@ def check_file(path: Path, schema: Schema) -> None:
     """
     if sqlite3.sqlite_version_info < SQLITE_OLDEST:
         raise StorageError(
-            f"{path}: this Python has SQLite {sqlite3.sqlite_version}, and {'.'.join(map(str, SQLITE_OLDEST))} or newer is needed: "
-            "install a Python that brings its own, as `uv python install` does, or choose another --storage"
+            f"{path}: this Python has SQLite {sqlite3.sqlite_version}, but {'.'.join(map(str, SQLITE_OLDEST))} "
+            "or newer is required: install a Python that bundles SQLite (`uv python install`), or change --storage"
         )
     with storage_errors(path, "opening it"):
         if path.exists():
@@ -91,7 +91,7 @@ def check_file(path: Path, schema: Schema) -> None:
             raise StorageCorruptError(f"{path} is missing, but its -wal exists: restore both, or remove both")
 
 
-class Untouched:
+class ReadOnlyDatabase:
     """Reads a file and its WAL without changing them: no recovery, no checkpoint, no new files.
 
     If there is no file, it behaves like an empty one. Nothing may write to the file meanwhile, in this or another
@@ -157,7 +157,7 @@ class Untouched:
         self._remove_shm()
 
 
-#: The size of a WAL without content. From a read-only index, SQLite 3.40 retries such a one for ten seconds, and fails.
+#: The size of a WAL without content. From a read-only index, SQLite 3.40 retries such a WAL for ten seconds, and fails.
 _WAL_HEADER_BYTES = 32
 #: On macOS, makes syncs flush the disk's cache too, as in hooks/fsync.py; no effect elsewhere.
 _FULL_FSYNC = "PRAGMA fullfsync = ON"
@@ -226,7 +226,9 @@ class Writer:
         _check_version(self.path, schema, connection.execute("PRAGMA user_version").fetchone()[0])
         mode = connection.execute("PRAGMA journal_mode = WAL").fetchone()[0]
         if mode != "wal":
-            raise StorageError(f"{self.path}: no WAL mode here (journal mode {mode}): use a local file system")
+            raise StorageError(
+                f"{self.path}: WAL mode is not supported here (journal mode {mode}): use a local file system"
+            )
         connection.execute(f"PRAGMA synchronous = {synchronous}")
         connection.execute(_FULL_FSYNC)
         # Checkpoints are started here, because SQLite ignores errors of its automatic ones, even a failed fsync.
@@ -240,14 +242,16 @@ class Writer:
 
     def check(self) -> None:
         if self._failure is not None:
-            raise StorageError(f"{self._failure} (earlier; the store takes no more writes, restart the member)")
+            raise StorageError(
+                f"{self._failure} (an earlier failure; the store rejects further writes: restart the member)"
+            )
 
     def fail(self, error: BaseException) -> None:
         self._failure = str(error)
 
     @contextmanager
     def transaction(self, doing: str, wal_bytes: int) -> Iterator[sqlite3.Connection]:
-        """A transaction: all or nothing; then a checkpoint if one is due. `wal_bytes`: about how much the caller
+        """A transaction: all or nothing; then a checkpoint if one is due. `wal_bytes` estimates how much the caller
         writes.
 
         An error of SQLite is final. An exception raised by the caller inside the block is raised again after a
@@ -342,7 +346,7 @@ def _check_header(path: Path, schema: Schema) -> None:
     application_id = int.from_bytes(header[_APPLICATION_ID_AT : _APPLICATION_ID_AT + 4], "big")
     if not header.startswith(_MAGIC) or application_id != schema.application_id:
         raise StorageForeignError(
-            f"{path} is not a trimaran {schema.name} file: move it away or choose another directory"
+            f"{path} is not a trimaran {schema.name} file: move it elsewhere or choose another directory"
         )
     _check_version(path, schema, int.from_bytes(header[_USER_VERSION_AT : _USER_VERSION_AT + 4], "big"))
 
@@ -351,7 +355,7 @@ def _check_version(path: Path, schema: Schema, version: int) -> None:
     known = len(schema.migrations)
     if version > known:
         raise StorageForeignError(
-            f"{path} has schema version {version}, this plugin knows up to {known}: use the newer release"
+            f"{path} has schema version {version}; this plugin supports up to {known}: use the newer release"
         )
 
 

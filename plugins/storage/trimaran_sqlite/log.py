@@ -13,14 +13,14 @@ from pathlib import Path
 
 from trimaran.hooks.storage import LogContents, StorageCorruptError, check_append
 from trimaran.order import Entry, EntryKind, HardState
-from trimaran_sqlite.database import Untouched, Writer, check_file, rewrite_wal, storage_errors
+from trimaran_sqlite.database import ReadOnlyDatabase, Writer, check_file, rewrite_wal, storage_errors
 from trimaran_sqlite.schema import LOG
 
 _KINDS = {kind.value: kind for kind in EntryKind}
 _INSERT = "INSERT INTO entries (log_index, term, kind, data) VALUES (?, ?, ?, ?)"
-_CUT = "DELETE FROM entries WHERE log_index >= ?"
-_FORGET = "DELETE FROM entries WHERE log_index <= ?"
-_PROMISE = "UPDATE promises SET term = ?, vote = ?, commit_index = ?"
+_TRUNCATE = "DELETE FROM entries WHERE log_index >= ?"
+_COMPACT = "DELETE FROM entries WHERE log_index <= ?"
+_SET_HARD_STATE = "UPDATE promises SET term = ?, vote = ?, commit_index = ?"
 _START = "UPDATE promises SET start_index = ?, start_term = ?"
 
 
@@ -35,7 +35,7 @@ class SqliteLog:
         self._last = 0
 
     def load(self) -> LogContents:
-        found = Untouched(self._path, LOG)
+        found = ReadOnlyDatabase(self._path, LOG)
         try:
             with storage_errors(self._path, "loading the log"):
                 contents = self._read(found.connection)
@@ -54,12 +54,14 @@ class SqliteLog:
             term, vote, commit, start_index, start_term = promises
             hard_state = HardState(term, int(vote, 16), commit)
         except (TypeError, ValueError) as error:
-            raise StorageCorruptError(f"{self._path}: the row of promises is invalid: {promises}") from error
+            raise StorageCorruptError(
+                f"{self._path}: invalid Raft hard state in the promises table: {promises}"
+            ) from error
         entries: list[Entry] = []
         rows = connection.execute("SELECT log_index, term, kind, data FROM entries ORDER BY log_index")
         for expected, (index, term, kind, data) in enumerate(rows, start=start_index + 1):
             if index != expected:
-                raise StorageCorruptError(f"{self._path}: entry {expected} is missing, entry {index} next")
+                raise StorageCorruptError(f"{self._path}: entry {expected} is missing; the next entry is {index}")
             if kind not in _KINDS or type(data) is not bytes or type(term) is not int:
                 raise StorageCorruptError(f"{self._path}: entry {index} is invalid: term {term!r}, kind {kind!r}")
             entries.append(Entry(term, index, _KINDS[kind], data))
@@ -77,20 +79,20 @@ class SqliteLog:
         rows = [(entry.index, entry.term, int(entry.kind), entry.data) for entry in entries]
         with self._writing().transaction("appending", sum(len(row[3]) + 16 for row in rows)) as connection:
             if rows and first <= self._last:
-                connection.execute(_CUT, (first,))
+                connection.execute(_TRUNCATE, (first,))
             connection.executemany(_INSERT, rows)
             if hard_state is not None:
-                connection.execute(_PROMISE, _promise(hard_state))
+                connection.execute(_SET_HARD_STATE, _hard_state_row(hard_state))
         if rows:
             self._last = rows[-1][0]
 
     def compact(self, index: int, term: int) -> None:
         if index > self._last:
-            raise ValueError(f"compaction to index {index} of a log that ends at {self._last}")
+            raise ValueError(f"cannot compact to index {index}: the log ends at {self._last}")
         if index <= self._start:
             return
         with self._writing().transaction("compacting the log", 64 * (index - self._start)) as connection:
-            connection.execute(_FORGET, (index,))
+            connection.execute(_COMPACT, (index,))
             connection.execute(_START, (index, term))
         self._start = index
 
@@ -98,7 +100,7 @@ class SqliteLog:
         with self._writing().transaction("resetting the log", 0) as connection:
             connection.execute("DELETE FROM entries")
             connection.execute(_START, (index, term))
-            connection.execute(_PROMISE, _promise(hard_state))
+            connection.execute(_SET_HARD_STATE, _hard_state_row(hard_state))
         self._start = self._last = index
 
     def close(self) -> None:
@@ -106,5 +108,5 @@ class SqliteLog:
             self._writer.close()
 
 
-def _promise(hard_state: HardState) -> tuple[int, str, int]:
+def _hard_state_row(hard_state: HardState) -> tuple[int, str, int]:
     return hard_state.term, f"{hard_state.vote:x}", hard_state.commit

@@ -27,7 +27,7 @@ def parameters(revisions: Iterable[Revision]) -> list[object]:
         main, sub = revision.main, revision.sub
         if sub > SUB_MAX or main > MAIN_MAX:
             raise StorageError(
-                f"revision {main}.{sub} is past what SQLite storage can hold ({MAIN_MAX}.{SUB_MAX}): use another storage"
+                f"revision {main}.{sub} exceeds SQLite's maximum ({MAIN_MAX}.{SUB_MAX}): use another storage backend"
             )
         found.append(main << SUB_BITS | sub)
         found.append(bytearray(revision.key))

@@ -1,6 +1,6 @@
 """Schema version 1 of `state.db`, as it was released: never edited.
 
-What it says is history; the tables and views as they are now stand in schema.py and views.py.
+The current tables and views are defined in schema.py and views.py.
 """
 
 from __future__ import annotations
@@ -9,8 +9,8 @@ from sqlite_utils import Database
 
 _SUB_BITS = 24
 _SUB_MAX = (1 << _SUB_BITS) - 1
-#: Texts up to this many bytes are checked in full for UTF-8, character by character; longer ones are shown as text
-#: where they are ASCII. The check is quadratic in the length.
+#: Values up to this many bytes are checked in full for UTF-8, character by character; longer ones are shown as text
+#: if they are ASCII. The check is quadratic in the length.
 _UTF8_CHECKED_BYTES = 1024
 
 
@@ -21,7 +21,7 @@ def _varint_size(value: str) -> str:
 
 
 def _as_text(column: str) -> str:
-    """SQL for a blob as text where it is text, else as the blob it is.
+    """SQL for a blob as text if it is valid text, otherwise unchanged.
 
     SQLite has no check for UTF-8, but char(unicode(c)) gives back a character's bytes only if they were well formed.
     """
@@ -47,7 +47,7 @@ _BEFORE_VALUE = (
 _AFTER_VALUE = f"CASE WHEN lease = 0 THEN 0 ELSE 1 + {_varint_size('lease')} END"
 
 #: Raw columns and the value as a blob. `value_field` is field 5 whole, with its tag and length of 2 to 10 bytes, or
-#: empty where the value is.
+#: empty if the value is.
 _RECORDS = f"""
 SELECT main, sub, key, create_revision, version, lease, tombstone,
   CASE WHEN tombstone OR length(value_field) = 0 THEN x''

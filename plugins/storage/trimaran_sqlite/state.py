@@ -20,13 +20,13 @@ from typing import Any, TypeVar
 from trimaran.hooks.storage import StorageError, StoreSize
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision
-from trimaran_sqlite.database import Untouched, Writer, connect_reader, storage_errors
+from trimaran_sqlite.database import ReadOnlyDatabase, Writer, connect_reader, storage_errors
 from trimaran_sqlite.rows import COLUMNS, parameters, records
 from trimaran_sqlite.schema import MAIN_MAX, STATE, SUB_BITS, SUB_MAX
 
 #: Rows per statement. Python's sqlite3 releases the interpreter's lock twice per step, and a busy thread returns it 5
-#: ms later: row by row, a thousand records took 9 s beside such a thread. 100 x 7 parameters are below every SQLite's
-#: limit of 999.
+#: ms later: row by row, a thousand records took 9 s alongside such a thread. 100 x 7 parameters are below every
+#: SQLite's limit of 999.
 _ROWS = (100, 10, 1)
 #: A snapshot is installed in parts of as many records as one statement takes, or of this size.
 _PART_BYTES = 1024 * 1024
@@ -46,14 +46,14 @@ T = TypeVar("T")
 
 
 class SqliteState:
-    __slots__ = ("_lock", "_path", "_reader", "_untouched", "_writer")
+    __slots__ = ("_lock", "_path", "_read_only", "_reader", "_writer")
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._lock = threading.Lock()
         self._writer: Writer | None = None
-        self._untouched: Untouched | None = Untouched(path, STATE)
-        self._reader = self._untouched.connection
+        self._read_only: ReadOnlyDatabase | None = ReadOnlyDatabase(path, STATE)
+        self._reader = self._read_only.connection
 
     def _writing(self) -> Writer:
         """The writer. The first call creates the file, or recovers and migrates it; before that it is only read."""
@@ -62,11 +62,11 @@ class SqliteState:
         with self._lock:
             if self._writer is not None:  # a snapshot and the first write may get here together
                 return self._writer
-            if self._untouched is None:
-                raise StorageError(f"{self._path} could not be opened for writing (earlier; restart the member)")
+            if self._read_only is None:
+                raise StorageError(f"{self._path} could not be opened for writing earlier: restart the member")
             # Otherwise SQLite would share the read-only index of the WAL with the writer.
-            self._untouched.close()
-            self._untouched = None
+            self._read_only.close()
+            self._read_only = None
             self._writer = writer = Writer(self._path, STATE, synchronous="NORMAL")
             with storage_errors(self._path, "opening it"):
                 self._reader = connect_reader(self._path)
@@ -150,8 +150,8 @@ class SqliteState:
 
     def close(self) -> None:
         self._reader.close()
-        if self._untouched is not None:
-            self._untouched.close()
+        if self._read_only is not None:
+            self._read_only.close()
         if self._writer is not None:
             self._writer.close()
 

@@ -1,9 +1,9 @@
-"""The views in `state.db` for people: SQL over `revisions` and `pairs`.
+"""The views in `state.db` for manual inspection: SQL over `revisions` and `pairs`.
 
 `history` (each change), `current` (each existing key), `leases` (each lease), `members`, `meta` (the store's own
-metadata, one row). Keys and values are shown as text if they are valid text, otherwise as blobs. A value is cut out of
-the KeyValue's wire form, whose layout follows from the other columns (fields ascending, zero values left out). Changing
-a view needs a migration (schema.py): these are the views of the last one.
+metadata, one row). Keys and values are shown as text if they are valid text, otherwise as blobs. A value is extracted
+from the KeyValue's wire form, whose layout follows from the other columns (fields ascending, zero values left out).
+Changing a view needs a migration (schema.py): these are the views of the last one.
 
 Measured here (2 shared cores, busy) with 100,000 keys, 200,000 revisions, values of 200 bytes, against version 1: all
 of `current` 1.0 s (2.8), a key's history 0.15 s (0.3), the changes between two revisions 0.03 s (0.03), the store at a

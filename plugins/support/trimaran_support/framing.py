@@ -1,4 +1,4 @@
-"""Makes a link from any byte stream: a greeting and its answer, then frames with a four-byte length and a message.
+"""Makes a link from any byte stream: a greeting and its response, then frames with a four-byte length and a message.
 
 For authors of transports: any stream of bytes, secure or not, becomes a link with this. Owns the framing and its
 limits; knows nothing of sockets, keys or the identity of the other side.
@@ -18,7 +18,7 @@ import trio
 
 from trimaran.hooks.transport import GREETING_BYTES_MAX, LinkError
 
-#: First bytes of the dialing side, and of the answer. No HTTP request and no TLS record begins like this.
+#: First bytes of the dialing side, and of the response. No HTTP request and no TLS record begins like this.
 PREFACE: Final = b"trimaran-peer 1\n"
 READ_BYTES: Final = 256 * 1024
 #: Frames are joined to sends of about this size; larger ones would only use more memory.
@@ -34,8 +34,8 @@ _HTTP_BYTES_MAX: Final = 8 * 1024
 _LENGTH = Struct(">I")
 
 
-class VisitorLeft(LinkError):
-    """The connection was an HTTP request, and was answered."""
+class HttpRequestServed(LinkError):
+    """The connection carried an HTTP request, which has been served."""
 
 
 class StreamLink:
@@ -68,39 +68,39 @@ class StreamLink:
         self._closed = False
 
     async def greet(self, greeting: bytes) -> None:
-        """Send the greeting and wait for the answer. Raises LinkError if there is none."""
+        """Send the greeting and wait for the response. Raises LinkError if there is none."""
         assert len(greeting) <= GREETING_BYTES_MAX, f"a greeting of {len(greeting)} bytes"
         self.greeting = greeting
         try:
             await self._send(PREFACE + _LENGTH.pack(len(greeting)) + greeting)
-            answer = await self._take(len(PREFACE), "it had answered")
+            response = await self._take(len(PREFACE), "it responded")
         except LinkError as error:
             raise LinkError(f"{error}; its log may say why") from error.__cause__
-        if answer != PREFACE:
-            raise LinkError(f"{self.remote} does not speak trimaran's peer protocol, version 1; is the URL right?")
+        if response != PREFACE:
+            raise LinkError(f"{self.remote} does not speak trimaran's peer protocol, version 1; check the URL")
 
     async def welcome(self, page: Callable[[str], Any] = lambda _path: None) -> None:
-        """Read the greeting and answer it. Raises LinkError for anything else.
+        """Read the greeting and respond to it. Raises LinkError for anything else.
 
-        An HTTP client gets a `page` (hooks.transport.TransportOptions), and then VisitorLeft is raised.
+        An HTTP client gets a `page` (hooks.transport.TransportOptions), and then HttpRequestServed is raised.
         """
-        start = await self._take(len(PREFACE), "it had greeted")
+        start = await self._take(len(PREFACE), "it sent its greeting")
         if start.startswith(HTTP_BEGINS):
-            await self._answer_http(start, page)
-            raise VisitorLeft(f"{self.remote} asked over HTTP")
+            await self._serve_http(start, page)
+            raise HttpRequestServed(f"{self.remote} sent an HTTP request")
         if start != PREFACE:
             raise LinkError(f"{self.remote} does not speak trimaran's peer protocol, version 1")
-        (size,) = _LENGTH.unpack(await self._take(_LENGTH.size, "it had greeted"))
+        (size,) = _LENGTH.unpack(await self._take(_LENGTH.size, "it sent its greeting"))
         if size > GREETING_BYTES_MAX:
-            raise LinkError(f"{self.remote} greets with {size} bytes; at most {GREETING_BYTES_MAX} are allowed")
-        self.greeting = await self._take(size, "it had greeted")
+            raise LinkError(f"{self.remote} sent a greeting of {size} bytes; at most {GREETING_BYTES_MAX} are allowed")
+        self.greeting = await self._take(size, "it sent its greeting")
         await self._send(PREFACE)
 
-    async def _answer_http(self, request: bytes, page: Callable[[str], Any]) -> None:
+    async def _serve_http(self, request: bytes, page: Callable[[str], Any]) -> None:
         while b"\r\n\r\n" not in request:
             if len(request) > _HTTP_BYTES_MAX:
-                raise LinkError(f"{self.remote} sends a long HTTP request")
-            request += await self._take(1, "its HTTP request had ended")
+                raise LinkError(f"{self.remote} sent an HTTP request that is too long")
+            request += await self._take(1, "its HTTP request was complete")
         path = request.split(b" ", 2)[1].partition(b"?")[0].decode("latin-1")
         found = page(path)
         if found is None:
@@ -156,7 +156,7 @@ class StreamLink:
                 return messages
             if not await self._read():
                 if self._buffer:
-                    raise LinkError(f"{self.remote} closed in the middle of a message")
+                    raise LinkError(f"{self.remote} closed the link in the middle of a message")
                 return []
 
     async def aclose(self) -> None:
@@ -177,7 +177,7 @@ class StreamLink:
             if len(message) > self._message_bytes_max:
                 raise LinkError(
                     f"a message of {len(message)} bytes to {self.remote} was not sent; "
-                    f"at most {self._message_bytes_max} are taken"
+                    f"at most {self._message_bytes_max} are allowed"
                 )
 
     def _whole_frames(self) -> list[bytes]:
@@ -188,7 +188,7 @@ class StreamLink:
                 (size,) = _LENGTH.unpack_from(view, at)
                 if size > self._message_bytes_max:
                     raise LinkError(
-                        f"{self.remote} announces {size} bytes; at most {self._message_bytes_max} are taken"
+                        f"{self.remote} announced {size} bytes; at most {self._message_bytes_max} are allowed"
                     )
                 start = at + _LENGTH.size
                 if end - start < size:
@@ -218,7 +218,7 @@ class StreamLink:
     async def _send(self, data: bytes) -> None:
         if self._no_more_sends:
             raise LinkError(f"{self.remote}: {self._no_more_sends}")
-        self._no_more_sends = "an earlier send was not completed, so the link cannot be used any more"
+        self._no_more_sends = "an earlier send did not complete, so the link is no longer usable"
         try:
             await self._stream.send_all(data)
         except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
@@ -246,3 +246,7 @@ async def _read_socket(sock: trio.socket.SocketType) -> bytes:
 
 def _reason(error: BaseException) -> str:
     return str(error.__cause__ or error) or type(error).__name__
+
+
+#: The name in earlier releases.
+VisitorLeft = HttpRequestServed

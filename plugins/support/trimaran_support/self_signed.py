@@ -1,4 +1,4 @@
-"""Self-signed certificates that a member makes for itself: etcd's --auto-tls and --peer-auto-tls.
+"""Self-signed certificates that a member generates: etcd's --auto-tls and --peer-auto-tls.
 
 They encrypt but do not authenticate: no CA has signed them. They are stored where etcd has them, in `fixtures` in the
 data directory, so `--cacert DATA-DIR/fixtures/client/cert.pem` makes a client trust this member's. An expired one is

@@ -23,14 +23,14 @@ from trimaran.failures import reason_of as reason_of
 from trimaran.hooks.log import Logger
 from trimaran.hooks.transport import UNIX as UNIX
 from trimaran.hooks.transport import Link, LinkError, TransportError, TransportOptions, scheme_of
-from trimaran_support.framing import VisitorLeft
+from trimaran_support.framing import HttpRequestServed
 
 #: Errors for an address whose family the system does not support: in most hosts files, localhost is also ::1.
 NO_SUCH_ADDRESS: Final = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 #: etcd's port, used if a URL has none.
 DEFAULT_PORT: Final = 2380
-#: Connections that may be in their handshake at once. Above this, the oldest is closed: a member's handshake takes two
-#: round trips, so an old one is probably not from a member. Enough for a quarter of a second at 1,000 a second.
+#: Connections that may be in their handshake concurrently. Above this, the oldest is closed: a member's handshake takes
+#: two round trips, so an old one is probably not from a member. Enough for a quarter of a second at 1,000 a second.
 HALF_OPEN_MAX: Final = 256
 #: A connection breaks if sent data is not acknowledged for this long (milliseconds). So a machine that disappears is
 #: noticed. On Linux this also affects a peer that does not read, so it is long enough for a slow disk.
@@ -40,7 +40,7 @@ _USER_TIMEOUT_MS: Final = 30_000
 _BACKLOG: Final = 128
 #: Pause after an accept that failed for lack of file descriptors or memory.
 _ACCEPT_PAUSE_S: Final = 0.1
-#: This many refused connections are logged singly per interval; further ones are only counted, to protect the disk.
+#: This many refused connections are logged per interval; further ones are only counted, to protect the disk.
 _REFUSALS_LOGGED: Final = 20
 _REFUSALS_INTERVAL_S: Final = 60.0
 
@@ -56,9 +56,9 @@ def host_and_port(url: str) -> tuple[str, int]:
         parts = urlsplit(url)
         host, port = parts.hostname, parts.port
     except ValueError as error:
-        raise TransportError(f"peer URL {url!r} is invalid: {error}; write scheme://host:port") from error
+        raise TransportError(f"peer URL {url!r} is invalid: {error}; expected scheme://host:port") from error
     if not host:
-        raise TransportError(f"peer URL {url!r} names no host; write scheme://host:port")
+        raise TransportError(f"peer URL {url!r} has no host; expected scheme://host:port")
     return host, DEFAULT_PORT if port is None else port
 
 
@@ -149,9 +149,9 @@ class SocketTransport:
             self._half_open[scope] = None
             # A client of a Unix socket has no address.
             remote = address_of(address[0], address[1]) if address else f"{UNIX}://{listener.getsockname()}"
-            nursery.start_soon(self._answer, accepted, remote, scope, handle)
+            nursery.start_soon(self._serve_connection, accepted, remote, scope, handle)
 
-    async def _answer(
+    async def _serve_connection(
         self,
         accepted: trio.socket.SocketType,
         remote: str,
@@ -162,12 +162,12 @@ class SocketTransport:
             link = None
             try:
                 link = await self._shake_hands(accepted, remote, scope)
-            except VisitorLeft as error:
+            except HttpRequestServed as error:
                 self._options.log.debug("peer_visitor", remote=remote, reason=str(error))
             except LinkError as error:
                 self._refusals.add(remote, str(error))
             except (OSError, trio.BrokenResourceError, trio.ClosedResourceError) as error:
-                self._refusals.add(remote, f"{remote}: the handshake broke: {reason_of(error)}")
+                self._refusals.add(remote, f"{remote}: the handshake failed: {reason_of(error)}")
             finally:
                 self._half_open.pop(scope, None)
             if link is not None:
@@ -202,8 +202,8 @@ class SocketTransport:
                 # ValueError: the host is not a valid name, because of its length or characters.
                 raise LinkError(f"{url} cannot be reached: {reason_of(error)}") from error
             except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
-                raise LinkError(f"{url}: the handshake broke: {reason_of(error)}") from error
-        raise LinkError(f"{url} did not answer within {self._options.handshake_s:g} s")
+                raise LinkError(f"{url}: the handshake failed: {reason_of(error)}") from error
+        raise LinkError(f"{url} did not respond within {self._options.handshake_s:g} s")
 
     async def _connect(self, place: str | tuple[str, int], url: str, greeting: bytes) -> Link:
         if isinstance(place, str):

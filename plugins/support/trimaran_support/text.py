@@ -1,4 +1,4 @@
-"""Text files as people save them: UTF-8, or what a byte-order mark says. The system's language does not matter."""
+"""Decodes text files: UTF-8, or the encoding given by a byte-order mark. The locale does not matter."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import codecs
 
 
 class NotTextError(ValueError):
-    """A file that is no text. Its text continues "line 3", and `line` is that number."""
+    """The file is not valid text. The message is worded to follow "line 3", and `line` is that number."""
 
     def __init__(self, line: int, reason: str) -> None:
         super().__init__(f"{reason}: save the file as UTF-8")
@@ -24,9 +24,9 @@ def text_of(content: bytes) -> str:
     try:
         text = content.decode(encoding)
     except UnicodeDecodeError as error:
-        reason = "is not UTF-8" if encoding == "utf-8-sig" else "is UTF-16 that is cut or mixed"
+        reason = "is not UTF-8" if encoding == "utf-8-sig" else "is truncated or malformed UTF-16"
         raise NotTextError(content.count(b"\n", 0, error.start) + 1, reason) from None
     if "\0" in text:
         line = text.count("\n", 0, text.index("\0")) + 1
-        raise NotTextError(line, "has zero bytes, as UTF-16 without a byte-order mark has")
+        raise NotTextError(line, "contains NUL bytes, like UTF-16 without a byte-order mark")
     return text

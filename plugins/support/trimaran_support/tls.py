@@ -72,7 +72,7 @@ def load_pair(context: ssl.SSLContext, prefix: str, cert_file: str, key_file: st
     load_certificate(context, (f"--{prefix}cert-file", f"--{prefix}key-file"), cert_file, key_file)
 
 
-def warn_of_dates(flag: str, path: str, log: Logger) -> None:
+def warn_if_outside_validity(flag: str, path: str, log: Logger) -> None:
     """Log if the first certificate of a PEM file has expired, or is not valid yet. Raises TlsFileError."""
     if not path:
         return
@@ -138,8 +138,12 @@ def refusal(
     names = names_of(certificate)
     if allowed_cns is not None and names.common_name not in allowed_cns:
         allowed = f"--{side}-cert-allowed-cn is {','.join(allowed_cns)!r}"
-        return f"its certificate has the common name {names.common_name!r}, and {allowed}"
+        return f"its certificate has the common name {names.common_name!r}, but {allowed}"
     if allowed_hostnames is not None and not any(map(names.cover, allowed_hostnames)):
         allowed = f"--{side}-cert-allowed-hostname is {','.join(allowed_hostnames)!r}"
-        return f"its certificate is for {names}, and {allowed}"
+        return f"its certificate is for {names}, but {allowed}"
     return ""
+
+
+#: The name in earlier releases.
+warn_of_dates = warn_if_outside_validity

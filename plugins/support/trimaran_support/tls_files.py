@@ -1,8 +1,8 @@
 """TLS: one connection over memory buffers, and contexts made from PEM files.
 
 Knows no socket, no async library, and nothing of the transported data. Accepts what Go's etcd accepts: an intermediate
-authority may be trusted by itself, and a chain needs no key identifiers. Encrypted keys are refused, because there is
-no way to ask for their password.
+authority may be trusted without its root, and a chain needs no key identifiers. Encrypted keys are refused, because
+there is no way to ask for their password.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from trimaran_support.text import is_utf16
 #: Types accepted as file paths.
 FilePath = str | PathLike[str]
 
-#: The longest record, and the most that `SSLObject.read` returns at once (RFC 8446 5.1).
+#: The longest record, and the most that `SSLObject.read` returns per call (RFC 8446 5.1).
 RECORD_BYTES_MAX: Final = 16 * 1024
 
 
@@ -110,7 +110,7 @@ class TlsPipe:
 
 
 class TlsFileError(ValueError):
-    """A file that TLS cannot use. The text names its setting, its path, and the problem."""
+    """A file that TLS cannot use. The message names its setting, its path, and the problem."""
 
 
 def make_context(protocol: int, names: Sequence[str], files: Sequence[FilePath | None]) -> ssl.SSLContext:
@@ -133,7 +133,7 @@ def load_certificate(context: ssl.SSLContext, names: Sequence[str], cert_file: F
     cert, key = f"{names[0]} {cert_file}", f"{names[1]} {key_file}"
 
     def refuse() -> str:
-        raise TlsFileError(f"{key} is encrypted, and trimaran asks for no password: give it unencrypted, mode 0600")
+        raise TlsFileError(f"{key} is encrypted, but trimaran cannot prompt for a password: decrypt it, with mode 0600")
 
     _check(cert, cert_file, b"CERTIFICATE-----")
     _check(key, key_file, b"PRIVATE KEY-----")
@@ -143,7 +143,7 @@ def load_certificate(context: ssl.SSLContext, names: Sequence[str], cert_file: F
         reason = getattr(error, "reason", None) or str(error)
         raise TlsFileError(
             f"{cert} and {key} cannot be used together: {reason}; the certificate must be the first in its file, and the "
-            "key the certificate's"
+            "key must belong to it"
         ) from error
 
 
@@ -162,7 +162,7 @@ def load_authorities(context: ssl.SSLContext, flag: str, path: FilePath | None) 
 
 
 def read_file(what: str, path: FilePath) -> bytes:
-    """Raises TlsFileError, whose text begins with `what`."""
+    """Raises TlsFileError, whose message starts with `what`."""
     try:
         return Path(path).read_bytes()
     except OSError as error:

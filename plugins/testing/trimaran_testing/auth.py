@@ -86,7 +86,7 @@ class Provider(NamedTuple):
         unknown: callers that the plugin does not know.
         refused: invalid options, for example with a missing key file.
         passwords: users and their passwords; at least two if the plugin has `open_user_passwords`.
-        secrets: texts of its files and options that no error, log line or repr may show.
+        secrets: strings in its files and options that no error, log line or repr may show.
     """
 
     plugin: AuthPlugin
@@ -98,7 +98,7 @@ class Provider(NamedTuple):
     secrets: Sequence[str] = ()
 
 
-class _Asked(NamedTuple):
+class _Member(NamedTuple):
     """A member's provider, and the options that its `open_*` functions get."""
 
     provider: Provider
@@ -123,7 +123,7 @@ class AuthContract(ABC):
         Called again with the same folder for equal members.
         """
 
-    def _ask(self, folder: Path, clock: Clock | None = None, log: KeptLog | None = None) -> _Asked:
+    def _ask(self, folder: Path, clock: Clock | None = None, log: KeptLog | None = None) -> _Member:
         clock = clock or Clock()
         provider = self.open(folder)
         options = AuthOptions(
@@ -133,12 +133,12 @@ class AuthContract(ABC):
             lambda: clock.unix_time_s,
             options=make_options(provider.plugin, provider.options),
         )
-        return _Asked(provider, options)
+        return _Member(provider, options)
 
-    def _open(self, name: str, asked: _Asked) -> Any:
+    def _open(self, name: str, asked: _Member) -> Any:
         opener = asked.opener(name)
         if opener is None:
-            self._not_given(f"plugin {asked.provider.plugin.name} has no {name}, so this contract is not for it")
+            self._not_given(f"plugin {asked.provider.plugin.name} has no {name}, so this contract does not apply")
         return opener(asked.options)
 
     def _not_given(self, why: str) -> NoReturn:
@@ -164,25 +164,25 @@ class AuthContract(ABC):
     def test_no_secret_of_its_files_is_told(self, tmp_path: Path) -> None:
         log = KeptLog()
         asked = self._ask(tmp_path, log=log)
-        told = [repr(opener(asked.options)) for opener in asked.openers]
+        output = [repr(opener(asked.options)) for opener in asked.openers]
         for values in asked.provider.refused:
-            told += _refusals(asked, values)
-        told.append(repr(log.lines))
+            output += _refusals(asked, values)
+        output.append(repr(log.lines))
         for secret in asked.provider.secrets:
-            if any(secret in text for text in told):
+            if any(secret in text for text in output):
                 fail(f"an error, a log line or a repr contains the secret {short(secret)}")
 
     @promised(seam, "So plugins do it before anything goes into the log.")
     def test_two_members_of_one_process_stay_apart(self, tmp_path: Path) -> None:
-        """No state is shared between the results of `open_*`: two can be open at once, and one can be discarded."""
+        """No state is shared between the results of `open_*`: two can be open together, and one can be discarded."""
         one, two = self._ask(tmp_path), self._ask(tmp_path)
         for name in [name for name in _SUITES if one.opener(name)]:
             if self._open(name, one) is self._open(name, two):
                 fail("two members got the same object")
 
 
-def _refusals(asked: _Asked, values: Mapping[str, Any]) -> list[str]:
-    """The texts of the errors for invalid options. Fails if they are accepted."""
+def _refusals(asked: _Member, values: Mapping[str, Any]) -> list[str]:
+    """The error messages for invalid options. Fails if they are accepted."""
     try:
         options = replace(asked.options, options=make_options(asked.provider.plugin, values))
     except PluginError as error:
@@ -201,7 +201,7 @@ def _refusal(opener: Callable[[AuthOptions], Any], asked: AuthOptions, values: o
 
 
 class PasswordsContract(AuthContract):
-    """Subclass it with `open`. Use the cheapest options, because the tests create some hundred hashes."""
+    """Subclass it with `open`. Use the cheapest options, because the tests create several hundred hashes."""
 
     #: Whether the bytes after the 72nd count, as in all algorithms except bcrypt.
     long_passwords: ClassVar[bool] = True
@@ -221,15 +221,15 @@ class PasswordsContract(AuthContract):
         passwords = self._open_passwords(tmp_path)
         for password in _PASSWORDS:
             kept = passwords.hash(password)
-            for other in _others_than(password, cut_at=None if self.long_passwords else 72):
-                equal(passwords.verify(kept, other), False, f"{short(other)} where {short(password)} is right")
+            for other in _near_misses(password, cut_at=None if self.long_passwords else 72):
+                equal(passwords.verify(kept, other), False, f"{short(other)} against the hash of {short(password)}")
 
     @promised(
         Passwords.hash, "Hash a password for storage, including all that `verify` needs (algorithm, parameters, salt)."
     )
     def test_two_hashes_of_a_password_differ(self, tmp_path: Path) -> None:
         passwords = self._open_passwords(tmp_path)
-        equal(len({passwords.hash(b"the same") for _ in range(4)}), 4, "different hashes of one password")
+        equal(len({passwords.hash(b"the same") for _ in range(4)}), 4, "distinct hashes of one password")
 
     @promised(Passwords.hash, "At most 1 KiB.")
     def test_a_hash_is_small_and_does_not_show_the_password(self, tmp_path: Path) -> None:
@@ -247,16 +247,16 @@ class PasswordsContract(AuthContract):
         (tmp_path / "two").mkdir()
         one, two = self._open_passwords(tmp_path / "one"), self._open_passwords(tmp_path / "two")
         kept = one.hash(b"shared")
-        equal(two.verify(kept, b"shared"), True, "a second member, shown a hash of the first")
-        equal(two.verify(kept, b"Shared"), False, "a second member, shown a wrong password")
+        equal(two.verify(kept, b"shared"), True, "verifying the first member's hash on a second member")
+        equal(two.verify(kept, b"Shared"), False, "verifying a wrong password on a second member")
 
     @promised(Passwords.verify, "False also if this plugin cannot read `kept`.")
     def test_what_is_no_hash_is_false_and_no_error(self, tmp_path: Path) -> None:
         passwords = self._open_passwords(tmp_path)
         good = passwords.hash(b"good")
-        for kept in _no_hashes(good):
+        for kept in _invalid_hashes(good):
             equal(passwords.verify(kept, b"good"), False, f"verifying against {short(kept)}")
-        equal(passwords.verify(good, b"good"), True, "the good one afterwards")
+        equal(passwords.verify(good, b"good"), True, "verifying against the valid hash afterwards")
 
     @promised(Passwords.decoy, "A hash that matches no password and costs as much as the current ones from `hash`.")
     def test_the_decoy_is_like_a_hash_and_is_nobodys_password(self, tmp_path: Path) -> None:
@@ -274,7 +274,7 @@ class PasswordsContract(AuthContract):
             return passwords.verify(kept, b"%d" % number), passwords.verify(kept, b"%d" % (number + 1))
 
         with ThreadPoolExecutor(4) as threads:
-            equal(set(threads.map(ask, range(32))), {(True, False)}, "answers to several threads")
+            equal(set(threads.map(ask, range(32))), {(True, False)}, "results of concurrent calls")
 
     @promised(seam, "Passwords and tokens must never appear in an error, a log line or a repr.")
     def test_no_password_is_told(self, tmp_path: Path) -> None:
@@ -307,9 +307,9 @@ class UserPasswordsContract(AuthContract):
         for user, password in [*users.items(), *users.items()]:
             equal(passwords.verify_user(user, password), True, f"the password of {user!r}")
         for user, password in users.items():
-            others = set(_others_than(password, cut_at=None if self.long_passwords else 72))
+            others = set(_near_misses(password, cut_at=None if self.long_passwords else 72))
             for other in (others | set(users.values())) - {password, b""}:
-                equal(passwords.verify_user(user, other), False, f"another password of {user!r}: {short(other)}")
+                equal(passwords.verify_user(user, other), False, f"a wrong password for {user!r}: {short(other)}")
 
     @promised(UserPasswords.verify_user, "Each name is another user, also if only its case differs.")
     def test_a_name_that_only_resembles_a_users_is_another(self, tmp_path: Path) -> None:
@@ -324,7 +324,7 @@ class UserPasswordsContract(AuthContract):
     def test_any_name_and_any_password_get_an_answer(self, tmp_path: Path) -> None:
         passwords, users = self._open_users(tmp_path)
         for user in ("", "\0", ":", "#", "../../etc/passwd", "(|(uid=*))", "名前", "a" * 1024):
-            equal(passwords.verify_user(user, b"any"), False, f"any password of {short(user)}")
+            equal(passwords.verify_user(user, b"any"), False, f"an arbitrary password for {short(user)}")
         for password in (b"\0", "パスワード".encode(), b"x" * 5000):
             for user in (next(iter(users)), "nobody of this name"):
                 equal(passwords.verify_user(user, password), False, f"{short(password)} of {user!r}")
@@ -334,8 +334,8 @@ class UserPasswordsContract(AuthContract):
         passwords, users = self._open_users(tmp_path)
         asked = [(user, password) for user in users for password in users.values()] * 4
         with ThreadPoolExecutor(4) as threads:
-            answers = list(threads.map(lambda each: passwords.verify_user(*each), asked))
-        equal(answers, [users[user] == password for user, password in asked], "answers to several threads")
+            results = list(threads.map(lambda each: passwords.verify_user(*each), asked))
+        equal(results, [users[user] == password for user, password in asked], "results of concurrent calls")
 
     @promised(seam, "Passwords and tokens must never appear in an error, a log line or a repr.")
     def test_no_users_password_is_told(self, tmp_path: Path) -> None:
@@ -350,10 +350,10 @@ class UserPasswordsContract(AuthContract):
 class TokensContract(AuthContract):
     """Subclass it with `open`. If tokens are issued elsewhere, override `token_of` to return a user's token.
 
-    If tokens are signed, or say for whom they are, override `refused_tokens` too.
+    If tokens are signed, or name an audience, override `refused_tokens` too.
 
     Attributes:
-        can_take_back: whether `forget` and `forget_all` revoke tokens; False if tokens are valid by themselves.
+        can_take_back: whether `forget` and `forget_all` revoke tokens; False if tokens are self-contained.
         can_expire: whether an unused token is refused some time after `token_ttl_s`.
     """
 
@@ -365,11 +365,11 @@ class TokensContract(AuthContract):
     def token_of(self, tokens: Tokens, user: str, auth_revision: int) -> str:
         return tokens.issue(user, auth_revision)
 
-    def refused_tokens(self, folder: Path) -> Mapping[str, str]:  # noqa: ARG002 - for those who override it
-        """Tokens that must be refused, by what is wrong with them. All else about them should be right.
+    def refused_tokens(self, folder: Path) -> Mapping[str, str]:  # noqa: ARG002 - for subclasses
+        """Tokens that must be refused, keyed by their defect. They should be valid in every other way.
 
-        For example {"made for another audience": ..., "expired": ..., "signed with another key": ...}. `folder` is that
-        of `open`, which was called before.
+        For example {"made for another audience": ..., "expired": ..., "signed with another key": ...}. `folder` is the
+        one previously passed to `open`.
         """
         return {}
 
@@ -382,7 +382,7 @@ class TokensContract(AuthContract):
         if bearer is None or not isinstance(bearer, Bearer):
             fail(f"the token of {short(user)} returned {short(bearer)} instead of its bearer")
             return
-        equal(bearer.user, user, "whose token it is")
+        equal(bearer.user, user, "the token's user")
         if not tokens.survives_revisions:
             equal(bearer.auth_revision, auth_revision, f"the auth revision in the token of {short(user)}")
 
@@ -425,8 +425,8 @@ class TokensContract(AuthContract):
     def test_what_is_no_token_is_none_and_no_error(self, tmp_path: Path) -> None:
         tokens = self._open_tokens(tmp_path)
         token = self.token_of(tokens, self.users[0], 3)
-        for text in _no_tokens(token):
-            equal(tokens.resolve(text), None, f"a text of {len(text)} characters that is no token")
+        for text in _invalid_tokens(token):
+            equal(tokens.resolve(text), None, f"a string of {len(text)} characters that is not a token")
         self._check_known(tokens, token, self.users[0], 3)
 
     @promised(Tokens.resolve, "Also None for a good token that was made for another service.")
@@ -444,8 +444,8 @@ class TokensContract(AuthContract):
         for at in range(len(token)):
             for other in {"A", "b", "0", "."} - {token[at]}:
                 equal(tokens.resolve(token[:at] + other + token[at + 1 :]), None, f"a token changed at {at}")
-            equal(tokens.resolve(token[:at]), None, f"a token cut at {at}")
-            equal(tokens.resolve(token[:at] + token[at + 1 :]), None, f"a token without its character {at}")
+            equal(tokens.resolve(token[:at]), None, f"a token truncated at {at}")
+            equal(tokens.resolve(token[:at] + token[at + 1 :]), None, f"a token with character {at} removed")
 
     @promised(Tokens.resolve, "None for a token that is forged, expired, revoked or malformed.")
     def test_a_token_that_nobody_uses_expires(self, tmp_path: Path) -> None:
@@ -459,7 +459,7 @@ class TokensContract(AuthContract):
         clock.pass_s(ttl_s * 20)
         for token in (used, unused):
             known = tokens.resolve(token) is not None
-            equal(known, not self.can_expire, "whether a token is known long after its time")
+            equal(known, not self.can_expire, "whether a token is accepted long after its TTL")
 
     @promised(Tokens.forget, "Revoke this user's tokens as far as possible")
     def test_tokens_taken_back_are_none_and_others_stay(self, tmp_path: Path) -> None:
@@ -521,15 +521,15 @@ class TokensContract(AuthContract):
         tokens.resolve(token)
         tokens.resolve(token[:-1])
         tokens.forget_all()
-        told = f"{log.lines!r} {tokens!r}"
-        if token[:-1] in told:
-            fail(f"the log or the repr contains the token: {short(told)}")
+        output = f"{log.lines!r} {tokens!r}"
+        if token[:-1] in output:
+            fail(f"the log or the repr contains the token: {short(output)}")
 
     @promised(Tokens, "whether a token stays valid after changes of users, roles or permissions")
     def test_it_says_whether_tokens_survive_revisions(self, tmp_path: Path) -> None:
-        says = self._open_tokens(tmp_path).survives_revisions
-        if not isinstance(says, bool):
-            fail(f"survives_revisions must be True or False, but is {says!r}")
+        declared = self._open_tokens(tmp_path).survives_revisions
+        if not isinstance(declared, bool):
+            fail(f"survives_revisions must be True or False, but is {declared!r}")
 
 
 class CallersContract(AuthContract):
@@ -559,7 +559,7 @@ class CallersContract(AuthContract):
         for caller, user in provider.known:
             for stranger in provider.unknown:
                 callers.identify(caller)
-                equal(callers.identify(stranger), None, f"who {stranger} is after {user!r} was asked for")
+                equal(callers.identify(stranger), None, f"the user of {stranger} after {user!r} was identified")
 
     @promised(Callers.identify, "The user's name, which need not exist")
     def test_any_caller_gives_a_name_or_none(self, tmp_path: Path) -> None:
@@ -590,7 +590,7 @@ class AuthProviderContract(PasswordsContract, UserPasswordsContract, TokensContr
         raise SkipTest(why)
 
 
-def _others_than(password: bytes, cut_at: int | None) -> Iterator[bytes]:
+def _near_misses(password: bytes, cut_at: int | None) -> Iterator[bytes]:
     for other in (
         password + b"\0",
         password + b" ",
@@ -605,7 +605,7 @@ def _others_than(password: bytes, cut_at: int | None) -> Iterator[bytes]:
             yield other
 
 
-def _no_hashes(good: bytes) -> Iterator[bytes]:
+def _invalid_hashes(good: bytes) -> Iterator[bytes]:
     yield from (b"", b"\0", b"good", b"$", b"$$$$$", b"x" * 127, b"x" * 128, b"\xff" * 1000, b"a" * 100_000)
     yield from (good[:cut] for cut in range(0, len(good), 3))
     yield from (good[1:], good * 2, b" " + good, good + b"\0", good + b"\n", good.swapcase())
@@ -613,7 +613,7 @@ def _no_hashes(good: bytes) -> Iterator[bytes]:
     yield from (noise.randbytes(noise.randrange(200)) for _ in range(20))
 
 
-def _no_tokens(token: str) -> Iterator[str]:
+def _invalid_tokens(token: str) -> Iterator[str]:
     yield from ("", " ", ".", "..", "...", "\0", "token", "null", "{}", "=" * 40, "名前", "\ud800", "é" * 43)
     yield from (f" {token}", f"{token} ", f"{token}\n", f"{token}\0", f"{token}=", f"{token}.", token * 2)
     yield from (f"Bearer {token}", f"Basic {token}", token[::-1])

@@ -32,7 +32,7 @@ class LocalCluster:
         self._running: dict[str, tuple[trio.Event, trio.Event]] = {}
 
     def launch(self, config: NodeConfig) -> None:
-        """Start to open a node. It is in `nodes` when it has a leader and answers."""
+        """Start opening a node. It appears in `nodes` once it has a leader and serves requests."""
         self.configs[config.name] = config
         stop, stopped = trio.Event(), trio.Event()
         self._running[config.name] = (stop, stopped)
@@ -70,7 +70,7 @@ class LocalCluster:
     async def until(self, condition: Callable[[], object], within_s: float = 60.0) -> None:
         """Wait for a condition, which is checked every 10 ms. Raises TimeoutError."""
         with trio.move_on_after(within_s) as scope:
-            while not condition():  # noqa: ASYNC110 - any condition, whoever makes it true
+            while not condition():  # noqa: ASYNC110 - an arbitrary condition has no event to wait on
                 await trio.sleep(0.01)
         if scope.cancelled_caught:
             raise TimeoutError(f"the cluster did not reach the expected state within {within_s:g} s")

@@ -1,4 +1,4 @@
-"""Pytest fixtures with a running trimaran, for the tests of programs that use trimaran or any etcd.
+"""Pytest fixtures with a running trimaran server, for testing programs that use trimaran or etcd.
 
 Put `pytest_plugins = ["trimaran_testing.fixtures"]` into the top conftest.py. Nothing registers itself with pytest, so
 other test suites are not affected. Stores are in memory, the system chooses the ports, logs go to `logging` as

@@ -33,12 +33,12 @@ class Forked:
         self._reaped = False
         self.lines: list[str] = []
 
-    def told(self) -> str | None:
+    def read_line(self) -> str | None:
         """The next line; None at the end. Fails if the child raised an exception or hangs."""
         while b"\n" not in self._unread:
             ready, _, _ = select.select([self._pipe], [], [], _DEADLINE_S)
             if not ready:
-                fail(f"no output for {_DEADLINE_S:g} s from a process whose last lines were {self.lines[-3:]}")
+                fail(f"no output for {_DEADLINE_S:g} s from the child process; its last lines were {self.lines[-3:]}")
             data = os.read(self._pipe, 65536)
             if not data:
                 return None
@@ -46,13 +46,13 @@ class Forked:
         line, _, self._unread = self._unread.partition(b"\n")
         text = line.decode()
         if text.startswith(_RAISED):
-            fail(f"the work in a process raised:\n{text.removeprefix(_RAISED).encode().decode('unicode_escape')}")
+            fail(f"the child process raised:\n{text.removeprefix(_RAISED).encode().decode('unicode_escape')}")
         self.lines.append(text)
         return text
 
     def rest(self) -> list[str]:
         """All remaining lines."""
-        while self.told() is not None:
+        while self.read_line() is not None:
             pass
         return self.lines
 
@@ -81,7 +81,7 @@ class Forked:
 
 @contextmanager
 def forked(work: Callable[[Callable[[str], None]], None]) -> Iterator[Forked]:
-    """Run `work(tell)` in a child, which is killed at the end of the block. `tell` sends one line."""
+    """Run `work(emit)` in a child, which is killed at the end of the block. `emit` sends one line."""
     reading, writing = os.pipe()
     with warnings.catch_warnings():
         # The child uses nothing that another thread of the test could have locked; if it hangs, it is killed.
@@ -118,6 +118,6 @@ def _write(pipe: int, line: str) -> None:
 def refuse_growth(size: int) -> None:
     """From now on, this process cannot write beyond `size` bytes in a file. Simulates a full disk without root rights.
 
-    Python ignores SIGXFSZ, so a write is cut short, and the next one fails with EFBIG.
+    Python ignores SIGXFSZ, so one write is short, and the next one fails with EFBIG.
     """
     resource.setrlimit(resource.RLIMIT_FSIZE, (size, resource.RLIM_INFINITY))

@@ -44,9 +44,9 @@ from trimaran_testing.frontend_member import (
     WATCH,
     WRONG,
     FakeMember,
-    answer,
     blob,
     event,
+    put_response,
 )
 from trimaran_testing.loop import check_turns, open_sockets, until_closed
 from trimaran_testing.promises import equal, fail, promised, short
@@ -172,7 +172,7 @@ class FrontendContract(ABC):
             await call.send(pb.PutRequest(key=key, value=value).SerializeToString())
             await call.finish()
             message = await call.receive()
-            equal(await call.receive(), None, "what follows the answer of a call that has one")
+            equal(await call.receive(), None, "the message after a unary response")
             return pb.PutResponse.FromString(message or b"")
 
     # --- listeners
@@ -204,8 +204,8 @@ class FrontendContract(ABC):
                         fail(f"{serving.url} was opened twice")
                 equal(
                     await self._put(serving, b"k"),
-                    answer(pb.PutRequest(key=b"k", value=b"v")),
-                    "a response during this",
+                    put_response(pb.PutRequest(key=b"k", value=b"v")),
+                    "a response in the meantime",
                 )
 
         self._run(test)
@@ -247,13 +247,13 @@ class FrontendContract(ABC):
             async with self._serving() as serving:
                 for size in (0, 1, 1000, 65_535, 65_536, 1 << 20):
                     value = random.Random(size).randbytes(size)  # noqa: S311 - replayable
-                    expected = answer(pb.PutRequest(key=b"k", value=value))
-                    equal(await self._put(serving, b"k", value) == expected, True, f"whether {size} bytes came back")
+                    expected = put_response(pb.PutRequest(key=b"k", value=value))
+                    equal(await self._put(serving, b"k", value) == expected, True, f"whether {size} bytes were echoed")
                 equal(len(serving.member.calls), 6, "calls that were started")
                 call = serving.member.calls[0]
                 equal((call.path, call.cancelled), (PUT, False), "path of a call, and whether it was cancelled")
                 if not call.peer:
-                    fail("a call does not have its peer")
+                    fail("a call has no peer address")
 
         self._run(test)
 
@@ -279,8 +279,8 @@ class FrontendContract(ABC):
                 await call.finish()
                 await _until(lambda: serving.member.calls, "the call to be started")
                 waiting = serving.member.calls[0]
-                serving.member.turn(lambda: waiting.reply(answer(request).SerializeToString()))
-                equal(pb.PutResponse.FromString(await call.receive() or b""), answer(request), "the answer")
+                serving.member.turn(lambda: waiting.reply(put_response(request).SerializeToString()))
+                equal(pb.PutResponse.FromString(await call.receive() or b""), put_response(request), "the response")
 
         self._run(test)
 
@@ -295,7 +295,9 @@ class FrontendContract(ABC):
                     serving.member.turn(late)
                 serving.member.turn(lambda: ended.send(b"late"))
                 equal(
-                    await self._put(serving, b"k"), answer(pb.PutRequest(key=b"k", value=b"v")), "an answer afterwards"
+                    await self._put(serving, b"k"),
+                    put_response(pb.PutRequest(key=b"k", value=b"v")),
+                    "a response afterwards",
                 )
 
         self._run(test)
@@ -323,7 +325,11 @@ class FrontendContract(ABC):
         async def test() -> None:
             async with self._serving() as serving:
                 fits = bytes(MAX_REQUEST_BYTES - 100)
-                equal(len((await self._put(serving, b"k", fits)).prev_kv.value), len(fits), "bytes of what just fits")
+                equal(
+                    len((await self._put(serving, b"k", fits)).prev_kv.value),
+                    len(fits),
+                    "size of the largest allowed value",
+                )
                 for size in (MAX_REQUEST_BYTES + (600 << 10), 8 << 20):
                     try:
                         await self._put(serving, b"large", bytes(size))
@@ -360,7 +366,7 @@ class FrontendContract(ABC):
                 async def client(number: int) -> None:
                     for at in range(10):
                         request = pb.PutRequest(key=b"%d" % number, value=b"%d" % at * 500)
-                        equal(await self._put(serving, request.key, request.value), answer(request), "an answer")
+                        equal(await self._put(serving, request.key, request.value), put_response(request), "a response")
 
                 for number in range(20):
                     nursery.start_soon(client, number)
@@ -373,7 +379,7 @@ class FrontendContract(ABC):
             async with self._serving() as serving:
                 for size in (1, 1000, 500_000):
                     request = pb.PutRequest(key=b"k", value=bytes(size))
-                    equal(await self._put(serving, request.key, request.value), answer(request), "an answer")
+                    equal(await self._put(serving, request.key, request.value), put_response(request), "a response")
 
         check_turns(partial(self._run, test))
 
@@ -398,12 +404,12 @@ class FrontendContract(ABC):
                 requests = [_watch(b"%d" % number * 50) for number in range(200)]
                 for request in requests[:3]:
                     await call.send(request.SerializeToString())
-                    equal(await _event(call), event(request), "an event while the stream stays open")
+                    equal(await _event(call), event(request), "an event while the stream is open")
                 for request in requests[3:]:
                     await call.send(request.SerializeToString())
                 await call.finish()
                 for request in requests[3:]:
-                    equal(await _event(call), event(request), "an event of many that were sent at once")
+                    equal(await _event(call), event(request), "one of many events sent in a burst")
                 equal(await call.receive(), None, "the end of the stream")
                 equal(serving.member.heard, [*requests, None], "what the member received")
 
@@ -420,7 +426,7 @@ class FrontendContract(ABC):
                 serving.member.turn(lambda: [waiting.send(each.SerializeToString()) for each in blobs[25:]])
                 serving.member.turn(waiting.finish)
                 for each in blobs:
-                    equal(pb.SnapshotResponse.FromString(await call.receive() or b""), each, "an answer of the stream")
+                    equal(pb.SnapshotResponse.FromString(await call.receive() or b""), each, "a response of the stream")
                 equal(await call.receive(), None, "the end of the stream")
 
         self._run(test)
@@ -443,7 +449,9 @@ class FrontendContract(ABC):
                     await trio.lowlevel.checkpoint()
                 for number in range(sent):
                     equal(
-                        await call.receive() == blob(number, _BLOB_BYTES).SerializeToString(), True, f"answer {number}"
+                        await call.receive() == blob(number, _BLOB_BYTES).SerializeToString(),
+                        True,
+                        f"response {number}",
                     )
                 await writable.wait()
                 serving.member.turn(waiting.finish)
@@ -466,11 +474,11 @@ class FrontendContract(ABC):
                 await call.send(_watch(b"k").SerializeToString())
                 await call.receive()
                 waiting = serving.member.calls[0]
-                heard: list[bool] = []
-                waiting.on_cancel = lambda: heard.append(waiting.cancelled)
+                cancellations: list[bool] = []
+                waiting.on_cancel = lambda: cancellations.append(waiting.cancelled)
                 await call.aclose()
-                await _until(lambda: heard, "on_cancel")
-                equal(heard, [True], "`cancelled` at each on_cancel")
+                await _until(lambda: cancellations, "on_cancel")
+                equal(cancellations, [True], "`cancelled` at each on_cancel")
                 serving.member.turn(lambda: waiting.send(b"nobody listens"))
 
         self._run(test)
@@ -501,9 +509,11 @@ class FrontendContract(ABC):
                             pass  # correct: it was disconnected before it had sent everything
                     request = _watch(b"%d" % number)
                     await call.send(request.SerializeToString())
-                    equal(await _event(call), event(request), "an event of a call that was there before")
+                    equal(await _event(call), event(request), "an event on an existing call")
                 equal(
-                    await self._put(serving, b"k"), answer(pb.PutRequest(key=b"k", value=b"v")), "an answer afterwards"
+                    await self._put(serving, b"k"),
+                    put_response(pb.PutRequest(key=b"k", value=b"v")),
+                    "a response afterwards",
                 )
 
         self._run(test)
@@ -519,8 +529,8 @@ class FrontendContract(ABC):
                     await silent.enter_async_context(await self.wire.connect(serving.url))
                 equal(
                     await self._put(serving, b"k"),
-                    answer(pb.PutRequest(key=b"k", value=b"v")),
-                    "a response during this",
+                    put_response(pb.PutRequest(key=b"k", value=b"v")),
+                    "a response in the meantime",
                 )
 
         self._run(test)
@@ -554,9 +564,11 @@ class FrontendContract(ABC):
                 nursery.start_soon(serving.frontend.drain)
                 await _until_refused(self, serving.url)
                 waiting = serving.member.calls[0]
-                serving.member.turn(lambda: waiting.reply(answer(request).SerializeToString()))
+                serving.member.turn(lambda: waiting.reply(put_response(request).SerializeToString()))
                 equal(
-                    pb.PutResponse.FromString(await call.receive() or b""), answer(request), "the answer during a drain"
+                    pb.PutResponse.FromString(await call.receive() or b""),
+                    put_response(request),
+                    "the response during a drain",
                 )
                 await call.aclose()
 
@@ -564,7 +576,7 @@ class FrontendContract(ABC):
 
 
 class _Cut:
-    """A client whose connection is cut after a number of bytes."""
+    """A client whose connection is dropped after a number of bytes."""
 
     def __init__(self, contract: FrontendContract, serving: Serving, size: int) -> None:
         self._contract, self._serving, self._left = contract, serving, size
@@ -581,9 +593,9 @@ class _Cut:
                 await call.finish()
                 await call.receive()
             except CallError:
-                pass  # it was cut
+                pass  # the connection was dropped
             else:
-                fail("a call over a cut connection got a response")
+                fail("a call over a dropped connection got a response")
             finally:
                 await call.aclose()
             nursery.cancel_scope.cancel()
@@ -620,14 +632,14 @@ async def _event(call: FrontendCall) -> pb.WatchResponse:
 
 async def _until(condition: Callable[[], object], what: str) -> None:
     with trio.move_on_after(_DEADLINE_S / 2) as scope:
-        while not condition():  # noqa: ASYNC110 - any condition, whoever makes it true
+        while not condition():  # noqa: ASYNC110 - an arbitrary condition has no event to wait on
             await trio.sleep(0.001)
     if scope.cancelled_caught:
-        fail(f"this did not happen in time: {what}")
+        fail(f"timed out waiting for {what}")
 
 
 async def _until_refused(contract: FrontendContract, url: str) -> None:
-    """Wait until the listeners are closed: connections are refused, or closed at once."""
+    """Wait until the listeners are closed: connections are refused, or closed immediately."""
     with trio.move_on_after(_DEADLINE_S / 2):
         while True:
             try:

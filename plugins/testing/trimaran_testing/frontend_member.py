@@ -24,7 +24,7 @@ WATCH = "/etcdserverpb.Watch/Watch"
 MAX_REQUEST_BYTES = 1_572_864
 #: With this key, the method raises.
 BUG = b"a bug"
-#: With this key, the call is kept for the test to answer.
+#: With this key, the call is kept for the test to respond to.
 LATER = b"later"
 #: With this key, the call fails with this code and text, which has characters that protocols often handle wrongly.
 WRONG = b"wrong"
@@ -64,7 +64,7 @@ class FakeMember:
         if request.key == WRONG:
             call.fail(CODE, TEXT)
         elif request.key != LATER:
-            call.reply(answer(request).SerializeToString())
+            call.reply(put_response(request).SerializeToString())
 
     def _watch(self, call: Call) -> _Watch:
         self.calls.append(call)
@@ -102,7 +102,7 @@ class FakeMember:
 
 
 class _Watch:
-    """Answers each message with an event for its key."""
+    """Responds to each message with an event for its key."""
 
     def __init__(self, member: FakeMember, call: Call) -> None:
         self._member, self._call = member, call
@@ -117,7 +117,7 @@ class _Watch:
         self._call.finish()
 
 
-def answer(request: pb.PutRequest) -> pb.PutResponse:
+def put_response(request: pb.PutRequest) -> pb.PutResponse:
     return pb.PutResponse(prev_kv=pb.KeyValue(key=request.key, value=request.value))
 
 

@@ -1,6 +1,6 @@
 """Tests of the kernel with a given storage: keys, transactions, history, watches, leases, and data after a crash.
 
-There are two ways to run them. The author of a plugin subclasses this beside the storage contract:
+There are two ways to run them. The author of a plugin subclasses this alongside the storage contract:
 
     class TestKernel(KernelContract):
         storage = trimaran_storage()
@@ -56,7 +56,7 @@ class KernelContract:
     def settings(self, folder: Path) -> dict[str, Any]:
         """Settings for a node with its data in `folder`. The same folder always gives the same member.
 
-        Override it for a storage on a server: each folder needs a place of its own there.
+        Override it for a storage on a server: each folder needs its own namespace there.
         """
         return {
             "data_dir": folder,
@@ -89,11 +89,11 @@ class KernelContract:
                 equal(await node.get(key), KeyValue(key, value, created, created, 1, 0), f"key {key[:8]!r}")
             changed = (await node.put(b"k", b"2")).revision
             equal(await node.get(b"k"), KeyValue(b"k", b"2", 2, changed, 2, 0), "a key that was changed")
-            equal((await node.delete(b"k", prev_kv=True)).prev_kvs[0].value, b"2", "what was deleted")
+            equal((await node.delete(b"k", prev_kv=True)).prev_kvs[0].value, b"2", "the deleted value")
             equal(await node.get(b"k"), None, "a key that was deleted")
-            equal(await node.get(b"k", revision=2), KeyValue(b"k", b"1", 2, 2, 1, 0), "the key as it was")
+            equal(await node.get(b"k", revision=2), KeyValue(b"k", b"1", 2, 2, 1, 0), "the key at an earlier revision")
             again = (await node.put(b"k", b"3")).revision
-            equal(await node.get(b"k"), KeyValue(b"k", b"3", again, again, 1, 0), "a key that came back")
+            equal(await node.get(b"k"), KeyValue(b"k", b"3", again, again, 1, 0), "a recreated key")
 
         self._run(tmp_path, test)
 
@@ -104,11 +104,11 @@ class KernelContract:
             page = await node.get_prefix("k/")
             equal([kv.key for kv in page.kvs], [b"k/%04d" % n for n in range(_KEYS)], "keys of a prefix")
             half = await node.get_prefix("k/", revision=1 + _KEYS // 2)
-            equal(half.count, _KEYS // 2, "keys when half of them had been put")
+            equal(half.count, _KEYS // 2, "keys at the revision when half were written")
             some = await node.get_range("k/0050", "k/0150", limit=7)
             equal((len(some.kvs), some.count, some.more), (7, 100, True), "a page of a range")
             equal((await node.delete_prefix("k/0")).deleted, _KEYS, "keys deleted")
-            equal((await node.get_prefix("k/")).count, 0, "keys that are left")
+            equal((await node.get_prefix("k/")).count, 0, "remaining keys")
             equal([kv.key async for kv in node.scan("k/", revision=1 + _KEYS)], [kv.key for kv in page.kvs], "a scan")
 
         self._run(tmp_path, test)
@@ -121,11 +121,11 @@ class KernelContract:
                 success=[Put("b", b"2"), Delete("a"), Get("b")],
                 failure=[Put("c", b"3")],
             )
-            equal((done.succeeded, done.revision), (True, 3), "a transaction whose comparisons hold")
+            equal((done.succeeded, done.revision), (True, 3), "a transaction whose comparisons succeed")
             refused = await node.txn(compare=[Key("b").missing], success=[Put("b", b"x")], failure=[Get("b")])
-            equal((refused.succeeded, refused.revision), (False, 3), "one whose comparisons do not")
+            equal((refused.succeeded, refused.revision), (False, 3), "a transaction whose comparisons fail")
             kvs = (await node.get_prefix("")).kvs
-            equal([(kv.key, kv.mod_revision) for kv in kvs], [(b"b", 3)], "what is there, and since when")
+            equal([(kv.key, kv.mod_revision) for kv in kvs], [(b"b", 3)], "the keys and their mod revisions")
 
         self._run(tmp_path, test)
 
@@ -161,9 +161,9 @@ class KernelContract:
                 seen = [await watch.__anext__() for _ in range(202)]
             equal([event.kv.mod_revision for event in seen], list(range(2, 204)), "revisions of the events")
             equal([event.kv.value for event in seen[:200]], [b"%d" % n for n in range(200)], "values of the events")
-            equal(seen[200].kind, EventKind.DELETE, "the event of a deletion")
-            equal(seen[200].prev_kv and seen[200].prev_kv.value, b"196", "what had been deleted")
-            equal(seen[201].kv.value, b"live", "an event that came while it was watched")
+            equal(seen[200].kind, EventKind.DELETE, "the deletion event")
+            equal(seen[200].prev_kv and seen[200].prev_kv.value, b"196", "the previous value in the deletion event")
+            equal(seen[201].kv.value, b"live", "an event that occurred during the watch")
 
         self._run(tmp_path, test)
 
@@ -175,31 +175,31 @@ class KernelContract:
             for n in range(10):
                 await node.put(b"l/%d" % n, b"v", lease=(kept if n % 2 else revoked).id)
             await node.lease_revoke(revoked.id)
-            equal((await node.get_prefix("l/")).count, 5, "keys of the lease that is left")
+            equal((await node.get_prefix("l/")).count, 5, "keys of the remaining lease")
             info = await node.lease_time_to_live(kept.id, keys=True)
-            equal(sorted(info.keys), [b"l/%d" % n for n in (1, 3, 5, 7, 9)], "keys that the lease knows")
+            equal(sorted(info.keys), [b"l/%d" % n for n in (1, 3, 5, 7, 9)], "keys attached to the lease")
             short_lived = await node.lease_grant(1)
             put = await node.put("l/short", b"v", lease=short_lived.id)
             async with node.watch("l/short", start_revision=put.revision + 1) as watch:
-                equal((await watch.__anext__()).kind, EventKind.DELETE, "what becomes of a key whose lease runs out")
+                equal((await watch.__anext__()).kind, EventKind.DELETE, "the event for a key whose lease expires")
 
         self._run(tmp_path, test)
 
-    # --- ends
+    # --- restarts and crashes
 
     def test_a_node_that_stopped_has_everything_again(self, tmp_path: Path) -> None:
         self._check_on_disk()
 
         async def fill(node: EmbeddedNode) -> None:
             await _fill(node)
-            told.append(await _everything(node))
+            seen_state.append(await _everything(node))
 
         async def compare(node: EmbeddedNode) -> None:
-            equal(await _everything(node), told[0], "keys, history, leases and hash after a restart")
+            equal(await _everything(node), seen_state[0], "keys, history, leases and hash after a restart")
             await node.put("after", b"v")
-            told[0] = await _everything(node)
+            seen_state[0] = await _everything(node)
 
-        told: list[object] = []
+        seen_state: list[object] = []
         self._run(tmp_path / "data", fill)
         self._run(tmp_path / "data", compare)
         self._run(tmp_path / "data", compare)
@@ -210,15 +210,15 @@ class KernelContract:
         path = tmp_path / "data"
         acknowledged = 0
         for _ in range(_KILLS):
-            with forked(lambda tell: self._put_for_ever(path, tell)) as child:
+            with forked(lambda emit: self._put_for_ever(path, emit)) as child:
                 for _ in range(_KILLED_AFTER):
-                    child.told()
+                    child.read_line()
                 child.kill()
                 acknowledged = max([acknowledged, *map(int, child.rest())])
             self._run(path, partial(_expect_numbers, acknowledged))
         self._expect_sound(path)
 
-    def _put_for_ever(self, path: Path, tell: Callable[[str], None]) -> None:
+    def _put_for_ever(self, path: Path, emit: Callable[[str], None]) -> None:
         async def put(node: EmbeddedNode) -> None:
             number = (await node.get_prefix("n/", count_only=True)).count
             while True:
@@ -227,7 +227,7 @@ class KernelContract:
                 if number % 25 == 0:
                     page = await node.get_prefix("", limit=1)
                     await node.compact(page.revision - 5)
-                tell(str(number))
+                emit(str(number))
 
         async def main() -> None:
             async with open_node(log=QuietLog(), **self.settings(path)) as node:
@@ -250,7 +250,7 @@ class KernelContract:
                     cluster.add("m2", **settings("m2"))
                     await cluster.until(lambda: "m2" in cluster.nodes)
                     second = Client(EmbeddedBackend.of(cluster.nodes["m2"]))
-                    equal(await _everything(second), await _everything(first), "what two members hold")
+                    equal(await _everything(second), await _everything(first), "the data on two members")
 
         trio.run(main)
 

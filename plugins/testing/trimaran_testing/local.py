@@ -125,7 +125,7 @@ class LocalLink:
         try:
             await self._outgoing.send(list(messages))
         except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
-            raise LinkError(f"{self.remote} is gone") from error
+            raise LinkError(f"{self.remote} has disconnected") from error
 
     async def receive(self) -> list[bytes]:
         try:

@@ -1,4 +1,4 @@
-"""What a plugin does to the process around it: how long it holds the event loop, and which sockets it leaves open."""
+"""A plugin's effects on its process: how long it blocks the event loop, and which sockets it leaves open."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import trio
 
 from trimaran_testing.promises import equal, fail
 
-#: The longest time for which a call may hold the loop, in seconds: half of a heartbeat interval.
+#: The longest time for which a call may block the loop, in seconds: half of a heartbeat interval.
 TURN_S_MAX: Final = 0.05
 #: How long sockets may stay open after their use: as long as a thread may look up a name.
 _CLOSING_S: Final = 15.0
@@ -22,7 +22,7 @@ _ATTEMPTS: Final = 5
 
 
 def check_turns(attempt: Callable[[LongestTurn], None]) -> None:
-    """Fail if something holds the loop too long in each attempt, which measures itself."""
+    """Fail if every attempt blocks the loop for too long. Each attempt measures itself."""
     held_s = []
     for _ in range(_ATTEMPTS):
         turn = LongestTurn()
@@ -30,7 +30,7 @@ def check_turns(attempt: Callable[[LongestTurn], None]) -> None:
         held_s.append(turn.held_s)
         if turn.held_s < TURN_S_MAX:
             return
-    fail(f"one step held the loop for {min(held_s) * 1000:.0f} ms or longer, in each of {_ATTEMPTS} attempts")
+    fail(f"one step blocked the loop for {min(held_s) * 1000:.0f} ms or longer, in each of {_ATTEMPTS} attempts")
 
 
 class LongestTurn(trio.abc.Instrument):
@@ -82,7 +82,7 @@ def open_sockets() -> set[tuple[int, int]]:
 
 
 async def until_closed(before: set[tuple[int, int]], after: str) -> None:
-    """Fail if there are still other sockets than `before`, some time after what `after` names."""
+    """Fail if sockets other than `before` stay open. `after` names the preceding event for the message."""
     with trio.move_on_after(_CLOSING_S):
         while open_sockets() - before:  # noqa: ASYNC110 - closing a socket sends no event
             await trio.sleep(0.01)

@@ -92,9 +92,9 @@ class SharedLogContract:
     @promised(seam.SharedLog, "Every method may block")
     def test_members_of_one_log_are_one_cluster(self, tmp_path: Path) -> None:
         with self._members(tmp_path / "one", 2) as (one, other), self._members(tmp_path / "another", 1) as (foreign,):
-            equal(other.cluster_id, one.cluster_id, "the cluster's id at the second member")
+            equal(other.cluster_id, one.cluster_id, "the cluster ID on the second member")
             if not 0 < one.cluster_id < 1 << 64 or one.cluster_id == foreign.cluster_id:
-                fail(f"cluster ids {one.cluster_id} and, of another log, {foreign.cluster_id}")
+                fail(f"invalid cluster IDs: {one.cluster_id} for one log, {foreign.cluster_id} for another")
             one.attend(1)
             one.append(0, 5, 1, b"x")
             equal(foreign.read(0).last, 0, "the last index of another log")
@@ -134,7 +134,7 @@ class SharedLogContract:
             one.append(0, 7, 2, b"ab")
             one.append(0, 8, 1, b"c")
             equal(one.append(0, 7, 2, b"ab").last, 3, "the last index after a batch was repeated")
-            # The first attempt may still be in progress, on a connection that the member has given up.
+            # The first attempt may still be in progress, on a connection that the member has abandoned.
             with ThreadPoolExecutor(2) as threads:
                 tries = [threads.submit(log.append, 0, 100 + at, 1, b"d") for at in range(20) for log in (one, other)]
                 for each in tries:
@@ -179,16 +179,16 @@ class SharedLogContract:
         for kill in range(self.kills):
             with forked(partial(self._append_for_ever, tmp_path, kill)) as child:
                 for _ in range(chance.randint(2, 40)):
-                    child.told()
+                    child.read_line()
                 child.kill()
-                told = int(child.rest()[-1])
+                reported = int(child.rest()[-1])
             with self._members(tmp_path, 1) as (log,):
-                if log.append(0, 10**9 + kill, 1, b"after").last <= told:
-                    fail(f"entry {told} was reported as durable, and is gone")
+                if log.append(0, 10**9 + kill, 1, b"after").last <= reported:
+                    fail(f"entry {reported} was reported as durable, but is missing")
 
     @promised(seam.SharedLog.append, "on return it is as safe as the log promises")
     def test_what_was_appended_survives_a_power_cut(self, tmp_path: Path) -> None:
-        """For a log in files. One on a server is the server's to prove."""
+        """For a log in files. For a log on a server, the server guarantees this."""
         live = tmp_path / "live"
         live.mkdir()
         power = PowerCut(live)
@@ -200,11 +200,11 @@ class SharedLogContract:
                 with self._members(power.leave(tmp_path / str(last)), 1) as (left,):
                     equal([batch.data for batch in _all(left)], [b"%d" % n for n in range(1, last + 1)], "batches left")
 
-    def _append_for_ever(self, path: Path, kill: int, tell: Callable[[str], None]) -> None:
+    def _append_for_ever(self, path: Path, kill: int, emit: Callable[[str], None]) -> None:
         log = self.open(path)
         log.attend(kill + 1)
         for mark in range(10**6 * (kill + 1), 10**6 * (kill + 2)):
-            tell(str(log.append(0, mark, 1, b"x" * 100).last))
+            emit(str(log.append(0, mark, 1, b"x" * 100).last))
 
     # --- read
 
@@ -228,7 +228,7 @@ class SharedLogContract:
                 equal(view.last, 6, "the last index")
                 found = [batch.mark for batch in view.batches]
                 if found != marks[: len(found)] or (after < 6 and view.batches[-1].last <= after):
-                    fail(f"a read after entry {after} has the batches {found} of {marks}")
+                    fail(f"a read after entry {after} returned the batches {found} of {marks}")
             equal(log.read(7).batches, [], "batches after an entry that does not exist")
             # As after a backup was restored: the member then finds out that its history is lost.
             equal(log.append(20, 4, 1, b"4").last, 7, "the last index after a batch of a member that has seen entry 20")
@@ -293,7 +293,7 @@ class SharedLogContract:
         self._check_outage(tmp_path, self.unresponsive)
 
     def _check_outage(self, path: Path, outage: Callable[[Path], AbstractContextManager[object]]) -> None:
-        """Each kind of call has a member of its own, so that they all wait for their deadlines concurrently."""
+        """Each kind of call has its own member, so that they all wait for their deadlines concurrently."""
         with self._members(path, 1) as (log,):
             self._trimmed(log)
             kinds = _calls(askable=isinstance(log, AskableLog))
@@ -317,7 +317,7 @@ class SharedLogContract:
 
     @promised(seam.PendingCall.view, "Raises what the call raises")
     def test_an_asked_call_is_answered_like_any_other(self, tmp_path: Path) -> None:
-        """For a log that can be asked."""
+        """For a log that supports non-blocking (`ask_*`) calls."""
         with self._members(tmp_path, 2) as (log, other):
             if not isinstance(log, AskableLog):
                 return
@@ -325,18 +325,18 @@ class SharedLogContract:
             last, asked = 5, 0
             for mark in range(100, 160):
                 append = log.ask_append(last, mark, 2, b"%d" % mark)
-                added = log.append(last, mark, 2, b"%d" % mark) if append is None else _answer(append)
+                added = log.append(last, mark, 2, b"%d" % mark) if append is None else _result(append)
                 last += 2
                 equal((added.last, other.read(last).last), (last, last), "the last index after an append")
                 read = log.ask_read(4)
-                found = log.read(4) if read is None else _answer(read)
-                equal(found, other.read(4), "what an asked read finds")
+                found = log.read(4) if read is None else _result(read)
+                equal(found, other.read(4), "the result of a non-blocking read")
                 asked += (append is not None) + (read is not None)
             if not asked:
-                fail("every call was refused when it was asked, although the log had been reached before")
+                fail("every non-blocking call was declined, although the log had been reached before")
             late = log.ask_append(3, 999, 1, b"x")
             _refused(
-                lambda: log.append(3, 999, 1, b"x") if late is None else _answer(late), "an asked batch that is late"
+                lambda: log.append(3, 999, 1, b"x") if late is None else _result(late), "a late non-blocking append"
             )
 
     # --- leaders
@@ -357,7 +357,7 @@ class SharedLogContract:
     def test_a_silent_leader_is_replaced(self, tmp_path: Path) -> None:
         with self._members(tmp_path, 1) as (log,):
             log.attend(11)
-            _until(lambda: sorted(log.attend(22)) == [22], "a member that says nothing more counts as alive")
+            _until(lambda: sorted(log.attend(22)) == [22], "a silent member still counts as alive")
             equal((log.read(0).term, log.read(0).leader), (2, 22), "term and leader after the first was silent")
 
     # --- messages
@@ -365,12 +365,12 @@ class SharedLogContract:
     @promised(seam.SharedLog.wait, "Returns the messages, each only once")
     def test_letters_reach_their_receiver(self, tmp_path: Path) -> None:
         with self._members(tmp_path, 3) as (one, two, three):
-            equal((list(two.wait(2, 0.0)), list(three.wait(3, 0.0))), ([], []), "letters before any was sent")
+            equal((list(two.wait(2, 0.0)), list(three.wait(3, 0.0))), ([], []), "messages before any was sent")
             one.post([(2, b"a"), (3, b"b"), (2, b"\0c")])
             one.post([(2, b"d")])
-            equal(_letters(two, 2, 3), [b"a", b"\0c", b"d"], "letters to member 2")
-            equal(_letters(three, 3, 1), [b"b"], "letters to member 3")
-            equal(list(two.wait(2, 0.1)), [], "letters to member 2 after they were taken")
+            equal(_messages(two, 2, 3), [b"a", b"\0c", b"d"], "messages to member 2")
+            equal(_messages(three, 3, 1), [b"b"], "messages to member 3")
+            equal(list(two.wait(2, 0.1)), [], "messages to member 2 after they were taken")
 
     @promised(seam.SharedLog.wait, "Another member's `append` ends the wait.")
     def test_an_append_wakes_a_waiting_member(self, tmp_path: Path) -> None:
@@ -398,7 +398,7 @@ class SharedLogContract:
         log.close()
         waiting.join(_SOON_S)
         if waiting.is_alive():
-            fail("a call of wait goes on after close")
+            fail("wait() did not return after close()")
         log.close()
 
     # --- snapshots
@@ -416,7 +416,7 @@ class SharedLogContract:
             one.save(Position(3, 1, 7), iter(large))
             equal(_loaded(other), (Position(3, 1, 7), b"".join(large)), "the snapshot at entry 3")
             other.save(Position(2, 1, 7), iter([b"older"]))
-            equal(_loaded(other)[0], Position(3, 1, 7), "the position of the snapshot after an older one came")
+            equal(_loaded(other)[0], Position(3, 1, 7), "the position of the snapshot after an older one was offered")
 
     @promised(seam.SharedLog.save, "Raises TrimmedError, with nothing changed, if the log has no such position")
     def test_a_snapshot_of_another_history_is_refused(self, tmp_path: Path) -> None:
@@ -447,7 +447,7 @@ class ConsensusContract:
         for seed in range(self.seeds):
             report = run(seed, RunSettings(3 if seed % 2 else 5, order=self.order))
             if report.violation is not None:
-                fail(f"{report.violation}; to see it: trimaran sim --order {self.order} --seed {seed}")
+                fail(f"{report.violation}; to reproduce: trimaran sim --order {self.order} --seed {seed}")
 
 
 def _all(log: SharedLog) -> Sequence[Batch]:
@@ -512,7 +512,7 @@ def _calls(*, askable: bool) -> dict[str, Callable[[Any, int], object]]:
 
 
 def _ask(ask: Callable[..., PendingCall | None], blocking: Callable[..., View], *arguments: object) -> View:
-    """Make a call as the kernel does: with no timeout of its own."""
+    """Make a call as the kernel does: without a timeout."""
     asked = ask(*arguments)
     if asked is None:
         return blocking(*arguments)
@@ -554,21 +554,21 @@ def _succeeds(call: Callable[[], object]) -> bool:
     return True
 
 
-def _answer(asked: PendingCall) -> View:
+def _result(asked: PendingCall) -> View:
     while (view := asked.view()) is None:
         if not select([asked], [], [], _SOON_S)[0]:
-            fail(f"an asked call has no answer after {_SOON_S:g} s")
+            fail(f"a non-blocking call has no result after {_SOON_S:g} s")
     return view
 
 
-def _letters(log: SharedLog, member: int, count: int) -> list[bytes]:
+def _messages(log: SharedLog, member: int, count: int) -> list[bytes]:
     got: list[bytes] = []
 
     def all_there() -> bool:
         got.extend(log.wait(member, 0.1))
         return len(got) >= count
 
-    _until(all_there, f"only {len(got)} of {count} letters have arrived")
+    _until(all_there, f"only {len(got)} of {count} messages have arrived")
     return got
 
 

@@ -1,7 +1,7 @@
-"""What a power cut would leave of a directory: its files without what was written and not synced.
+"""Simulates a power cut: a directory's files without the data that was written but not synced.
 
-The system's page cache tells which pages are not on the disk yet (cachestat, Linux 6.5 and newer). Such a page gets the
-content that it had at the last look before a sync of its file. What is seen for the first time counts as synced. Not
+The page cache reports which pages are still dirty (cachestat, Linux 6.5 and newer). Such a page gets the
+content that it had at the last `look` before a sync of its file. Data seen for the first time counts as synced. Not
 simulated: names of files that were never synced, and changes through a memory map.
 """
 
@@ -20,12 +20,12 @@ from unittest import SkipTest
 _CACHESTAT: Final = 451
 _PAGE_BYTES: Final = 4096
 
-#: Whether a page that is not synced has reached the disk all the same: the system may write any of them at any time.
+#: Whether a page that is not synced has reached the disk anyway: the system may write any of them at any time.
 Luck = Callable[[], bool]
 
 
 class _File(NamedTuple):
-    """`unsynced` are the places of pages of `content`; `durable` is the content without them."""
+    """`unsynced` are the offsets of pages of `content`; `durable` is the content without them."""
 
     content: bytes
     unsynced: frozenset[int]
@@ -33,7 +33,7 @@ class _File(NamedTuple):
 
 
 class PowerCut:
-    """Call `look` after each write. Raises SkipTest where this system does not tell what is on the disk."""
+    """Call `look` after each write. Raises SkipTest if this system cannot report dirty pages."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -50,7 +50,7 @@ class PowerCut:
         self._files = {key: _seen(self._folder / key[0], self._files.get(key)) for key in keys}
 
     def leave(self, target: Path, luck: Luck = lambda: False) -> Path:
-        """Write what is left to the new directory `target`."""
+        """Write the surviving data to the new directory `target`."""
         target.mkdir()
         for (name, _), file in self._files.items():
             lost = [page for page in sorted(file.unsynced) if not luck()]
@@ -87,19 +87,19 @@ def _without(content: bytes, lost: Sequence[int], before: bytes) -> bytes:
 
 def _check(folder: Path) -> None:
     if sys.platform != "linux":
-        raise SkipTest("only Linux tells what is on the disk")
+        raise SkipTest("only Linux reports dirty pages")
     with tempfile.TemporaryFile(dir=folder) as file:
         os.write(file.fileno(), b"not synced")
         try:
             seen = _unsynced_pages(file.fileno(), 0, _PAGE_BYTES) > 0
         except OSError as error:
-            raise SkipTest(f"this system does not tell what is on the disk: {error}") from error
+            raise SkipTest(f"this system cannot report dirty pages: {error}") from error
     if not seen:
         raise SkipTest(f"{folder} is not on a disk")
 
 
 def _unsynced(fd: int, start: int, end: int) -> Iterator[int]:
-    """The places of the pages between `start` and `end` that are not on the disk, in order."""
+    """The offsets of the pages between `start` and `end` that are not on the disk, in order."""
     if start >= end or not _unsynced_pages(fd, start, end - start):
         return
     if end - start <= _PAGE_BYTES:

@@ -52,8 +52,8 @@ __all__ = [
 _TOLD_MIN, _TOLD_MAX = 3, 120
 #: The log is compacted this far behind its end, at this interval; then the state is synced.
 _KEPT_ENTRIES = 30
-_CUT_EVERY = 20
-#: A write that takes long, and the time in which a process is killed during it.
+_COMPACT_EVERY = 20
+#: A slow write, and the time in which a process is killed during it.
 _LONG_BYTES = 1 << 20
 _LONG_S = 0.03
 _SYNC_EVERY = 7
@@ -146,30 +146,32 @@ class StorageContract(LogStoreTests, StateStoreTests):
         chance = random.Random(1)  # noqa: S311 -- replayable
         last = start = 0
         for _ in range(self.kills):
-            with forked(lambda tell: self._append_for_ever(tmp_path, tell)) as child:
+            with forked(lambda emit: self._append_for_ever(tmp_path, emit)) as child:
                 appended, cut = self._until_killed(child, chance)
             log, contents = self._loaded(tmp_path)
             log.close()
             last, start = max(last, appended), max(start, cut)
             found = contents.start_index + len(contents.entries)
             if not (contents.start_index >= start and last <= found <= last + 1):
-                fail(f"the log holds ({contents.start_index}, {found}], but ({start}, {last}] was reported as durable")
+                fail(
+                    f"the log contains ({contents.start_index}, {found}], but ({start}, {last}] was reported as durable"
+                )
             equal(contents.entries, run_of(contents.start_index + 1, found), "entries after a kill")
             equal(contents.hard_state, HardState(1, 2, max(0, found - 1)), "hard state after a kill")
             last = found
 
-    def _append_for_ever(self, path: Path, tell: Callable[[str], None]) -> None:
+    def _append_for_ever(self, path: Path, emit: Callable[[str], None]) -> None:
         log, contents = self._loaded(path)
         index, start = contents.start_index + len(contents.entries), contents.start_index
-        tell("ready")
+        emit("ready")
         while True:
             index += 1
             log.append([entry(index)], HardState(1, 2, index - 1))
-            tell(f"done {index}")
-            if index % _CUT_EVERY == 0 and index - _KEPT_ENTRIES > start:
+            emit(f"done {index}")
+            if index % _COMPACT_EVERY == 0 and index - _KEPT_ENTRIES > start:
                 start = index - _KEPT_ENTRIES
                 log.compact(start, 1)
-                tell(f"synced {start}")
+                emit(f"synced {start}")
 
     @promised(seam, "A store on a server keeps a second process out by a lock there")
     def test_a_second_process_is_kept_out_of_a_server(self, tmp_path: Path) -> None:
@@ -183,27 +185,27 @@ class StorageContract(LogStoreTests, StateStoreTests):
             stores.close()
             raise SkipTest("the store has its files in the data directory")
         with forked(partial(self._open_second, tmp_path)) as child:
-            told = child.rest()
+            reported = child.rest()
         stores.close()
-        equal(told, ["locked"], "what a second process is told while the first has the stores open")
+        equal(reported, ["locked"], "the result in a second process while the first has the stores open")
 
-    def _open_second(self, path: Path, tell: Callable[[str], None]) -> None:
+    def _open_second(self, path: Path, emit: Callable[[str], None]) -> None:
         try:
             self.open(path).log.load()
         except StorageLockedError:
-            tell("locked")
+            emit("locked")
         else:
-            tell("opened")
+            emit("opened")
 
     @promised(seam.LogStore.load, "Nothing that an earlier process has begun may arrive later")
     def test_what_a_killed_process_has_begun_does_not_arrive_later(self, tmp_path: Path) -> None:
-        """Each process is killed during a long write, and the next one goes on at once."""
+        """Each process is killed during a long write, and the next one continues immediately."""
         self._check_on_disk()
         chance = random.Random(3)  # noqa: S311 -- replayable
         kept: list[Entry] = []
         for term in range(1, 2 * self.kills, 2):
             with forked(partial(self._append_long, tmp_path, term)) as child:
-                child.told()
+                child.read_line()
                 select.select([], [], [], chance.random() * _LONG_S)
                 child.kill()
             log, contents = self._loaded(tmp_path)
@@ -213,7 +215,7 @@ class StorageContract(LogStoreTests, StateStoreTests):
                 "entries of earlier processes, after another was killed",
             )
             if len(contents.entries) > len(kept) + 1:
-                fail(f"{len(contents.entries)} entries, where {len(kept)} were there and one more was begun")
+                fail(f"{len(contents.entries)} entries, but only {len(kept)} existed and one more was in progress")
             kept = [*contents.entries, entry(len(contents.entries) + 1, term + 1)]
             log.append(kept[-1:], HardState(term + 1, 1, 0))
             log.close()
@@ -221,9 +223,9 @@ class StorageContract(LogStoreTests, StateStoreTests):
         log.close()
         equal(_ids(contents.entries), _ids(kept), "entries after the last process")
 
-    def _append_long(self, path: Path, term: int, tell: Callable[[str], None]) -> None:
+    def _append_long(self, path: Path, term: int, emit: Callable[[str], None]) -> None:
         log, contents = self._loaded(path)
-        tell("appending")
+        emit("appending")
         log.append([entry(len(contents.entries) + 1, term, bytes(_LONG_BYTES))], HardState(term, 1, 0))
 
     @promised(seam.StateStore.commit, "after a crash no batch may be there without all earlier ones")
@@ -231,7 +233,7 @@ class StorageContract(LogStoreTests, StateStoreTests):
         self._check_on_disk()
         chance = random.Random(2)  # noqa: S311 -- replayable
         for _ in range(self.kills):
-            with forked(lambda tell: self._commit_for_ever(tmp_path, tell)) as child:
+            with forked(lambda emit: self._commit_for_ever(tmp_path, emit)) as child:
                 committed, synced = self._until_killed(child, chance)
             state = self._open_state(tmp_path)
             found = int(state.get("meta", b"applied") or b"0")
@@ -240,45 +242,45 @@ class StorageContract(LogStoreTests, StateStoreTests):
             equal(content_of(state.snapshot()), _content_after(found), f"the state that has applied {found}")
             state.close()
 
-    def _commit_for_ever(self, path: Path, tell: Callable[[str], None]) -> None:
+    def _commit_for_ever(self, path: Path, emit: Callable[[str], None]) -> None:
         state = self._open_state(path)
         number = int(state.get("meta", b"applied") or b"0")
         state.sync()
-        tell(f"synced {number}")
+        emit(f"synced {number}")
         while True:
             number += 1
             state.commit(_batch(number))
-            tell(f"done {number}")
+            emit(f"done {number}")
             if number % _SYNC_EVERY == 0:
                 state.sync()
-                tell(f"synced {number}")
+                emit(f"synced {number}")
 
     def _until_killed(self, child: Forked, chance: random.Random) -> tuple[int, int]:
         """The highest numbers that the child reported as done and as synced, up to its end."""
         for _ in range(chance.randint(_TOLD_MIN, _TOLD_MAX)):
-            child.told()
+            child.read_line()
         child.kill()
-        told = [line.split() for line in child.rest()]
-        return _greatest(told, "done"), _greatest(told, "synced")
+        reported = [line.split() for line in child.rest()]
+        return _greatest(reported, "done"), _greatest(reported, "synced")
 
     # --- full disks
 
     @promised(seam, "A method that cannot do its work raises `StorageError`")
     def test_a_log_that_finds_no_room_says_so_and_keeps_what_it_promised(self, tmp_path: Path) -> None:
         self._check_on_disk()
-        with forked(lambda tell: self._append_until_refused(tmp_path, tell)) as child:
-            told = [line.split() for line in child.rest()]
+        with forked(lambda emit: self._append_until_refused(tmp_path, emit)) as child:
+            reported = [line.split() for line in child.rest()]
         log, contents = self._loaded(tmp_path)
         found = len(contents.entries)
-        done = _greatest(told, "done")
+        done = _greatest(reported, "done")
         if not done <= found <= done + 1:
-            fail(f"only {found} of {done} entries exist that were reported as durable: {told[-2:]}")
-        equal(contents.entries, run_of(1, found), "entries after a disk that took no more")
+            fail(f"only {found} of {done} entries exist that were reported as durable: {reported[-2:]}")
+        equal(contents.entries, run_of(1, found), "entries after the disk was full")
         log.append([entry(found + 1)], None)  # there is space again
         log.close()
         self._expect(tmp_path, run_of(1, found + 1), hard_state=contents.hard_state)
 
-    def _append_until_refused(self, path: Path, tell: Callable[[str], None]) -> None:
+    def _append_until_refused(self, path: Path, emit: Callable[[str], None]) -> None:
         log, _ = self._loaded(path)
         numbers = iter(range(1, 1000))
 
@@ -287,27 +289,25 @@ class StorageContract(LogStoreTests, StateStoreTests):
             log.append([entry(number)], HardState(1, 2, number - 1))
             return number
 
-        _write_until_refused(path, append, log.close, tell)
+        _write_until_refused(path, append, log.close, emit)
 
     @promised(seam, "A method that cannot do its work raises `StorageError`")
     def test_a_state_store_that_finds_no_room_says_so_and_stays_whole(self, tmp_path: Path) -> None:
         self._check_on_disk()
-        with forked(lambda tell: self._commit_until_refused(tmp_path, tell)) as child:
-            told = [line.split() for line in child.rest()]
+        with forked(lambda emit: self._commit_until_refused(tmp_path, emit)) as child:
+            reported = [line.split() for line in child.rest()]
         state = self._open_state(tmp_path)
         found = int(state.get("meta", b"applied") or b"0")
-        done = _greatest(told, "done")
+        done = _greatest(reported, "done")
         if not done <= found <= done + 1:
-            fail(
-                f"the state has applied {found}, but {done} was committed by a process that ended normally: {told[-2:]}"
-            )
+            fail(f"the state has applied {found}, but {done} was committed before a clean exit: {reported[-2:]}")
         equal(content_of(state.snapshot()), _content_after(found), f"the state that has applied {found}")
         state.commit(_batch(found + 1))
         state.sync()
-        equal(content_of(state.snapshot()), _content_after(found + 1), "the state once there is room again")
+        equal(content_of(state.snapshot()), _content_after(found + 1), "the state after disk space was freed")
         state.close()
 
-    def _commit_until_refused(self, path: Path, tell: Callable[[str], None]) -> None:
+    def _commit_until_refused(self, path: Path, emit: Callable[[str], None]) -> None:
         state = self._open_state(path)
         numbers = iter(range(1, 1000))
 
@@ -317,7 +317,7 @@ class StorageContract(LogStoreTests, StateStoreTests):
             state.sync()
             return number
 
-        _write_until_refused(path, commit, state.close, tell)
+        _write_until_refused(path, commit, state.close, emit)
 
     # --- damage
 
@@ -339,18 +339,20 @@ class StorageContract(LogStoreTests, StateStoreTests):
             whole = path.read_bytes()
             for left in (len(whole) // 2, 0):
                 path.write_bytes(whole[:left])
-                self._expect_judged(tmp_path, f"{path.relative_to(tmp_path)} cut to {left} bytes of {len(whole)}")
+                self._expect_no_crash(
+                    tmp_path, f"{path.relative_to(tmp_path)} truncated to {left} bytes of {len(whole)}"
+                )
             path.write_bytes(whole)
         self._expect(tmp_path, [entry(n, data=bytes(3000)) for n in range(1, 40)], hard_state=HardState(1, 2, 38))
 
-    def _expect_judged(self, path: Path, damage: str) -> None:
-        with forked(lambda tell: self._read_all(path, tell)) as child:
-            told = child.rest()
+    def _expect_no_crash(self, path: Path, damage: str) -> None:
+        with forked(lambda emit: self._read_all(path, emit)) as child:
+            reported = child.rest()
             code = child.wait()
-        if not told or code:
-            fail(f"{damage}: reading it ended the process with code {code}, but it must raise StorageError")
+        if not reported or code:
+            fail(f"{damage}: reading it terminated the process with code {code}, but it must raise StorageError")
 
-    def _read_all(self, path: Path, tell: Callable[[str], None]) -> None:
+    def _read_all(self, path: Path, emit: Callable[[str], None]) -> None:
         """Any StorageError is correct, and so is readable content: SQLite accepts an empty file as a database."""
         try:
             stores = self.open(path)
@@ -359,9 +361,9 @@ class StorageContract(LogStoreTests, StateStoreTests):
             stores.state.scan("meta")
             stores.close()
         except StorageError as error:
-            tell(f"refused {str(error)[:200]!r}")
+            emit(f"refused {str(error)[:200]!r}")
             return
-        tell("read")
+        emit("read")
 
     def _check_on_disk(self) -> None:
         if not self.on_disk:
@@ -369,21 +371,21 @@ class StorageContract(LogStoreTests, StateStoreTests):
 
 
 def _write_until_refused(
-    path: Path, write: Callable[[], int], close: Callable[[], None], tell: Callable[[str], None]
+    path: Path, write: Callable[[], int], close: Callable[[], None], emit: Callable[[str], None]
 ) -> None:
     """Write with free space, then with little space, then with none; and close the store at the end."""
     try:
         for _ in range(_WRITES_MAX // 3):
-            tell(f"done {write()}")
+            emit(f"done {write()}")
         largest = max((each.stat().st_size for each in path.rglob("*") if each.is_file()), default=0)
         for limit in (largest + 10_000, 0):
             refuse_growth(limit)
             for _ in range(_WRITES_MAX):
-                tell(f"done {write()}")
+                emit(f"done {write()}")
     except StorageError as error:
-        tell(f"refused {str(error)[:200]!r}")
+        emit(f"refused {str(error)[:200]!r}")
     close()
-    tell("closed")
+    emit("closed")
 
 
 def _batch(number: int) -> WriteBatch:
@@ -406,8 +408,8 @@ def _content_after(number: int) -> object:
     return pairs, [record(main, sub) for main in kept for sub in range(2)]
 
 
-def _greatest(told: list[list[str]], word: str) -> int:
-    return max((int(words[1]) for words in told if words[0] == word), default=0)
+def _greatest(reported: list[list[str]], word: str) -> int:
+    return max((int(words[1]) for words in reported if words[0] == word), default=0)
 
 
 def _ids(entries: Sequence[Entry]) -> list[tuple[int, int]]:

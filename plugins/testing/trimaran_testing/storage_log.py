@@ -48,7 +48,7 @@ def files_below(path: Path) -> dict[str, bytes | None]:
 
 
 def files_open_below(path: Path) -> list[str]:
-    """The files of a directory that this process has open. Only Linux tells; elsewhere there are none."""
+    """The files of a directory that this process has open. Linux only; empty elsewhere."""
     found = []
     for descriptor in Path("/proc/self/fd").glob("*"):
         try:

@@ -98,7 +98,7 @@ class StateStoreTests(ABC):
             leases = [(b"", b"empty key"), (b"\0", b""), (b"\xff", b"z")]
             equal(list(store.scan("lease")), leases, "a bucket in key order")
             equal(store.revision(3, 1), first[2].wire, "a record")
-            equal(store.revision(3, 2), None, "a record that is not there")
+            equal(store.revision(3, 2), None, "a missing record")
             equal(store.revisions((0, 0), 10), first, "all records")
             equal(content_of(store.snapshot()), ({"lease": leases, "meta": [(b"index", b"4")]}, first), "a snapshot")
         if store.revisions((4, 0), 1)[0].tombstone is not True:
@@ -151,7 +151,7 @@ class StateStoreTests(ABC):
         alike = b"a" * 3000
         keys = [b"", b"\0\0", alike[:400], alike[:511], alike[:512], alike[:700], alike]
         keys += [alike + bytes([tail]) for tail in range(256)] + [alike[:2000] + b"b", b"\xff" * 100_000]
-        # Bytes, not text: 0x80 comes after 0x7F, B before a, and what is no UTF-8 is a key too.
+        # Bytes, not text: 0x80 comes after 0x7F, B before a, and invalid UTF-8 is a valid key.
         keys += [bytes([first]) + rest for first in range(256) for rest in (b"", b"\x80", b"\xff")]
         pairs = {key: b"value of %d bytes " % len(key) + key[-1:] for key in keys}
         for order in (keys, keys[::-1]):
@@ -163,13 +163,17 @@ class StateStoreTests(ABC):
             for key in keys:
                 equal(store.get(bucket, key), pairs[key], f"the value under a key of {len(key)} bytes")
             equal(
-                list(store.scan(bucket)) == sorted(pairs.items()), True, "whether the bucket is whole and in key order"
+                list(store.scan(bucket)) == sorted(pairs.items()),
+                True,
+                "whether the bucket is complete and in key order",
             )
             found, _ = content_of(store.snapshot())
-            equal(found[bucket] == sorted(pairs.items()), True, "whether a snapshot has it whole and in key order")
+            equal(found[bucket] == sorted(pairs.items()), True, "whether a snapshot has it complete and in key order")
             store.commit(batch_of(pairs={bucket: dict.fromkeys(keys[:-1])}))
             equal(
-                list(store.scan(bucket)), [(keys[-1], pairs[keys[-1]])], "what is left when all keys but one are gone"
+                list(store.scan(bucket)),
+                [(keys[-1], pairs[keys[-1]])],
+                "the bucket after all keys but one were deleted",
             )
             store.close()
 
@@ -204,7 +208,7 @@ class StateStoreTests(ABC):
         store.commit(batch_of(dropped=[(5, 0), (7, 3)]))
         equal(store.revision(50, 0), None, "a dropped record")
         equal(store.revision(95, 0), record(95).wire, "a record that was not dropped")
-        equal(store.revisions((0, 0), 1000), [record(main) for main in range(90, 101)], "the records left")
+        equal(store.revisions((0, 0), 1000), [record(main) for main in range(90, 101)], "the remaining records")
         store.close()
         store = self._open_state(tmp_path)
         equal(len(store.revisions((0, 0), 1000)), 11, "number of records after reopening")
@@ -316,7 +320,7 @@ class StateStoreTests(ABC):
         if not after.total < full.total // 2:
             fail(f"defragment left {after} of {full}, although 95 % of the records were dropped")
         if not emptied.in_use < full.in_use // 2:
-            fail(f"dropping 95 % of the records changed the bytes in use from {full.in_use} to {emptied.in_use} only")
+            fail(f"dropping 95 % of the records changed the bytes in use from {full.in_use} to only {emptied.in_use}")
         store.commit(batch_of([record(1000)]))
         store.close()
         store = self._open_state(tmp_path)
@@ -358,7 +362,7 @@ class StateStoreTests(ABC):
                 seen = self._read_prefix(store, seen)
         finally:
             writer.join()
-        equal((failures, self._read_prefix(store, seen)), ([], batches), "errors of the writer, batches seen at last")
+        equal((failures, self._read_prefix(store, seen)), ([], batches), "writer errors, and the last batch seen")
         store.close()
 
     def _read_prefix(self, store: StateStore, seen: int) -> int:
@@ -371,7 +375,7 @@ class StateStoreTests(ABC):
         if count % 5:
             fail(f"{count} records seen, but each batch has 5")
         if newest < seen or count // 5 < newest:
-            fail(f"reads went back: batch {seen} was seen, then {newest}, then {count // 5}")
+            fail(f"reads went backwards: batch {seen} was seen, then {newest}, then {count // 5}")
         got = store.get("b", b"0")
         if newest and (got is None or int(got) < newest):
             fail(f"a get saw {got!r} after a scan saw batch {newest}")
@@ -469,7 +473,7 @@ class StateStoreTests(ABC):
         store = self._open_state(tmp_path)
         on_another_thread(store.sync)
         on_another_thread(lambda: store.commit(batch_of([record(2)], {"b": {b"k": b"v"}})))
-        equal((store.get("b", b"k"), store.revision(2, 0)), (b"v", record(2).wire), "what another thread has committed")
+        equal((store.get("b", b"k"), store.revision(2, 0)), (b"v", record(2).wire), "data committed by another thread")
         snapshot = store.snapshot()
         on_another_thread(lambda: equal(content_of(snapshot)[1], [record(2)], "a snapshot that another thread reads"))
         on_another_thread(store.close)

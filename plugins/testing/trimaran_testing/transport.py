@@ -79,12 +79,12 @@ class PeerTransportContract(DialingTests):
                     async with trio.open_nursery() as nursery:
                         nursery.start_soon(sender.send, messages)
                         received = await _receive_all(receiver, len(messages))
-                        equal(received, messages, "messages sent at once")
+                        equal(received, messages, "messages sent in one call")
                         equal({type(each).__name__ for each in received}, {"bytes"}, "the type of messages")
                     for message in messages:
                         async with trio.open_nursery() as nursery:
                             nursery.start_soon(sender.send, [message])
-                            equal(await receiver.receive(), [message], f"a message of {len(message)} bytes by itself")
+                            equal(await receiver.receive(), [message], f"a message of {len(message)} bytes sent alone")
 
         self._run(test, tmp_path)
 
@@ -115,7 +115,7 @@ class PeerTransportContract(DialingTests):
                 nursery.start_soon(pair.accepted.send, messages)
 
                 async def expect(link: Link) -> None:
-                    equal(await _receive_all(link, len(messages)) == messages, True, "20 MiB against 20 MiB the same")
+                    equal(await _receive_all(link, len(messages)) == messages, True, "20 MiB each way arrived intact")
 
                 nursery.start_soon(expect, pair.dialed)
                 nursery.start_soon(expect, pair.accepted)
@@ -128,7 +128,7 @@ class PeerTransportContract(DialingTests):
             async with bench.linked() as pair:
                 await pair.dialed.send([])
                 await pair.dialed.send([b"first"])
-                equal(await pair.accepted.receive(), [b"first"], "what came after an empty send")
+                equal(await pair.accepted.receive(), [b"first"], "the message after an empty send")
 
         self._run(test, tmp_path)
 
@@ -137,7 +137,7 @@ class PeerTransportContract(DialingTests):
         async def test(bench: Bench) -> None:
             async with bench.linked(message_bytes_max=1000) as pair:
                 await ends_in_link_error(
-                    pair.dialed.send([b"fits", bytes(1001)]), "sending 1001 bytes where 1000 are the limit"
+                    pair.dialed.send([b"fits", bytes(1001)]), "sending 1001 bytes with a limit of 1000"
                 )
 
         self._run(test, tmp_path)
@@ -154,7 +154,7 @@ class PeerTransportContract(DialingTests):
                     async with trio.open_nursery() as nursery:
                         nursery.start_soon(_send_or_break, dialed, [bytes(size)])
                         if fits:
-                            equal(await accepted.receive(), [bytes(size)], "a message of just the limit")
+                            equal(await accepted.receive(), [bytes(size)], "a message of exactly the limit")
                         else:
                             await ends_in_link_error(accepted.receive(), f"receiving {size} bytes, limit 1000")
                         nursery.cancel_scope.cancel()
@@ -171,7 +171,7 @@ class PeerTransportContract(DialingTests):
                 if sent() >= _FLOOD_MESSAGES:
                     fail(f"{_FLOOD_MESSAGES} MiB were accepted without a reader: buffers must be bounded")
                 received = await _receive_all(pair.accepted, _FLOOD_MESSAGES)
-                equal(received == messages, True, "the messages that had been held up are the same")
+                equal(received == messages, True, "whether the delayed messages arrived intact")
 
         self._run(test, tmp_path)
 
@@ -184,9 +184,9 @@ class PeerTransportContract(DialingTests):
                 accepted = await pair.links.receive()
                 for number in range(100):
                     await other.send([b"%d" % number])
-                    equal(await accepted.receive(), [b"%d" % number], "a message on the link that is not held up")
+                    equal(await accepted.receive(), [b"%d" % number], "a message on the link that is not blocked")
                     await accepted.send([b"%d" % number])
-                    equal(await other.receive(), [b"%d" % number], "an answer on the link that is not held up")
+                    equal(await other.receive(), [b"%d" % number], "a response on the link that is not blocked")
                 await other.aclose()
                 nursery.cancel_scope.cancel()
 
@@ -257,7 +257,7 @@ class PeerTransportContract(DialingTests):
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(send_and_close)
                     equal(await _receive_all(pair.accepted, 3), messages, "messages before the close")
-                    equal(await pair.accepted.receive(), [], "what is received after an orderly close")
+                    equal(await pair.accepted.receive(), [], "the result of receive after an orderly close")
 
         self._run(test, tmp_path)
 
@@ -266,15 +266,15 @@ class PeerTransportContract(DialingTests):
         async def test(bench: Bench) -> None:
             listening, dialing = bench.open_both()
 
-            async def answer_once(link: Link) -> None:
+            async def respond_once(link: Link) -> None:
                 await link.send(await link.receive())
 
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(listening.serve, answer_once)
+                nursery.start_soon(listening.serve, respond_once)
                 dialed = await bench.dial(dialing, listening.urls[0], b"hello")
                 await dialed.send([b"once"])
-                equal(await dialed.receive(), [b"once"], "the answer")
-                equal(await dialed.receive(), [], "what is received after the handler returned")
+                equal(await dialed.receive(), [b"once"], "the response")
+                equal(await dialed.receive(), [], "the result of receive after the handler returned")
                 await dialed.aclose()
                 nursery.cancel_scope.cancel()
 
@@ -332,7 +332,7 @@ class PeerTransportContract(DialingTests):
                 dialed = await bench.dial(dialing, url, b"through a wire")
                 accepted = await links.receive()
                 await dialed.send([b"before"])
-                equal(await accepted.receive(), [b"before"], "what came before the cut")
+                equal(await accepted.receive(), [b"before"], "the message before the cut")
                 wire.cut_after(300_000)
                 nursery.start_soon(_send_or_break, dialed, [bytes(_MIB)])
                 await ends_in_link_error(accepted.receive(), "receiving on a link that was cut")
@@ -350,12 +350,12 @@ class PeerTransportContract(DialingTests):
             listening, dialing = bench.open_both()
             async with bench.serving(listening) as links, trio.open_nursery() as nursery:
                 raw, url = await bench.listen(listening.urls[0])
-                wire = BenchWire(raw, lambda: bench.connect(listening.urls[0]), crumb_bytes=11)
+                wire = BenchWire(raw, lambda: bench.connect(listening.urls[0]), fragment_bytes=11)
                 nursery.start_soon(wire.run)
                 dialed = await bench.dial(dialing, url, b"in crumbs")
                 accepted = await links.receive()
                 nursery.start_soon(dialed.send, messages)
-                equal(await _receive_all(accepted, len(messages)), messages, "messages that came in crumbs")
+                equal(await _receive_all(accepted, len(messages)), messages, "messages that arrived in small fragments")
                 await dialed.aclose()
                 nursery.cancel_scope.cancel()
 
@@ -363,12 +363,12 @@ class PeerTransportContract(DialingTests):
 
     @promised(TransportPlugin, "also where a killed process has left its address behind")
     def test_a_member_that_was_killed_listens_at_its_address_again(self, tmp_path: Path) -> None:
-        def listen(tell: Callable[[str], None]) -> None:
+        def listen(emit: Callable[[str], None]) -> None:
             async def main() -> None:
                 transport = members.plugin.open(members.first)
                 for url in transport.urls:
-                    tell(url)
-                tell("")
+                    emit(url)
+                emit("")
                 await transport.serve(keep)
 
             async def keep(_: Link) -> None:
@@ -379,7 +379,7 @@ class PeerTransportContract(DialingTests):
         members = self.open(tmp_path)
         with forked(listen) as child:
             urls = []
-            while url := child.told():
+            while url := child.read_line():
                 urls.append(url)
             child.kill()
 
@@ -387,7 +387,9 @@ class PeerTransportContract(DialingTests):
             listening = bench.open(bench.first, listen_urls=urls)
             async with bench.serving(listening) as links:
                 dialed = await bench.dial(bench.open(bench.second), listening.urls[0])
-                equal((await links.receive()).greeting, b"hello", "a greeting to a member that was killed and started")
+                equal(
+                    (await links.receive()).greeting, b"hello", "a greeting to a member that was killed and restarted"
+                )
                 await dialed.aclose()
 
         self._run_with(members, test)
@@ -406,7 +408,7 @@ class PeerTransportContract(DialingTests):
                     dialed = await bench.dial(dialing, listening.urls[0], b"life %d" % life)
                     await dialed.send([b"to life %d" % life])
                     accepted = await links.receive()
-                    equal(await accepted.receive(), [b"to life %d" % life], "a message to a member that came back")
+                    equal(await accepted.receive(), [b"to life %d" % life], "a message to a member that restarted")
                 await dialed.aclose()
 
         self._run(test, tmp_path)
@@ -437,7 +439,7 @@ class PeerTransportContract(DialingTests):
                 equal(
                     received == messages,
                     True,
-                    f"{len(sizes)} messages by {turn} receives, many cancelled, are the same",
+                    f"whether {len(sizes)} messages arrived intact over {turn} receives, many of them cancelled",
                 )
 
         self._run(test, tmp_path)

@@ -105,11 +105,11 @@ class BenchWire:
         self,
         listener: trio.abc.Listener[Any],
         onward: Callable[[], Awaitable[trio.abc.Stream]],
-        crumb_bytes: int = 65536,
+        fragment_bytes: int = 65536,
     ) -> None:
         self._listener = listener
         self._onward = onward
-        self._crumb_bytes = crumb_bytes
+        self._fragment_bytes = fragment_bytes
         self._left: float = float("inf")
 
     def cut_after(self, size: int) -> None:
@@ -122,7 +122,7 @@ class BenchWire:
             async with near, await self._onward() as far, trio.open_nursery() as nursery:
                 nursery.start_soon(self._carry, far, near)
                 while self._left > 0:
-                    data = await near.receive_some(self._crumb_bytes)
+                    data = await near.receive_some(self._fragment_bytes)
                     if not data:
                         break
                     data = data[: int(min(len(data), self._left))]

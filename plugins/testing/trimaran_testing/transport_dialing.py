@@ -1,4 +1,4 @@
-"""The contract tests for dialing and listening: who cannot be reached, and who must not disturb.
+"""The contract tests for dialing and listening: unreachable peers and invalid connections.
 
 Source: the docstrings in hooks/transport.py are the contract.
 """
@@ -67,7 +67,7 @@ class DialingTests(TransportTests):
             dialing = bench.open(bench.second, handshake_s=0.3)
             raw, url = await bench.listen(dialing.urls[0])
             async with raw:
-                await ends_in_link_error(bench.dial(dialing, url, b"hello"), "dialing a listener that never answers")
+                await ends_in_link_error(bench.dial(dialing, url, b"hello"), "dialing a listener that never responds")
 
         self._run(test, tmp_path)
 
@@ -75,12 +75,12 @@ class DialingTests(TransportTests):
     def test_dialing_something_else_ends_in_an_error(self, tmp_path: Path) -> None:
         async def test(bench: Bench) -> None:
             dialing = bench.open(bench.second)
-            for answer in (b"", b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n", bytes(70_000)):
+            for response in (b"", b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n", bytes(70_000)):
                 raw, url = await bench.listen(dialing.urls[0])
                 async with raw, trio.open_nursery() as nursery:
-                    nursery.start_soon(_answer_with, raw, answer)
+                    nursery.start_soon(_respond_with, raw, response)
                     await ends_in_link_error(
-                        bench.dial(dialing, url, b"hello"), f"dialing what answers {answer[:12]!r}"
+                        bench.dial(dialing, url, b"hello"), f"dialing a listener that responds with {response[:12]!r}"
                     )
                     nursery.cancel_scope.cancel()
 
@@ -146,7 +146,7 @@ class DialingTests(TransportTests):
             listening.close()
             listening.close()
             again = bench.open(bench.first, listen_urls=[url])
-            equal(list(again.urls), [url], "what a second transport listens on")
+            equal(list(again.urls), [url], "the URLs of a second transport")
             again.close()
 
         self._run(test, tmp_path)
@@ -155,7 +155,7 @@ class DialingTests(TransportTests):
     def test_a_member_may_listen_nowhere_and_dial(self, tmp_path: Path) -> None:
         async def test(bench: Bench) -> None:
             listening, dialing = bench.open(bench.first), bench.open(bench.second, listen_urls=[])
-            equal(list(dialing.urls), [], "what it listens on")
+            equal(list(dialing.urls), [], "its listen URLs")
             async with bench.serving(listening) as links, bench.serving(dialing):
                 dialed = await bench.dial(dialing, listening.urls[0], b"hello")
                 await dialed.send([b"from nowhere"])
@@ -173,11 +173,11 @@ class DialingTests(TransportTests):
                 dialed = await bench.dial(dialing, url, b"hello")
                 await links.receive()
             try:
-                equal(await dialed.receive(), [], "what is received when the other side stops serving")
+                equal(await dialed.receive(), [], "the result of receive when the other side stops serving")
             except LinkError:
                 pass  # the link of a member that stops may also break
             await dialed.aclose()
-            await ends_in_link_error(bench.dial(dialing, url, b"hello"), "dialing a transport that serves no more")
+            await ends_in_link_error(bench.dial(dialing, url, b"hello"), "dialing a transport that has stopped serving")
             again = bench.open(bench.first, listen_urls=[url])
             again.close()
 
@@ -198,11 +198,11 @@ class DialingTests(TransportTests):
                 good = await bench.dial(dialing, listening.urls[0], b"good")
                 bad = await bench.dial(dialing, listening.urls[0], b"bad")
                 try:
-                    equal(await bad.receive(), [], "what is received of a handler that has ended")
+                    equal(await bad.receive(), [], "the result of receive after the handler ended")
                 except LinkError:
                     pass  # a broken link is correct too
                 await good.send([b"still here"])
-                equal(await good.receive(), [b"still here"], "the answer on the other link")
+                equal(await good.receive(), [b"still here"], "the response on the other link")
                 await bad.aclose()
                 await good.aclose()
                 nursery.cancel_scope.cancel()
@@ -210,12 +210,12 @@ class DialingTests(TransportTests):
         self._run(test, tmp_path)
 
 
-async def _answer_with(listener: trio.abc.Listener[Any], answer: bytes) -> None:
+async def _respond_with(listener: trio.abc.Listener[Any], response: bytes) -> None:
     stream = await listener.accept()
     try:
-        if answer:
+        if response:
             await stream.receive_some(1)
-            await stream.send_all(answer)
+            await stream.send_all(response)
     except trio.BrokenResourceError:
         pass  # the dialing side has closed the link
     await stream.aclose()

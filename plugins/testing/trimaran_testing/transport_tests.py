@@ -1,4 +1,4 @@
-"""What the tests of transports have in common: each has a new directory and its own pair of transports."""
+"""The base class of the transport tests: each test has a new directory and its own pair of transports."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ async def ends_in_link_error(doing: Awaitable[object], what: str) -> None:
         result = await doing
     except LinkError:
         return
-    fail(f"{what} gave {short(result)}, but must raise LinkError with the reason")
+    fail(f"{what} returned {short(result)}, but must raise LinkError with the reason")
 
 
 class TransportTests(ABC):

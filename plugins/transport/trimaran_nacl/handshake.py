@@ -1,8 +1,8 @@
 """The handshake before the first record: the messages around Noise's two messages.
 
 No I/O. The dialing side sends a preface, the greeting, Noise's first message and a keyed hash over all of it. The
-answer is Noise's second message. The dialing side's first record, HELLO, completes the handshake. Greeting and preface
-are the prologue: sender, receiver, cluster and purpose are authenticated by the keys.
+response is Noise's second message. The dialing side's first record, HELLO, completes the handshake. Greeting and
+preface are the prologue: sender, receiver, cluster and purpose are authenticated by the keys.
 Invariants: the contents of the first message are only used after HELLO was decrypted, because the message may be a
 replay.
 Source: docs/peer-transports.md.
@@ -29,14 +29,14 @@ from trimaran_nacl.noise import (
 #: No HTTP request and no TLS record begins like this. The number is the version of this whole package's protocol.
 PREFACE: Final = b"trimaran-nacl 1\n"
 MAC_BYTES: Final = 16
-ANSWER_BYTES: Final = SECOND_BYTES
+RESPONSE_BYTES: Final = SECOND_BYTES
 
 _LENGTH = Struct(">H")
 _MAC_LABEL: Final = b"trimaran-nacl 1 mac"
 
 
 class Dialing:
-    """The dialing side. Send `flight`, and pass the answer to `finish`."""
+    """The dialing side. Send `flight`, and pass the response to `finish`."""
 
     def __init__(
         self, static: KeyPair, remote_static: bytes, greeting: bytes, *, ephemeral: KeyPair | None = None
@@ -46,14 +46,14 @@ class Dialing:
         unsigned = prologue + self._noise.write_message()
         self.flight = unsigned + _mac(remote_static, unsigned)
 
-    def finish(self, answer: bytes) -> tuple[CipherState, CipherState]:
+    def finish(self, response: bytes) -> tuple[CipherState, CipherState]:
         """The ciphers for sending and for receiving. Raises NoiseError."""
-        _expect_no_payload(self._noise.read_message(answer))
+        _expect_no_payload(self._noise.read_message(response))
         return self._noise.split()
 
 
-class Answering:
-    """The accepting side. Pass it received bytes until there is an `answer`, and send that.
+class Accepting:
+    """The accepting side. Pass it received bytes until there is an `response`, and send that.
 
     Attributes:
         greeting: the greeting of the dialing side; authenticated after HELLO was decrypted.
@@ -65,7 +65,7 @@ class Answering:
         """`admit` raises for a key that is not accepted. It is called after the first of four multiplications."""
         self.greeting = b""
         self.remote_static = b""
-        self.answer = b""
+        self.response = b""
         self.rest = b""
         self._static = static
         self._admit = admit
@@ -74,7 +74,7 @@ class Answering:
         self._noise: HandshakeState | None = None
 
     def receive(self, data: bytes) -> bool:
-        """Whether the first message is complete and answered.
+        """Whether the first message is complete and has a response.
 
         Raises NoiseError at the first wrong byte, or `admit`'s error.
         """
@@ -87,7 +87,7 @@ class Answering:
             return False
         (size,) = _LENGTH.unpack_from(seen, len(PREFACE))
         if size > GREETING_BYTES_MAX:
-            raise NoiseError(f"it greets with {size} bytes; at most {GREETING_BYTES_MAX} are allowed")
+            raise NoiseError(f"its greeting has {size} bytes; at most {GREETING_BYTES_MAX} are allowed")
         end = at + size + FIRST_BYTES + MAC_BYTES
         if len(seen) < end:
             return False
@@ -102,13 +102,15 @@ class Answering:
 
     def _read_flight(self, unsigned: bytes, mac: bytes) -> None:
         if not hmac.compare_digest(_mac(self._static.public, unsigned), mac):
-            raise NoiseError("it dials another key than this member's: its URL for this member is wrong or out of date")
+            raise NoiseError(
+                "it dialed a key that is not this member's: its URL for this member is wrong or out of date"
+            )
         self._noise = HandshakeState(
             self._static, _prologue(self.greeting), admit=self._admit, ephemeral=self._ephemeral
         )
         _expect_no_payload(self._noise.read_message(unsigned[-FIRST_BYTES:]))
         self.remote_static = self._noise.remote_static
-        self.answer = self._noise.write_message()
+        self.response = self._noise.write_message()
 
 
 def _prologue(greeting: bytes) -> bytes:
@@ -123,4 +125,4 @@ def _mac(responder: bytes, data: bytes) -> bytes:
 
 def _expect_no_payload(payload: bytes) -> None:
     if payload:
-        raise NoiseError(f"a handshake message with {len(payload)} bytes too many")
+        raise NoiseError(f"a handshake message has {len(payload)} extra bytes")

@@ -37,12 +37,12 @@ def key_in(url: str) -> bytes | None:
         parts = urlsplit(url)
         text, password = parts.username, parts.password
     except ValueError as error:
-        raise TransportError(f"peer URL {url!r} is invalid: {error}; write nacl://KEY@host:port") from error
+        raise TransportError(f"peer URL {url!r} is invalid: {error}; expected nacl://KEY@host:port") from error
     if text is None:
         return None
     if password is not None or not _KEY.fullmatch(text):
         raise TransportError(
-            f"peer URL {url!r} has no key before the @: a public key is 64 digits 0-9 a-f, as `trimaran key show` prints"
+            f"peer URL {url!r} has no valid key before the @: expected 64 lower-case hex digits (`trimaran key show`)"
         )
     return bytes.fromhex(text)
 
@@ -92,8 +92,8 @@ def make_key(path: Path) -> str:
         fsync_dir(path.parent)
     except FileExistsError as error:
         raise TransportError(
-            f"{path} exists, and a key is never overwritten: `trimaran key show {path}` shows what it is; "
-            "to rotate, make the new key in another file"
+            f"{path} exists, and a key is never overwritten: `trimaran key show {path}` prints its public key; "
+            "to rotate, generate the new key in another file"
         ) from error
     except OSError as error:
         raise TransportError(f"no key was written to {path}: {error.strerror or error}") from error
@@ -112,20 +112,20 @@ def read_key(path: Path) -> KeyPair:
             text = file.read(1024).decode("ascii", "replace").strip()
     except FileNotFoundError as error:
         raise TransportError(
-            f"there is no secret key in {path}: make one with `trimaran keygen {path}`, and give the public key it prints "
-            "to the other members in this one's peer URL"
+            f"there is no secret key in {path}: generate one with `trimaran keygen {path}`, and give the other "
+            "members the public key it prints, in this member's peer URL"
         ) from error
     except OSError as error:
         raise TransportError(f"the secret key in {path} cannot be read: {error.strerror or error}") from error
     if mode & 0o077:
         raise TransportError(
-            f"{path} has mode {mode:04o}, so others than its owner can read the secret key: `chmod 600 {path}`, "
-            "and replace the key if others may have read it"
+            f"{path} has mode {mode:04o}, so other users can read the secret key: `chmod 600 {path}`, "
+            "and replace the key if it may have leaked"
         )
     secret = text.removeprefix(_PREFIX)
     if secret == text or not _KEY.fullmatch(secret):
         raise TransportError(
-            f"{path} has no secret key in the format of `trimaran keygen`: restore it, or make a new one"
+            f"{path} has no secret key in the format of `trimaran keygen`: restore it, or generate a new one"
         )
     return key_pair(bytes.fromhex(secret))
 
@@ -138,8 +138,8 @@ def check_own(path: Path, public: bytes, listen_urls: Iterable[str], own_urls: I
     for url in listen_urls:
         if key_in(url) not in (None, public):
             raise TransportError(
-                f"listen URL {url} has another key than {path}, whose public key is {public.hex()}: leave the key out, "
-                "or name the file that goes with it"
+                f"the key in listen URL {url} differs from {path}, whose public key is {public.hex()}: omit the key, "
+                "or use the matching key file"
             )
     keys = {key_in(url): url for url in own_urls}
     if keys and public not in keys:

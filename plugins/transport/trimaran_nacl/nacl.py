@@ -15,7 +15,7 @@ from pathlib import Path
 import trio
 
 from trimaran.hooks.transport import Link, LinkError, Transport, TransportError, TransportOptions
-from trimaran_nacl.handshake import ANSWER_BYTES, Answering, Dialing
+from trimaran_nacl.handshake import RESPONSE_BYTES, Accepting, Dialing
 from trimaran_nacl.keys import FILE_NAME, SCHEME, check_own, is_known, key_in, members_with, read_key
 from trimaran_nacl.noise import CipherState, NoiseError
 from trimaran_nacl.records import Opener, RecordKind, Sealer
@@ -44,9 +44,9 @@ def open_nacl(options: TransportOptions) -> Transport:
         remote_static = _key_to_dial(url)
         handshake = Dialing(static, remote_static, greeting)
         await stream.send_all(handshake.flight)
-        answer = await _read_answer(stream, url, options, static.public)
+        response = await _read_response(stream, url, options, static.public)
         try:
-            sending, receiving = handshake.finish(answer[:ANSWER_BYTES])
+            sending, receiving = handshake.finish(response[:RESPONSE_BYTES])
             opener = Opener(receiving, expects_hello=False)
         except NoiseError as error:
             raise LinkError(f"{url} does not have the key in its URL: {error}") from error
@@ -65,20 +65,20 @@ def open_nacl(options: TransportOptions) -> Transport:
                     f"its key {key.hex()} is in no known member's peer URL; if it is to join, add it first"
                 )
 
-        answering = Answering(static, admit)
+        accepting = Accepting(static, admit)
         try:
-            while not answering.receive(await _read(stream, remote)):
+            while not accepting.receive(await _read(stream, remote)):
                 pass
-            await stream.send_all(answering.answer)
-            sealer, opener, rest = await _confirm(stream, answering.split(), answering.rest, remote)
+            await stream.send_all(accepting.response)
+            sealer, opener, rest = await _confirm(stream, accepting.split(), accepting.rest, remote)
         except NoiseError as error:
             raise LinkError(f"{remote}: {error}") from error
         return StreamLink(
-            SecureStream(stream, sealer, opener, _revocation(answering.remote_static, options)),
+            SecureStream(stream, sealer, opener, _revocation(accepting.remote_static, options)),
             remote,
             options.message_bytes_max,
-            greeting=answering.greeting,
-            proved=members_with(answering.remote_static, options.known()),
+            greeting=accepting.greeting,
+            proved=members_with(accepting.remote_static, options.known()),
             received=rest,
         )
 
@@ -119,15 +119,15 @@ def _key_to_dial(url: str) -> bytes:
         raise LinkError(str(error)) from error
     if key is None:
         raise LinkError(
-            f"{url} names no key: write nacl://KEY@host:port, with the output of `trimaran key show` on that member"
+            f"{url} has no key: use nacl://KEY@host:port, with the output of `trimaran key show` on that member"
         )
     return key
 
 
-async def _read_answer(stream: trio.SocketStream, url: str, options: TransportOptions, own: bytes) -> bytes:
-    answer = b""
-    while len(answer) < ANSWER_BYTES:
-        data = await stream.receive_some(ANSWER_BYTES - len(answer))
+async def _read_response(stream: trio.SocketStream, url: str, options: TransportOptions, own: bytes) -> bytes:
+    response = b""
+    while len(response) < RESPONSE_BYTES:
+        data = await stream.receive_some(RESPONSE_BYTES - len(response))
         if not data:
             if not is_known(own, options.known()):
                 raise LinkError(
@@ -135,11 +135,11 @@ async def _read_answer(stream: trio.SocketStream, url: str, options: TransportOp
                     "peer URL; put it into this member's URL, or use the key file that belongs to that URL"
                 )
             raise LinkError(
-                f"{url} closed the connection: it does not know this member's key (yet), or has another one than the "
-                "URL says; its log says which"
+                f"{url} closed the connection: it does not know this member's key (yet), or its own key differs "
+                "from the one in the URL; its log says which"
             )
-        answer += data
-    return answer
+        response += data
+    return response
 
 
 async def _read(stream: trio.SocketStream, remote: str) -> bytes:

@@ -34,7 +34,7 @@ _PATTERNS: Final = (("e", "es", "s", "ss"), ("e", "ee", "se"))
 
 
 class NoiseError(Exception):
-    """Received data is not from the owner of the right keys. The text is only for our own log."""
+    """Received data is not from the owner of the right keys. The message is only for our own log."""
 
 
 class KeyPair(NamedTuple):
@@ -58,9 +58,9 @@ def shared_secret(secret: bytes, public: bytes) -> bytes:
     try:
         shared = sodium.crypto_scalarmult(secret, public)
     except nacl.exceptions.CryptoError as error:
-        raise NoiseError("a public key of low order") from error
+        raise NoiseError("the public key has low order") from error
     if hmac.compare_digest(shared, bytes(KEY_BYTES)):
-        raise NoiseError("a public key of low order")
+        raise NoiseError("the public key has low order")
     return shared
 
 
@@ -94,11 +94,11 @@ class CipherState:
         if not self.key:
             return ciphertext
         if len(ciphertext) < TAG_BYTES:
-            raise NoiseError(f"{len(ciphertext)} bytes, too few for a tag of {TAG_BYTES}")
+            raise NoiseError(f"{len(ciphertext)} bytes is too short for a {TAG_BYTES}-byte tag")
         try:
             return sodium.crypto_aead_chacha20poly1305_ietf_decrypt(ciphertext, ad, self._next_nonce(), self.key)
         except nacl.exceptions.CryptoError as error:
-            raise NoiseError("a wrong tag: altered, out of order, or under another key") from error
+            raise NoiseError("authentication failed: altered, out of order, or encrypted with another key") from error
 
     def rekey(self) -> None:
         """REKEY(): changes to a new key, from which the old one cannot be computed. The counter continues."""
@@ -107,7 +107,7 @@ class CipherState:
 
     def _next_nonce(self) -> bytes:
         if self.nonce >= NONCE_RESERVED:
-            raise NoiseError("no nonces are left")
+            raise NoiseError("nonces are exhausted")
         nonce = _NONCE.pack(self.nonce)
         self.nonce += 1
         return nonce
@@ -180,7 +180,7 @@ class HandshakeState:
         parts: list[bytes] = []
         for step in self._patterns.pop(0):
             if step == "e":
-                # Created only now, so that a responder makes one only for clients that it answers.
+                # Created only now, so that a responder makes one only for clients that it responds to.
                 self._ephemeral = self._ephemeral or fresh_key_pair()
                 parts.append(self._ephemeral.public)
                 self.symmetric.mix_hash(self._ephemeral.public)
@@ -196,11 +196,11 @@ class HandshakeState:
         at = 0
         for step in self._patterns.pop(0):
             if step == "e":
-                self._remote_ephemeral = _cut(message, at, KEY_BYTES)
+                self._remote_ephemeral = _slice(message, at, KEY_BYTES)
                 at += KEY_BYTES
                 self.symmetric.mix_hash(self._remote_ephemeral)
             elif step == "s":
-                self.remote_static = self.symmetric.decrypt_and_hash(_cut(message, at, KEY_BYTES + TAG_BYTES))
+                self.remote_static = self.symmetric.decrypt_and_hash(_slice(message, at, KEY_BYTES + TAG_BYTES))
                 at += KEY_BYTES + TAG_BYTES
                 self._admit(self.remote_static)
             else:
@@ -222,7 +222,7 @@ class HandshakeState:
         self.symmetric.mix_key(shared_secret(own.secret, other))
 
 
-def _cut(message: bytes, at: int, size: int) -> bytes:
+def _slice(message: bytes, at: int, size: int) -> bytes:
     part = message[at : at + size]
     if len(part) < size:
         raise NoiseError(f"a handshake message of {len(message)} bytes is too short")

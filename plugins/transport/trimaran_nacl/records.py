@@ -29,7 +29,7 @@ class RecordKind(IntEnum):
     REKEY = 1
     #: No more records follow. No body.
     CLOSE = 2
-    #: The dialing side's first record, which proves that it has received the answer to its handshake. No body.
+    #: The dialing side's first record, which proves that it has received the response to its handshake. No body.
     HELLO = 3
 
 
@@ -69,11 +69,11 @@ class Sealer:
         return b"".join(records)
 
     def mark(self, kind: RecordKind) -> bytes:
-        """A record without a body. There is always room for a few of these under the current key."""
+        """A record without a body. The current key's limits always allow a few of these."""
         return self._record(kind, b"")
 
     def _is_used_up(self, size_bytes: int) -> bool:
-        # Leaves room for the announcement of the next key, and for a close record at any time.
+        # Reserves capacity for the announcement of the next key, and for a close record at any time.
         return (
             self._records + 2 >= self._limits.records
             or self._size_bytes + size_bytes + RECORD_BYTES_MIN > self._limits.size_bytes
@@ -127,7 +127,7 @@ class Opener:
             while end - at >= _LENGTH.size and not self.closed:
                 (size,) = _LENGTH.unpack_from(view, at)
                 if size < RECORD_BYTES_MIN:
-                    raise NoiseError(f"a record of {size} bytes; the smallest has {RECORD_BYTES_MIN}")
+                    raise NoiseError(f"a record of {size} bytes is below the minimum of {RECORD_BYTES_MIN}")
                 start = at + _LENGTH.size
                 if end - start < size:
                     break
@@ -160,9 +160,9 @@ class Opener:
         elif kind == RecordKind.HELLO and not self.greeted:
             self.greeted = True
         else:
-            raise NoiseError(f"a record of kind {kind} in the wrong place")
+            raise NoiseError(f"unexpected record of kind {kind}")
         return b""
 
     def _expect_no_body(self, plaintext: bytes) -> None:
         if len(plaintext) != 1:
-            raise NoiseError(f"a record of kind {plaintext[0]} with a body")
+            raise NoiseError(f"unexpected body in a record of kind {plaintext[0]}")

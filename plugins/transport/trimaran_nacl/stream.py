@@ -40,7 +40,7 @@ class SecureStream(trio.abc.Stream):
         self._closed = False
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        self._check_still_good()
+        self._check_still_valid()
         was_silent, self._silent = self._silent, True
         await self._stream.send_all(self._sealer.seal(bytes(data), trio.current_time()))
         self._silent = was_silent
@@ -48,20 +48,20 @@ class SecureStream(trio.abc.Stream):
     async def wait_send_all_might_not_block(self) -> None:
         await self._stream.wait_send_all_might_not_block()
 
-    async def receive_some(self, max_bytes: int | None = None) -> bytes:  # noqa: ARG002 - all there is, always
+    async def receive_some(self, max_bytes: int | None = None) -> bytes:  # noqa: ARG002 - returns all available data
         if self._opener.closed:
             await trio.lowlevel.checkpoint()
             return b""
         while True:
             data = await self._stream.receive_some(READ_BYTES)
             if data:
-                self._check_still_good()
+                self._check_still_valid()
             plaintext = self._open(data)
             if plaintext or self._opener.closed:
                 return plaintext
             if not data:
                 self._silent = True
-                raise trio.BrokenResourceError("the connection ended without a close record: it was cut")
+                raise trio.BrokenResourceError("the connection ended without a close record: the stream was truncated")
 
     def _open(self, data: bytes | bytearray) -> bytes:
         try:
@@ -78,7 +78,7 @@ class SecureStream(trio.abc.Stream):
         finally:
             await trio.aclose_forcefully(self._stream)
 
-    def _check_still_good(self) -> None:
+    def _check_still_valid(self) -> None:
         try:
             self._check()
         except NoiseError as error:

@@ -18,6 +18,4 @@ _hookimpl = pluggy.HookimplMarker("trimaran")
 
 @_hookimpl
 def trimaran_transport() -> TransportPlugin:
-    return TransportPlugin(
-        name="tcp", summary="plain TCP between members: for a network that nobody else is on", open=open_tcp
-    )
+    return TransportPlugin(name="tcp", summary="plain TCP between members: for trusted networks only", open=open_tcp)

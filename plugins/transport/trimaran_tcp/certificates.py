@@ -13,7 +13,7 @@ from typing import Any
 
 from trimaran.hooks.log import Logger
 from trimaran.hooks.transport import PeerTlsFiles, TransportError
-from trimaran_support.tls import Renewed, read_revoked, refusal, warn_of_dates
+from trimaran_support.tls import Renewed, read_revoked, refusal, warn_if_outside_validity
 from trimaran_support.tls_files import TlsFileError, make_context
 
 
@@ -25,7 +25,7 @@ class Certificates:
     """
 
     def __init__(self, files: PeerTlsFiles, *, listens: bool, log: Logger) -> None:
-        """Raises TransportError for files that are missing, invalid or do not fit together."""
+        """Raises TransportError for files that are missing, invalid or inconsistent."""
         _check(files, listens=listens)
         self.files = files
         self._log = log
@@ -58,8 +58,8 @@ class Certificates:
         if self.files.self_signed:
             dialing.check_hostname = False
             dialing.verify_mode = ssl.CERT_NONE
-        warn_of_dates("--peer-cert-file", self.files.cert_file, self._log)
-        warn_of_dates("--peer-client-cert-file", self.files.client_cert_file, self._log)
+        warn_if_outside_validity("--peer-cert-file", self.files.cert_file, self._log)
+        warn_if_outside_validity("--peer-client-cert-file", self.files.client_cert_file, self._log)
         return serving, dialing, read_revoked("--peer-crl-file", self.files.crl_file)
 
 
@@ -83,7 +83,9 @@ def _check(files: PeerTlsFiles, *, listens: bool) -> None:
         ("peer-client-", files.client_cert_file, files.client_key_file),
     ):
         if bool(cert_file) != bool(key_file):
-            raise TransportError(f"--{prefix}cert-file and --{prefix}key-file go together; only one of them is set")
+            raise TransportError(
+                f"--{prefix}cert-file and --{prefix}key-file must be set together, but only one is set"
+            )
     if listens and not files.cert_file:
         raise TransportError(
             "tls:// and https:// peer URLs need --peer-cert-file and --peer-key-file, or --peer-auto-tls; none is set"
@@ -93,12 +95,14 @@ def _check(files: PeerTlsFiles, *, listens: bool) -> None:
             "--peer-client-cert-auth needs --peer-trusted-ca-file: the CA that signs the members' certificates"
         )
     if files.allowed_cn and files.allowed_hostname:
-        raise TransportError("--peer-cert-allowed-cn and --peer-cert-allowed-hostname exclude each other; set one")
+        raise TransportError(
+            "--peer-cert-allowed-cn and --peer-cert-allowed-hostname are mutually exclusive: set only one"
+        )
     narrowed = files.allowed_cn or files.allowed_hostname or files.crl_file
     if narrowed and not files.trusted_ca_file:
         raise TransportError(
-            "--peer-cert-allowed-cn, --peer-cert-allowed-hostname and --peer-crl-file narrow down what "
-            "--peer-trusted-ca-file allows, which is not set"
+            "--peer-cert-allowed-cn, --peer-cert-allowed-hostname and --peer-crl-file restrict what "
+            "--peer-trusted-ca-file allows, but it is not set"
         )
 
 
@@ -111,5 +115,5 @@ def _context(protocol: int, files: PeerTlsFiles, pair: _Pair) -> ssl.SSLContext:
 
 
 def _listed(names: str) -> list[str] | None:
-    """The names between commas; None if the setting is missing."""
+    """The comma-separated names; None if the setting is missing."""
     return [name.strip() for name in names.split(",") if name.strip()] if names else None

@@ -56,7 +56,7 @@ class TlsStream(trio.abc.Stream):
     async def wait_send_all_might_not_block(self) -> None:
         await self._stream.wait_send_all_might_not_block()
 
-    async def receive_some(self, max_bytes: int | None = None) -> bytes:  # noqa: ARG002 - all there is, always
+    async def receive_some(self, max_bytes: int | None = None) -> bytes:  # noqa: ARG002 - returns all available data
         pipe = self._pipe
         while not (data := pipe.read()) and not pipe.closed:
             if pipe.failure is not None:

@@ -1,7 +1,7 @@
 """Links over TLS with certificates on both sides: `tls://`, or `https://` as in etcd.
 
-Owns which certificates are accepted, and the error texts of failed handshakes. trimaran_support.certificate_names compares names,
-certificates.py reads files, and the kernel checks the greeting.
+Owns which certificates are accepted, and the error messages of failed handshakes. certificates.py reads files,
+trimaran_support.certificate_names compares names, and the kernel checks the greeting.
 Source: etcd's documentation of transport security (behaviour); the SAN rule is etcd's, with one more way to satisfy it.
 """
 
@@ -23,18 +23,18 @@ from trimaran_tcp.stream import TlsStream
 
 _hookimpl = pluggy.HookimplMarker("trimaran")
 
-#: Texts for OpenSSL's errors. Keys are the ends of `SSLError.reason`; PEER is the other side.
+#: Explanations of OpenSSL errors, by the suffix of `SSLError.reason`; PEER is the other side.
 _ALERTS = {
-    "CERTIFICATE_REQUIRED": "it demands a certificate, and none was given: set --peer-cert-file and --peer-key-file",
-    "UNKNOWN_CA": "it does not trust the authority that signed our --peer-cert-file: "
+    "CERTIFICATE_REQUIRED": "it requires a certificate, but none was sent: set --peer-cert-file and --peer-key-file",
+    "UNKNOWN_CA": "it does not trust the CA that signed our --peer-cert-file: "
     "give both members the same --peer-trusted-ca-file, or a certificate it signed",
-    "CERTIFICATE_EXPIRED": "it says that our --peer-cert-file has expired: renew it",
-    "CERTIFICATE_REVOKED": "it says that our --peer-cert-file is revoked: issue a new one",
+    "CERTIFICATE_EXPIRED": "it reports that our --peer-cert-file has expired: renew it",
+    "CERTIFICATE_REVOKED": "it reports that our --peer-cert-file is revoked: issue a new one",
     "UNSUPPORTED_CERTIFICATE": "it cannot use our --peer-cert-file for dialing: if the certificate lists extended key "
     "usages, both clientAuth and serverAuth must be among them",
-    "BAD_CERTIFICATE": "it refuses our --peer-cert-file; its log says why",
-    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it gave no certificate: set its --peer-cert-file and --peer-key-file",
-    "HTTP_REQUEST": "it speaks plain HTTP, not TLS: its URL must begin with tls:// or https://",
+    "BAD_CERTIFICATE": "it rejected our --peer-cert-file; its log says why",
+    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it sent no certificate: set its --peer-cert-file and --peer-key-file",
+    "HTTP_REQUEST": "it speaks plain HTTP, not TLS: its URL must start with tls:// or https://",
     "WRONG_VERSION_NUMBER": "it does not speak TLS: is its listen URL tls:// or https://?",
     "RECORD_LAYER_FAILURE": "it does not speak TLS: is its listen URL tls:// or https://?",
     "UNSUPPORTED_PROTOCOL": "it does not offer TLS 1.3",
@@ -44,7 +44,7 @@ _ALERTS = {
 
 @_hookimpl
 def trimaran_transport() -> TransportPlugin:
-    return TransportPlugin(name="tls", summary="TLS 1.3 with certificates on both sides, as etcd's", open=open_tls)
+    return TransportPlugin(name="tls", summary="TLS 1.3 with certificates on both sides, as in etcd", open=open_tls)
 
 
 def open_tls(options: TransportOptions) -> Transport:
@@ -65,7 +65,7 @@ async def _dialed(
     try:
         await secure.shake_hands()
     except ssl.SSLError as error:
-        raise LinkError(f"{url}: {_in_words(error, certificates, host)}") from error
+        raise LinkError(f"{url}: {_describe_error(error, certificates, host)}") from error
     names = _checked(certificates, secure, url)
     proved = None if certificates.files.self_signed else names.members(options.known())
     link = StreamLink(secure, url, options.message_bytes_max, proved=proved)
@@ -75,7 +75,7 @@ async def _dialed(
         # In TLS 1.3 the handshake of the dialing side ends before the other side has checked its certificate.
         broke = error.__cause__.__cause__ if error.__cause__ else None
         if isinstance(broke, ssl.SSLError):
-            raise LinkError(f"{url}: {_in_words(broke, certificates, host)}") from error
+            raise LinkError(f"{url}: {_describe_error(broke, certificates, host)}") from error
         raise
     return link
 
@@ -87,7 +87,7 @@ async def _accepted(
     try:
         await secure.shake_hands()
     except ssl.SSLError as error:
-        raise LinkError(f"{remote}: {_in_words(error, certificates, '')}") from error
+        raise LinkError(f"{remote}: {_describe_error(error, certificates, '')}") from error
     proved = None
     if certificates.demands:
         names = _checked(certificates, secure, remote)
@@ -120,8 +120,8 @@ async def _check_address(names: Names, remote: str) -> None:
         if not host.startswith("*") and address in await _addresses_of(host):
             return
     raise LinkError(
-        f"{remote}: its certificate is for {names}, of which none is the host of a known member's peer URL, "
-        "is that address or resolves to it; issue one with the host of its --initial-advertise-peer-urls"
+        f"{remote}: its certificate is for {names}; none of these is the host of a known member's peer URL or "
+        "matches that address: issue one for the host in its --initial-advertise-peer-urls"
     )
 
 
@@ -133,9 +133,9 @@ async def _addresses_of(host: str) -> set[object]:
     return {address_in(str(address[0])) for *_, address in found}
 
 
-def _in_words(error: ssl.SSLError, certificates: Certificates, host: str) -> str:
+def _describe_error(error: ssl.SSLError, certificates: Certificates, host: str) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
-        return _verification_in_words(error, certificates, host)
+        return _describe_verification(error, certificates, host)
     reason = error.reason or ""
     for end, words in _ALERTS.items():
         if reason.endswith(end):
@@ -145,11 +145,11 @@ def _in_words(error: ssl.SSLError, certificates: Certificates, host: str) -> str
     return f"the TLS handshake failed: {reason or error}"
 
 
-def _verification_in_words(error: ssl.SSLCertVerificationError, certificates: Certificates, host: str) -> str:
+def _describe_verification(error: ssl.SSLCertVerificationError, certificates: Certificates, host: str) -> str:
     message = error.verify_message
     if "mismatch" in message.lower():
-        return f"its certificate is not for {host!r}: issue one with that name or address among its subject alternative names"
+        return f"its certificate is not for {host!r}: issue one with that host as a subject alternative name"
     if "purpose" in message:
-        return "its certificate lists extended key usages without the one it needs: both clientAuth and serverAuth"
+        return "its certificate lists extended key usages but lacks one: both clientAuth and serverAuth are required"
     authority = certificates.files.trusted_ca_file or "the system's authorities (--peer-trusted-ca-file is not set)"
     return f"its certificate was not verified by {authority}: {message}"

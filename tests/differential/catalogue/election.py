@@ -87,9 +87,9 @@ def resign_other(script: Script) -> None:
 
 @TOPIC.case("a campaign without a lease")
 def no_lease(script: Script) -> None:
-    answer = script.quiet(CampaignRequest(name=b"name", value=b"v"), CampaignResponse)
-    script.hide(answer.leader.lease, "<chosen>")
-    script.record("Campaign", script.reader.plain(answer))
+    response = script.quiet(CampaignRequest(name=b"name", value=b"v"), CampaignResponse)
+    script.hide(response.leader.lease, "<chosen>")
+    script.record("Campaign", script.reader.plain(response))
     script.call(LEADER)
 
 

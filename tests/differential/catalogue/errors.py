@@ -56,8 +56,8 @@ def undecodable(name: str, path: str, request: bytes) -> None:
 
     @TOPIC.case(name)
     def run(script: Script) -> None:
-        answer = script.link.raw(path, request)
-        outcome: Plain = script.outcome(answer) if not isinstance(answer, bytes) else {"answered": True}
+        response = script.link.raw(path, request)
+        outcome: Plain = script.outcome(response) if not isinstance(response, bytes) else {"answered": True}
         assert isinstance(outcome, dict)
         text = outcome.get("text", "")
         assert isinstance(text, str)

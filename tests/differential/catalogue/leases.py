@@ -85,8 +85,8 @@ TOPIC.table(
 def keys(script: Script) -> None:
     """Sort the keys: etcd returns them in the order of a Go map, which is random."""
     data(script)
-    answer = script.quiet(LeaseTimeToLiveRequest(ID=901, keys=True), LeaseTimeToLiveResponse)
-    script.record("keys", sorted(answer.keys))
+    response = script.quiet(LeaseTimeToLiveRequest(ID=901, keys=True), LeaseTimeToLiveResponse)
+    script.record("keys", sorted(response.keys))
 
 
 @TOPIC.case("a list of three")
@@ -94,8 +94,8 @@ def three(script: Script) -> None:
     """Compare the set of leases: etcd does not always sort them by remaining time, so clients should not rely on it."""
     for number in (5, 7, 6):
         script.quiet(LeaseGrantRequest(ID=number, TTL=100), LeaseGrantResponse)
-    answer = script.quiet(LIST, LeaseLeasesResponse)
-    script.record("leases", sorted(lease.ID for lease in answer.leases))
+    response = script.quiet(LIST, LeaseLeasesResponse)
+    script.record("leases", sorted(lease.ID for lease in response.leases))
 
 
 @TOPIC.case("an id chosen by the server")

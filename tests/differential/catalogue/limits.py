@@ -25,8 +25,8 @@ def put_of(name: str, message_bytes: int) -> None:
     @TOPIC.case(name)
     def run(script: Script) -> None:
         script.call(sized(message_bytes))
-        answer = script.quiet(RangeRequest(key=b"big"), RangeResponse)
-        script.record("bytes stored", [len(kv.value) for kv in answer.kvs])
+        response = script.quiet(RangeRequest(key=b"big"), RangeResponse)
+        script.record("bytes stored", [len(kv.value) for kv in response.kvs])
 
 
 put_of("a put of 1 MiB", 1 << 20)
@@ -52,11 +52,11 @@ def large_read(script: Script) -> None:
 
 
 @TOPIC.case("an answer larger than any request")
-def large_answer(script: Script) -> None:
+def large_response(script: Script) -> None:
     for number in range(5):
         script.put(b"part %d" % number, bytes([number]) * (1 << 20))
-    answer = script.quiet(RangeRequest(key=b"part", range_end=b"part\xff"), RangeResponse)
-    script.record("bytes", [len(kv.value) for kv in answer.kvs])
+    response = script.quiet(RangeRequest(key=b"part", range_end=b"part\xff"), RangeResponse)
+    script.record("bytes", [len(kv.value) for kv in response.kvs])
 
 
 @TOPIC.case("a key of a megabyte")

@@ -46,11 +46,11 @@ TOPIC.table(
 @TOPIC.case("taken without a lease")
 def without_lease(script: Script) -> None:
     """The server grants a lease of 60 s itself, and does not return its id; only the key shows it."""
-    answer = script.quiet(LockRequest(name=b"name"), LockResponse)
-    lease_id = int(answer.key.rpartition(b"/")[2], 16)
+    response = script.quiet(LockRequest(name=b"name"), LockResponse)
+    lease_id = int(response.key.rpartition(b"/")[2], 16)
     script.hide(lease_id, "<chosen>")
-    script.record("key", answer.key)
-    script.calls(KEYS, UnlockRequest(key=answer.key), KEYS)
+    script.record("key", response.key)
+    script.calls(KEYS, UnlockRequest(key=response.key), KEYS)
 
 
 def waits(name: str, release: str) -> None:

@@ -152,8 +152,8 @@ def move_to_self(script: Script) -> None:
 @TOPIC.case("a downgrade to the version that runs")
 def downgrade_same(script: Script) -> None:
     version = script.quiet(StatusRequest(), StatusResponse).version
-    answer = script.link.call(DowngradeRequest(version=version))
-    script.record("Downgrade", script.outcome(answer))
+    response = script.link.call(DowngradeRequest(version=version))
+    script.record("Downgrade", script.outcome(response))
 
 
 @TOPIC.case("the only member is promoted")
@@ -165,11 +165,11 @@ def promote_self(script: Script) -> None:
 def snapshot(script: Script) -> None:
     """The bytes depend on the storage engine; only the remaining sizes are checked: correct, and zero at the end."""
     data(script)
-    answers, refusal = script.link.answers(SnapshotRequest(), "/etcdserverpb.Maintenance/Snapshot")
+    responses, refusal = script.link.answers(SnapshotRequest(), "/etcdserverpb.Maintenance/Snapshot")
     if refusal is not None:
         script.record("Snapshot", refused(refusal.code, refusal.text))
         return
-    parts = [answer for answer in answers if isinstance(answer, SnapshotResponse)]
+    parts = [response for response in responses if isinstance(response, SnapshotResponse)]
     total = sum(len(part.blob) for part in parts)
     script.record("some bytes came", total > 0)
     script.record("the last message says that none remain", parts[-1].remaining_bytes)

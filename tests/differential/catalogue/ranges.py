@@ -181,16 +181,16 @@ TOPIC.table(
 
 def streamed(script: Script, request: RangeRequest) -> None:
     """Record the chunks of a RangeStream as one response; where the server split it is not compared."""
-    answers, refusal = script.link.answers(request, STREAM_PATH)
+    responses, refusal = script.link.answers(request, STREAM_PATH)
     if refusal is not None:
         script.record("RangeStream", refused(refusal.code, refusal.text))
         return
     total = RangeStreamResponse()
     kvs: list[KeyValue] = []
-    for answer in answers:
-        assert isinstance(answer, RangeStreamResponse)
-        kvs.extend(answer.range_response.kvs)
-        total.MergeFrom(answer)
+    for response in responses:
+        assert isinstance(response, RangeStreamResponse)
+        kvs.extend(response.range_response.kvs)
+        total.MergeFrom(response)
     del total.range_response.kvs[:]
     total.range_response.kvs.extend(kvs)
     script.record("RangeStream", script.reader.plain(total))

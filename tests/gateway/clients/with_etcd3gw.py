@@ -1,5 +1,5 @@
-# ruff: noqa: T201 - what has gone well is read where it fails
-"""etcd3gw, OpenStack's client of the gateway: run as `with_etcd3gw.py PORT`, in an environment of its own."""
+# ruff: noqa: T201 - progress output helps to locate a failure
+"""etcd3gw, OpenStack's client of the gateway: run as `with_etcd3gw.py PORT`, in its own environment."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# ruff: noqa: T201 - what has gone well is read where it fails
+# ruff: noqa: T201 - progress output helps to locate a failure
 """Patroni's etcd3 store, driven as Patroni drives it, without PostgreSQL. Run as `with_patroni.py PORT`."""
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ def history_and_sync() -> None:
 
 
 def watching() -> None:
-    """A change of the leader's key wakes a standby at once, long before its next loop."""
+    """A change of the leader's key wakes a standby immediately, long before its next loop."""
     waits = threading.Thread(target=lambda: woken.append(two.watch(None, 60)))
     woken: list[bool] = []
     two.event.clear()

@@ -1,4 +1,4 @@
-# ruff: noqa: T201 - what has gone well is read where it fails
+# ruff: noqa: T201 - progress output helps to locate a failure
 """OpenStack's tooz over etcd3gw: locks, groups and leaders. Run as `with_tooz.py PORT`."""
 
 from __future__ import annotations

@@ -1,12 +1,12 @@
-"""The plugin `oidc`: clients send tokens that an identity provider issued.
+"""The `oidc` plugin: clients send tokens that an identity provider issued.
 
-It lies in this package because it checks signatures, times and audiences as the plugin `jwt` does.
+It is in this package because it shares the `jwt` plugin's checks of signatures, times and audiences.
 
 options.py    the plugin's options
 provider.py   fetches the provider's keys: discovery document, then key set
 keys.py       the thread that fetches them, and how old they may be
-claims.py     what a token must say, and whose it is; pure
-tokens.py     recognises tokens
+claims.py     validates a token's claims and finds its user; pure
+tokens.py     verifies tokens
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _hookimpl = pluggy.HookimplMarker("trimaran")
 def trimaran_auth() -> AuthPlugin:
     return AuthPlugin(
         name="oidc",
-        summary="ID and access tokens of an identity provider that speaks OpenID Connect",
+        summary="ID and access tokens from an OpenID Connect identity provider",
         open_tokens=open_tokens,
         options_type=OidcOptions,
         issues_tokens=False,

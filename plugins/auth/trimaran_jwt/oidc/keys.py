@@ -1,7 +1,7 @@
-"""The provider's current keys, which a thread of its own fetches again and again.
+"""The provider's current keys, refreshed periodically by a background thread.
 
 The loop only reads them, and can ask for newer ones when a token names a key that is not known: providers begin to sign
-with a new key at any time. Whatever clients send, the provider is asked at most once in PAUSE_S.
+with a new key at any time. Whatever clients send, the keys are fetched at most once per PAUSE_S.
 Invariant: keys that were fetched longer ago than the limit are not used, since the provider may have withdrawn them.
 """
 
@@ -15,9 +15,9 @@ from trimaran.hooks.log import Logger
 from trimaran_jwt.keyring import Keyring
 from trimaran_jwt.oidc.provider import ProviderError
 
-#: The least time between two fetches.
+#: The minimum time between two fetches.
 PAUSE_S: Final = 10.0
-#: Unless somebody asks earlier. Providers publish a new key hours before they use it, or use it at once.
+#: Unless a refresh is requested earlier. Providers publish a new key hours before they use it, or use it immediately.
 REFRESH_S: Final = 300.0
 
 
@@ -51,7 +51,7 @@ class ProviderKeys:
         self.thread.start()
 
     def current(self) -> Keyring | None:
-        """None before the first keys have come, and while the last ones are stale."""
+        """None until the first fetch succeeds, and while the keys are stale."""
         fetched = self._fetched
         if fetched is None or self._unix_time() - fetched.at_s > self._stale_after_s:
             self.ask()
@@ -59,21 +59,21 @@ class ProviderKeys:
         return fetched.keys
 
     def ask(self) -> None:
-        """Fetch the keys as soon as the pause since the last time allows."""
+        """Fetch the keys as soon as the minimum interval allows."""
         self._asked.set()
 
     def close(self) -> None:
-        """End the thread, after a fetch that is under way. Does not wait for it."""
+        """Stop the thread after any fetch in progress. Does not wait for it."""
         self._closed.set()
         self._asked.set()
 
     def _run(self) -> None:
         while not self._closed.is_set():
-            self._asked.clear()  # before the fetch: who asks during it may want what came too late for it
+            self._asked.clear()  # before the fetch: a request made during it may need a key that this fetch misses
             self._fetch_once()
             if self._closed.wait(self._pause_s):
                 return
-            # After a failure, the pause was all there is to wait.
+            # After a failure, retry as soon as the minimum interval has passed.
             self._asked.wait(0 if self._failure else REFRESH_S)
 
     def _fetch_once(self) -> None:
@@ -81,16 +81,16 @@ class ProviderKeys:
         try:
             keys = self._fetch()
         except ProviderError as error:
-            self._tell(str(error))
+            self._log_failure(str(error))
             return
         except Exception as error:  # the thread must outlive a bug, or the keys would never be fetched again
-            self._tell(f"{type(error).__name__}: {error}")
+            self._log_failure(f"{type(error).__name__}: {error}")
             return
         if self._fetched is None or self._failure:
             self._log.info("oidc_keys_fetched", keys=len(keys.every))
         self._fetched, self._failure = _Fetched(keys, at_s), ""
 
-    def _tell(self, failure: str) -> None:
+    def _log_failure(self, failure: str) -> None:
         if failure != self._failure:
             self._failure = failure
             self._log.error("oidc_keys_not_fetched", reason=failure, tokens_refused_after_s=self._stale_after_s)

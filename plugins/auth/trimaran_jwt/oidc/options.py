@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 from trimaran_jwt.options import METHODS, seconds
 
 USER_CLAIMS: Final = ("sub", "preferred_username", "email")
-#: Not HS...: its secret is the client's, and whoever has it can make tokens.
+#: Not HS...: its secret is the client's, and anyone who has it can forge tokens.
 _METHODS: Final = tuple(method for method in METHODS if not method.startswith("HS"))
 _LOCAL: Final = ("localhost", "127.0.0.1", "::1")
 
@@ -39,18 +39,18 @@ class OidcOptions:
     def __post_init__(self) -> None:
         for option in ("issuer", "audience", "ca_file"):
             if not isinstance(getattr(self, option), str):
-                raise TypeError(f"{option} is {getattr(self, option)!r}: give a text")
+                raise TypeError(f"{option} is {getattr(self, option)!r}; expected a string")
         if not is_trusted_url(self.issuer) or "?" in self.issuer or "#" in self.issuer:
-            # Not shown: people may have written a password into it.
+            # The value is not echoed, because the URL may contain a password.
             raise ValueError("issuer must be the provider's URL, with https:// unless it is localhost, and no ? or #")
         if not self.audience:
-            raise ValueError("audience is missing: give what the provider writes into `aud`, such as the client's id")
+            raise ValueError("audience is missing: set it to the provider's `aud` claim, such as the client ID")
         if self.user_claim not in USER_CLAIMS:
-            raise ValueError(f"user_claim is {self.user_claim!r}: give one of {', '.join(USER_CLAIMS)}")
+            raise ValueError(f"user_claim is {self.user_claim!r}; expected one of {', '.join(USER_CLAIMS)}")
         if self.sign_method not in _METHODS:
-            raise ValueError(f"sign_method is {self.sign_method!r}: give one of {', '.join(_METHODS)}")
+            raise ValueError(f"sign_method is {self.sign_method!r}; expected one of {', '.join(_METHODS)}")
         if not self.stale_after_s > 0:
-            raise ValueError(f"stale_after is {self.stale_after!r}: give a time such as 1h, more than 0")
+            raise ValueError(f"stale_after is {self.stale_after!r}; expected a positive duration such as 1h")
 
     @property
     def stale_after_s(self) -> float:
@@ -59,7 +59,7 @@ class OidcOptions:
 
 
 def is_trusted_url(url: str) -> bool:
-    """Whether nobody on the network can answer in its place."""
+    """Whether the URL is safe from spoofing on the network."""
     try:
         parts = urlsplit(url)
         named = bool(parts.hostname) and parts.username is None and (parts.port is None or parts.port > 0)

@@ -1,6 +1,6 @@
 """Fetches a provider's keys: the discovery document names the key set. Blocks, so it runs on a thread.
 
-Invariants: nothing is fetched from a URL that others on the network could answer for; an answer is bounded.
+Invariants: nothing is fetched from a URL that could be spoofed on the network; response sizes are bounded.
 Source: OpenID Connect Discovery 1.0, 4; RFC 7517 (key sets).
 """
 
@@ -15,20 +15,20 @@ from urllib.request import HTTPRedirectHandler, HTTPSHandler, ProxyHandler, Requ
 
 from trimaran.hooks.auth import AuthError
 from trimaran_jwt.compact import read_object
-from trimaran_jwt.keyring import Keyring, kind_named
+from trimaran_jwt.keyring import Keyring, key_kind_for
 from trimaran_jwt.oidc.options import OidcOptions, is_local, is_trusted_url
 from trimaran_jwt.signing import BadKeyError, Public, Verify
 
 DISCOVERY: Final = "/.well-known/openid-configuration"
-#: For each wait of a request.
+#: Applies to each blocking operation of a request.
 _WITHIN_S: Final = 10.0
-_ANSWER_BYTES_MAX: Final = 1 << 20
-#: A token without a key's name is checked with each key. Providers have two to five.
+_RESPONSE_BYTES_MAX: Final = 1 << 20
+#: A token without a `kid` is checked with each key. Providers have two to five.
 _KEYS_MAX: Final = 64
 
 
 class ProviderError(Exception):
-    """The provider's keys cannot be had. The text says why, and what to do if it is not only away."""
+    """The provider's keys cannot be fetched. The message says why and, unless it is just unreachable, what to do."""
 
 
 class _NoRedirects(HTTPRedirectHandler):
@@ -41,7 +41,7 @@ class Provider:
 
     def __init__(self, options: OidcOptions) -> None:
         self._options = options
-        self._kind = kind_named(options.sign_method)
+        self._kind = key_kind_for(options.sign_method)
         try:
             self._tls = ssl.create_default_context(cafile=options.ca_file or None)
         except OSError as error:  # an SSLError too, for a file without certificates
@@ -54,11 +54,11 @@ class Provider:
         found = self._get(issuer.rstrip("/") + DISCOVERY)
         if found.get("issuer") != issuer:
             raise ProviderError(
-                f"the provider at {issuer} calls itself {str(found.get('issuer'))[:200]!r}: set issuer to just that"
+                f"the provider at {issuer} identifies as {str(found.get('issuer'))[:200]!r}: set issuer to that value"
             )
         url = found.get("jwks_uri")
         if not isinstance(url, str) or not is_trusted_url(url) or (is_local(url) and not is_local(issuer)):
-            raise ProviderError(f"{issuer} has its keys at {url!r}: they must be at a URL with https://")
+            raise ProviderError(f"{issuer} publishes its keys at {url!r}: the URL must start with https://")
         key_set = self._get(url)
         if self._last is None or self._last[0] != key_set:
             self._last = key_set, self._read(key_set)
@@ -81,8 +81,8 @@ class Provider:
                 named[jwk["kid"]] = key.verify
         if not every:
             raise ProviderError(
-                f"{self._options.issuer} has no key for {self._options.sign_method}, but for "
-                f"{', '.join(sorted(others)) or 'nothing'}: set sign_method to what it signs with"
+                f"{self._options.issuer} has no key for {self._options.sign_method}, only for "
+                f"{', '.join(sorted(others)) or 'none'}: set sign_method to the algorithm that it uses"
             )
         return Keyring("", None, tuple(every.values()), named)
 
@@ -91,23 +91,23 @@ class Provider:
             return None
         try:
             return self._kind.from_jwk(jwk)
-        except BadKeyError:  # of another kind: providers list the keys of all their algorithms
+        except BadKeyError:  # a different key type: providers list the keys of all their algorithms
             return None
 
     def _get(self, url: str) -> Mapping[str, Any]:
-        # Proxies are those of the environment, as for other programs, but none leads to this machine.
+        # Use the environment's proxies, as other programs do, except for localhost.
         proxies = [ProxyHandler({})] if is_local(url) else []
         opener = build_opener(_NoRedirects, HTTPSHandler(context=self._tls), *proxies)
         request = Request(url, headers={"Accept": "application/json", "User-Agent": "trimaran"})  # noqa: S310 - checked
         try:
-            with opener.open(request, timeout=_WITHIN_S) as answer:
-                body = answer.read(_ANSWER_BYTES_MAX + 1)
+            with opener.open(request, timeout=_WITHIN_S) as response:
+                body = response.read(_RESPONSE_BYTES_MAX + 1)
         except HTTPError as error:
             error.close()
-            raise ProviderError(f"{url} answers {error.code} {error.reason}: is issuer the provider's URL?") from error
+            raise ProviderError(f"{url} returned {error.code} {error.reason}: check the issuer URL") from error
         except (OSError, HTTPException, ValueError) as error:
-            raise ProviderError(f"{url} does not answer: {getattr(error, 'reason', None) or error}") from error
-        found = read_object(body) if len(body) <= _ANSWER_BYTES_MAX else None
+            raise ProviderError(f"{url} is unreachable: {getattr(error, 'reason', None) or error}") from error
+        found = read_object(body) if len(body) <= _RESPONSE_BYTES_MAX else None
         if found is None:
-            raise ProviderError(f"{url} does not answer with a JSON object: is issuer the provider's URL?")
+            raise ProviderError(f"{url} did not return a JSON object: check the issuer URL")
         return found

@@ -1,8 +1,8 @@
-"""Recognises a provider's tokens. Only reads keys that are there; a thread fetches them.
+"""Verifies a provider's tokens. Uses only the keys already available; a background thread fetches them.
 
-Kernel and provider know nothing of each other's users: a token says who somebody is, and a user of that name must exist.
-So tokens outlive changes of permissions, and only the provider can revoke them: they are short-lived.
-Nobody tells plugins that the member stops. The thread ends when the tokens object is collected.
+The kernel and the provider have separate users: a token names a user, and a user with that name must exist here.
+Tokens therefore outlive permission changes, and only the provider can revoke them; they are short-lived.
+Plugins are not notified when the member stops. The thread ends when the tokens object is garbage collected.
 """
 
 from __future__ import annotations
@@ -42,12 +42,12 @@ class OidcTokens:
         self._source = keys
         self._keys: Keyring | None = None
         self._log = log
-        self._told: set[str] = set()
+        self._logged: set[str] = set()
         self._verified = Verified(self._verify, unix_time, LEEWAY_S)
         weakref.finalize(self, keys.close)
 
-    def issue(self, user: str, auth_revision: int) -> str:  # noqa: ARG002 - the interface's
-        raise AuthError(f"tokens of this plugin are issued by {self._options.issuer} alone")
+    def issue(self, user: str, auth_revision: int) -> str:  # noqa: ARG002 - part of the interface
+        raise AuthError(f"this plugin's tokens are issued only by {self._options.issuer}")
 
     def resolve(self, token: str) -> Bearer | None:
         keys = self._source.current()
@@ -55,7 +55,7 @@ class OidcTokens:
             return None
         if keys is not self._keys:
             self._keys = keys
-            self._verified.clear()  # a key that is gone may have signed some of them
+            self._verified.clear()  # a withdrawn key may have signed some of them
         return self._verified.resolve(token)
 
     def forget(self, user: str) -> None:
@@ -71,9 +71,9 @@ class OidcTokens:
         found = claims.read(payload, self._options)
         if isinstance(found, Claims):
             return found
-        # The provider signed it, so a setting is wrong, or it is for another service. Once each: clients try again.
-        if found.about not in self._told:
-            self._told.add(found.about)
+        # The provider signed it, so a setting is wrong or it is for another service. Log once: clients retry.
+        if found.about not in self._logged:
+            self._logged.add(found.about)
             self._log.warning("oidc_token_refused", reason=found.reason)
         return None
 

@@ -1,6 +1,6 @@
 // The API: calls this member's JSON gateway. Owns the token.
 //
-// The token is only kept in this variable. A browser would send a cookie automatically, and would write a storage to disk
+// The token is only kept in this variable. A browser would send a cookie automatically, and would write web storage to disk
 // with its session. So a reloaded page must log in again.
 
 let token = "";
@@ -11,7 +11,7 @@ export function whenLoggedOut(listener) {
   onLoggedOut = listener;
 }
 
-/** A failed call, with the server's text and the next step. `code` is gRPC's; 0 if there was no answer. */
+/** A failed call, with the server's text and the next step. `code` is gRPC's; 0 if there was no response. */
 export class ApiError extends Error {
   constructor(code, message) {
     super(message);
@@ -25,38 +25,38 @@ export class ApiError extends Error {
 }
 
 const ADVICE = [
-  ["required revision has been compacted", "That far back there is no history any more: choose a newer revision."],
-  ["future revision", "This member is not that far yet: choose an older revision, or look at Members for its lag."],
-  ["permission denied", "Log in as a user whose roles allow it; Users shows which they are."],
-  ["authentication failed", "Check user and password. After several wrong ones the member makes everybody wait."],
-  ["only reads", "The option is of this member; the others have their own."],
-  ["no leader", "Most members must be up and reach each other: look at Members."],
-  ["timed out", "The member is cut off, or has no leader: look at Members, and at its log."],
-  ["database space exceeded", "Compact and defragment, then end the alarm; docs/disaster-recovery.md says how."],
+  ["required revision has been compacted", "That revision has been compacted: choose a newer revision."],
+  ["future revision", "This member has not reached that revision: choose an older one, or see its lag in Members."],
+  ["permission denied", "Log in as a user whose roles allow it; see Users for the roles."],
+  ["authentication failed", "Check the user name and password. After several failures the member delays all logins."],
+  ["is read-only", "This option is set per member."],
+  ["no leader", "A majority of members must be up and able to reach each other: see Members."],
+  ["timed out", "The member is partitioned or has no leader: see Members, and check its log."],
+  ["database space exceeded", "Compact and defragment, then disarm the alarm; see docs/disaster-recovery.md."],
   ["too many requests", "The member is busy. Try again in a moment."],
-  ["404", "The member serves no JSON gateway (enable_grpc_gateway); the console needs it."],
-  ["does not answer", "It may be stopped, or the network is down. The console goes on trying."],
+  ["404", "The member's JSON gateway is disabled (enable_grpc_gateway); the console needs it."],
+  ["is not responding", "It may be stopped, or the network is down. The console keeps retrying."],
 ];
 
-/** One call. `path` is below /v3/. Resolves to the answer; rejects with ApiError, or with AbortError after `signal`. */
+/** One call. `path` is below /v3/. Resolves to the response; rejects with ApiError, or with AbortError after `signal`. */
 export async function call(path, request = {}, { signal, metadata = {} } = {}) {
-  const answer = await post(path, JSON.stringify(request), signal, metadata);
+  const response = await post(path, JSON.stringify(request), signal, metadata);
   let body;
   try {
-    body = await answer.json();
+    body = await response.json();
   } catch (error) {
     if (error.name === "AbortError") throw error;
-    throw new ApiError(0, `HTTP ${answer.status}, and no JSON`);
+    throw new ApiError(0, `HTTP ${response.status} without a JSON body`);
   }
-  if (!answer.ok) throw failed(body);
+  if (!response.ok) throw failed(body);
   return body;
 }
 
-/** A call whose answer is a stream: yields the messages in order, until `signal`. */
+/** A call whose response is a stream: yields the messages in order, until `signal`. */
 export async function* stream(path, requests, signal) {
-  const answer = await post(path, requests.map((request) => JSON.stringify(request)).join("\n"), signal, {});
-  if (!answer.ok) throw failed(await answer.json());
-  const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
+  const response = await post(path, requests.map((request) => JSON.stringify(request)).join("\n"), signal, {});
+  if (!response.ok) throw failed(await response.json());
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let text = "";
   try {
     for (;;) {
@@ -71,7 +71,7 @@ export async function* stream(path, requests, signal) {
       }
     }
   } catch (error) {
-    throw error instanceof TypeError ? new ApiError(0, "this member does not answer any more") : error;
+    throw error instanceof TypeError ? new ApiError(0, "this member is not responding any more") : error;
   } finally {
     reader.cancel().catch(() => {}); // the stream has ended in any case
   }
@@ -87,7 +87,7 @@ async function post(path, body, signal, metadata) {
     });
   } catch (error) {
     if (error.name === "AbortError") throw error;
-    throw new ApiError(0, "this member does not answer");
+    throw new ApiError(0, "this member is not responding");
   }
 }
 

@@ -129,7 +129,7 @@ function escape(char) {
   return named ?? (code < 256 ? `\\x${code.toString(16).padStart(2, "0")}` : `\\u{${code.toString(16)}}`);
 }
 
-/** Does not cut within a character of a text. */
+/** Never truncates in the middle of a character. */
 function cut(bytes, length) {
   let end = length;
   while (end > length - 4 && end > 0 && (bytes[end] & 0xc0) === 0x80) end--;

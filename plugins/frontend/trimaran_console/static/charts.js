@@ -18,17 +18,17 @@ function svg(tag, attributes, ...children) {
  */
 export function chart({ title, series, show, limit = 0, note = "" }) {
   const top = Math.max(limit, ...series.flatMap((each) => each.values.map((value) => value ?? 0))) || 1;
-  const told = series.map((each) => {
+  const latest = series.map((each) => {
     const now = each.values.at(-1);
     return { name: each.name, now: now === null || now === undefined ? "–" : show(now) };
   });
   const lines = series.map((each, at) => svg("polyline", { class: `line line-${at % 5}`, points: points(each.values, top) }));
-  const words = told.map(({ name, now }) => `${name} ${now}`).join(", ");
+  const words = latest.map(({ name, now }) => `${name} ${now}`).join(", ");
   return h("figure", { class: "chart" },
     h("figcaption", {}, title),
     svg("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: "img", "aria-label": `${title}: ${words}`, preserveAspectRatio: "none" },
       svg("line", { class: "axis", x1: 0, x2: WIDTH, y1: HEIGHT - 0.5, y2: HEIGHT - 0.5 }), ...lines),
-    h("ul", {}, told.map(({ name, now }, at) =>
+    h("ul", {}, latest.map(({ name, now }, at) =>
       h("li", {}, h("span", { class: `dot line-${at % 5}` }), ` ${name} `, h("strong", {}, now)))),
     h("p", { class: "quiet" }, note || `top of the chart: ${show(top)}`));
 }

@@ -2,7 +2,7 @@
 //
 // The API has no call for a key's history, but a watch from an old revision returns it. Revisions are watched in windows,
 // from the newest back. After a window with few changes, the next is twice as wide. So a key that changes constantly does
-// not send its whole history at once, and the changes of a rarely changed key are found after few windows.
+// not send its whole history in one go, and the changes of a rarely changed key are found after few windows.
 
 import { ApiError, call, stream } from "./api.js";
 import { fromBase64, toBase64 } from "./bytes.js";
@@ -77,7 +77,7 @@ export class History {
   }
 }
 
-/** A watch of one key that immediately requests its progress: that answer comes after all earlier events. */
+/** A watch of one key that immediately requests its progress: that response comes after all earlier events. */
 async function* watched(key, start, signal) {
   const ended = new AbortController();
   const end = () => ended.abort();

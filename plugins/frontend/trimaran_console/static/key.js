@@ -8,21 +8,21 @@ import { History } from "./history.js";
 import { guarded } from "./problem.js";
 
 const ENTRIES = 20;
-const FORMS = { text: "as it is", hex: "hex", base64: "base64" };
+const FORMS = { text: "text", hex: "hex", base64: "base64" };
 
 /** Fill `place`. `revision` is the one to show, "0" for the newest; `changed()` is called after a write. */
 export function keyPanel(place, key, revision, { signal, write }, changed) {
   const current = h("div", {}, h("p", { class: "quiet" }, "Reading…"));
   const past = h("div", {});
-  const said = h("div", {});
-  place.replaceChildren(h("h3", { class: "key" }, shown(key, { line: true, bytes_max: 2000 })), said, current, past);
+  const notice = h("div", {});
+  place.replaceChildren(h("h3", { class: "key" }, shown(key, { line: true, bytes_max: 2000 })), notice, current, past);
 
   guarded(current, "Key", async () => {
-    const answer = await call("kv/range", { key: toBase64(key), revision }, { signal });
-    const kv = answer.kvs?.[0];
+    const response = await call("kv/range", { key: toBase64(key), revision }, { signal });
+    const kv = response.kvs?.[0];
     current.replaceChildren(...(kv ? valueOf(kv) : [h("p", { class: "quiet" }, "There is no such key at this revision.")]),
-      ...(write && revision === "0" ? writing(key, kv, said, changed) : []));
-    await guarded(past, "History", () => historyOf(past, new History(key, answer.header.revision), signal));
+      ...(write && revision === "0" ? writing(key, kv, notice, changed) : []));
+    await guarded(past, "History", () => historyOf(past, new History(key, response.header.revision), signal));
   });
 }
 
@@ -59,7 +59,7 @@ async function historyOf(place, history, signal) {
     await history.back(ENTRIES, signal);
     const { entries } = history;
     if (entries.length === 0) {
-      place.replaceChildren(h("h3", {}, "History"), h("p", { class: "quiet" }, "Nothing of it is kept."));
+      place.replaceChildren(h("h3", {}, "History"), h("p", { class: "quiet" }, "No history is available."));
       return;
     }
     from = Math.min(from, entries.length - 1);
@@ -95,18 +95,18 @@ async function historyOf(place, history, signal) {
 }
 
 /** The controls for changes; only shown if the console may write. */
-function writing(key, kv, said, changed) {
+function writing(key, kv, notice, changed) {
   const text = h("textarea", { name: "value", spellcheck: "false", "aria-label": "New value" });
   text.value = kv ? untyped(fromBase64(kv.value)) : "";
   /** Write only if the key has not changed since it was read, so that no unseen value is overwritten. */
   const unchanged = { key: toBase64(key), target: "MOD", result: "EQUAL", mod_revision: kv?.mod_revision ?? "0" };
 
   async function commit(doing, success) {
-    await guarded(said, doing, async () => {
-      said.replaceChildren();
+    await guarded(notice, doing, async () => {
+      notice.replaceChildren();
       const { succeeded } = await call("kv/txn", { compare: [unchanged], success: [success] });
       if (succeeded) changed();
-      else said.replaceChildren(h("p", { class: "problem", role: "alert" }, "The key has changed since it was read: read it again."));
+      else notice.replaceChildren(h("p", { class: "problem", role: "alert" }, "The key has changed since it was read: reload it."));
     });
   }
 

@@ -80,7 +80,7 @@ export function keys(place, context) {
   async function span(newest, stop) {
     const oldest = await oldestRevision(prefix.length ? prefix : bounds(prefix)[0], stop).catch((error) => {
       if (error.name === "AbortError") throw error;
-      return 1n; // a user who may not watch may still read; a compacted revision gives an error by itself
+      return 1n; // a user who may not watch may still read; a compacted revision fails anyway
     });
     Object.assign(slider, { min: String(oldest), max: newest, value: newest });
     Object.assign(number, { min: String(oldest), max: newest, value: newest });
@@ -89,8 +89,8 @@ export function keys(place, context) {
 
   function show({ entries, next, revision: read, total }) {
     const then = revision !== "0";
-    seen.textContent = then ? `as it was at revision ${count(read)}` : `now, at revision ${count(read)}`;
-    const keyed = starts.length > 1 ? "from here on" : "in all";
+    seen.textContent = then ? `as of revision ${count(read)}` : `now, at revision ${count(read)}`;
+    const keyed = starts.length > 1 ? "from here on" : "in total";
     list.replaceChildren(
       table(`${count(total)} keys ${keyed}`,
         ["Key", { name: "Version", number: true }, { name: "Changed at", number: true }, "Lease"], entries.map(entryRow)),
@@ -133,7 +133,7 @@ export function keys(place, context) {
     h("form", { onsubmit: (event) => { event.preventDefault(); open(typed(input.value)); } },
       h("label", { class: "wide" }, "Prefix", input), h("button", { type: "submit" }, "Show"), up,
       h("label", {}, folders, "Folders"),
-      h("span", { id: "prefix-hint", class: "quiet" }, "\\xHH for bytes that are no text")),
+      h("span", { id: "prefix-hint", class: "quiet" }, "\\xHH for bytes that are not text")),
     h("div", { class: "bar", role: "group", "aria-label": "Revision" }, h("span", {}, "Revision"), slider, number, now, seen),
     h("div", { class: "split" }, list, panel));
   restart();

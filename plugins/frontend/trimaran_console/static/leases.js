@@ -13,10 +13,10 @@ const SHOW_PAUSE_MS = 250;
 
 export function leases(place, { signal, write, show }) {
   const body = h("div", {}, h("p", { class: "quiet" }, "Asking…"));
-  const said = h("div", {});
-  place.append(body, said);
+  const notice = h("div", {});
+  place.append(body, notice);
   let first = 0;
-  /** The countdowns: {told_at, ttl, granted, bar, left}. */
+  /** The countdowns: {fetched_at, ttl, granted, bar, left}. */
   let clocks = [];
 
   async function load() {
@@ -43,9 +43,9 @@ export function leases(place, { signal, write, show }) {
 
   function leaseRow(life) {
     const granted = Number(life.grantedTTL);
-    const bar = h("progress", { max: granted, value: Number(life.TTL ?? 0), "aria-label": `what is left of ${hex(life.ID)}` });
+    const bar = h("progress", { max: granted, value: Number(life.TTL ?? 0), "aria-label": `time remaining for ${hex(life.ID)}` });
     const left = h("span", { class: "left" });
-    clocks.push({ told_at: performance.now(), ttl: Number(life.TTL ?? 0), bar, left });
+    clocks.push({ fetched_at: performance.now(), ttl: Number(life.TTL ?? 0), bar, left });
     const attached = (life.keys ?? []).map(fromBase64);
     const links = attached.slice(0, KEYS_SHOWN).map((key) =>
       h("div", {}, link(shown(key, { line: true, bytes_max: 200 }), () => show("keys", { key }))));
@@ -56,16 +56,16 @@ export function leases(place, { signal, write, show }) {
 
   async function revoke(life, keys) {
     if (!confirm(`Revoke lease ${hex(life.ID)}, and delete its ${keys} keys?`)) return;
-    await guarded(said, "Revoke", async () => {
-      said.replaceChildren();
+    await guarded(notice, "Revoke", async () => {
+      notice.replaceChildren();
       await call("lease/revoke", { ID: life.ID });
       await load();
     });
   }
 
   function tick() {
-    for (const { told_at, ttl, bar, left } of clocks) {
-      const seconds = Math.max(0, ttl - (performance.now() - told_at) / 1000);
+    for (const { fetched_at, ttl, bar, left } of clocks) {
+      const seconds = Math.max(0, ttl - (performance.now() - fetched_at) / 1000);
       bar.value = seconds;
       left.textContent = `${Math.ceil(seconds)} s`;
     }

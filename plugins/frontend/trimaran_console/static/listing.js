@@ -25,12 +25,12 @@ export async function page(prefix, start, revision, folders, signal) {
   let total;
   let read = revision;
   for (;;) {
-    const answer = await call("kv/range", {
+    const response = await call("kv/range", {
       key: toBase64(at), range_end: toBase64(end), limit: PAGE, keys_only: true, revision: read,
     }, { signal });
-    total ??= answer.count ?? "0";
-    if (read === "0") read = answer.header.revision; // the whole page uses one revision
-    const kvs = answer.kvs ?? [];
+    total ??= response.count ?? "0";
+    if (read === "0") read = response.header.revision; // the whole page uses one revision
+    const kvs = response.kvs ?? [];
     let folder = null;
     for (const kv of kvs) {
       const key = fromBase64(kv.key);
@@ -40,7 +40,7 @@ export async function page(prefix, start, revision, folders, signal) {
       entries.push(folder ? { folder } : { key, kv });
       at = folder ? prefixEnd(folder) : after(key);
     }
-    const ended = !answer.more;
+    const ended = !response.more;
     if (ended || entries.length === PAGE) {
       const beyond = ended ? null : at;
       return { entries, next: beyond, revision: read, total };

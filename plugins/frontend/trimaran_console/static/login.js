@@ -9,17 +9,17 @@ export function loginForm(done, error) {
   const user = h("input", { name: "user", autocomplete: "username", required: true });
   const password = h("input", { name: "password", type: "password", autocomplete: "current-password", required: true });
   const submit = h("button", { type: "submit" }, "Log in");
-  const said = h("div", {}, error ? problem(error) : null);
+  const notice = h("div", {}, error ? problem(error) : null);
 
   async function send(event) {
     event.preventDefault();
     submit.disabled = true;
-    said.replaceChildren();
+    notice.replaceChildren();
     try {
       await logIn(user.value, password.value);
       done(user.value);
     } catch (failure) {
-      said.replaceChildren(problem(failure, "Login"));
+      notice.replaceChildren(problem(failure, "Login"));
       password.value = "";
       password.focus();
     } finally {
@@ -29,11 +29,11 @@ export function loginForm(done, error) {
 
   const form = h("form", { class: "login", onsubmit: send, "aria-label": "Login" },
     h("h2", {}, "Log in"),
-    h("p", { class: "quiet" }, "Auth is on. You see and may do what the user's roles allow."),
+    h("p", { class: "quiet" }, "Auth is on. The user's roles determine what you can see and do."),
     h("label", {}, "User", user), h("label", {}, "Password", password),
-    open() ? h("p", { class: "warn" }, "This connection is not encrypted: whoever is on the way can read the password.")
+    open() ? h("p", { class: "warn" }, "This connection is not encrypted: anyone on the network path can read the password.")
       : null,
-    submit, said);
+    submit, notice);
   queueMicrotask(() => user.focus());
   return form;
 }

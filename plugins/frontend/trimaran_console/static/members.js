@@ -13,7 +13,7 @@ const PAUSE_MS = 1500;
 const NUMBERS = 7;
 const COLUMNS = ["Member", "Role", { name: "Term", number: true }, { name: "Commit", number: true },
   { name: "Applied", number: true }, { name: "Lag", number: true }, { name: "Revision", number: true },
-  { name: "Size", number: true }, { name: "In use", number: true }, "Version", "Clients at", "Says"];
+  { name: "Size", number: true }, { name: "In use", number: true }, "Version", "Client URLs", "Says"];
 
 export function members(place, { signal }) {
   const body = h("div", {}, h("p", { class: "quiet" }, "Asking…"));
@@ -42,31 +42,31 @@ function overview(list, statuses, header) {
     return own > most ? own : most;
   }, 0n);
   const leader = list.find((member) => member.ID === newest.leader);
-  const told = leader
+  const summary = leader
     ? ["Leader is ", h("strong", {}, leader.name || hex(leader.ID)), ` in term ${newest.raftTerm}.`]
     : [h("strong", { class: "bad" }, "There is no leader."), " Writes and linearizable reads wait for one."];
   const rows = list.map((member, at) => statusRow(member, statuses[at], newest, commit, header));
-  return [h("p", { id: "leader", role: "status" }, told),
+  return [h("p", { id: "leader", role: "status" }, summary),
     table(`Cluster ${hex(header.cluster_id)}, as member ${hex(header.member_id)} sees it`, COLUMNS, rows)];
 }
 
-function statusRow(member, told, newest, commit, header) {
+function statusRow(member, reported, newest, commit, header) {
   const name = h("span", { title: hex(member.ID) }, member.name || "not started", " ",
     h("span", { class: "quiet" }, hex(member.ID), member.ID === header.member_id ? " · this one" : ""));
   const clients = (member.clientURLs ?? []).join(" ");
   const attributes = { "data-member": member.name ?? "" };
-  if (told.error) {
-    const why = h("span", { class: "bad" }, told.error.message);
+  if (reported.error) {
+    const why = h("span", { class: "bad" }, reported.error.message);
     return row([name, h("span", { class: "bad" }, "unreachable"), { span: NUMBERS, child: why }, "", clients, ""], attributes);
   }
-  const behind = commit - BigInt(told.raftAppliedIndex ?? 0);
+  const behind = commit - BigInt(reported.raftAppliedIndex ?? 0);
   const role = member.isLearner ? "learner" : member.ID === newest.leader ? h("strong", {}, "leader") : "follower";
-  const stale = told.raftTerm !== newest.raftTerm;
+  const stale = reported.raftTerm !== newest.raftTerm;
   return row([name, role,
-    { number: h("span", { class: stale ? "warn" : null }, count(told.raftTerm)) },
-    { number: count(told.raftIndex) }, { number: count(told.raftAppliedIndex) },
+    { number: h("span", { class: stale ? "warn" : null }, count(reported.raftTerm)) },
+    { number: count(reported.raftIndex) }, { number: count(reported.raftAppliedIndex) },
     { number: h("span", { class: behind > 1000n ? "warn" : null }, count(behind)) },
-    { number: count(told.header?.revision) },
-    { number: size(told.dbSize) }, { number: size(told.dbSizeInUse) },
-    told.version ?? "", clients, (told.errors ?? []).join("; ")], attributes);
+    { number: count(reported.header?.revision) },
+    { number: size(reported.dbSize) }, { number: size(reported.dbSizeInUse) },
+    reported.version ?? "", clients, (reported.errors ?? []).join("; ")], attributes);
 }

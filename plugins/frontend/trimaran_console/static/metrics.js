@@ -6,16 +6,16 @@ const LINE = /^(\w+)(?:\{(.*)\})? (\S+)$/;
 
 /** {name: [{labels, value}]}; labels as in the text. Rejects with ApiError. */
 export async function readMetrics(signal) {
-  let answer;
+  let response;
   try {
-    answer = await fetch("/metrics", { signal, cache: "no-store", credentials: "omit", redirect: "error" });
+    response = await fetch("/metrics", { signal, cache: "no-store", credentials: "omit", redirect: "error" });
   } catch (error) {
     if (error.name === "AbortError") throw error;
-    throw new ApiError(0, "this member does not answer");
+    throw new ApiError(0, "this member is not responding");
   }
-  if (!answer.ok) throw new ApiError(0, `HTTP ${answer.status} for /metrics`);
+  if (!response.ok) throw new ApiError(0, `HTTP ${response.status} for /metrics`);
   const found = {};
-  for (const line of (await answer.text()).split("\n")) {
+  for (const line of (await response.text()).split("\n")) {
     const [, name, labels = "", value] = line.match(LINE) ?? [];
     if (name) (found[name] ??= []).push({ labels, value: Number(value) });
   }

@@ -39,11 +39,11 @@ async function read(signal) {
 }
 
 function leaderLine({ leader, metrics }) {
-  const told = leader ? ["Leader is ", h("strong", {}, leader), "."]
+  const summary = leader ? ["Leader is ", h("strong", {}, leader), "."]
     : [h("strong", { class: "bad" }, "There is no leader."), " Writes and linearizable reads wait for one."];
   const keys = count(total(metrics, "etcd_debugging_mvcc_keys_total"));
   const revision = count(total(metrics, "etcd_debugging_mvcc_current_revision"));
-  return h("p", { id: "leader", role: "status" }, told, ` ${keys} keys at revision ${revision}.`);
+  return h("p", { id: "leader", role: "status" }, summary, ` ${keys} keys at revision ${revision}.`);
 }
 
 /** A value for each reading. Values that need two readings are missing for the first. */
@@ -71,11 +71,11 @@ function charts() {
         { name: "log write, 99 %", values: latency("etcd_disk_wal_fsync_duration_seconds", 0.99) },
         { name: "median", values: latency("etcd_disk_wal_fsync_duration_seconds", 0.5) }],
       note: timed ? "" : "calls are timed with --metrics extensive" }),
-    chart({ title: "Size of the state", show: size, limit: quota,
+    chart({ title: "State size", show: size, limit: quota,
       series: [{ name: "on disk", values: each((metrics) => total(metrics, "etcd_mvcc_db_total_size_in_bytes")) },
         { name: "in use", values: each((metrics) => total(metrics, "etcd_mvcc_db_total_size_in_use_in_bytes")) }],
       note: quota ? `quota: ${size(quota)}` : "no quota" }),
-    chart({ title: "Lag of the members, in log entries", show: whole,
+    chart({ title: "Member lag, in log entries", show: whole,
       series: names.map((name) => ({ name, values: readings.map(({ lags }) => lags[name] ?? null) })) }),
     chart({ title: "Watches", show: whole,
       series: [{ name: "open", values: each((metrics) => total(metrics, "etcd_debugging_mvcc_watcher_total")) },

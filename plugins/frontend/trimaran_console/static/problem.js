@@ -4,7 +4,7 @@ import { h } from "./dom.js";
 
 /** The server's error text and the next step. A bug in the console itself is shown as one. */
 export function problem(error, doing) {
-  const advice = error.advice ?? "This is a bug of the console: please report it.";
+  const advice = error.advice ?? "This is a bug in the console: please report it.";
   return h("div", { class: "problem", role: "alert" },
     doing ? `${doing}: ` : null, h("strong", {}, error.message), advice ? h("div", {}, advice) : null);
 }

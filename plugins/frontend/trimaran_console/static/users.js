@@ -6,7 +6,7 @@ import { h, row, table } from "./dom.js";
 import { guarded } from "./problem.js";
 
 /** How many roles and users are requested at the same time. */
-const AT_ONCE = 20;
+const CONCURRENCY = 20;
 /** gRPC's status code. */
 const PERMISSION_DENIED = 7;
 
@@ -29,38 +29,38 @@ async function everybody(body, signal) {
   body.replaceChildren(
     h("p", { role: "status" }, state.enabled
       ? [h("strong", { class: "good" }, "Auth is on"), `, revision ${state.authRevision}.`]
-      : [h("strong", { class: "warn" }, "Auth is off"), ": everybody may do everything, and see it here."]),
+      : [h("strong", { class: "warn" }, "Auth is off"), ": every client has full access, including through this console."]),
     userTable(names, await all(names, (name) => call("auth/user/get", { name }, { signal }))),
     h("h3", {}, "Roles"),
     roleTable(roles, await all(roles, (role) => call("auth/role/get", { role }, { signal }))));
 }
 
 async function oneself(body, user, signal) {
-  const told = await call("auth/user/get", { name: user }, { signal });
-  const roles = told.roles ?? [];
+  const details = await call("auth/user/get", { name: user }, { signal });
+  const roles = details.roles ?? [];
   body.replaceChildren(
-    h("p", { role: "status" }, "Only a user with the role root sees all of them; this is you."),
-    userTable([user], [told]), h("h3", {}, "Roles"),
+    h("p", { role: "status" }, "Only users with the root role see all users and roles; your own are shown."),
+    userTable([user], [details]), h("h3", {}, "Roles"),
     roleTable(roles, await all(roles, (role) => call("auth/role/get", { role }, { signal }))));
 }
 
 async function all(names, ask) {
-  const told = [];
-  for (let at = 0; at < names.length; at += AT_ONCE) {
-    told.push(...await Promise.all(names.slice(at, at + AT_ONCE).map(ask)));
+  const details = [];
+  for (let at = 0; at < names.length; at += CONCURRENCY) {
+    details.push(...await Promise.all(names.slice(at, at + CONCURRENCY).map(ask)));
   }
-  return told;
+  return details;
 }
 
-function userTable(names, told) {
+function userTable(names, details) {
   return table(`${names.length} users`, ["User", "Roles"],
-    names.map((name, at) => row([named(name), (told[at].roles ?? []).flatMap((role, n) => [n ? ", " : "", named(role)])],
+    names.map((name, at) => row([named(name), (details[at].roles ?? []).flatMap((role, n) => [n ? ", " : "", named(role)])],
       { "data-user": name })));
 }
 
-function roleTable(roles, told) {
+function roleTable(roles, details) {
   const rows = roles.flatMap((role, at) => {
-    const permissions = told[at].perm ?? [];
+    const permissions = details[at].perm ?? [];
     return permissions.length === 0
       ? [row([named(role), "", role === "root" ? "everything" : "nothing"], { "data-role": role })]
       : permissions.map((each) => row([named(role), String(each.permType ?? "READ").toLowerCase(), keysOf(each)],

@@ -12,7 +12,7 @@ const AGAIN_MS = 1000;
 export function watch(place, { signal, show }) {
   const prefix = h("input", { name: "prefix", spellcheck: "false", autocomplete: "off", "aria-describedby": "watch-hint" });
   const submit = h("button", { type: "submit" }, "Watch");
-  const said = h("p", { class: "quiet", role: "status" }, "Not watching.");
+  const notice = h("p", { class: "quiet", role: "status" }, "Not watching.");
   const box = table("Changes, newest first", ["At", { name: "Revision", number: true }, "What", "Key", "Value", "Lease"], []);
   const rows = box.querySelector("tbody");
   let running = new AbortController();
@@ -20,7 +20,7 @@ export function watch(place, { signal, show }) {
   function stop(words) {
     running.abort();
     submit.textContent = "Watch";
-    said.replaceChildren(words);
+    notice.replaceChildren(words);
   }
 
   function toggle(event) {
@@ -42,12 +42,12 @@ export function watch(place, { signal, show }) {
       try {
         for await (const message of stream("watch", [request(bytes, next)], until)) {
           if (message.canceled) {
-            stop(problem(new ApiError(0, message.cancel_reason || "the member ended the watch"), "Watch"));
+            stop(problem(new ApiError(0, message.cancel_reason || "the member cancelled the watch"), "Watch"));
             return;
           }
           if (message.created) {
             next = next || BigInt(message.header.revision) + 1n;
-            said.replaceChildren(`Watching, from revision ${next} on.`);
+            notice.replaceChildren(`Watching, from revision ${next} on.`);
           }
           for (const event of message.events ?? []) {
             add(event);
@@ -61,7 +61,7 @@ export function watch(place, { signal, show }) {
           return;
         }
       }
-      said.replaceChildren("The connection ended; trying again.");
+      notice.replaceChildren("The connection was lost; reconnecting.");
       await pause(AGAIN_MS, until);
     }
   }
@@ -79,8 +79,8 @@ export function watch(place, { signal, show }) {
   signal.addEventListener("abort", () => running.abort());
   place.append(
     h("form", { onsubmit: toggle }, h("label", { class: "wide" }, "Prefix", prefix), submit,
-      h("span", { id: "watch-hint", class: "quiet" }, "Empty for all keys; \\xHH for bytes that are no text.")),
-    said, box);
+      h("span", { id: "watch-hint", class: "quiet" }, "Empty for all keys; \\xHH for bytes that are not text.")),
+    notice, box);
 }
 
 function request(prefix, next) {

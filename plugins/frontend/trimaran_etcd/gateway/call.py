@@ -3,7 +3,7 @@
 Owns the conversion of a body to messages, and of messages to JSON text, in order. Long texts are written in slices by
 the `Queue` of all connections. All checks and errors are those of the member, as for gRPC, because the same methods are
 called.
-Invariants: answers are sent in the order in which the member gave them; after its end, a call does nothing.
+Invariants: responses are sent in the order in which the member produced them; after its end, a call does nothing.
 Source: grpc-gateway runtime/handler.go (one object per message, {"result": ...}; behaviour).
 """
 
@@ -18,14 +18,14 @@ from trimaran.api.call import StreamHandler
 from trimaran.api.errors import StatusCode, message_too_large
 from trimaran_etcd.context import DEADLINE_PASSED, HANDLER_FAILED, TOO_MANY, CallContext
 from trimaran_etcd.gateway.documents import Documents
-from trimaran_etcd.gateway.exchange import JSON, AnswerSink, Exchange, Fields, Request
+from trimaran_etcd.gateway.exchange import JSON, Exchange, Fields, Request, ResponseSink
 from trimaran_etcd.gateway.mapping import MappingError, parse
 from trimaran_etcd.gateway.routes import Route
 from trimaran_etcd.gateway.slices import SLICE_BYTES, Slices, write_slices
 from trimaran_etcd.gateway.statuses import error_body, http_status, stream_error
 from trimaran_etcd.grpc import CONTENT_TYPE, MalformedTimeout, timeout_s
 
-#: Bytes of a stream's messages that may wait to be written. Above this, the member is told to wait.
+#: Bytes of a stream's messages that may wait to be written. Above this, the member must wait.
 QUEUED_BYTES_HIGH: Final = 256 * 1024
 #: A message being written is in memory twice: as bytes, and as JSON text, which is a third longer.
 WRITTEN_FACTOR: Final = 3
@@ -33,8 +33,8 @@ WRITTEN_FACTOR: Final = 3
 DOCUMENTS_PER_TURN: Final = 64
 #: Prefix of headers that become metadata, as in grpc-gateway.
 _METADATA_PREFIX: Final = "grpc-metadata-"
-#: The gateway's form of a gRPC answer's metadata.
-_OF_ANSWERS: Final = ("grpc-metadata-content-type", CONTENT_TYPE)
+#: The gateway's form of a gRPC response's metadata.
+_RESPONSE_METADATA: Final = ("grpc-metadata-content-type", CONTENT_TYPE)
 
 
 class JsonCall(Exchange):
@@ -67,8 +67,10 @@ class JsonCall(Exchange):
         "tick",
     )
 
-    def __init__(self, context: CallContext, route: Route, request: Request, sink: AnswerSink, fields: Fields) -> None:
-        """`fields` are sent with every answer."""
+    def __init__(
+        self, context: CallContext, route: Route, request: Request, sink: ResponseSink, fields: Fields
+    ) -> None:
+        """`fields` are sent with every response."""
         super().__init__(sink)
         self._context = context
         self._route = route
@@ -112,7 +114,7 @@ class JsonCall(Exchange):
                 self.fail(StatusCode.INVALID_ARGUMENT, f"invalid grpc-timeout: {timeout}")
                 return
             if seconds != float("inf"):
-                self._context.end_by(self, seconds)
+                self._context.set_deadline(self, seconds)
 
     # ---- called for the client
 
@@ -182,7 +184,7 @@ class JsonCall(Exchange):
 
     def _half_close(self, documents: Documents) -> None:
         if documents.held:
-            self._give_up(StatusCode.INVALID_ARGUMENT, "unexpected end of the body, within an object")
+            self._give_up(StatusCode.INVALID_ARGUMENT, "the body ended in the middle of a JSON object")
             return
         try:
             if self._handler is None:
@@ -200,7 +202,7 @@ class JsonCall(Exchange):
         except MappingError as error:
             if self.streaming:
                 self._give_up(StatusCode.INVALID_ARGUMENT, str(error))
-            else:  # no answer has begun: also for a call that answers with a stream
+            else:  # no response has started, even if the call is server-streaming
                 code = StatusCode.INVALID_ARGUMENT
                 self._respond(http_status(code), error_body(code, str(error)), code)
             return None
@@ -253,7 +255,7 @@ class JsonCall(Exchange):
             self._waiting.append(None)
             return
         if not self._begun:
-            self.sink.begin(200, (_OF_ANSWERS, *self._fields))
+            self.sink.begin(200, (_RESPONSE_METADATA, *self._fields))
         self._end()
         self.sink.finish()
 
@@ -281,12 +283,12 @@ class JsonCall(Exchange):
 
     def _respond(self, status: int, body: bytes, code: int = 0) -> None:
         self._end(code)
-        self.sink.respond(status, self._fields if code else (_OF_ANSWERS, *self._fields), body)
+        self.sink.respond(status, self._fields if code else (_RESPONSE_METADATA, *self._fields), body)
 
     def _write_result(self, text: bytes) -> bool:
         if not self._begun:
             self._begun = True
-            self.sink.begin(200, (_OF_ANSWERS, *self._fields))
+            self.sink.begin(200, (_RESPONSE_METADATA, *self._fields))
         return self.sink.write(b'{"result":' + text + b"}\n")
 
     def _end(self, code: int = 0) -> None:
@@ -336,7 +338,7 @@ class JsonCall(Exchange):
             self._queued = True
             self._context.queue.add(self)
 
-    def go_on(self) -> bool:
+    def run_slice(self) -> bool:
         """Write one more slice, or handle some more received objects; returns whether there is more. Called by the
         queue.
         """
@@ -366,13 +368,13 @@ class JsonCall(Exchange):
         if not self._route.method.server_streaming:
             self._respond(200, text)
             return
-        room = self._write_result(text)
+        writable = self._write_result(text)
         if self._waiting and self._waiting[0] is None:
             self._waiting.clear()
             self.finish()
         elif self._waiting:
             self._next_slices()
-        elif room:
+        elif writable:
             self.on_drained()
 
     # ---- called by others
@@ -390,7 +392,7 @@ class JsonCall(Exchange):
         on_cancel = self.on_cancel
         self.cancelled = True
         self._end(StatusCode.CANCELLED)
-        self._context.tell_cancelled(self, on_cancel)
+        self._context.notify_cancelled(self, on_cancel)
 
     def expire(self, now: float) -> None:
         """The deadline has passed."""
@@ -401,13 +403,13 @@ class JsonCall(Exchange):
         self._give_up(code, text)
 
     def _give_up(self, code: int, text: str) -> None:
-        """End the call for a reason on this side. The member is told that the client has cancelled it."""
+        """End the call for a reason on this side. The member is notified as if the client has cancelled it."""
         if self.ended:
             return
         on_cancel, self.on_cancel = self.on_cancel, None
         self.cancelled = True
         self.fail(code, text)
-        self._context.tell_cancelled(self, on_cancel)
+        self._context.notify_cancelled(self, on_cancel)
 
 
 def _metadata(headers: Mapping[str, str]) -> dict[str, str]:

@@ -38,7 +38,7 @@ class Documents:
     def take(self) -> bytes | None:
         """The next complete object, or None.
 
-        Raises MappingError for an invalid beginning; do not call it again after that.
+        Raises MappingError for an invalid start; do not call it again after that.
         """
         buffer = self._buffer
         if not self._depth:
@@ -48,7 +48,7 @@ class Documents:
             if not buffer:
                 return None
             if buffer[0] != 0x7B:
-                raise MappingError("the body of a stream is one JSON object after another")
+                raise MappingError("the body of a stream must be a sequence of JSON objects")
         while True:
             found = (_INSIDE if self._in_string else _OUTSIDE).search(buffer, self._at)
             if found is None:
@@ -66,13 +66,13 @@ class Documents:
             elif octet in b"{[":
                 self._depth += 1
                 if self._depth > _NESTED_MAX:
-                    raise MappingError(f"objects lie more than {DEPTH_MAX} deep in one another")
+                    raise MappingError(f"JSON is nested more than {DEPTH_MAX} levels deep")
             else:
                 self._depth -= 1
                 if not self._depth:
-                    return self._cut()
+                    return self._pop_document()
 
-    def _cut(self) -> bytes:
+    def _pop_document(self) -> bytes:
         document = bytes(self._buffer[: self._at])
         del self._buffer[: self._at]
         self._at = 0

@@ -1,7 +1,7 @@
-"""Exchanges: a request and its answer, in a form for both HTTP versions.
+"""Exchanges: a request and its response, in a form for both HTTP versions.
 
-Owns the interface between connections and gateway. `http1.py` and `h2web.py` create a `Request`, implement the `AnswerSink`
-for its answer, and feed the `Exchange` returned by `Site.open`. Knows neither frames nor h11.
+Owns the interface between connections and gateway. `http1.py` and `h2web.py` create a `Request`, implement a
+`ResponseSink` for it, and feed the `Exchange` returned by `Site.open`. Knows neither frames nor h11.
 """
 
 from __future__ import annotations
@@ -38,15 +38,15 @@ class Request:
     common_name: str
 
 
-class AnswerSink(Protocol):
-    """Receives the answer of one request: `respond` once, or `begin`, `write`s and `finish`. Later calls do nothing."""
+class ResponseSink(Protocol):
+    """Receives one response: `respond` once, or `begin`, `write`s and `finish`. Later calls do nothing."""
 
     def respond(self, status: int, fields: Fields, body: bytes) -> None: ...
 
     def begin(self, status: int, fields: Fields) -> None: ...
 
     def write(self, data: bytes) -> bool:
-        """False if too much output is waiting; `Exchange.on_drained` is called once there is room."""
+        """False if too much output is waiting; `Exchange.on_drained` is called once it has drained."""
         ...
 
     def finish(self) -> None: ...
@@ -56,7 +56,7 @@ class AnswerSink(Protocol):
         ...
 
     def wait(self, delta: int) -> None:
-        """Count `delta` more bytes of an answer that is being written as unread output."""
+        """Count `delta` more bytes of a response that is being written as unread output."""
         ...
 
     def refuses(self, size: int) -> bool:
@@ -67,15 +67,15 @@ class AnswerSink(Protocol):
 class Exchange:
     """The handling of one request.
 
-    This base class sends no answer; `ended`: the answer is complete, or the client has gone.
+    This base class sends no response; `ended`: the response is complete, or the client has gone.
     """
 
     __slots__ = ("body_bytes_max", "ended", "sink", "streaming")
 
-    def __init__(self, sink: AnswerSink) -> None:
+    def __init__(self, sink: ResponseSink) -> None:
         self.sink = sink
         self.ended = False
-        #: The body is a stream of messages: the answer does not wait for its end, and `held` never exceeds one message.
+        #: The body is a stream of messages: the response does not wait for its end; `held` is at most one message.
         self.streaming = False
         self.body_bytes_max = PAGE_BODY_BYTES_MAX
 
@@ -91,10 +91,10 @@ class Exchange:
         """The body is complete."""
 
     def on_drained(self) -> None:
-        """There is room again after `write` returned False."""
+        """The output has drained after `write` returned False."""
 
     def on_stopping(self) -> None:
-        """The server is stopping: a stream of messages would go on for as long as the client wants."""
+        """The server is stopping: a stream of messages would otherwise continue indefinitely."""
         if self.streaming and not self.ended:
             self.give_up(Stopped.code, Stopped.text)
 
@@ -103,22 +103,22 @@ class Exchange:
         self.ended = True
 
     def give_up(self, code: int, text: str) -> None:
-        """End the exchange for a reason of the connection."""
+        """End the exchange because of a connection-level error."""
 
 
-class FixedAnswer(Exchange):
-    """An answer that depends only on the request's headers. It waits for the end of the body, and ignores it."""
+class FixedResponse(Exchange):
+    """A response that depends only on the request's headers. It waits for the end of the body, and ignores it."""
 
-    __slots__ = ("_answer",)
+    __slots__ = ("_response",)
 
-    def __init__(self, sink: AnswerSink, status: int, fields: Fields, body: bytes) -> None:
+    def __init__(self, sink: ResponseSink, status: int, fields: Fields, body: bytes) -> None:
         super().__init__(sink)
-        self._answer = (status, fields, body)
+        self._response = (status, fields, body)
 
     def on_end(self) -> None:
         if not self.ended:
             self.ended = True
-            self.sink.respond(*self._answer)
+            self.sink.respond(*self._response)
 
     def give_up(self, code: int, text: str) -> None:
         del code, text

@@ -1,4 +1,4 @@
-"""The answers of /health, /livez and /readyz, from the member's condition and test reads like those of clients.
+"""The responses of /health, /livez and /readyz, from the member's condition and test reads like those of clients.
 
 Pure. A test read is a call like any other, with etcd's deadline. It is made as the member itself, so auth does not
 refuse it.
@@ -15,7 +15,7 @@ from trimaran.api.call import InProcess, Method
 from trimaran.api.messages import RangeRequest
 from trimaran.hooks.frontend import Condition
 from trimaran_etcd.context import DEADLINE_PASSED, CallContext
-from trimaran_etcd.gateway.exchange import NOSNIFF, TEXT, AnswerSink, Exchange, Fields, Request
+from trimaran_etcd.gateway.exchange import NOSNIFF, TEXT, Exchange, Fields, Request, ResponseSink
 from trimaran_etcd.gateway.mapping import dumps
 from trimaran_etcd.gateway.routes import CHECKS
 from trimaran_etcd.metrics.checks import CheckMetrics
@@ -49,7 +49,7 @@ class Probe(InProcess):
         request = RangeRequest(key=b"\0", range_end=b"\0", keys_only=True, limit=1, serializable=serializable)
         method.start(self, request.SerializeToString())
         if self._done is not None:
-            self._context.end_by(self, READ_TIMEOUT_S)
+            self._context.set_deadline(self, READ_TIMEOUT_S)
 
     def reply(self, message: bytes) -> None:
         del message
@@ -113,7 +113,7 @@ class HealthPage(Exchange):
         condition: Callable[[], Condition],
         method: Method | None,
         request: Request,
-        sink: AnswerSink,
+        sink: ResponseSink,
         fields: Fields,
         metrics: CheckMetrics,
     ) -> None:
@@ -146,25 +146,25 @@ class HealthPage(Exchange):
         serializable = self._query.get("serializable", [""])[0] == "true"
         alarm = next((alarm for alarm in condition.alarms if alarm not in excluded), None)
         if condition.stopped:
-            self._answer_health(condition.stopped)
+            self._respond_health(condition.stopped)
         elif alarm is not None:
-            self._answer_health(f"ALARM {alarm}")
+            self._respond_health(f"ALARM {alarm}")
         elif not serializable and not condition.has_leader:
-            self._answer_health("RAFT NO LEADER")
+            self._respond_health("RAFT NO LEADER")
         elif not serializable and condition.write_problem:
-            self._answer_health(f"WRITE ERROR:{condition.write_problem}")
+            self._respond_health(f"WRITE ERROR:{condition.write_problem}")
         else:  # a learner with a leader is healthy, although it serves no linearizable reads
             local = serializable or condition.is_learner
-            self._read(local, lambda problem: self._answer_health(problem and f"RANGE ERROR:{problem}"))
+            self._read(local, lambda problem: self._respond_health(problem and f"RANGE ERROR:{problem}"))
 
     def _read(self, serializable: bool, done: Done) -> None:
         if self._method is None:
-            done("the member serves no reads")
+            done("the member does not serve reads")
             return
         self._probe = Probe(self._context, done)
         self._probe.start(self._method, serializable)
 
-    def _answer_health(self, reason: str) -> None:
+    def _respond_health(self, reason: str) -> None:
         if self.ended:
             return
         self.ended = True
@@ -181,7 +181,7 @@ class HealthPage(Exchange):
             return
         if len(self._lines) == len(self._checks):
             self._check_writes()
-            self._answer_checks()
+            self._respond_checks()
             return
         name = self._checks[len(self._lines)]
         condition = self._condition()
@@ -203,7 +203,7 @@ class HealthPage(Exchange):
         self._metrics.checked(self._path[1:].partition("/")[0], name, ok=not problem)
         self._next_check()
 
-    def _answer_checks(self) -> None:
+    def _respond_checks(self) -> None:
         self.ended = True
         reason = "".join(
             f"[-]{name} failed: {problem}\n" if problem else f"[+]{name} ok\n" for name, problem in self._lines

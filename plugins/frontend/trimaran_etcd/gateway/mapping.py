@@ -3,9 +3,9 @@
 Owns a `Form` for each message type, made once from the descriptors. Output: names as in the .proto files, default
 values left out, 64-bit integers as strings, bytes as base64, enums as names. Input: both spellings of a name, numbers
 as numbers or strings, base64 in both alphabets with or without padding; unknown fields and enum names are ignored. A
-field that is given twice (in one spelling or both) is refused, and so are two fields that exclude each other: the
+field that is given twice (in one spelling or both) is refused, and so are two mutually exclusive fields: the
 intended value is unknown, and a put or delete might use the wrong one. Written by hand because every request passes
-here (measured: 4 us to read a Range instead of 22 with `json_format`, 53 to write an answer of eight keys instead of
+here (measured: 4 us to read a Range instead of 22 with `json_format`, 53 to write a response of eight keys instead of
 90), and because `json_format` ignores invalid base64.
 Source: protobuf.dev/programming-guides/json; etcd server/embed/serve.go (UseProtoNames, DiscardUnknown).
 """
@@ -51,7 +51,7 @@ Writer = Callable[[Any], Any]
 
 
 class MappingError(ValueError):
-    """JSON that is not a valid message. The text names the field, and what was expected."""
+    """JSON that is not a valid message. The message names the field, and what was expected."""
 
 
 def _refuse_constant(name: str) -> float:
@@ -69,7 +69,7 @@ def _object(members: list[tuple[str, Any]]) -> dict[str, Any]:
     found = dict(members)
     if len(found) < len(members):
         ((twice, _),) = Counter(name for name, _ in members).most_common(1)
-        raise MappingError(f"the field {twice[:40]!r} is given twice")
+        raise MappingError(f"the field {twice[:40]!r} appears twice")
     return found
 
 
@@ -83,14 +83,14 @@ def parse(body: bytes) -> Any:
     Raises MappingError.
     """
     if body.count(b",") + body.count(b"[") + body.count(b"{") > VALUES_MAX:
-        raise MappingError(f"more than {VALUES_MAX} values in a request: send them in several")
+        raise MappingError(f"more than {VALUES_MAX} values in one request: split it into several")
     try:
         text = body.decode().lstrip(" \t\r\n")
         return _DECODER.raw_decode(text)[0] if text else {}
     except MappingError:
         raise
     except (ValueError, RecursionError) as error:
-        raise MappingError(f"the body is not JSON: {error or 'it is nested too deeply'}") from error
+        raise MappingError(f"the body is not valid JSON: {error or 'it is nested too deeply'}") from error
 
 
 class Form:
@@ -113,7 +113,7 @@ class Form:
         if not isinstance(value, dict):
             raise MappingError(f"{self.name}: expected an object, got {_shown(value)}")
         if depth > DEPTH_MAX:
-            raise MappingError(f"objects lie more than {DEPTH_MAX} deep in one another")
+            raise MappingError(f"JSON is nested more than {DEPTH_MAX} levels deep")
         fields: dict[str, Any] = {}
         readers = self.readers
         for key, inner in value.items():
@@ -122,7 +122,7 @@ class Form:
                 continue
             name, reader = known
             if name in fields:
-                raise MappingError(f"the field {name!r} is given twice")
+                raise MappingError(f"the field {name!r} appears twice")
             try:
                 fields[name] = None if inner is None else reader(inner, depth)
             except MappingError as error:
@@ -212,7 +212,7 @@ def _integer_reader(low: int, high: int) -> Reader:
         if not isinstance(value, int | Decimal) or isinstance(value, bool):
             raise MappingError(f"expected an integer, got {_shown(value)}")
         if not low <= value <= high:
-            raise MappingError(f"{str(value)[:40]} is not within {low} and {high}")
+            raise MappingError(f"{str(value)[:40]} is not between {low} and {high}")
         whole = int(value)
         if whole != value:
             raise MappingError(f"expected an integer, got {_shown(value)}")

@@ -1,4 +1,4 @@
-"""Runs long work of the gateway's calls in slices, so that other requests are answered in between."""
+"""Runs long work of the gateway's calls in slices, so that other requests are served in between."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from typing import Protocol
 
 
 class Sliced(Protocol):
-    def go_on(self) -> bool:
+    def run_slice(self) -> bool:
         """Do one slice. Returns whether there is more."""
         ...
 
 
 class SliceQueue:
-    """Calls with long answers or bodies, served in turn.
+    """Calls with long responses or bodies, served in turn.
 
     `wake` is called when there is work; the owner then calls `step`.
     """
@@ -36,5 +36,5 @@ class SliceQueue:
         """Do one slice of the next call."""
         if self._calls:
             call = self._calls.popleft()
-            if call.go_on():
+            if call.run_slice():
                 self._calls.append(call)

@@ -23,7 +23,7 @@ HEALTH: Final = "/health"
 VARIABLES: Final = "/debug/vars"
 _LIVEZ: Final = ("serializable_read",)
 _READYZ: Final = ("data_corruption", "serializable_read", "linearizable_read", "non_learner")
-#: {path: names of its checks} of the health pages; each check also has a path of its own below.
+#: {path: names of its checks} of the health pages; each check also has its own subpath.
 CHECKS: Final[Mapping[str, tuple[str, ...]]] = {
     "/livez": _LIVEZ,
     "/readyz": _READYZ,

@@ -1,4 +1,4 @@
-"""The site: selects the answer for a request by path and method, and adds the headers for browsers (CORS).
+"""The site: selects the response for a request by path and method, and adds the headers for browsers (CORS).
 
 Source: etcd server/embed/serve.go (accessController: CORS, /v3beta/, OPTIONS), etcdhttp/version.go.
 """
@@ -19,7 +19,7 @@ from trimaran.hooks.frontend import SECRET_SETTINGS, Served
 from trimaran.hooks.pages import Pages
 from trimaran_etcd.context import CallContext
 from trimaran_etcd.gateway.call import JsonCall
-from trimaran_etcd.gateway.exchange import JSON, NOSNIFF, TEXT, AnswerSink, Exchange, Fields, FixedAnswer, Request
+from trimaran_etcd.gateway.exchange import JSON, NOSNIFF, TEXT, Exchange, Fields, FixedResponse, Request, ResponseSink
 from trimaran_etcd.gateway.health import RANGE, HealthPage
 from trimaran_etcd.gateway.mapping import dumps
 from trimaran_etcd.gateway.routes import (
@@ -44,16 +44,16 @@ _ALLOWED: Final = (
     ("access-control-allow-methods", "POST, GET, OPTIONS, PUT, DELETE"),
     ("access-control-allow-headers", "accept, content-type, authorization"),
 )
-#: A foreign page may point its own name to this server (DNS rebinding). The browser then lets its scripts read answers.
+#: A foreign page may point its own name to this server (DNS rebinding), which lets its scripts read responses.
 _UNKNOWN_HOST: Final = """The Host header of this request, {!r}, is not in --host-whitelist.
 Add it there, or use https, which needs no such list.
 """
 
-Open = Callable[[Request, AnswerSink, Fields], Exchange]
+Open = Callable[[Request, ResponseSink, Fields], Exchange]
 
 
 class SiteMetrics(NamedTuple):
-    """Counts a site's answers. `text` returns all metrics for /metrics."""
+    """Counts a site's responses. `text` returns all metrics for /metrics."""
 
     calls: CallMetrics
     checks: CheckMetrics
@@ -76,8 +76,8 @@ class Site:
     ) -> None:
         """`origins` are those that CORS allows. Without `gateway` there are only pages. `pages` are from plugins.
 
-        `date` returns the Date header of an answer, or "" for none. Without `metrics`, /metrics is empty. `probes_only`
-        serves only /metrics and the health pages.
+        `date` returns the Date header of a response, or "" for none. Without `metrics`, /metrics is empty.
+        `probes_only` serves only /metrics and the health pages.
         """
         metrics = metrics or SiteMetrics(CallMetrics(), CheckMetrics(), lambda: b"")
         self._counted = metrics
@@ -93,7 +93,7 @@ class Site:
         self._start = min(
             (path for path, page in self._shown.items() if "html" in page.content_type), key=len, default=""
         )
-        #: Calls by scripts of these pages have routes of their own.
+        #: Calls by scripts of these pages have their own routes.
         self._own_routes = make_routes(pages[-1].methods, metrics.calls) if gateway and pages else self._routes
         self._pages: Mapping[str, Open] = {
             **({} if probes_only else {VERSION: self._version, VARIABLES: self._variables}),
@@ -108,18 +108,18 @@ class Site:
         site._hosts = hosts
         return site
 
-    def open(self, request: Request, sink: AnswerSink) -> Exchange:
+    def open(self, request: Request, sink: ResponseSink) -> Exchange:
         """Handle a request. Never raises, whatever the client sent."""
         if self._hosts and _host(request) not in self._hosts:
             return _text(sink, 421, (), _UNKNOWN_HOST.format(_host(request)))
         shown = self._shown.get(request.path)
         if shown is not None and request.method in ("GET", "HEAD"):
-            return FixedAnswer(sink, 200, (("content-type", shown.content_type), *shown.fields), shown.body)
+            return FixedResponse(sink, 200, (("content-type", shown.content_type), *shown.fields), shown.body)
         fields = self._cors(request.headers.get("origin", ""))
         if request.path == "/" and self._start and "text/html" in request.headers.get("accept", ""):
             return _redirect(sink, request, fields, self._start)
         if request.method == "OPTIONS":
-            return FixedAnswer(sink, 200, fields, b"")
+            return FixedResponse(sink, 200, fields, b"")
         path = canonical(request.path)
         if path != request.path:
             request = replace(request, path=path)
@@ -131,20 +131,20 @@ class Site:
         page = self._pages.get(path)
         if page is None and shown is None:
             return _text(sink, 404, fields, "404 page not found\n")
-        # etcd answers any method here.
+        # etcd accepts any method here.
         if page is None or (request.method != "GET" and path != METRICS):
             return _text(sink, 405, (("allow", "GET"), *fields), "Method Not Allowed\n")
         return page(request, sink, fields)
 
-    def _open_call(self, request: Request, sink: AnswerSink, fields: Fields) -> Exchange:
+    def _open_call(self, request: Request, sink: ResponseSink, fields: Fields) -> Exchange:
         own = is_own(request.headers, request.headers.get("host", ""))
         route = (self._own_routes if own else self._routes).get(request.path)
         if route is None or request.method != "POST":
             missing = (StatusCode.NOT_FOUND, "Not Found")
             code, text = missing if route is None else (StatusCode.UNIMPLEMENTED, "Method Not Allowed")
-            return FixedAnswer(sink, http_status(code), (("content-type", JSON), *fields), error_body(code, text))
+            return FixedResponse(sink, http_status(code), (("content-type", JSON), *fields), error_body(code, text))
         if request.common_name and "origin" in request.headers and not own:
-            # A browser shows its certificate to any page that asks, so it does not prove that the user made this call.
+            # A browser presents its certificate to any page that asks, so it does not prove the user made this call.
             request = replace(request, common_name="")
         return JsonCall(self.context, route, request, sink, fields)
 
@@ -155,21 +155,21 @@ class Site:
             return (*_ALLOWED, ("access-control-allow-origin", origin), ("vary", "origin"))
         return ()
 
-    def _version(self, request: Request, sink: AnswerSink, fields: Fields) -> Exchange:
+    def _version(self, request: Request, sink: ResponseSink, fields: Fields) -> Exchange:
         del request
-        return FixedAnswer(sink, 200, (("content-type", JSON), *fields), dumps(self._served.version()))
+        return FixedResponse(sink, 200, (("content-type", JSON), *fields), dumps(self._served.version()))
 
-    def _variables(self, request: Request, sink: AnswerSink, fields: Fields) -> Exchange:
+    def _variables(self, request: Request, sink: ResponseSink, fields: Fields) -> Exchange:
         """The variables that Go programs publish, for collectors that read them. For memory use, see /metrics."""
         del request
-        told = {
+        variables = {
             "cmdline": command_line(sys.argv),
             "file_descriptor_limit": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
             "raft.status": self._served.raft_status(),
         }
-        return FixedAnswer(sink, 200, (("content-type", f"{JSON}; charset=utf-8"), *fields), dumps(told))
+        return FixedResponse(sink, 200, (("content-type", f"{JSON}; charset=utf-8"), *fields), dumps(variables))
 
-    def _health(self, request: Request, sink: AnswerSink, fields: Fields) -> Exchange:
+    def _health(self, request: Request, sink: ResponseSink, fields: Fields) -> Exchange:
         return HealthPage(
             self.context,
             self._served.condition,
@@ -180,9 +180,9 @@ class Site:
             self._counted.checks,
         )
 
-    def _metrics(self, request: Request, sink: AnswerSink, fields: Fields) -> Exchange:
+    def _metrics(self, request: Request, sink: ResponseSink, fields: Fields) -> Exchange:
         del request
-        return FixedAnswer(sink, 200, (("content-type", CONTENT_TYPE), *fields), self._counted.text())
+        return FixedResponse(sink, 200, (("content-type", CONTENT_TYPE), *fields), self._counted.text())
 
 
 def command_line(words: Sequence[str]) -> Sequence[str]:
@@ -206,15 +206,15 @@ def _host(request: Request) -> str:
         return ""
 
 
-def _redirect(sink: AnswerSink, request: Request, fields: Fields, path: str) -> FixedAnswer:
+def _redirect(sink: ResponseSink, request: Request, fields: Fields, path: str) -> FixedResponse:
     """Status 307: the client repeats the request with the same method and body."""
     target = quote(path, safe="/$&+,:;=@") + (f"?{request.query}" if request.query else "")
     location = (("location", target), *fields)
     if request.method not in ("GET", "HEAD"):
-        return FixedAnswer(sink, 307, location, b"")
+        return FixedResponse(sink, 307, location, b"")
     text = f'<a href="{escape(target)}">Temporary Redirect</a>.\n\n'
-    return FixedAnswer(sink, 307, (("content-type", "text/html; charset=utf-8"), *location), text.encode())
+    return FixedResponse(sink, 307, (("content-type", "text/html; charset=utf-8"), *location), text.encode())
 
 
-def _text(sink: AnswerSink, status: int, fields: Fields, text: str) -> FixedAnswer:
-    return FixedAnswer(sink, status, (("content-type", TEXT), NOSNIFF, *fields), text.encode())
+def _text(sink: ResponseSink, status: int, fields: Fields, text: str) -> FixedResponse:
+    return FixedResponse(sink, status, (("content-type", TEXT), NOSNIFF, *fields), text.encode())

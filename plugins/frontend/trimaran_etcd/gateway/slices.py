@@ -1,4 +1,4 @@
-"""Writes a large message as JSON in slices, so that other requests are answered in between.
+"""Writes a large message as JSON in slices, so that other requests are served in between.
 
 Pure. A message of a hundred thousand keys takes half a second to write, and one thread serves clients and heartbeats.
 So a message longer than SLICE_BYTES is not decoded as a whole: its wire form is read field by field, and long fields
@@ -14,9 +14,9 @@ from typing import Final
 from trimaran.api.wire import read_varint
 from trimaran_etcd.gateway.mapping import Form
 
-#: Bytes of wire form that are converted at once: some milliseconds for small keys.
+#: Bytes of wire form that are converted per slice: some milliseconds for small keys.
 SLICE_BYTES: Final = 32 * 1024
-#: Fields read at once.
+#: Fields read per slice.
 SLICE_FIELDS: Final = 500
 
 Slices = Generator[None, None, None]

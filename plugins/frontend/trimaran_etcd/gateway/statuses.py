@@ -36,7 +36,7 @@ def http_status(code: int) -> int:
 
 
 def reason(status: int) -> str:
-    """The text after a status."""
+    """The reason phrase of a status."""
     return "Client Closed Request" if status == 499 else HTTPStatus(status).phrase
 
 

@@ -5,12 +5,12 @@ views, not copies. `accept` decides what a request means, and creates the `Strea
 
 Invariants
 * Every header block is decoded, even for a refused or closed stream, because HPACK state belongs to the connection.
-* The memory that all peers together can use is bounded (`commons.py`), and that of one connection too: `out_bytes` (the
-  owner stops reading above `out_bytes_max`), `pending_bytes` (new requests are deferred above `pending_bytes_max`),
-  `held_bytes` (above the soft limit only the oldest incomplete message gets window credit, above the hard one requests
-  fail), one header block, and one frame of input.
+* The memory that all peers together can use is bounded (`shared_limits.py`), and that of one connection too:
+  `out_bytes` (the owner stops reading above `out_bytes_max`), `pending_bytes` (new requests are deferred above
+  `pending_bytes_max`), `held_bytes` (above the soft limit only the oldest incomplete message gets window credit, above
+  the hard one requests fail), one header block, and one frame of input.
 * Besides control frames, resets have a limit: those from the peer, and those that the peer makes us send.
-Source: RFC 9113; docs/design.md for the measurements; CVE-2023-44487, -2025-8671.
+Source: RFC 9113; docs/performance.md for the measurements; CVE-2023-44487, -2025-8671.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, Generic
 
-from trimaran_etcd.h2.shared_limits import MOVED_BYTES, Commons
+from trimaran_etcd.h2.shared_limits import MOVED_BYTES, SharedUsage
 from trimaran_etcd.h2.stream import Stream
 from trimaran_h2.budget import Budget
 from trimaran_h2.connection import KIB, MIB, BaseConnection, BaseLimits
@@ -113,14 +113,14 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
         "_starved",
         "_streams_counted",
         "_streams_share",
-        "_table_told",
+        "_table_size_announced",
         "_unsent_bytes",
         "accept",
-        "commons",
         "draining",
         "held_bytes",
         "pending_bytes",
-        "table_news",
+        "table_size_pending",
+        "usage",
     )
 
     def __init__(
@@ -130,10 +130,10 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
         accept: Callable[[Connection[Head], int, Decoded[Head], bool], None],
         on_output: Callable[[], None],
         now: float,
-        commons: Commons | None = None,
+        usage: SharedUsage | None = None,
     ) -> None:
         super().__init__(limits, on_output, now)
-        self.commons = commons or Commons()
+        self.usage = usage or SharedUsage()
         self.accept = accept
         self.draining = False
         # Sending.
@@ -141,9 +141,9 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
         self._deferred: deque[Stream] = deque()
         self._unsent_bytes = 0
         self._moved_bytes = 0
-        #: Whether the next header block must include the size of the dynamic table: see `tell_table_size`.
-        self.table_news = False
-        self._table_told = False
+        #: Whether the next header block must include the size of the dynamic table: see `announce_table_size`.
+        self.table_size_pending = False
+        self._table_size_announced = False
         # Receiving.
         self.held_bytes = 0
         self._preface_seen = False
@@ -152,8 +152,8 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
         self._decoder: HeaderDecoder[Head] = HeaderDecoder(parse, limits.header_list_bytes_max)
         self._gaps: deque[tuple[int, int]] = deque(maxlen=REMEMBERED_GAPS_MAX)
         self._reset_by_us: dict[int, None] = {}
-        # The values reported to `commons` for this connection's streams; those with long header lists count as several.
-        self._streams_share = self.commons.streams
+        # The values reported to `usage` for this connection's streams; those with long header lists count as several.
+        self._streams_share = self.usage.streams
         self._streams_counted = 0
         self._heavy: dict[int, int] = {}
         self._heavy_units = 0
@@ -171,7 +171,7 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
     # ---- called by the owner
 
     def receive(self, data: bytes, now: float) -> None:
-        self.commons.now = now
+        self.usage.now = now
         super().receive(data, now)
         self.count_streams()
 
@@ -190,12 +190,10 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
         self._streams_counted = 0
         self._heavy.clear()
         self.note_unsent(0)
-        self.commons.starving.pop(self, None)
+        self.usage.starving.pop(self, None)
 
     def drain(self) -> None:
-        """Begin a graceful end: send a GOAWAY that refuses nothing yet, and a ping whose answer shows that it was read
-        (6.8).
-        """
+        """Start a graceful shutdown: send a GOAWAY that refuses nothing yet, and a PING to confirm receipt (6.8)."""
         if self.draining or self.failed:
             return
         self.draining = True
@@ -204,9 +202,7 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
             stream.on_stopping()
 
     def drain_final(self) -> None:
-        """Send the second GOAWAY: later streams are ignored from now on. The owner calls this if the ping's answer is
-        late.
-        """
+        """Send the second GOAWAY; later streams are ignored. The owner calls this if the PING ACK is late."""
         if self._drain_final or self.failed:
             return
         self.draining = self._drain_final = True
@@ -224,20 +220,20 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
             self._streams_share.change(self._streams_counted, count)
             self._streams_counted = count
 
-    def tell_table_size(self) -> None:
-        """Add a table size update to the first header block in `out`. The owner calls this if `table_news` is set,
-        before taking `out`.
+    def announce_table_size(self) -> None:
+        """Add a table size update to the first header block in `out`. The owner calls this before taking `out`, if
+        `table_size_pending` is set.
 
         Our header blocks use no dynamic table, and are made without knowing the connection. So a client that allows a
-        smaller table than the default is told once that ours is empty (RFC 9113 4.3.1).
+        smaller table than the default is notified once that ours is empty (RFC 9113 4.3.1).
         """
         data = b"".join(self.out)
         at = 0
         while at < len(data):
             word, flags, stream_id = FRAME_HEAD.unpack_from(data, at)
             if word & 0xFF == HEADERS:
-                self.table_news = False
-                self._table_told = True
+                self.table_size_pending = False
+                self._table_size_announced = True
                 head = FRAME_HEAD.pack(word + (1 << 8), flags, stream_id)
                 self.out[:] = (data[:at], head, TABLE_EMPTY, data[at + FRAME_HEAD.size :])
                 self.out_bytes += len(TABLE_EMPTY)
@@ -249,17 +245,17 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
         before = self.unread_bytes
         self._unsent_bytes = 0 if self.failed else size
         if self.unread_bytes != before:
-            self.commons.unread_changed(self, before, self.unread_bytes)
+            self.usage.unread_changed(self, before, self.unread_bytes)
 
     def note_moved(self, size: int) -> None:
         """The peer has read `size` bytes of its waiting output."""
         self._moved_bytes += size
         if self._moved_bytes >= MOVED_BYTES:
             self._moved_bytes = 0
-            self.commons.moved(self)
+            self.usage.moved(self)
 
     @property
-    def has_room(self) -> bool:
+    def can_write(self) -> bool:
         return self.out_bytes < self.out_bytes_max
 
     @property
@@ -272,7 +268,7 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
         """Count `delta` more bytes that wait for the peer's windows."""
         before = self.unread_bytes
         self.pending_bytes += delta
-        self.commons.unread_changed(self, before, before + delta)
+        self.usage.unread_changed(self, before, before + delta)
 
     def note_heavy(self, stream_id: int, units: int) -> None:
         """Count a stream with a long header list as `units` more streams. Closed ones are removed later."""
@@ -289,21 +285,21 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
 
         When a stream has none left, others get the withheld credit.
         """
-        self.commons.held.change(self.held_bytes, self.held_bytes + delta)
+        self.usage.held.change(self.held_bytes, self.held_bytes + delta)
         self.held_bytes += delta
         stream.held_bytes += delta
         if stream.held_bytes:
             self._partial[stream.id] = stream
-            self.commons.begun(stream)
+            self.usage.begun(stream)
             return
         self._partial.pop(stream.id, None)
-        self.commons.completed(stream)
+        self.usage.completed(stream)
         if self._starved:
             self.feed_all()
 
     def defer(self, stream: Stream) -> bool:
         """True if the request must wait for `on_turn` because too much output is waiting. Resets it above the limit."""
-        if not self._choked and not self._deferred:
+        if not self._backpressured and not self._deferred:
             return False
         if len(self._deferred) >= self.limits.deferred_requests_max:
             self.reset_stream(stream.id, ErrorCode.REFUSED_STREAM)
@@ -312,13 +308,13 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
         return True
 
     @property
-    def _choked(self) -> bool:
+    def _backpressured(self) -> bool:
         """Whether requests must wait: the output buffer is full, or too much output waits for the client.
 
         If all clients together have too much unread output, any waiting output of this client is enough. So only few of
-        many long answers are in memory at a time, which is also faster.
+        many long responses are in memory at a time, which is also faster.
         """
-        pending, unread = self.pending_bytes, self.commons.unread
+        pending, unread = self.pending_bytes, self.usage.unread
         return (
             self.out_bytes >= self.out_bytes_max
             or pending > self.limits.pending_bytes_max
@@ -326,8 +322,8 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
         )
 
     @property
-    def goes_on(self) -> bool:
-        """Whether `pump` has work once there is room in `out`."""
+    def has_pending_work(self) -> bool:
+        """Whether `pump` has work once `out` has drained."""
         return bool(self.ready or self._deferred)
 
     def note_reset(self, stream_id: int) -> None:
@@ -362,13 +358,13 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
     def _start_deferred(self) -> bool:
         deferred = self._deferred
         started = False
-        while deferred and not self._choked:
+        while deferred and not self._backpressured:
             stream = deferred.popleft()
             if not stream.ended:
                 stream.on_turn()
                 started = True
                 if self.ready and self.send_window > 0:
-                    break  # its answer comes first
+                    break  # its response goes first
         return started
 
     # ---- receiving: the flat loop
@@ -453,10 +449,10 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
         if stream.id not in self.streams or stream.remote_closed:
             return
         if stream.held_bytes:
-            commons = self.commons
-            if commons.crowded and not commons.goes_first(stream):
+            usage = self.usage
+            if usage.under_pressure and not usage.goes_first(stream):
                 self._starved[stream.id] = stream
-                commons.starving[self] = None
+                usage.starving[self] = None
                 return
             if self.held_bytes > self.limits.held_soft_bytes and next(iter(self._partial)) != stream.id:
                 self._starved[stream.id] = stream
@@ -484,7 +480,7 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
         decoded = self._decoder.decode(block)
         if self._drain_final:
             self._newest_id = max(self._newest_id, stream_id)
-            return  # it came after our final GOAWAY, so the client knows that it was not handled (6.8)
+            return  # it arrived after our final GOAWAY, so the client knows that it was not handled (6.8)
         if stream_id != last + 2 and last + 2 < stream_id:
             self._gaps.append((last + 2 if last else 1, stream_id))
         self.last_stream_id = self._newest_id = stream_id
@@ -503,7 +499,7 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
         stream = self.streams.get(stream_id)
         if stream is None and stream_id not in self._reset_by_us:
             if any(low <= stream_id < high for low, high in self._gaps):
-                raise ConnectionViolation(ErrorCode.PROTOCOL_ERROR, f"stream id {stream_id} was passed over")
+                raise ConnectionViolation(ErrorCode.PROTOCOL_ERROR, f"stream id {stream_id} was skipped")
             raise ConnectionViolation(ErrorCode.STREAM_CLOSED, f"HEADERS on stream {stream_id}, which is closed")
         problem = malformed(self._decoder.decode_trailers(block))
         if stream is not None and stream.remote_closed:
@@ -539,7 +535,7 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
         if self._ping_strikes > PING_STRIKES_MAX:
             raise ConnectionViolation(ErrorCode.ENHANCE_YOUR_CALM, "too_many_pings")
 
-    def _reset(self, stream_id: int, code: int) -> None:  # noqa: ARG002 - the call ends in one way, whatever the reason
+    def _reset(self, stream_id: int, code: int) -> None:  # noqa: ARG002 - the call ends the same way for every code
         stream = self.streams.pop(stream_id, None)
         self._reset_by_us.pop(stream_id, None)  # no more frames of this stream will arrive
         if stream is not None:
@@ -550,7 +546,7 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
         if name == ENABLE_PUSH and value > 1:
             raise ConnectionViolation(ErrorCode.PROTOCOL_ERROR, "ENABLE_PUSH")
         if name == HEADER_TABLE_SIZE and value < TABLE_BYTES_DEFAULT:
-            self.table_news = not self._table_told
+            self.table_size_pending = not self._table_size_announced
 
     # ---- limits and endings
 

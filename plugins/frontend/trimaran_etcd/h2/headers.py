@@ -23,7 +23,7 @@ def malformed(fields: Fields) -> str:
     if not _NEEDED <= pseudo.keys() <= _NEEDED | {b":authority"} or not pseudo[b":path"]:
         return "pseudo-header field missing or unknown"
     if any(map(BAD_VALUE.search, pseudo.values())):
-        return "pseudo-header field with a value that is forbidden"
+        return "pseudo-header field with a forbidden value"
     if any(name == b"te" and value != b"trailers" for name, value in regular):
         return "connection-specific field"
     return headers.malformed(regular)

@@ -1,11 +1,11 @@
 """Limits shared by all connections of one frontend, and which requests end when a limit is reached.
 
 Pure: the time is an argument. With many connections, limits per connection are not enough. So there are total limits
-(`trimaran.member.quota`) for open streams, bytes of incomplete requests, and bytes of unread answers. Above a limit,
-clients with more than an equal share are refused. If there is still no room, requests and answers without progress are
-ended, so that slow clients cannot block the large requests and answers of others permanently.
+(`trimaran.member.quota`) for open streams, bytes of incomplete requests, and bytes of unread responses. Above a limit,
+clients with more than an equal share are refused. If that is not enough, requests and responses without progress are
+ended, so that slow clients cannot block the large requests and responses of others permanently.
 To end another connection's stream during its own work would corrupt that connection. So the methods here only note that
-room is needed, and the owner calls `make_room` between two pieces of work.
+memory is needed, and the owner calls `evict_stalled` between two pieces of work.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ MIB: Final = 1024 * 1024
 #: How many of the oldest requests still get window credit when a quarter of the limit is used. Each of them may need a
 #: whole request (2 MiB, another quarter in total), the others use the window they already had (64 KiB each: half the
 #: limit for 256 of them). So many large requests are received one after the other.
-FED_FIRST: Final = 4
+PRIORITY_REQUESTS: Final = 4
 #: A connection makes progress when it has read this much of its output; a byte a second does not count.
 MOVED_BYTES: Final = 64 * 1024
 
 
 @dataclass(frozen=True, slots=True)
-class CommonLimits:
+class SharedLimits:
     """Totals for all connections of a frontend. Bytes and seconds."""
 
     #: About 4 KiB each, including the member's data for a watch or a waiting lock: 128 MiB.
@@ -35,18 +35,18 @@ class CommonLimits:
     #: Bytes of incomplete requests. Measured, the process grows by twice this value (docs/limits.md), and by three
     #: times the next one.
     held_bytes_max: int = 32 * MIB
-    #: Bytes of answers that wait for the client's window or socket.
+    #: Bytes of responses that wait for the client's window or socket.
     unread_bytes_max: int = 32 * MIB
-    #: Only if room is needed: the time that a request may take to arrive, or an answer may wait without progress.
+    #: Only if memory is needed: the time that a request may take to arrive, or a response may wait without progress.
     stalled_after: float = 10.0
 
     def __post_init__(self) -> None:
         for name in ("open_streams_max", "held_bytes_max", "unread_bytes_max", "stalled_after"):
             if getattr(self, name) <= 0:
-                raise ValueError(f"{name} is {getattr(self, name)}, and must be above 0")
+                raise ValueError(f"{name} is {getattr(self, name)}; it must be greater than 0")
 
 
-class Connected(Protocol):
+class LimitedConnection(Protocol):
     """A connection of either HTTP version."""
 
     def feed(self, stream: Any) -> None:
@@ -60,54 +60,54 @@ class Connected(Protocol):
         ...
 
 
-class Coming(Protocol):
+class PartialRequest(Protocol):
     """An incomplete request. HTTP/1.1 has one at a time, so there it is the connection itself."""
 
     @property
-    def connection(self) -> Connected: ...
+    def connection(self) -> LimitedConnection: ...
 
     def on_starved(self) -> None:
-        """End the request: it has been arriving for too long, and the room is needed."""
+        """End the request: it has been arriving for too long, and its memory is needed."""
         ...
 
 
-class Commons:
+class SharedUsage:
     """Connections read `held`, `unread` and `streams`, and report their own use."""
 
-    __slots__ = ("_begun", "_limits", "_waiting", "held", "needs_room", "now", "starving", "streams", "unread")
+    __slots__ = ("_begun", "_limits", "_waiting", "held", "needs_eviction", "now", "starving", "streams", "unread")
 
-    def __init__(self, limits: CommonLimits | None = None) -> None:
-        self._limits = limits or CommonLimits()
+    def __init__(self, limits: SharedLimits | None = None) -> None:
+        self._limits = limits or SharedLimits()
         self.now = 0.0
-        self.needs_room = False
+        self.needs_eviction = False
         self.streams = FairQuota(self._limits.open_streams_max)
         self.held = FairQuota(self._limits.held_bytes_max)
         self.unread = FairQuota(self._limits.unread_bytes_max)
         # Oldest first: requests by the time of their beginning, connections by the time they last read something.
-        self._begun: dict[Coming, float] = {}
+        self._begun: dict[PartialRequest, float] = {}
         #: Connections with streams that get no window credit because of other connections.
-        self.starving: dict[Connected, None] = {}
-        self._waiting: dict[Connected, float] = {}
+        self.starving: dict[LimitedConnection, None] = {}
+        self._waiting: dict[LimitedConnection, float] = {}
 
     def refuses_held(self, held: int) -> bool:
         """Whether a connection that has reported `held` bytes uses too much."""
         refused = self.held.refuses(held, 0)
-        self.needs_room |= refused
+        self.needs_eviction |= refused
         return refused
 
     def refuses_unread(self, unread: int, more: int) -> bool:
         refused = self.unread.refuses(unread, more)
-        self.needs_room |= refused
+        self.needs_eviction |= refused
         return refused
 
-    def begun(self, stream: Coming) -> None:
+    def begun(self, stream: PartialRequest) -> None:
         self._begun.setdefault(stream, self.now)
 
-    def completed(self, stream: Coming) -> None:
+    def completed(self, stream: PartialRequest) -> None:
         self._begun.pop(stream, None)
         if self.starving:
-            if self.crowded:
-                for oldest in islice(self._begun, FED_FIRST):
+            if self.under_pressure:
+                for oldest in islice(self._begun, PRIORITY_REQUESTS):
                     oldest.connection.feed(oldest)
             else:
                 starving, self.starving = self.starving, {}
@@ -115,29 +115,29 @@ class Commons:
                     connection.feed_all()
 
     @property
-    def crowded(self) -> bool:
+    def under_pressure(self) -> bool:
         return 4 * self.held.total > self.held.limit
 
-    def goes_first(self, stream: Coming) -> bool:
-        return stream in islice(self._begun, FED_FIRST)
+    def goes_first(self, stream: PartialRequest) -> bool:
+        return stream in islice(self._begun, PRIORITY_REQUESTS)
 
-    def unread_changed(self, connection: Connected, before: int, after: int) -> None:
+    def unread_changed(self, connection: LimitedConnection, before: int, after: int) -> None:
         self.unread.change(before, after)
         if not before:
             self._waiting[connection] = self.now
         elif not after:
             self._waiting.pop(connection, None)
 
-    def moved(self, connection: Connected) -> None:
+    def moved(self, connection: LimitedConnection) -> None:
         if self._waiting.pop(connection, None) is not None:
             self._waiting[connection] = self.now
 
-    def make_room(self, now: float) -> None:
-        """End requests and answers without progress, oldest first, until there is room again."""
-        self.needs_room = False
+    def evict_stalled(self, now: float) -> None:
+        """End requests and responses without progress, oldest first, until usage is below the limits."""
+        self.needs_eviction = False
         self.now = now
         before = now - self._limits.stalled_after
-        while self._begun and self.crowded:
+        while self._begun and self.under_pressure:
             stream, since = next(iter(self._begun.items()))
             if since > before:
                 break
@@ -148,4 +148,6 @@ class Commons:
             if since > before:
                 break
             del self._waiting[connection]
-            connection.fail(ErrorCode.ENHANCE_YOUR_CALM, "answers are not read, and others need the room")
+            connection.fail(
+                ErrorCode.ENHANCE_YOUR_CALM, "responses are not being read, and other clients need the memory"
+            )

@@ -66,16 +66,16 @@ class Stream:
         """The stream is closed: reset by either side, or its connection has ended. Nothing more can be sent."""
 
     def on_drained(self) -> None:
-        """There is room again after `queue` returned False."""
+        """The outbox has drained after `queue` returned False."""
 
     def on_stopping(self) -> None:
-        """The server is stopping: end a call that would go on for as long as its client wants."""
+        """The server is stopping: end a call that would otherwise continue indefinitely."""
 
     def on_turn(self) -> None:
-        """The connection now has room for this deferred request (see `Connection.defer`)."""
+        """The connection can now handle this deferred request (see `Connection.defer`)."""
 
     def on_starved(self) -> None:
-        """End the request: it has been arriving for too long, and the room is needed."""
+        """End the request: it has been arriving for too long, and its memory is needed."""
 
     # Called by the layer above.
 
@@ -100,8 +100,8 @@ class Stream:
             return True
         if size:
             if prefix:
-                self._put_by(prefix)
-            self._put_by(data)
+                self._append_to_outbox(prefix)
+            self._append_to_outbox(data)
             self.outbox_bytes += size
             connection.wait(size)
             connection.pump_stream(self)
@@ -110,7 +110,7 @@ class Stream:
         self.waiting = True
         return False
 
-    def _put_by(self, data: bytes) -> None:
+    def _append_to_outbox(self, data: bytes) -> None:
         outbox = self.outbox
         if outbox is None:
             outbox = self.outbox = deque()
@@ -130,12 +130,10 @@ class Stream:
         self.connection.write(trailers)
         self._close()
 
-    def take_frames(self, room: int) -> None:
-        """Move up to `room` bytes from the outbox to the connection's output, followed by the final HEADERS if it is
-        empty.
-        """
+    def take_frames(self, size_max: int) -> None:
+        """Move up to `size_max` bytes from the outbox to the output; once it is empty, send the final HEADERS."""
         connection = self.connection
-        size = min(room, self.outbox_bytes)
+        size = min(size_max, self.outbox_bytes)
         connection.write_data(self.id, self.outbox, size, end=False)
         connection.wait(-size)
         connection.note_moved(size)
@@ -154,7 +152,7 @@ class Stream:
             self.connection.ready.pop(self.id, None)
 
     def _close(self) -> None:
-        """Our side has ended. A client that still sends is told to stop (8.1), and its later frames are ignored."""
+        """Our side has ended. A client that is still sending gets RST_STREAM (8.1); its later frames are ignored."""
         connection = self.connection
         connection.streams.pop(self.id, None)
         if self.held_bytes:

@@ -35,7 +35,7 @@ class MethodMetrics:
         self.method = method
         self.started = 0
         self.replied = 0
-        #: Calls with another end, by code.
+        #: Calls that ended otherwise, by code.
         self.codes = [0] * len(CODES)
         # Messages other than those of `replied`.
         self.received = 0

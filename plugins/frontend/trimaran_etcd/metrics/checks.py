@@ -1,4 +1,4 @@
-"""Counts the answers of the health pages.
+"""Counts the results of the health pages.
 
 Pure. Source: etcd server/etcdserver/api/etcdhttp/health.go (names and labels).
 """
@@ -30,12 +30,12 @@ class CheckMetrics:
         self._checked[page, name, "success" if ok else "error"] += 1
 
     def families(self) -> Iterator[Family]:
-        yield counter("etcd_server_health_success", "Number of times that /health answered true.", self.healthy)
-        yield counter("etcd_server_health_failures", "Number of times that /health answered false.", self.unhealthy)
+        yield counter("etcd_server_health_success", "Number of times that /health returned true.", self.healthy)
+        yield counter("etcd_server_health_failures", "Number of times that /health returned false.", self.unhealthy)
         yield Family(
             "etcd_server_healthcheck",
             FamilyKind.GAUGE,
-            "1 if the check passed the last time.",
+            "1 if the check passed the last time it ran.",
             ("type", "name"),
             [Sample(key, ok) for key, ok in self._passed.items()],
         )

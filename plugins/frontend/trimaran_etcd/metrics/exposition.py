@@ -25,10 +25,10 @@ _EXPONENT_FROM: Final = 1e6
 
 
 class Exposition:
-    """Calls `figures` for the current metrics at each request."""
+    """Calls `families` for the current metrics at each request."""
 
-    def __init__(self, figures: Callable[[], Iterable[Family]]) -> None:
-        self._figures = figures
+    def __init__(self, families: Callable[[], Iterable[Family]]) -> None:
+        self._families = families
         self._registry: CollectorRegistry | None = None
         self._bare: set[str] = set()
 
@@ -63,7 +63,7 @@ class Exposition:
 
     def collect(self) -> Iterator[Metric]:
         """Called by prometheus_client, for which this object is a collector."""
-        return map(self._metric, self._figures())
+        return map(self._metric, self._families())
 
     def _metric(self, family: Family) -> Metric:
         from prometheus_client.metrics_core import Metric
