@@ -59,7 +59,7 @@ class AudienceSuite(TokensContract):
     def open(self, folder: Path) -> Provider:
         private, _ = key_files(folder, "EdDSA")
         broken = folder / "broken.key"
-        broken.write_text("a secret that is no key")
+        broken.write_text("a secret that is not a key")
         return Provider(
             trimaran_jwt.trimaran_auth(),
             {"priv_key": str(private), **self.options},

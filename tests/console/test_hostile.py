@@ -71,7 +71,7 @@ def list_all(page: Page) -> None:
 
 def test_hostile_keys_are_listed_as_text(member: Server, open_page: Opener) -> None:
     page = open_page(member.url, "keys")
-    page.until_text(f"{len(HOSTILE)} keys in all")
+    page.until_text(f"{len(HOSTILE)} keys in total")
     list_all(page)
     shown = page.text("[data-view=keys] tbody")
     for key in (b"<script>window.pwned = 1</script>", b"<img src=x onerror='window.pwned = 1'>"):
@@ -90,7 +90,7 @@ def test_hostile_keys_are_listed_as_text(member: Server, open_page: Opener) -> N
 @pytest.mark.parametrize("number", range(len(HOSTILE)))
 def test_a_hostile_key_and_its_values_are_shown_and_compared(member: Server, open_page: Opener, number: int) -> None:
     page = open_page(member.url, "keys")
-    page.until_text(f"{len(HOSTILE)} keys in all")
+    page.until_text(f"{len(HOSTILE)} keys in total")
     list_all(page)
     at = sorted(HOSTILE).index(HOSTILE[number])
     page.run(f"document.querySelectorAll('[data-view=keys] tbody tr')[{at}].querySelector('button').click()")
@@ -129,7 +129,7 @@ def test_hostile_names_and_keys_break_no_other_view(member: Server, gateway: Gat
 
 def test_typed_text_round_trips(member: Server, open_page: Opener) -> None:
     page = open_page(member.url, "keys")
-    page.until_text("keys in all")
+    page.until_text("keys in total")
     for key in HOSTILE:
         back = page.run(
             "import('/console/bytes.js').then(({typed, untyped, fromBase64, toBase64}) =>"

@@ -157,9 +157,9 @@ def test_a_hundred_thousand_keys_are_browsable(gateway: Gateway, member: Server,
     page.fill("input[name=prefix]", "/many/")
     page.press("Enter")
     until_listed(page, [f"/many/{n:02d}/ …" for n in range(40)])
-    page.until_text("100,000 keys in all")
+    page.until_text("100,000 keys in total")
     page.click("/many/07/", "main button")
-    page.until_text("2,500 keys in all")
+    page.until_text("2,500 keys in total")
     first = listed(page)
     assert first == [f"/many/07/{n:05d}" for n in range(7, 7 + 40 * 50, 40)]
     page.click("Next")

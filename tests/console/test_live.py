@@ -44,7 +44,7 @@ def test_leaving_a_view_cancels_its_watch(member: Server, gateway: Gateway, open
     page.click("Watch", "form button")
     page.until_text("Watching, from revision")
     page.click("Keys", "nav button")
-    page.until_text("keys in all")
+    page.until_text("keys in total")
     page.click("Watch", "nav button")
     page.until_text("Not watching.")
     gateway.put(b"/left", b"x")

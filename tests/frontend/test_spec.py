@@ -74,7 +74,7 @@ STREAM_ERRORS: dict[str, tuple[Make, ErrorCode]] = {
     "8.1 trailers that do not end the stream": (lambda p: p.headers(1, OPEN) + p.headers(1), PROTOCOL),
     "8.1.1 content-length too small": (lambda p: p.request(1, b"hi", content_length="6"), PROTOCOL),
     "8.1.1 content-length too large": (lambda p: p.request(1, b"hi", content_length="8"), PROTOCOL),
-    "8.1.1 content-length that is no number": (lambda p: p.headers(1, content_length="-1"), PROTOCOL),
+    "8.1.1 content-length that is not a number": (lambda p: p.headers(1, content_length="-1"), PROTOCOL),
     "8.1.1 content-length of several DATA frames too small": (
         lambda p: p.headers(1, content_length="8") + frame(f.DATA, 0, 1, bytes(5)) + frame(f.DATA, 1, 1, bytes(5)),
         PROTOCOL,
@@ -162,7 +162,7 @@ LEGAL: dict[str, Make] = {
     "6.5.2 a header table of any size": lambda p: settings_frame(header_table_size=2**32 - 1),
     "6.5.2 no push": lambda p: settings_frame(enable_push=0),
     "6.7 the answer to a ping that nobody sent": lambda p: f.ping_frame(bytes(8), ack=True),
-    "6.8 GOAWAY, and streams go on": lambda p: f.goaway_frame(0, ErrorCode.NO_ERROR, b"bye"),
+    "6.8 GOAWAY, and streams continue": lambda p: f.goaway_frame(0, ErrorCode.NO_ERROR, b"bye"),
     "6.9.1 the largest window": lambda p: f.window_update_frame(0, 2**31 - 1 - 65_535),
     "6.10 many CONTINUATIONs": lambda p: one_byte_each(p),
     "7 GOAWAY with a code nobody knows": lambda p: frame(f.GOAWAY, 0, 0, bytes(4) + b"\0\0\0\xff"),
@@ -287,7 +287,7 @@ GOOD_BLOCKS: dict[str, tuple[bytes, Fields]] = {
     "5.2 an empty string by Huffman": (b"\x00\x01a\x80", ((b"a", b""),)),
     "5.2 Huffman: three bits of padding": (b"\x00\x01a\x81\x1f", ((b"a", b"a"),)),
     "5.2 Huffman: no padding": (b"\x00\x01a\x85\x18\xc6\x31\x8c\x63", ((b"a", b"a" * 8),)),
-    "6.2.1 an entry that is used at once": (b"\x40\x01a\x01b\xbe", ((b"a", b"b"), (b"a", b"b"))),
+    "6.2.1 an entry that is used immediately": (b"\x40\x01a\x01b\xbe", ((b"a", b"b"), (b"a", b"b"))),
     "6.2.2 without indexing, a name of the table": (b"\x04\x01/", ((b":path", b"/"),)),
     "6.2.3 never indexed": (b"\x10\x01a\x01b", ((b"a", b"b"),)),
     "4.4 an entry larger than the table empties it": (

@@ -588,7 +588,7 @@ def metadata(server: Server) -> Iterator[None]:
             assert client.status(599) == (0, "")
 
 
-@attack("ten thousand requests at once on one connection")
+@attack("ten thousand concurrent requests on one connection")
 def crowd(server: Server) -> Iterator[None]:
     with raw(server.port) as client:
         asked = RangeRequest(key=b"k").SerializeToString()

@@ -87,7 +87,7 @@ def unread(server: Server) -> Iterator[None]:
         yield
 
 
-@attack("HTTP/1.1: ten thousand requests at once on one connection")
+@attack("HTTP/1.1: ten thousand concurrent requests on one connection")
 def pipelines(server: Server) -> Iterator[None]:
     with many(server.port, 5, b"") as clients:
         for client in clients:

@@ -82,7 +82,7 @@ def test_writes_wait_for_the_synchronous_standby() -> None:
         with pytest.raises(grpc.RpcError, match="DEADLINE_EXCEEDED"):
             client.put(b"a", b"2", timeout_s=1)
         standby.start()
-        wait_for("writes go on", lambda: client.put(b"a", b"3"))
+        wait_for("writes resume", lambda: client.put(b"a", b"3"))
 
 
 def test_a_lagging_standby_is_detected() -> None:
@@ -113,7 +113,7 @@ def test_a_lagging_standby_is_detected() -> None:
         for name in cluster.names:
             lost = wait_for(f"{name} has noticed", lambda name=name: events(cluster, name, "entries_lost"))
             assert ["failed over" in each["reason"] for each in lost] == [True]
-        new = wait_for("writes go on", lambda: client.put(b"new", b"1")).header.revision
+        new = wait_for("writes resume", lambda: client.put(b"new", b"1")).header.revision
         assert new < seen
         cluster.wait_applied(new)
         assert [cluster.client(name).range(b"lost").count for name in cluster.names] == [0, 0, 0]

@@ -309,7 +309,7 @@ def test_a_full_disk_is_reported_and_recovers_when_space_is_freed(postgres: Post
         assert "free up disk space" in reported["reason"]
         assert not events(cluster, "m1", "order_accepts_writes")
         postgres.sql('DROP TRIGGER room ON "full".batches')
-        wait_for("writes go on", lambda: client.put(b"a", b"3"))
+        wait_for("writes resume", lambda: client.put(b"a", b"3"))
         client.put(b"a", b"4")
         assert len(wait_for("that is logged", lambda: events(cluster, "m1", "order_accepts_writes"))) == 1
 

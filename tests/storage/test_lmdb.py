@@ -210,7 +210,7 @@ def test_a_snapshot_that_stays_open_does_not_grow_the_file_without_bound(tmp_pat
     for n in range(400):
         state.commit(batch_of(pairs={"b": {b"%d" % (n % 8): bytes([n % 256]) * 50_000}}))
     bound = at_first.total + max(2 * MIB, at_first.in_use) + MIB
-    assert state.size().total < bound, "the file went on growing"
+    assert state.size().total < bound, "the file kept growing"
     with pytest.raises(StorageError, match=r"a snapshot was aborted because the file grew to .*take another"):
         list(reading)
     snapshot.close()

@@ -84,7 +84,7 @@ def _is(value: Any, kind: Any) -> bool:
 
 
 def _converted(kind: Any, text: str) -> Any:
-    """None if this text is no such value."""
+    """None if the string is not a valid value of this kind."""
     if kind is bool:
         return _SWITCHES.get(text.lower())
     if kind in (int, float):
