@@ -45,7 +45,7 @@ async def order(client: Client, order_id: str, item: str, count: int) -> int:
         if done:
             return left
         if await client.get(order_key) is not None:
-            return left + count  # an earlier try of ours, whose answer was lost
+            return left + count  # an earlier try of ours, whose response was lost
 
 
 async def main() -> None:

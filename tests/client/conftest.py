@@ -1,8 +1,8 @@
 """The servers and async libraries that the client's tests run over.
 
 Each test runs over each end (ends.py) and under each async library. Of the four pairs of a server and a library, two
-are left out, which halves the time: a fault of one library shows at either server. TRIMARAN_ALL_ENDS=1 runs them all.
-The quick run has each test once, over a server or embedded in turn.
+are left out, which halves the time: a bug under one library shows with either server. TRIMARAN_ALL_ENDS=1 runs them
+all. The quick run has each test once, over a server or embedded in turn.
 """
 
 from __future__ import annotations

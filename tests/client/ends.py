@@ -1,4 +1,4 @@
-"""What the client's tests run over: a node in this process, a trimaran server and an etcd. Each is called an "end".
+"""The targets ("ends") of the client's tests: an embedded node, a trimaran server and an etcd server.
 
 Tests ask for the fixture `end` (tests/client/conftest.py) and are marked `anyio`, so they run once for each end under
 trio and under asyncio. All tests of a run share the servers: names of keys, users and members must be the test's own
@@ -18,13 +18,13 @@ import sniffio
 import trimaran
 from trimaran_client import Client, open_node, open_node_asyncio
 
-#: Timeout for things that happen at once when all is well.
+#: Timeout for things that normally happen immediately.
 SOON_S = 30
 
 
 @dataclass(frozen=True)
 class End:
-    """A server or node under test. `url` is empty for a node in this process, which then belongs to this test alone."""
+    """A server or node under test. `url` is empty for an embedded node, which then belongs to this test alone."""
 
     kind: str
     url: str
@@ -45,7 +45,7 @@ class End:
 
     @asynccontextmanager
     async def connect(self, **options: Any) -> AsyncIterator[Client]:
-        """Open a client. A node in this process allows only one at a time. `options` are those of `connect`."""
+        """Open a client. An embedded node allows only one at a time. `options` are those of `connect`."""
         if self.url:
             async with trimaran.connect(self.url, **options) as client:
                 yield client

@@ -1,6 +1,6 @@
 """Servers and nodes for one test alone, for tests that change the whole server: its members, its alarms, its auth.
 
-As `end` (ends.py): the fixture `own_end` runs a test over an embedded node, a trimaran server and an etcd.
+Like `end` (ends.py): the fixture `own_end` runs a test over an embedded node, a trimaran server and an etcd server.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from trimaran_client import Client, open_node, open_node_asyncio
 
 @dataclass
 class OwnEnd:
-    """`url` is set once the server is open, and stays empty for a node in this process."""
+    """`url` is set once the server is open, and stays empty for an embedded node."""
 
     kind: str
     folder: Path

@@ -1,4 +1,4 @@
-"""A proxy between a client and a member. The test decides what happens to the bytes, and it takes effect at once.
+"""A proxy between a client and a member. The test decides what happens to the bytes, with immediate effect.
 
 Runs asyncio on a thread of its own, so that the test and its client never delay a packet. The two directions are named
 from the client's view: `up` for its requests, `down` for the member's responses.
@@ -67,7 +67,7 @@ class Proxy:
         self._soon(self._reset_all)
 
     def cut(self) -> None:
-        """Reset every connection, and every new one at once, until `heal`: as if the member's process were gone."""
+        """Reset every connection, including new ones, until `heal`, as if the member's process had died."""
 
         def change() -> None:
             self._refusing = True
@@ -76,7 +76,7 @@ class Proxy:
         self._soon(change)
 
     def stall(self, *, up: bool = True, down: bool = True) -> None:
-        """Hold back all bytes, without an error, until `heal`, which sends them on: as if a cable were cut."""
+        """Hold back all bytes, without an error, until `heal`, which forwards them: as if a cable were cut."""
 
         def change() -> None:
             for event, wanted in ((self._up_open, up), (self._down_open, down)):
@@ -169,7 +169,7 @@ class Proxy:
                     way.cancel()
                 await asyncio.gather(*ways, return_exceptions=True)
         except OSError:
-            return  # the member is down, as some tests want it
+            return  # the member is down, which some tests intend
         finally:
             link.reset()
             self._links.discard(link)

@@ -1,4 +1,4 @@
-"""A server that sends what a test tells it to, frame by frame, for errors that a real server cannot be made to produce.
+"""A scripted server, which sends the frames that a test dictates, for errors that a real server cannot produce.
 
 It uses the frames of `trimaran_h2.frames` and the `hpack` library, over anyio, so that it runs on either loop.
 """
@@ -28,7 +28,7 @@ class Gone(Exception):
 
 
 class Peer:
-    """One accepted connection. `pings` counts the client's pings; they are answered unless `mute`."""
+    """One accepted connection. `pings` counts the client's pings; they are acknowledged unless `mute`."""
 
     def __init__(self, stream: anyio.abc.ByteStream) -> None:
         self.stream = stream
@@ -55,7 +55,7 @@ class Peer:
         await self.say(settings)
 
     async def next(self, kind: int) -> tuple[int, int, bytes]:
-        """The next frame of that kind, as (flags, stream id, payload). Other frames are skipped; pings are answered."""
+        """The next frame of that kind, as (flags, stream id, payload). Skips other frames and acknowledges pings."""
         while True:
             word, flags, stream_id = FRAME_HEAD.unpack(await self.read(9))
             payload = await self.read(word >> 8)
@@ -90,7 +90,7 @@ class Peer:
     def trailers(self, stream_id: int, status: int = 0, words: str = "") -> bytes:
         return self.headers(stream_id, ((b"grpc-status", b"%d" % status), (b"grpc-message", words.encode())), end=True)
 
-    def answer(self, stream_id: int, message: bytes) -> bytes:
+    def response(self, stream_id: int, message: bytes) -> bytes:
         return self.headers(stream_id) + data(stream_id, message) + self.trailers(stream_id)
 
 
@@ -107,7 +107,7 @@ Script = Callable[[Peer], Awaitable[None]]
 
 @asynccontextmanager
 async def serving(script: Script, *, tls: ssl.SSLContext | None = None, path: Path | None = None) -> AsyncIterator[str]:
-    """Run the script for each connection; yields the URL. If it raises, the test fails; `Gone` is no failure."""
+    """Run the script for each connection; yields the URL. If it raises, the test fails; `Gone` is not a failure."""
 
     async def serve(stream: anyio.abc.ByteStream) -> None:
         async with stream:

@@ -22,11 +22,11 @@ PUT = "/etcdserverpb.KV/Put"
 
 
 class Script:
-    """An operation that fails with one error after the other, then answers or, without an answer, waits for ever."""
+    """An operation that raises each error in turn, then returns its response or, without one, waits forever."""
 
-    def __init__(self, *failures: ApiError, answers: bool = True) -> None:
+    def __init__(self, *failures: ApiError, responds: bool = True) -> None:
         self._failures = list(failures)
-        self._answers = answers
+        self._responds = responds
         self.attempts = 0
 
     async def __call__(self, channel: Channel, metadata: Metadata, timeout_s: float | None) -> bytes:
@@ -34,9 +34,9 @@ class Script:
         await anyio.lowlevel.checkpoint()
         if self._failures:
             raise self._failures.pop(0)
-        if not self._answers:
+        if not self._responds:
             await anyio.sleep_forever()
-        return b"answer"
+        return b"response"
 
 
 async def attempt(url: str, script: Script, options: CallOptions, *, endpoint: str | None = None) -> bytes:
@@ -47,25 +47,23 @@ async def attempt(url: str, script: Script, options: CallOptions, *, endpoint: s
             return await client.backend.caller.attempt(PUT, script, options, endpoint=endpoint)
 
 
-async def test_a_request_under_way_at_the_deadline_is_not_said_to_be_unsent(trimaran_url: str) -> None:
-    """A caller that takes the request for unsent would send a write twice."""
-    script = Script(NotSent(trimaran_url, "gone"), answers=False)
+async def test_request_in_flight_at_the_deadline_is_not_reported_as_unsent(trimaran_url: str) -> None:
+    """A caller that assumes the request was not sent would send a write twice."""
+    script = Script(NotSent(trimaran_url, "gone"), responds=False)
     with pytest.raises(Deadline) as late:
         await attempt(trimaran_url, script, CallOptions(timeout_s=0.3))
     assert script.attempts == 2
     assert not late.value.retry_safe
 
 
-async def test_a_server_that_is_first_to_see_the_deadline_is_of_one_word_with_the_client(trimaran_url: str) -> None:
+async def test_deadline_noticed_first_by_the_server_raises_the_same_error(trimaran_url: str) -> None:
     with pytest.raises(Deadline):
         await attempt(trimaran_url, Script(errors.ContextDeadlineExceeded()), CallOptions(timeout_s=SOON_S))
     with pytest.raises(errors.ContextDeadlineExceeded):
         await attempt(trimaran_url, Script(errors.ContextDeadlineExceeded()), CallOptions())
 
 
-async def test_a_member_asked_by_name_is_given_time_between_attempts(
-    trimaran_url: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_retries_at_an_explicit_endpoint_back_off(trimaran_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     pauses = []
 
     async def pause(attempts: object) -> None:
@@ -74,23 +72,23 @@ async def test_a_member_asked_by_name_is_given_time_between_attempts(
 
     monkeypatch.setattr(_Attempts, "_pause", pause)
     script = Script(*[errors.RequestTooManyRequests() for _ in range(5)])
-    assert await attempt(trimaran_url, script, CallOptions(), endpoint=trimaran_url) == b"answer"
+    assert await attempt(trimaran_url, script, CallOptions(), endpoint=trimaran_url) == b"response"
     assert len(pauses) == 5
 
 
-async def test_a_member_asked_by_name_answers_for_itself(trimaran_url: str) -> None:
+async def test_explicit_endpoint_error_is_not_retried_elsewhere(trimaran_url: str) -> None:
     for refusal in (errors.NotLeader(), errors.NotSupportedForLearner()):
         with pytest.raises(type(refusal)):
             await attempt(trimaran_url, Script(refusal), CallOptions(), endpoint=trimaran_url)
-        assert await attempt(trimaran_url, Script(refusal), CallOptions()) == b"answer"
+        assert await attempt(trimaran_url, Script(refusal), CallOptions()) == b"response"
 
 
-async def test_no_leader_is_an_answer_for_those_who_require_one(trimaran_url: str) -> None:
+async def test_no_leader_is_final_when_a_leader_is_required(trimaran_url: str) -> None:
     with pytest.raises(errors.NoLeader):
         await attempt(trimaran_url, Script(errors.NoLeader()), CallOptions(require_leader=True))
-    assert await attempt(trimaran_url, Script(errors.NoLeader()), CallOptions()) == b"answer"
+    assert await attempt(trimaran_url, Script(errors.NoLeader()), CallOptions()) == b"response"
 
 
-def test_a_refusal_that_another_member_may_lift_is_not_final() -> None:
+def test_error_that_another_member_may_not_return_is_not_final() -> None:
     for error in (errors.NotLeader(), errors.NotSupportedForLearner(), errors.RequestTooManyRequests()):
         assert not is_final(error, alone=False, require_leader=True)

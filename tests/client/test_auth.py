@@ -1,4 +1,4 @@
-"""Users, roles, permissions and signing in, through the client's `auth` API."""
+"""Users, roles, permissions and logging in, through the client's `auth` API."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ PASSWORD = "correct horse"
 # -- users and roles, while auth is off
 
 
-async def test_users_come_and_go(end: End) -> None:
+async def test_users_are_added_and_deleted(end: End) -> None:
     name, other = end.key("user"), end.key("other")
     async with end.connect() as client:
         await client.auth.user_add(name, PASSWORD)
@@ -45,7 +45,7 @@ async def test_users_come_and_go(end: End) -> None:
         await client.auth.user_delete(other)
 
 
-async def test_a_user_has_the_roles_it_was_granted(end: End) -> None:
+async def test_user_has_the_roles_it_was_granted(end: End) -> None:
     name, role = end.key("user"), end.key("role")
     async with end.connect() as client:
         await client.auth.user_add(name, PASSWORD)
@@ -69,7 +69,7 @@ async def test_a_user_has_the_roles_it_was_granted(end: End) -> None:
         await client.auth.user_delete(name)
 
 
-async def test_a_role_has_the_permissions_it_was_granted(end: End) -> None:
+async def test_role_has_the_permissions_it_was_granted(end: End) -> None:
     role = end.key("role")
     granted = [
         Permission.read("a"),
@@ -96,7 +96,7 @@ async def test_a_role_has_the_permissions_it_was_granted(end: End) -> None:
         await client.auth.role_delete(role)
 
 
-async def test_nobody_signs_in_where_auth_is_off(end: End) -> None:
+async def test_login_fails_if_auth_is_disabled(end: End) -> None:
     async with end.connect() as client:
         with pytest.raises(errors.AuthNotEnabled):
             await client.auth.authenticate("nobody", PASSWORD)
@@ -121,7 +121,7 @@ async def no_status_before_3_5(is_etcd: bool, client: Client, *, enabled: bool =
 
 @asynccontextmanager
 async def as_root(own_end: OwnEnd, client: Client) -> AsyncIterator[Client]:
-    """Auth is on in the block, with root, and alice who may read a/ and write b. A node in this process is root."""
+    """Auth is on in the block, with root, and alice who may read a/ and write b. An embedded node is root."""
     await client.auth.user_add("root", PASSWORD)
     await client.auth.role_add("root")
     await client.auth.user_grant_role("root", "root")
@@ -140,7 +140,7 @@ async def as_root(own_end: OwnEnd, client: Client) -> AsyncIterator[Client]:
         await root.auth.disable()
 
 
-async def test_a_user_may_what_its_roles_may(own_end: OwnEnd) -> None:
+async def test_user_has_the_permissions_of_its_roles(own_end: OwnEnd) -> None:
     async with own_end.open() as client:
         async with as_root(own_end, client) as root:
             await root.put("a/1", b"v")
@@ -177,7 +177,7 @@ async def alice_may(own_end: OwnEnd) -> None:
             await alice.maintenance.defragment()
 
 
-async def test_a_stranger_is_refused_where_auth_is_on(own_end: OwnEnd) -> None:
+async def test_anonymous_client_is_rejected_if_auth_is_enabled(own_end: OwnEnd) -> None:
     """Calls from the node's own process are allowed: it is trusted."""
     async with own_end.open() as client, as_root(own_end, client):
         if own_end.is_embedded:
@@ -192,7 +192,7 @@ async def test_a_stranger_is_refused_where_auth_is_on(own_end: OwnEnd) -> None:
 # -- passwords, and values
 
 
-async def test_a_user_is_added_with_a_password_or_without_one_not_by_oversight(end: End) -> None:
+async def test_user_add_requires_a_password_or_no_password_explicitly(end: End) -> None:
     async with end.connect() as client:
         with pytest.raises(ValueError, match="either a password or no_password"):
             await client.auth.user_add("u")
@@ -213,7 +213,7 @@ class Refusing:
 
 
 @pytest.mark.parametrize("password", [b"s3cret", 53, "s3cret\udc80", None])
-async def test_a_password_that_is_no_text_is_refused_without_being_shown(password: Any) -> None:
+async def test_invalid_password_is_rejected_without_being_shown(password: Any) -> None:
     backend = Refusing()
     auth = Auth(backend)  # type: ignore[arg-type]
     for call in (auth.user_change_password("u", password), auth.authenticate("u", password)):
@@ -225,7 +225,7 @@ async def test_a_password_that_is_no_text_is_refused_without_being_shown(passwor
     assert backend.request == b""
 
 
-async def test_a_password_goes_into_the_request_and_no_error(end: End) -> None:
+async def test_password_appears_in_the_request_and_in_no_error(end: End) -> None:
     backend = Refusing()
     with pytest.raises(errors.PermissionDenied) as refused:
         await Auth(backend).user_add("u", "s3cret")  # type: ignore[arg-type]
@@ -237,7 +237,7 @@ async def test_a_password_goes_into_the_request_and_no_error(end: End) -> None:
         assert "s3cret" not in repr(off.value)
 
 
-def test_a_permission_is_of_a_key_a_range_or_a_prefix() -> None:
+def test_permission_covers_a_key_a_range_or_a_prefix() -> None:
     assert Permission.read("k") == Permission(PermissionKind.READ, b"k", None)
     assert Permission.write(b"a", "b") == Permission(PermissionKind.WRITE, b"a", b"b")
     assert Permission.readwrite("a/", prefix=True) == Permission(PermissionKind.READWRITE, b"a/", b"a0")

@@ -1,4 +1,4 @@
-"""Which member gets a request and which is avoided, with members that answer probes as the test wants."""
+"""Which member gets a request and which is avoided, with members whose probe responses the test controls."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ WELL = StatusResponse(leader=1, raftIndex=100_000, raftAppliedIndex=100_000)
 
 
 class Members:
-    """Two endpoints of one real server, and how each answers a probe."""
+    """Two endpoints of one real server, and how each responds to a probe."""
 
     def __init__(self, urls: list[str]) -> None:
         self.urls = urls
@@ -48,7 +48,7 @@ class Members:
                 await anyio.sleep(0.005)
 
     async def asked(self, times: int = 12) -> list[str]:
-        return [(await self.balancer.seat()).endpoint.url for _ in range(times)]
+        return [(await self.balancer.pick()).endpoint.url for _ in range(times)]
 
 
 @asynccontextmanager
@@ -62,14 +62,14 @@ async def two_members(server_url: str, probe_interval_s: float = 0.02) -> AsyncI
             members.balancer = balancer
             balancer.set_endpoints([parse_endpoint(url) for url in members.urls])
             balancer.start_probing()
-            while len({(await balancer.seat()).endpoint.url for _ in range(4)}) < 2:
+            while len({(await balancer.pick()).endpoint.url for _ in range(4)}) < 2:
                 await anyio.sleep(0.005)
             yield members
             balancer.close()
             tasks.cancel_scope.cancel()
 
 
-async def test_those_that_are_well_are_asked_in_turn(trimaran_url: str) -> None:
+async def test_healthy_endpoints_are_used_round_robin(trimaran_url: str) -> None:
     async with two_members(trimaran_url) as members:
         asked = await members.asked()
         assert asked[::2] == [asked[0]] * 6
@@ -91,25 +91,25 @@ async def test_those_that_are_well_are_asked_in_turn(trimaran_url: str) -> None:
         (errors.NoLeader(), "no leader"),
     ],
 )
-async def test_one_that_is_not_well_is_passed_over_until_it_is(
+async def test_unhealthy_endpoint_is_skipped_until_it_recovers(
     trimaran_url: str, said: StatusResponse | ApiError, why: str
 ) -> None:
     async with two_members(trimaran_url) as members:
         ill, other = members.urls
-        seat = next(seat for seat in [await members.balancer.seat() for _ in range(2)] if seat.endpoint.url == ill)
+        sub = next(sub for sub in [await members.balancer.pick() for _ in range(2)] if sub.endpoint.url == ill)
         members.said[ill] = said
         await members.until(lambda: ill in members.balancer.passed_over)
         assert why in members.balancer.passed_over[ill]
-        assert seat.left.is_set()
+        assert sub.left.is_set()
         assert set(await members.asked()) == {other}
         members.said[ill] = WELL
         await members.until(lambda: not members.balancer.passed_over)
         assert set(await members.asked()) == {ill, other}
-        assert not seat.left.is_set()
+        assert not sub.left.is_set()
 
 
 @pytest.mark.parametrize("said", [errors.PermissionDenied(), errors.InvalidAuthToken(), errors.UserEmpty()])
-async def test_one_that_will_not_say_how_it_is_is_asked(trimaran_url: str, said: ApiError) -> None:
+async def test_endpoint_that_denies_status_requests_is_still_used(trimaran_url: str, said: ApiError) -> None:
     async with two_members(trimaran_url) as members:
         ill, other = members.urls
         members.said[ill] = said
@@ -118,7 +118,7 @@ async def test_one_that_will_not_say_how_it_is_is_asked(trimaran_url: str, said:
         assert ill not in members.balancer.passed_over
 
 
-async def test_a_lag_that_members_are_allowed_is_none(trimaran_url: str) -> None:
+async def test_lag_within_the_limit_is_tolerated(trimaran_url: str) -> None:
     async with two_members(trimaran_url) as members:
         one, other = members.urls
         members.said[one] = StatusResponse(leader=1, raftIndex=100_000, raftAppliedIndex=100_000 - LAG_ENTRIES_MAX)
@@ -147,7 +147,7 @@ async def test_members_of_a_restored_cluster_do_not_lag_behind_the_old_one(
         assert other in await members.asked()
 
 
-async def test_where_nobody_is_well_somebody_is_asked(trimaran_url: str) -> None:
+async def test_some_endpoint_is_used_if_none_is_healthy(trimaran_url: str) -> None:
     async with two_members(trimaran_url) as members:
         for url in members.urls:
             members.said[url] = errors.NoLeader()
@@ -155,30 +155,30 @@ async def test_where_nobody_is_well_somebody_is_asked(trimaran_url: str) -> None
         assert set(await members.asked()) == set(members.urls)
 
 
-async def test_a_failed_call_passes_its_member_over_at_once(trimaran_url: str) -> None:
+async def test_failed_call_skips_its_member_immediately(trimaran_url: str) -> None:
     async with two_members(trimaran_url) as members:
-        seat = await members.balancer.seat()
-        members.balancer.report(seat, errors.Compacted())
+        sub = await members.balancer.pick()
+        members.balancer.report(sub, errors.Compacted())
         assert not members.balancer.passed_over
-        members.balancer.report(seat, errors.Timeout())
-        assert seat.endpoint.url in members.balancer.passed_over
+        members.balancer.report(sub, errors.Timeout())
+        assert sub.endpoint.url in members.balancer.passed_over
         await members.until(lambda: not members.balancer.passed_over)  # until a probe succeeds
 
 
-async def test_a_call_that_ran_out_of_time_has_its_member_asked(trimaran_url: str) -> None:
+async def test_timeout_triggers_a_status_check_of_the_member(trimaran_url: str) -> None:
     async with two_members(trimaran_url, probe_interval_s=3600) as members:
-        seat = await members.balancer.seat()
-        members.balancer.report(seat, errors.DeadlineExceeded())
-        await members.until(lambda: not seat.suspected)
+        sub = await members.balancer.pick()
+        members.balancer.report(sub, errors.DeadlineExceeded())
+        await members.until(lambda: not sub.suspected)
         assert not members.balancer.passed_over
-        members.said[seat.endpoint.url] = errors.DeadlineExceeded("it did not say")
-        members.balancer.report(seat, errors.DeadlineExceeded())
-        await members.until(lambda: seat.endpoint.url in members.balancer.passed_over)
+        members.said[sub.endpoint.url] = errors.DeadlineExceeded("it did not say")
+        members.balancer.report(sub, errors.DeadlineExceeded())
+        await members.until(lambda: sub.endpoint.url in members.balancer.passed_over)
 
 
-async def test_a_single_endpoint_is_never_passed_over(trimaran_url: str) -> None:
+async def test_single_endpoint_is_never_skipped(trimaran_url: str) -> None:
     async with two_members(trimaran_url) as members:
         members.balancer.set_endpoints([parse_endpoint(members.urls[0])])
-        seat = await members.balancer.seat()
-        members.balancer.report(seat, errors.NoLeader())
+        sub = await members.balancer.pick()
+        members.balancer.report(sub, errors.NoLeader())
         assert not members.balancer.passed_over

@@ -10,8 +10,8 @@ from typing import Any, cast
 import anyio
 import pytest
 
+from tests.client.embedded import settings
 from tests.client.ends import SOON_S, End
-from tests.client.test_embedded import settings
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran_client import (
@@ -27,8 +27,8 @@ from trimaran_client import (
     TxnResult,
     open_node_asyncio,
 )
-from trimaran_client.backend import AnswerStream, CallOptions, LeaseHold
-from trimaran_client.embedded.aio import AsyncioAnswers, AsyncioHold
+from trimaran_client.backend import CallOptions, LeaseHold, ResponseStream
+from trimaran_client.embedded.aio import AsyncioHold, AsyncioResponses
 
 pytestmark = pytest.mark.anyio
 
@@ -46,20 +46,20 @@ async def lock(client: Client, name: str, lease_id: int) -> pb.LockResponse:
     return pb.LockResponse.FromString(await client.backend.call(LOCK, request))
 
 
-async def test_any_call_is_made_by_its_path(end: End) -> None:
+async def test_any_rpc_can_be_called_by_its_path(end: End) -> None:
     async with end.connect() as client:
         await client.put(end.key("k"), b"v")
-        answer = pb.RangeResponse.FromString(await client.backend.call(RANGE, range_request(end.key("k"))))
-        assert [kv.value for kv in answer.kvs] == [b"v"]
+        response = pb.RangeResponse.FromString(await client.backend.call(RANGE, range_request(end.key("k"))))
+        assert [kv.value for kv in response.kvs] == [b"v"]
 
 
-async def test_a_call_that_fails_raises_the_class_of_the_error_table(end: End) -> None:
+async def test_failed_call_raises_the_class_from_the_error_table(end: End) -> None:
     async with end.connect() as client:
         with pytest.raises(errors.EmptyKey):
             await client.backend.call(RANGE, range_request(""))
 
 
-async def test_a_lease_in_the_place_of_its_id_is_refused(end: End) -> None:
+async def test_lease_object_instead_of_its_id_is_rejected(end: End) -> None:
     async with end.connect() as client, client.lease(60) as lease, client.session() as session:
         for given, name in ((lease, "id"), (session, "lease_id")):
             with pytest.raises(TypeError, match=rf"pass its \.{name}$"):
@@ -69,7 +69,7 @@ async def test_a_lease_in_the_place_of_its_id_is_refused(end: End) -> None:
                     await call(given)
 
 
-async def test_a_value_of_a_wrong_type_is_refused_where_it_is_passed(end: End) -> None:
+async def test_value_of_the_wrong_type_is_rejected_at_the_call_site(end: End) -> None:
     """And not in a task of the client, which would end all its watches."""
     wrong: Any = None
     async with end.connect() as client, client.watch(end.key("k")) as watch:
@@ -100,19 +100,19 @@ async def test_a_value_of_a_wrong_type_is_refused_where_it_is_passed(end: End) -
         ("/etcdserverpb.Birds/Fly", "unknown service etcdserverpb.Birds"),
     ],
 )
-async def test_a_path_that_nobody_serves_is_unimplemented(end: End, path: str, text: str) -> None:
+async def test_unknown_path_is_unimplemented(end: End, path: str, text: str) -> None:
     async with end.connect() as client:
         with pytest.raises(errors.StatusError) as refused:
             await client.backend.call(path, b"")
         assert refused.value.code is errors.StatusCode.UNIMPLEMENTED
         assert refused.value.text == text
-        with pytest.raises(errors.StatusError) as refused:  # noqa: PT012 - where it is said, is the backend's
-            answers = await client.backend.stream(path, b"")
-            await answers.receive()
+        with pytest.raises(errors.StatusError) as refused:  # noqa: PT012 - the backend decides which call raises
+            responses = await client.backend.stream(path, b"")
+            await responses.receive()
         assert refused.value.code is errors.StatusCode.UNIMPLEMENTED
 
 
-async def test_an_endpoint_is_asked_by_its_name_where_there_is_one(end: End) -> None:
+async def test_explicit_endpoint_is_used_if_the_backend_has_endpoints(end: End) -> None:
     async with end.connect() as client:
         if end.is_embedded:
             assert client.backend.endpoints == ()
@@ -125,49 +125,49 @@ async def test_an_endpoint_is_asked_by_its_name_where_there_is_one(end: End) -> 
             await client.backend.call(RANGE, range_request("k"), endpoint=endpoint)
 
 
-async def test_answers_come_to_their_end(end: End) -> None:
+async def test_response_stream_is_read_to_its_end(end: End) -> None:
     async with end.connect() as client:
         await client.put(end.key("k"), b"v" * 100_000)
-        answers = await client.backend.stream(SNAPSHOT, b"")
+        responses = await client.backend.stream(SNAPSHOT, b"")
         size = 0
         with pytest.raises(anyio.EndOfStream):  # noqa: PT012
             while True:
-                size += len(pb.SnapshotResponse.FromString(await answers.receive()).blob)
+                size += len(pb.SnapshotResponse.FromString(await responses.receive()).blob)
         assert size > 100_000
-        await answers.close()
+        await responses.close()
 
 
-async def test_answers_nobody_wants_any_more_are_given_up(end: End) -> None:
-    """A member allows four snapshots at a time, so a fifth would be refused if one were left open."""
+async def test_abandoned_response_stream_is_closed(end: End) -> None:
+    """A member allows four snapshots at a time, so a fifth would be rejected if one were left open."""
     async with end.connect() as client:
         await client.put(end.key("k"), b"v" * 100_000)
         for _ in range(8):
-            answers = await client.backend.stream(SNAPSHOT, b"")
-            await answers.receive()
-            await answers.close()
-        answers = await client.backend.stream(SNAPSHOT, b"")
-        assert await answers.receive()
-        await answers.close()
+            responses = await client.backend.stream(SNAPSHOT, b"")
+            await responses.receive()
+            await responses.close()
+        responses = await client.backend.stream(SNAPSHOT, b"")
+        assert await responses.receive()
+        await responses.close()
 
 
-async def test_answers_wait_for_one_who_gave_up_waiting(end: End) -> None:
+async def test_response_stream_keeps_messages_after_a_cancelled_receive(end: End) -> None:
     async with end.connect() as client:
         await client.put(end.key("k"), b"v" * 100_000)
-        answers = await client.backend.stream(SNAPSHOT, b"")
+        responses = await client.backend.stream(SNAPSHOT, b"")
         messages = []
         with anyio.fail_after(SOON_S), pytest.raises(anyio.EndOfStream):  # noqa: PT012
             for attempt in range(10_000):
                 with anyio.CancelScope() as scope:
                     if attempt % 2:
                         scope.cancel()
-                    messages.append(pb.SnapshotResponse.FromString(await answers.receive()))
+                    messages.append(pb.SnapshotResponse.FromString(await responses.receive()))
         *blobs, last, digest = messages
         assert [message.remaining_bytes for message in (last, digest)] == [0, 0]
         assert messages[0].remaining_bytes == sum(len(message.blob) for message in (*blobs[1:], last))
-        await answers.close()
+        await responses.close()
 
 
-async def test_a_call_longer_than_its_limit_raises_deadline_exceeded(end: End) -> None:
+async def test_call_that_exceeds_its_timeout_raises_deadline_exceeded(end: End) -> None:
     async with end.connect() as client:
         holder, waiter = await client.lease_grant(60), await client.lease_grant(60)
         await lock(client, end.key("lock"), holder.id)
@@ -179,7 +179,7 @@ async def test_a_call_longer_than_its_limit_raises_deadline_exceeded(end: End) -
             await client.lease_revoke(waiter.id)
 
 
-async def test_a_view_answers_as_the_client_does(end: End) -> None:
+async def test_view_returns_the_same_results_as_the_client(end: End) -> None:
     async with end.connect() as client:
         view = client.using(timeout_s=SOON_S)
         assert await view.get(end.key("k")) is None
@@ -199,9 +199,9 @@ async def test_a_view_answers_as_the_client_does(end: End) -> None:
         assert type(view.using().backend) is type(client.backend)
 
 
-async def test_a_limit_does_not_end_a_watch(end: End) -> None:
+async def test_timeout_does_not_end_a_watch(end: End) -> None:
     async with end.connect() as client, client.using(timeout_s=0.01).watch(end.key("k")) as watch:
-        with anyio.move_on_after(0.1) as scope:  # ten times the limit; the call must not end by itself in this time
+        with anyio.move_on_after(0.1) as scope:  # ten times the limit; the call must not time out meanwhile
             await anext(watch)
         assert scope.cancelled_caught
         await client.put(end.key("k"), b"v")
@@ -209,24 +209,24 @@ async def test_a_limit_does_not_end_a_watch(end: End) -> None:
 
 
 @pytest.mark.parametrize("timeout_s", [0, -1.0, float("nan")])
-async def test_a_limit_nobody_could_keep_is_refused(end: End, timeout_s: float) -> None:
+async def test_invalid_timeout_is_rejected(end: End, timeout_s: float) -> None:
     async with end.connect() as client:
         with pytest.raises(ValueError, match=f"timeout_s={timeout_s}"):
             client.using(timeout_s=timeout_s)
 
 
-async def test_a_call_that_requires_a_leader_is_answered_where_there_is_one(end: End) -> None:
+async def test_call_that_requires_a_leader_succeeds_if_there_is_one(end: End) -> None:
     async with end.connect() as client:
         view = client.using(require_leader=True, timeout_s=SOON_S)
         put = await view.put(end.key("k"), b"v")
         assert await view.get(end.key("k")) is not None
-        answer = await view.backend.using(CallOptions(require_leader=True)).call(RANGE, range_request(end.key("k")))
-        assert pb.RangeResponse.FromString(answer).count == 1
+        response = await view.backend.using(CallOptions(require_leader=True)).call(RANGE, range_request(end.key("k")))
+        assert pb.RangeResponse.FromString(response).count == 1
         async with view.watch(end.key("k"), start_revision=put.revision) as watch:
             assert (await anext(watch)).kv.value == b"v"
 
 
-async def test_an_operation_given_as_a_value_is_done(end: End) -> None:
+async def test_request_object_is_executed(end: End) -> None:
     key = end.key("k")
     async with end.connect() as client:
         assert isinstance(await client.do(Put(key, b"v")), PutResult)
@@ -243,15 +243,15 @@ async def test_an_operation_given_as_a_value_is_done(end: End) -> None:
             await client.do("get k")  # type: ignore[call-overload]
 
 
-async def let_go(opened: AnswerStream | LeaseHold) -> None:
+async def let_go(opened: ResponseStream | LeaseHold) -> None:
     if isinstance(opened, AsyncioHold):
         await opened.stop(revoke=False)
     else:
-        assert isinstance(opened, AsyncioAnswers)
+        assert isinstance(opened, AsyncioResponses)
         await opened.close()
 
 
-def test_what_was_opened_for_an_asyncio_task_that_gave_up_is_closed(tmp_path: Path) -> None:
+def test_resource_opened_for_a_cancelled_asyncio_task_is_closed(tmp_path: Path) -> None:
     """Cancelled at every step of the event loop, from before the request until after its result."""
 
     async def main() -> None:
@@ -260,7 +260,7 @@ def test_what_was_opened_for_an_asyncio_task_that_gave_up_is_closed(tmp_path: Pa
             for turns in range(200):
                 grant = await node.lease_grant(600)
                 for opening in (node.backend.stream(SNAPSHOT, b""), node.backend.lease_hold(grant)):
-                    task: asyncio.Task[AnswerStream | LeaseHold] = asyncio.ensure_future(opening)
+                    task: asyncio.Task[ResponseStream | LeaseHold] = asyncio.ensure_future(opening)
                     for _ in range(turns):
                         if not task.done():
                             await asyncio.sleep(0)

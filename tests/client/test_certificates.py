@@ -20,7 +20,7 @@ _PEM = serialization.Encoding.PEM
 
 
 def shake_hands(client: ssl.SSLContext, folder: Path) -> None:
-    """Connect to a server that shows server.pem. Raises ssl.SSLError as the client does."""
+    """Connect to a server that presents server.pem. Raises ssl.SSLError as the client does."""
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.load_cert_chain(folder / "server.pem", folder / "server.key")
     to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -35,8 +35,8 @@ def shake_hands(client: ssl.SSLContext, folder: Path) -> None:
             pass
 
 
-def test_a_chain_without_key_identifiers_is_accepted(tmp_path: Path) -> None:
-    """etcd's Go client accepts it; Python 3.13 by default refuses it with "Missing Authority Key Identifier"."""
+def test_chain_without_key_identifiers_is_accepted(tmp_path: Path) -> None:
+    """etcd's Go client accepts it; Python 3.13 by default rejects it with "Missing Authority Key Identifier"."""
     today = datetime.datetime.now(datetime.UTC)
     keys = {name: ec.generate_private_key(ec.SECP256R1()) for name in ("ca", "server")}
     issuer = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "ca")])
@@ -64,7 +64,7 @@ def test_a_chain_without_key_identifiers_is_accepted(tmp_path: Path) -> None:
     assert not context.verify_flags & ssl.VERIFY_X509_STRICT
 
 
-def test_an_intermediate_authority_is_trusted_by_itself(tmp_path: Path) -> None:
+def test_intermediate_ca_can_be_trusted_without_its_root(tmp_path: Path) -> None:
     intermediate = trustme.CA().create_child_ca()
     issued = intermediate.issue_cert("localhost")
     issued.cert_chain_pems[0].write_to_path(tmp_path / "server.pem")
@@ -76,7 +76,7 @@ def test_an_intermediate_authority_is_trusted_by_itself(tmp_path: Path) -> None:
         shake_hands(client_context(tmp_path / "other.pem"), tmp_path)
 
 
-def test_an_encrypted_key_is_refused_by_name_and_nobody_is_asked(tmp_path: Path) -> None:
+def test_encrypted_key_is_rejected_by_name_without_a_prompt(tmp_path: Path) -> None:
     issued = trustme.CA().issue_cert("ada@example.org")
     issued.cert_chain_pems[0].write_to_path(tmp_path / "client.pem")
     key = serialization.load_pem_private_key(issued.private_key_pem.bytes(), None)

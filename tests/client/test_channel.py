@@ -1,10 +1,8 @@
-"""One channel over a real trimaran and a real etcd, over TLS and a unix socket."""
+"""One channel against real trimaran and etcd servers, over TLS and a unix socket."""
 
 from __future__ import annotations
 
 import ssl
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
@@ -13,34 +11,19 @@ import anyio
 import pytest
 import trustme
 
+from tests.client.channels import PUT, WATCH, channel, get
 from tests.client.scripted import Peer, serving
 from tests.servers import ETCD, running, trimaran
 from tests.transport.certificates import write_pair
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.errors import StatusCode
-from trimaran_client.remote.channel import Channel, ChannelSettings
-from trimaran_client.remote.endpoint import parse_endpoint
+from trimaran_client.remote.channel import Channel
 from trimaran_client.remote.failures import ConnectionLost, NotSent
 
 pytestmark = pytest.mark.anyio
 
-PUT = "/etcdserverpb.KV/Put"
-RANGE = "/etcdserverpb.KV/Range"
-WATCH = "/etcdserverpb.Watch/Watch"
 LEASES = "/etcdserverpb.Lease/LeaseKeepAlive"
-HANGS_AFTER_S = 30
-
-
-@asynccontextmanager
-async def channel(url: str, **settings: Any) -> AsyncIterator[Channel]:
-    with anyio.fail_after(HANGS_AFTER_S):
-        async with anyio.create_task_group() as tasks:
-            made = Channel(parse_endpoint(url), ChannelSettings(**settings), tasks)
-            try:
-                yield made
-            finally:
-                made.close()
 
 
 @pytest.fixture(params=["trimaran", ETCD])
@@ -54,16 +37,11 @@ def key() -> bytes:
 
 
 async def put(over: Channel, key: bytes, value: bytes) -> int:
-    answer = await over.unary(PUT, pb.PutRequest(key=key, value=value).SerializeToString())
-    return int(pb.PutResponse.FromString(answer).header.revision)
+    response = await over.unary(PUT, pb.PutRequest(key=key, value=value).SerializeToString())
+    return int(pb.PutResponse.FromString(response).header.revision)
 
 
-async def get(over: Channel, key: bytes, **more: Any) -> pb.RangeResponse:
-    request = pb.RangeRequest(key=key, **more)
-    return pb.RangeResponse.FromString(await over.unary(RANGE, request.SerializeToString()))
-
-
-async def test_calls_one_after_the_other(url: str, key: bytes) -> None:
+async def test_sequential_calls(url: str, key: bytes) -> None:
     async with channel(url) as over:
         for number in range(50):
             await put(over, key, b"%d" % number)
@@ -72,7 +50,7 @@ async def test_calls_one_after_the_other(url: str, key: bytes) -> None:
         assert over.last_error is None
 
 
-async def test_many_calls_at_a_time(url: str, key: bytes) -> None:
+async def test_concurrent_calls(url: str, key: bytes) -> None:
     async with channel(url) as over:
 
         async def caller(number: int) -> None:
@@ -117,7 +95,7 @@ async def test_gzip_both_ways(url: str, key: bytes) -> None:
         assert (await get(over, key)).kvs[0].value == b"short"
 
 
-async def test_errors_are_of_the_class_that_etcd_names(url: str, key: bytes) -> None:
+async def test_errors_have_the_class_that_etcd_names(url: str, key: bytes) -> None:
     async with channel(url) as over:
         with pytest.raises(errors.EmptyKey):
             await get(over, b"")
@@ -129,7 +107,7 @@ async def test_errors_are_of_the_class_that_etcd_names(url: str, key: bytes) -> 
         assert over.connected
 
 
-async def test_a_message_that_is_too_large_is_not_sent(url: str, key: bytes) -> None:
+async def test_message_that_is_too_large_is_not_sent(url: str, key: bytes) -> None:
     async with channel(url, send_bytes_max=1000) as over:
         with pytest.raises(
             errors.ApiError, match=r"trying to send message larger than max \(10\d\d vs. 1000\)"
@@ -139,7 +117,7 @@ async def test_a_message_that_is_too_large_is_not_sent(url: str, key: bytes) -> 
         assert caught.value.retry_safe
 
 
-async def test_a_message_that_is_too_large_is_not_taken(url: str, key: bytes) -> None:
+async def test_oversized_response_is_rejected(url: str, key: bytes) -> None:
     async with channel(url, receive_bytes_max=100_000) as over:
         await put(over, key, bytes(200_000))
         with pytest.raises(
@@ -148,10 +126,10 @@ async def test_a_message_that_is_too_large_is_not_taken(url: str, key: bytes) ->
             await get(over, key)
         assert caught.value.code is StatusCode.RESOURCE_EXHAUSTED
         assert not caught.value.retry_safe
-        await put(over, key, b"the channel goes on")
+        await put(over, key, b"the channel still works")
 
 
-async def test_a_stream_of_many_messages(url: str, key: bytes) -> None:
+async def test_stream_of_many_messages(url: str, key: bytes) -> None:
     async with channel(url) as over:
         stream = await over.open(WATCH)
         create = pb.WatchCreateRequest(key=key)
@@ -161,8 +139,8 @@ async def test_a_stream_of_many_messages(url: str, key: bytes) -> None:
             await put(over, key, b"%d" % number)
         seen: list[bytes] = []
         while len(seen) < 200:
-            answer = pb.WatchResponse.FromString(await stream.receive())
-            seen += [event.kv.value for event in answer.events]
+            response = pb.WatchResponse.FromString(await stream.receive())
+            seen += [event.kv.value for event in response.events]
         assert seen == [b"%d" % number for number in range(200)]
         stream.close()
         with pytest.raises(anyio.ClosedResourceError):
@@ -171,7 +149,7 @@ async def test_a_stream_of_many_messages(url: str, key: bytes) -> None:
             await stream.send(b"")
 
 
-async def test_a_cancelled_receive_loses_nothing(url: str, key: bytes) -> None:
+async def test_cancelled_receive_loses_nothing(url: str, key: bytes) -> None:
     async with channel(url) as over:
         stream = await over.open(WATCH)
         create = pb.WatchCreateRequest(key=key)
@@ -188,7 +166,7 @@ async def test_a_cancelled_receive_loses_nothing(url: str, key: bytes) -> None:
         assert seen == 20
 
 
-async def test_the_server_ends_a_stream_that_is_half_closed(url: str) -> None:
+async def test_server_ends_a_stream_that_is_half_closed(url: str) -> None:
     async with channel(url) as over:
         stream = await over.open(LEASES)
         await stream.send(pb.LeaseKeepAliveRequest(ID=4711).SerializeToString())
@@ -202,7 +180,7 @@ async def test_the_server_ends_a_stream_that_is_half_closed(url: str) -> None:
             await stream.send(b"")
 
 
-async def test_a_cancelled_call_leaves_the_channel_as_it_was(url: str, key: bytes) -> None:
+async def test_cancelled_call_leaves_the_channel_usable(url: str, key: bytes) -> None:
     async with channel(url) as over:
         await put(over, key, b"value")
         for _ in range(30):
@@ -212,7 +190,7 @@ async def test_a_cancelled_call_leaves_the_channel_as_it_was(url: str, key: byte
         assert (await get(over, key)).kvs[0].value == b"value"
 
 
-async def test_closing_ends_what_is_under_way_for_good(url: str, key: bytes) -> None:
+async def test_closing_permanently_ends_calls_in_flight(url: str, key: bytes) -> None:
     async with channel(url) as over:
         stream = await over.open(WATCH)
 
@@ -229,7 +207,7 @@ async def test_closing_ends_what_is_under_way_for_good(url: str, key: bytes) -> 
             await put(over, key, b"value")
 
 
-async def test_retired_it_ends_with_the_last_call(url: str, key: bytes) -> None:
+async def test_retired_channel_closes_after_its_last_call(url: str, key: bytes) -> None:
     async with channel(url) as over:
         stream = await over.open(WATCH)
         over.retire()
@@ -280,24 +258,24 @@ async def test_tls(tls_url: str, authority: trustme.CA, key: bytes) -> None:
                 tasks.start_soon(caller)
 
 
-async def test_a_certificate_of_nobody_known_is_refused(tls_url: str, key: bytes) -> None:
+async def test_certificate_from_an_unknown_ca_is_rejected(tls_url: str, key: bytes) -> None:
     async with channel(tls_url) as over:
-        with pytest.raises(NotSent, match="the server's certificate is refused"):
+        with pytest.raises(NotSent, match="cannot verify the server's certificate"):
             await put(over, key, b"value")
         assert isinstance(over.last_error, NotSent)
 
 
-async def test_a_certificate_of_another_host_is_refused(authority: trustme.CA) -> None:
+async def test_certificate_for_another_host_is_rejected(authority: trustme.CA) -> None:
     async def script(peer: Peer) -> None:
         await peer.until_gone()
 
     context = server_context(authority, "another.example", ["h2"])
     async with serving(script, tls=context) as url, channel(url, tls=trusting(authority)) as over:
-        with pytest.raises(NotSent, match="certificate is refused"):
+        with pytest.raises(NotSent, match="cannot verify the server's certificate"):
             await over.connect()
 
 
-async def test_a_server_that_does_not_agree_to_http2_is_no_etcd(authority: trustme.CA) -> None:
+async def test_server_that_does_not_negotiate_http2_is_rejected(authority: trustme.CA) -> None:
     async def script(peer: Peer) -> None:
         await peer.until_gone()
 
@@ -320,18 +298,18 @@ async def test_https_to_a_plain_server(url: str) -> None:
             await over.connect()
 
 
-async def test_plain_to_a_tls_server(tls_url: str) -> None:
+async def test_plaintext_to_a_tls_server(tls_url: str) -> None:
     async with channel(tls_url.replace("https:", "http:")) as over:
         with pytest.raises(NotSent):
             await over.connect()
 
 
-async def test_a_unix_socket(tmp_path: Path) -> None:
+async def test_unix_socket(tmp_path: Path) -> None:
     async def script(peer: Peer) -> None:
         await peer.greet()
         stream_id, headers = await peer.request()
         assert headers[":authority"] == "localhost"
-        await peer.say(peer.answer(stream_id, b"over a file"))
+        await peer.say(peer.response(stream_id, b"over a file"))
         await peer.until_gone()
 
     async with serving(script, path=tmp_path / "socket") as url, channel(url) as over:

@@ -1,4 +1,4 @@
-"""Connections cut at any byte, calls cancelled at any time: each call ends, and an "unsent" request was not done.
+"""Disconnects at any byte, cancellations at any time: every call ends, and an "unsent" request was not applied.
 
 The relay cuts after a number of bytes that the seed chooses: inside frames, between them, and during the dial.
 """
@@ -15,7 +15,7 @@ import anyio
 import anyio.abc
 import pytest
 
-from tests.client.test_channel import PUT, WATCH, channel, get
+from tests.client.channels import PUT, WATCH, channel, get
 from trimaran.api import messages as pb
 from trimaran_client.remote.channel import Channel
 from trimaran_client.remote.failures import ConnectionLost, NotSent
@@ -78,7 +78,7 @@ class Ledger:
 @pytest.mark.parametrize("crowd", [False, True])
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("kind", ["trimaran", "etcd"])
-async def test_whatever_is_cut_each_call_ends_and_the_unsent_was_not_done(
+async def test_every_call_ends_after_a_disconnect_and_unsent_calls_are_not_applied(
     kind: str, seed: int, crowd: bool, request: pytest.FixtureRequest
 ) -> None:
     target = str(request.getfixturevalue(f"{kind}_url"))
@@ -99,13 +99,13 @@ async def test_whatever_is_cut_each_call_ends_and_the_unsent_was_not_done(
                     scope.deadline = anyio.current_time() + random.random() * 0.01
                 await ledger.put(over, key, random.choice((10, 10, 10, 3000)))
 
-    async def watcher(over: Channel, answers: int) -> None:
-        """A stream beside the calls, so that different tasks read the connection in turn."""
+    async def watcher(over: Channel, responses: int) -> None:
+        """A stream alongside the calls, so that different tasks read the connection in turn."""
         with suppress(NotSent, ConnectionLost):
             stream = await over.open(WATCH)
             create = pb.WatchCreateRequest(key=prefix, range_end=prefix + b"\xff")
             await stream.send(pb.WatchRequest(create_request=create).SerializeToString())
-            for _ in range(answers):
+            for _ in range(responses):
                 await stream.receive()
             stream.close()
 

@@ -8,8 +8,8 @@ from collections.abc import Callable
 import anyio
 import pytest
 
+from tests.client.channels import channel
 from tests.client.scripted import OK, Peer, data, framed, nobody, serving
-from tests.client.test_channel import channel
 from trimaran.api.errors import ApiError, StatusCode
 from trimaran_client.remote.failures import ConnectionLost, NotSent
 from trimaran_h2 import frames as f
@@ -26,7 +26,7 @@ Ending = Callable[[Peer, int], bytes]
 # -- before the server could see a request
 
 
-async def test_nobody_listens() -> None:
+async def test_connection_refused() -> None:
     url = await nobody()
     async with channel(url) as over:
         with pytest.raises(NotSent, match=f"{url}: connection refused") as caught:
@@ -36,7 +36,7 @@ async def test_nobody_listens() -> None:
         assert str(over.last_error) == str(caught.value)
 
 
-async def test_a_name_that_nobody_knows() -> None:
+async def test_unresolvable_host_name() -> None:
     async with channel("http://nobody.invalid:2379") as over:
         with pytest.raises(NotSent, match=r"cannot resolve 'nobody\.invalid'"):
             await over.connect()
@@ -46,14 +46,14 @@ async def test_a_name_that_nobody_knows() -> None:
     ("first", "words"),
     [
         (b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n", "HTTP/1"),
-        (b"\x15\x03\x01\x00\x02\x02\x16" + bytes(20), "is it https"),
+        (b"\x15\x03\x01\x00\x02\x02\x16" + bytes(20), "should the URL use https"),
         (b"what is this? what is this?", "violated the HTTP/2 protocol|FRAME_SIZE_ERROR"),
         (bytes(100), "first frame is not SETTINGS"),
         (b"", "closed the connection"),
         (b"\0\0", "closed the connection"),
     ],
 )
-async def test_what_is_no_http2_server_is_told_so_before_anything_is_asked(first: bytes, words: str) -> None:
+async def test_server_without_http2_is_reported_before_any_request(first: bytes, words: str) -> None:
     async def script(peer: Peer) -> None:
         await peer.read(len(f.PREFACE))
         if first:
@@ -64,7 +64,7 @@ async def test_what_is_no_http2_server_is_told_so_before_anything_is_asked(first
             await over.unary(PATH, b"request")
 
 
-async def test_a_server_that_says_nothing_is_given_up() -> None:
+async def test_silent_server_times_out() -> None:
     async def script(peer: Peer) -> None:
         await peer.until_gone()
 
@@ -73,7 +73,7 @@ async def test_a_server_that_says_nothing_is_given_up() -> None:
             await over.connect()
 
 
-async def test_callers_at_the_same_time_dial_once_and_none_ends_it_for_the_others() -> None:
+async def test_concurrent_callers_share_one_dial_and_none_cancels_it_for_the_others() -> None:
     accepted = 0
     greet = anyio.Event()
 
@@ -84,13 +84,13 @@ async def test_callers_at_the_same_time_dial_once_and_none_ends_it_for_the_other
         await peer.greet()
         while True:
             stream_id, body = await peer.whole_request()
-            await peer.say(peer.answer(stream_id, body[5:]))
+            await peer.say(peer.response(stream_id, body[5:]))
 
-    answers: list[bytes] = []
+    responses: list[bytes] = []
     async with serving(script) as url, channel(url) as over:
 
         async def caller(number: int) -> None:
-            answers.append(await over.unary(PATH, b"%d" % number))
+            responses.append(await over.unary(PATH, b"%d" % number))
 
         async with anyio.create_task_group() as tasks:
             with anyio.CancelScope() as impatient:
@@ -100,11 +100,11 @@ async def test_callers_at_the_same_time_dial_once_and_none_ends_it_for_the_other
                 await over.connect()
             assert impatient.cancelled_caught
             greet.set()
-        assert sorted(answers) == [b"1", b"2"]
+        assert sorted(responses) == [b"1", b"2"]
         assert accepted == 1
 
 
-async def test_closing_ends_the_dialling() -> None:
+async def test_closing_cancels_the_dial() -> None:
     async def script(peer: Peer) -> None:
         await peer.until_gone()
 
@@ -120,11 +120,11 @@ async def test_closing_ends_the_dialling() -> None:
             over.close()
 
 
-# -- while a request was under way
+# -- while a request was in flight
 
 
 def once(ending: Ending) -> Callable[[Peer], object]:
-    """A script: it ends the first request of the first connection in this way; later connections answer."""
+    """A script: it ends the first request of the first connection in this way; later connections respond normally."""
     seen = 0
 
     async def script(peer: Peer) -> None:
@@ -135,7 +135,7 @@ def once(ending: Ending) -> Callable[[Peer], object]:
         if seen == 1:
             await peer.say(ending(peer, stream_id))
         else:
-            await peer.say(peer.answer(stream_id, body[5:]))
+            await peer.say(peer.response(stream_id, body[5:]))
             await peer.until_gone()
 
     return script
@@ -146,14 +146,14 @@ def once(ending: Ending) -> Callable[[Peer], object]:
     [
         (lambda peer, id: b"", "the server closed the connection"),
         (lambda peer, id: peer.headers(id), "the server closed the connection"),
-        (lambda peer, id: peer.headers(id) + data(id, b"answer"), "the server closed the connection"),
-        (lambda peer, id: peer.answer(id, b"answer")[:-3], "the server closed the connection"),
+        (lambda peer, id: peer.headers(id) + data(id, b"response"), "the server closed the connection"),
+        (lambda peer, id: peer.response(id, b"response")[:-3], "the server closed the connection"),
         (lambda peer, id: frame(f.DATA, 0, 0, b"x"), "violated the HTTP/2 protocol: PROTOCOL_ERROR"),
         (lambda peer, id: frame(f.HEADERS, 4, id, b"\x80"), "violated the HTTP/2 protocol: COMPRESSION_ERROR"),
         (lambda peer, id: f.goaway_frame(id, ErrorCode.ENHANCE_YOUR_CALM, b"too_many_pings"), "too_many_pings"),
     ],
 )
-async def test_a_connection_that_goes_leaves_a_call_unknown_and_the_next_one_dials(ending: Ending, words: str) -> None:
+async def test_lost_connection_leaves_the_outcome_unknown_and_the_next_call_redials(ending: Ending, words: str) -> None:
     async with serving(once(ending)) as url, channel(url) as over:  # type: ignore[arg-type]  # of the table's lambdas
         with pytest.raises(ConnectionLost, match=words) as caught:
             await over.unary(PATH, b"request")
@@ -172,7 +172,7 @@ async def test_a_connection_that_goes_leaves_a_call_unknown_and_the_next_one_dia
         lambda peer, id: f.reset_frame(id, ErrorCode.REFUSED_STREAM),
     ],
 )
-async def test_what_the_server_surely_has_not_done_may_be_sent_again(ending: Ending) -> None:
+async def test_unprocessed_request_is_retry_safe(ending: Ending) -> None:
     async with serving(once(ending)) as url, channel(url) as over:  # type: ignore[arg-type]
         with pytest.raises(NotSent) as caught:
             await over.unary(PATH, b"request")
@@ -181,7 +181,7 @@ async def test_what_the_server_surely_has_not_done_may_be_sent_again(ending: End
         assert await over.unary(PATH, b"again") == b"again"
 
 
-async def test_calls_under_way_come_to_their_end_after_goaway_and_new_ones_go_elsewhere() -> None:
+async def test_calls_in_flight_finish_after_goaway_and_new_calls_use_a_new_connection() -> None:
     told = anyio.Event()
     connections = 0
 
@@ -193,22 +193,22 @@ async def test_calls_under_way_come_to_their_end_after_goaway_and_new_ones_go_el
         if body[5:] == b"first":
             await peer.say(f.goaway_frame(stream_id, ErrorCode.NO_ERROR))
             await told.wait()
-        await peer.say(peer.answer(stream_id, body[5:]))
+        await peer.say(peer.response(stream_id, body[5:]))
         await peer.until_gone()
 
-    answers: list[bytes] = []
+    responses: list[bytes] = []
     async with serving(script) as url, channel(url) as over:
 
         async def first() -> None:
-            answers.append(await over.unary(PATH, b"first"))
+            responses.append(await over.unary(PATH, b"first"))
 
         async with anyio.create_task_group() as tasks:
             await over.connect()
             tasks.start_soon(first)
             await over.wait_lost()
-            answers.append(await over.unary(PATH, b"second"))
+            responses.append(await over.unary(PATH, b"second"))
             told.set()
-        assert answers == [b"second", b"first"]
+        assert responses == [b"second", b"first"]
         assert connections == 2
 
 
@@ -222,7 +222,7 @@ async def test_calls_under_way_come_to_their_end_after_goaway_and_new_ones_go_el
         (ErrorCode.NO_ERROR, StatusCode.INTERNAL),
     ],
 )
-async def test_a_reset_is_the_status_that_grpc_maps_it_to(code: ErrorCode, status: StatusCode) -> None:
+async def test_stream_reset_maps_to_the_grpc_status(code: ErrorCode, status: StatusCode) -> None:
     """PROTOCOL-HTTP2.md, Errors."""
 
     async def script(peer: Peer) -> None:
@@ -230,7 +230,7 @@ async def test_a_reset_is_the_status_that_grpc_maps_it_to(code: ErrorCode, statu
         stream_id, _ = await peer.whole_request()
         await peer.say(f.reset_frame(stream_id, code))
         stream_id, _ = await peer.whole_request()
-        await peer.say(peer.answer(stream_id, b"the connection goes on"))
+        await peer.say(peer.response(stream_id, b"the connection still works"))
         await peer.until_gone()
 
     async with serving(script) as url, channel(url) as over:
@@ -238,7 +238,7 @@ async def test_a_reset_is_the_status_that_grpc_maps_it_to(code: ErrorCode, statu
             await over.unary(PATH, b"request")
         assert caught.value.code is status
         assert not caught.value.retry_safe
-        assert await over.unary(PATH, b"request") == b"the connection goes on"
+        assert await over.unary(PATH, b"request") == b"the connection still works"
 
 
 def packed(peer: Peer, stream_id: int, encoding: bytes) -> bytes:
@@ -247,7 +247,7 @@ def packed(peer: Peer, stream_id: int, encoding: bytes) -> bytes:
 
 
 @pytest.mark.parametrize(
-    ("answer", "status", "words"),
+    ("response", "status", "words"),
     [
         (lambda p, id: p.headers(id, ((b":status", b"404"),), end=True), StatusCode.UNIMPLEMENTED, "HTTP 404; it is not an etcd"),
         (lambda p, id: p.headers(id, ((b":status", b"503"),)) + frame(0, 0, id, b"busy"), StatusCode.UNAVAILABLE, "HTTP 503"),
@@ -272,17 +272,15 @@ def packed(peer: Peer, stream_id: int, encoding: bytes) -> bytes:
         (lambda p, id: frame(f.DATA, 0, id, b"x"), StatusCode.INTERNAL, "violated the HTTP/2 protocol"),
     ],
 )  # fmt: skip
-async def test_an_answer_that_is_no_answer_has_the_status_grpc_maps_it_to(
-    answer: Ending, status: StatusCode, words: str
-) -> None:
+async def test_invalid_response_maps_to_the_grpc_status(response: Ending, status: StatusCode, words: str) -> None:
     """PROTOCOL-HTTP2.md; http-grpc-status-mapping.md. Whatever the status is, the connection stays open."""
 
     async def script(peer: Peer) -> None:
         await peer.greet()
         stream_id, _ = await peer.whole_request()
-        await peer.say(answer(peer, stream_id))
+        await peer.say(response(peer, stream_id))
         stream_id, _ = await peer.whole_request()
-        await peer.say(peer.answer(stream_id, b"next"))
+        await peer.say(peer.response(stream_id, b"next"))
         await peer.until_gone()
 
     async with serving(script) as url, channel(url) as over:
@@ -296,7 +294,7 @@ async def test_an_answer_that_is_no_answer_has_the_status_grpc_maps_it_to(
 # -- a silent server
 
 
-async def test_a_server_that_has_fallen_silent_is_asked_and_then_given_up() -> None:
+async def test_unresponsive_server_is_pinged_and_then_disconnected() -> None:
     async def script(peer: Peer) -> None:
         peer.mute = True
         await peer.greet()
@@ -304,30 +302,30 @@ async def test_a_server_that_has_fallen_silent_is_asked_and_then_given_up() -> N
         assert peer.pings == 1
 
     async with serving(script) as url, channel(url, keepalive_interval_s=0.02, keepalive_timeout_s=0.02) as over:
-        with pytest.raises(ConnectionLost, match=r"not answered a PING within 0.02 s"):
+        with pytest.raises(ConnectionLost, match=r"did not acknowledge a PING within 0.02 s"):
             await over.unary(PATH, b"request")
 
 
-async def test_a_server_that_answers_pings_may_take_its_time() -> None:
+async def test_server_that_acknowledges_pings_may_respond_slowly() -> None:
     async def script(peer: Peer) -> None:
         await peer.greet()
         stream_id, _ = await peer.whole_request()
         while peer.pings < 5:
             await peer.next(f.PING)
-        await peer.say(peer.answer(stream_id, b"at last"))
+        await peer.say(peer.response(stream_id, b"at last"))
         await peer.until_gone()
 
     async with serving(script) as url, channel(url, keepalive_interval_s=0.01, keepalive_timeout_s=10) as over:
         assert await over.unary(PATH, b"request") == b"at last"
 
 
-async def test_a_server_that_is_asked_too_often_is_asked_half_as_often_from_then_on() -> None:
+async def test_too_many_pings_halves_the_ping_rate() -> None:
     """grpc-go clientconn.go adjustParams."""
 
     async def script(peer: Peer) -> None:
         await peer.greet()
         stream_id, _ = await peer.whole_request()
-        await peer.say(peer.answer(stream_id, b"answer"))
+        await peer.say(peer.response(stream_id, b"response"))
         await peer.say(f.goaway_frame(stream_id, ErrorCode.ENHANCE_YOUR_CALM, b"too_many_pings"))
         await peer.until_gone()
 
@@ -340,24 +338,24 @@ async def test_a_server_that_is_asked_too_often_is_asked_half_as_often_from_then
     assert intervals == [1, 2, 4]
 
 
-async def test_nothing_is_asked_while_no_call_is_open() -> None:
+async def test_no_pings_are_sent_without_open_calls() -> None:
     """etcd's servers close a connection that sends pings without calls."""
 
     async def script(peer: Peer) -> None:
         await peer.greet()
         stream_id, _ = await peer.request()
         assert peer.pings == 0
-        await peer.say(peer.answer(stream_id, b"answer"))
+        await peer.say(peer.response(stream_id, b"response"))
         await peer.until_gone()
 
     async with serving(script) as url, channel(url, keepalive_interval_s=0.001, keepalive_timeout_s=NEVER_S) as over:
         await over.connect()
         await anyio.sleep(0.05)  # many intervals
-        assert await over.unary(PATH, b"request") == b"answer"
+        assert await over.unary(PATH, b"request") == b"response"
 
 
-async def test_a_servers_ping_is_answered_though_nothing_else_is_said() -> None:
-    answered = anyio.Event()
+async def test_server_ping_is_acknowledged_on_an_idle_connection() -> None:
+    responded = anyio.Event()
 
     async def script(peer: Peer) -> None:
         await peer.greet()
@@ -365,23 +363,23 @@ async def test_a_servers_ping_is_answered_though_nothing_else_is_said() -> None:
         await peer.say(frame(f.PING, 0, 0, b"01234567"))
         flags, _, payload = await peer.next(f.PING)
         assert (flags, payload) == (f.ACK, b"01234567")
-        await peer.say(peer.answer(stream_id, b"answer"))
+        await peer.say(peer.response(stream_id, b"response"))
         # And once more with no call open, after a call that was alone on the connection.
         await peer.say(frame(f.PING, 0, 0, b"76543210"))
         await peer.next(f.PING)
-        answered.set()
+        responded.set()
         await peer.until_gone()
 
     async with serving(script) as url, channel(url) as over:
         await over.unary(PATH, b"request")
-        await answered.wait()
+        await responded.wait()
 
 
-async def test_the_end_of_a_connection_that_nobody_uses_is_noticed() -> None:
+async def test_loss_of_an_idle_connection_is_detected() -> None:
     async def script(peer: Peer) -> None:
         await peer.greet()
         stream_id, _ = await peer.whole_request()
-        await peer.say(peer.answer(stream_id, b"answer"))
+        await peer.say(peer.response(stream_id, b"response"))
 
     async with serving(script) as url, channel(url) as over:
         await over.unary(PATH, b"request")
@@ -392,7 +390,7 @@ async def test_the_end_of_a_connection_that_nobody_uses_is_noticed() -> None:
 # -- what the client sends to the server
 
 
-async def test_a_cancelled_call_is_cancelled_at_the_server() -> None:
+async def test_cancelled_call_is_cancelled_at_the_server() -> None:
     cancelled = anyio.Event()
     begun = anyio.Event()
 
@@ -404,7 +402,7 @@ async def test_a_cancelled_call_is_cancelled_at_the_server() -> None:
         assert (reset_id, payload) == (stream_id, f.U32.pack(ErrorCode.CANCEL))
         cancelled.set()
         stream_id, _ = await peer.whole_request()
-        await peer.say(peer.answer(stream_id, b"next"))
+        await peer.say(peer.response(stream_id, b"next"))
         await peer.until_gone()
 
     async with serving(script) as url, channel(url) as over:
@@ -416,7 +414,7 @@ async def test_a_cancelled_call_is_cancelled_at_the_server() -> None:
         assert await over.unary(PATH, b"request") == b"next"
 
 
-async def test_the_headers_of_a_request() -> None:
+async def test_request_headers() -> None:
     async def script(peer: Peer) -> None:
         await peer.greet()
         stream_id, headers = await peer.request()
@@ -436,15 +434,15 @@ async def test_the_headers_of_a_request() -> None:
         _, _, payload = await peer.next(f.DATA)
         assert payload[0] == 1
         assert len(payload) < 1000
-        await peer.say(peer.answer(stream_id, b"answer"))
+        await peer.say(peer.response(stream_id, b"response"))
         await peer.until_gone()
 
     async with serving(script) as url, channel(url, gzip=True, user_agent="test/1") as over:
         await over.connect()  # otherwise the time to connect would reduce the timeout that is sent
-        assert await over.unary(PATH, b"x" * 10_000, (("token", "secret"),), 1.5) == b"answer"
+        assert await over.unary(PATH, b"x" * 10_000, (("token", "secret"),), 1.5) == b"response"
 
 
-async def test_sending_waits_while_the_server_does_not_take_it() -> None:
+async def test_send_waits_for_flow_control() -> None:
     take = anyio.Event()
     taken = 0
 
@@ -490,7 +488,7 @@ async def test_sending_waits_while_the_server_does_not_take_it() -> None:
 
 
 @pytest.mark.parametrize("kind", [NotSent, ConnectionLost])
-async def test_a_failure_can_be_pickled(kind: type[NotSent | ConnectionLost]) -> None:
+async def test_failure_can_be_pickled(kind: type[NotSent | ConnectionLost]) -> None:
     error = kind("http://host:2379", "why")
     again = pickle.loads(pickle.dumps(error))
     assert type(again) is kind

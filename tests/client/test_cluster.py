@@ -1,4 +1,4 @@
-"""The members, and changes of them, through the client's `cluster` API."""
+"""Listing and changing members through the client's `cluster` API."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ OTHER = "http://127.0.0.1:1"
 ANOTHER = "http://127.0.0.1:2"
 
 
-async def test_the_members_are_listed(end: End) -> None:
+async def test_members_are_listed(end: End) -> None:
     async with end.connect() as client:
         (member,) = await client.cluster.members()
         assert (member.name, member.is_learner, member.has_started) == ("default", False, True)
@@ -29,7 +29,7 @@ async def test_the_members_are_listed(end: End) -> None:
         assert (await client.maintenance.status()).member_id == member.id
 
 
-async def test_a_learner_is_added_moved_and_removed(own_end: OwnEnd) -> None:
+async def test_learner_is_added_updated_and_removed(own_end: OwnEnd) -> None:
     async with own_end.open() as client:
         (first,) = await client.cluster.members()
         added = await client.cluster.add([OTHER], learner=True)
@@ -44,7 +44,7 @@ async def test_a_learner_is_added_moved_and_removed(own_end: OwnEnd) -> None:
         assert await client.cluster.members() == (first,)
 
 
-async def test_a_change_that_cannot_be_is_refused_by_name(own_end: OwnEnd) -> None:
+async def test_invalid_membership_change_raises_a_specific_error(own_end: OwnEnd) -> None:
     async with own_end.open() as client:
         (first,) = await client.cluster.members()
         with pytest.raises(errors.MemberBadURLs):
@@ -66,8 +66,8 @@ async def test_a_change_that_cannot_be_is_refused_by_name(own_end: OwnEnd) -> No
             await client.cluster.add([ANOTHER], learner=True)
 
 
-async def test_one_url_is_a_list_too(end: End) -> None:
-    """A string is a sequence of strings, so each letter would be taken for a URL."""
+async def test_single_peer_url_must_be_a_list(end: End) -> None:
+    """A string is a sequence of strings, so each character would be treated as a URL."""
     async with end.connect() as client:
         with pytest.raises(TypeError, match=r"peer_urls='http://a:1'"):
             await client.cluster.add("http://a:1")
@@ -75,7 +75,7 @@ async def test_one_url_is_a_list_too(end: End) -> None:
             await client.cluster.update(1, "http://a:1")
 
 
-async def test_a_member_that_waits_for_another_is_asked_without_a_quorum(own_end: OwnEnd) -> None:
+async def test_members_can_be_listed_without_a_quorum(own_end: OwnEnd) -> None:
     """A second voter never starts, so the first cannot lead any more. Calls can choose whether they need a leader."""
     async with own_end.open() as client:
         await client.put("k", b"v")
@@ -96,7 +96,7 @@ async def test_a_member_that_waits_for_another_is_asked_without_a_quorum(own_end
 
 
 async def leader_lost(client: Client) -> None:
-    """Wait until the member gives up leading, one election timeout after it last heard from the other."""
+    """Wait until the member steps down, one election timeout after it last heard from the other."""
     while (await client.maintenance.status()).leader:
         await anyio.sleep(0.05)
 
@@ -115,16 +115,16 @@ async def refused_without_a_leader(client: Client) -> None:
 
 
 class Canned:
-    """A backend that gives the same answer to every request."""
+    """A backend that returns the same response to every request."""
 
-    def __init__(self, answer: bytes) -> None:
-        self._answer = answer
+    def __init__(self, response: bytes) -> None:
+        self._response = response
 
     async def call(self, path: str, request: bytes, *, endpoint: str | None = None) -> bytes:
-        return self._answer
+        return self._response
 
 
-async def test_a_learner_of_trimarans_shows_what_it_asks_for() -> None:
+async def test_trimaran_learner_reports_its_policy() -> None:
     """docs/operating.md: a learner sends its policy when it starts; clients of etcd ignore the field."""
     listed = pb.MemberListResponse()
     policy = pb.LearnerPolicy(mode=pb.LearnerPolicy.STANDBY, lagMax=5, waitMs=900)

@@ -49,38 +49,38 @@ def server(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Server]:
 @pytest.mark.parametrize(
     ("options", "words"),
     [
-        ({"endpoints": ""}, "contain no server"),
-        ({"endpoints": []}, "contain no server"),
+        ({"endpoints": ""}, "no endpoint in"),
+        ({"endpoints": []}, "no endpoint in"),
         ({"endpoints": "ftp://127.0.0.1"}, "ftp"),
-        ({"timeout_s": 0}, "timeout_s is 0"),
-        ({"dial_timeout_s": -1}, "dial_timeout_s is -1"),
-        ({"keepalive_interval_s": 0}, "keepalive_interval_s is 0"),
-        ({"receive_bytes_max": 0}, "receive_bytes_max is 0"),
+        ({"timeout_s": 0}, "timeout_s must be positive, got 0"),
+        ({"dial_timeout_s": -1}, "dial_timeout_s must be positive, got -1"),
+        ({"keepalive_interval_s": 0}, "keepalive_interval_s must be positive, got 0"),
+        ({"receive_bytes_max": 0}, "receive_bytes_max must be positive, got 0"),
         ({"auto_sync_interval_s": 0.0}, "auto_sync_interval_s"),
-        ({"token": "t", "user": "u"}, "both given"),
-        ({"password": "p"}, "without user"),
+        ({"token": "t", "user": "u"}, "mutually exclusive"),
+        ({"password": "p"}, "requires user"),
         ({"endpoints": "https://127.0.0.1", "cert_file": "c.pem"}, "needs both"),
         ({"endpoints": "https://127.0.0.1", "ca_file": "/nowhere/ca.pem"}, "/nowhere/ca.pem"),
     ],
 )
-async def test_what_cannot_be_is_refused_by_name(options: dict[str, Any], words: str) -> None:
+async def test_invalid_argument_is_rejected_by_name(options: dict[str, Any], words: str) -> None:
     with pytest.raises(ValueError, match=words):
         trimaran.connect(**options)
 
 
-async def test_a_password_is_in_no_error_text() -> None:
-    with pytest.raises(ValueError, match="without user") as caught:
+async def test_password_appears_in_no_error_message() -> None:
+    with pytest.raises(ValueError, match="requires user") as caught:
         trimaran.connect(password="hunter2")
     assert "hunter2" not in str(caught.value)
 
 
-async def test_exception_from_the_body_propagates_unchanged(end: End) -> None:
+async def test_body_exception_propagates_unchanged(end: End) -> None:
     with pytest.raises(KeyError, match="mine"):
         async with end.connect():
             raise KeyError("mine")
 
 
-async def test_a_closed_client_refuses_calls_and_ends_what_waits(end: End) -> None:
+async def test_closed_client_rejects_calls_and_fails_pending_ones(end: End) -> None:
     async with end.connect() as client:
         watch = client.watch(end.key())
         await watch.__aenter__()
@@ -95,8 +95,8 @@ async def test_a_closed_client_refuses_calls_and_ends_what_waits(end: End) -> No
     assert lease.lost
 
 
-async def test_another_event_loop_is_refused(end: End) -> None:
-    """There, calls would hang now and then, and the rightful loop's calls too."""
+async def test_call_from_another_event_loop_is_rejected(end: End) -> None:
+    """Calls in the other loop would hang intermittently, and so would those in the owning loop."""
     async with end.connect() as client:
         await client.put(end.key(), b"v")
         with ThreadPoolExecutor(1) as thread:
@@ -127,7 +127,7 @@ async def test_messages_are_bounded_in_both_directions(end: End) -> None:
         assert kv is not None
 
 
-async def test_gzip_shrinks_requests_where_the_server_takes_them(end: End) -> None:
+async def test_gzip_compresses_requests_if_the_server_supports_it(end: End) -> None:
     """etcd 3.4 does not accept gzip, so it gets uncompressed requests."""
     value = b"much of the same " * 5_000
     port = urlsplit(end.url).port
@@ -143,13 +143,13 @@ async def test_gzip_shrinks_requests_where_the_server_takes_them(end: End) -> No
                 assert (await anext(watch)).kv.value == value
 
 
-async def test_compressed_answers_are_understood() -> None:
-    with answering("3.6.0" + " and more" * 1_000) as url:
+async def test_compressed_responses_are_decoded() -> None:
+    with server_of_version("3.6.0" + " and more" * 1_000) as url:
         async with trimaran.connect(url) as client:
             assert (await client.maintenance.status()).version.endswith("and more")
 
 
-async def test_headers_of_the_callers_own_go_along(end: End) -> None:
+async def test_custom_metadata_is_sent(end: End) -> None:
     async with end.connect(metadata=[("x-request-source", "tests")]) as client:
         await client.put(end.key(), b"x")
 
@@ -157,7 +157,7 @@ async def test_headers_of_the_callers_own_go_along(end: End) -> None:
 # -- users
 
 
-async def test_tokens_are_asked_for_when_needed_and_again_when_refused(server: Server) -> None:
+async def test_token_is_requested_on_demand_and_renewed_when_rejected(server: Server) -> None:
     """A member that restarts has forgotten its simple tokens."""
     async with trimaran.connect(server.url) as root:
         await root.auth.user_add("root", "rootpw")
@@ -187,13 +187,13 @@ async def test_tokens_are_asked_for_when_needed_and_again_when_refused(server: S
             await client.put("k", b"2")
             assert (await anext(watch)).kv.value == b"2"
         async with trimaran.connect(server.url, user="root", password="rootpw") as root:
-            await root.auth.user_add("bob", "bobpw")  # the auth revision rises: older tokens are refused for writes
+            await root.auth.user_add("bob", "bobpw")  # the auth revision rises: older tokens are rejected for writes
         with anyio.fail_after(SOON_S):
             await client.put("k", b"3")
             assert (await anext(watch)).kv.value == b"3"
 
 
-async def test_a_user_where_auth_is_off_is_nobody(end: End) -> None:
+async def test_user_is_ignored_if_auth_is_disabled(end: End) -> None:
     async with end.connect(user="ada", password="x") as client:
         await client.put(end.key(), b"x")
 
@@ -240,7 +240,7 @@ async def test_tls_with_a_client_certificate(secure: tuple[Server, Path]) -> Non
         assert (await anext(watch)).kv.value == b"x" * 100_000
 
 
-async def test_tls_that_is_not_trusted_is_refused_on_either_side(secure: tuple[Server, Path]) -> None:
+async def test_untrusted_certificate_is_rejected_on_either_side(secure: tuple[Server, Path]) -> None:
     server, folder = secure
     async with trimaran.connect(server.url, dial_timeout_s=3) as client:  # the error needs a finished handshake
         with pytest.raises(NotSent, match=r"(?i)certificate"):
@@ -256,7 +256,7 @@ async def test_tls_that_is_not_trusted_is_refused_on_either_side(secure: tuple[S
         assert caught.value.code is errors.StatusCode.UNAVAILABLE
 
 
-async def test_a_unix_socket(tmp_path: Path) -> None:
+async def test_unix_socket(tmp_path: Path) -> None:
     path = tmp_path / "s"
     server = trimaran_server(tmp_path / "member", "--listen-client-urls", f"unix://{path}")
     at = server.command.index("--listen-client-urls")
@@ -273,7 +273,7 @@ async def test_a_unix_socket(tmp_path: Path) -> None:
 
 
 @contextmanager
-def answering(version: str) -> Iterator[str]:
+def server_of_version(version: str) -> Iterator[str]:
     """A server that reports this etcd version, and does nothing else."""
 
     def status(request: bytes, context: grpc.ServicerContext) -> bytes:
@@ -292,8 +292,8 @@ def answering(version: str) -> Iterator[str]:
 
 
 @pytest.mark.parametrize(("version", "old"), [("3.3.27", True), ("2.3.8", True), ("3.4.0", False), ("4.0.0", False)])
-async def test_an_old_cluster_is_rejected_where_that_is_asked_for(version: str, old: bool) -> None:
-    with answering(version) as url:
+async def test_old_cluster_is_rejected_on_request(version: str, old: bool) -> None:
+    with server_of_version(version) as url:
         if old:
             with pytest.raises(OldCluster, match=version):
                 async with trimaran.connect(url, reject_old_cluster=True):

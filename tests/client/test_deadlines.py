@@ -17,23 +17,23 @@ from trimaran_h2 import frames as f
 
 pytestmark = pytest.mark.anyio
 
-ANSWER = pb.RangeResponse(header=pb.ResponseHeader(revision=1)).SerializeToString()
+RESPONSE = pb.RangeResponse(header=pb.ResponseHeader(revision=1)).SerializeToString()
 
 
 class Resets:
-    """A server that answers a number of requests, then is silent, and records the streams that the client resets."""
+    """A server that serves a number of requests, then is silent, and records the streams that the client resets."""
 
-    def __init__(self, answers: int) -> None:
-        self.answers = answers
+    def __init__(self, responses: int) -> None:
+        self.responses = responses
         self.streams: list[int] = []
         self.told = anyio.Event()
 
     async def __call__(self, peer: Peer) -> None:
         await peer.greet()
         try:
-            for _ in range(self.answers):
+            for _ in range(self.responses):
                 stream_id, _ = await peer.whole_request()
-                await peer.say(peer.answer(stream_id, ANSWER))
+                await peer.say(peer.response(stream_id, RESPONSE))
             while True:
                 _, stream_id, _ = await peer.next(f.RST_STREAM)
                 self.streams.append(stream_id)
@@ -42,9 +42,9 @@ class Resets:
             return
 
 
-async def test_a_call_that_reads_for_itself_ends_when_its_time_is_over() -> None:
+async def test_call_that_reads_the_socket_itself_times_out() -> None:
     """After some calls made one at a time, the waiting call reads the connection itself: no other task does."""
-    script = Resets(answers=3)
+    script = Resets(responses=3)
     with anyio.fail_after(SOON_S):
         async with serving(script) as url, trimaran.connect(url, timeout_s=None) as client:
             for _ in range(3):
@@ -55,8 +55,8 @@ async def test_a_call_that_reads_for_itself_ends_when_its_time_is_over() -> None
             assert script.streams == [7]
 
 
-async def test_of_many_calls_those_end_whose_time_is_over() -> None:
-    script = Resets(answers=0)
+async def test_only_expired_calls_time_out() -> None:
+    script = Resets(responses=0)
     ended: list[float] = []
     with anyio.fail_after(SOON_S):
         async with serving(script) as url, trimaran.connect(url, timeout_s=None) as client:
@@ -78,7 +78,7 @@ async def test_of_many_calls_those_end_whose_time_is_over() -> None:
     assert sorted(ended) == [0.05, 0.1, 0.2, 0.3]
 
 
-async def test_after_a_call_whose_time_was_over_the_connection_goes_on() -> None:
+async def test_connection_stays_usable_after_a_timeout() -> None:
     """The reading task is woken as if the socket were to be closed, but the socket stays open."""
 
     async def script(peer: Peer) -> None:
@@ -87,7 +87,7 @@ async def test_after_a_call_whose_time_was_over_the_connection_goes_on() -> None
             while True:
                 stream_id, request = await peer.whole_request()
                 if b"ignored" not in request:  # by key, not by position: the deadline may pass before it is sent
-                    await peer.say(peer.answer(stream_id, ANSWER))
+                    await peer.say(peer.response(stream_id, RESPONSE))
         except Gone:
             return
 
@@ -109,7 +109,7 @@ class Call:
         self.expired.set()
 
 
-async def test_a_nearer_time_that_is_added_later_is_not_slept_through() -> None:
+async def test_earlier_deadline_added_later_is_not_missed() -> None:
     deadlines = Deadlines()
     far, removed, near = Call(deadlines), Call(deadlines), Call(deadlines)
     with anyio.fail_after(SOON_S):

@@ -1,4 +1,4 @@
-"""The client over a node in this process, under trio: results, errors, and what is left after a cancelled call."""
+"""The client over an embedded node, under trio: results, errors, and what is left after a cancelled call."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import logging
 import subprocess
 import sys
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 from dataclasses import fields
 from pathlib import Path
 from typing import Any
@@ -15,6 +15,7 @@ import pytest
 import trio
 
 import trimaran
+from tests.client.embedded import run, settings
 from trimaran.api import errors
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StoragePlugin
@@ -37,24 +38,11 @@ from trimaran_client import (
     open_node_blocking,
 )
 
-#: Large enough to be written in another thread: a shorter write ends before a test can see it under way.
+#: Large enough to be written in another thread: a shorter write ends before a test can see it in flight.
 LONG = b"v" * 300_000
 
 
-def settings(folder: Path, **more: Any) -> NodeSettings:
-    return {"data_dir": folder / "data", "storage": "memory", **more}  # type: ignore[typeddict-item]
-
-
-def run(folder: Path, body: Callable[[EmbeddedNode], Awaitable[None]], **more: Any) -> None:
-    async def main() -> None:
-        with trio.fail_after(60):
-            async with open_node(**settings(folder, **more)) as node:
-                await body(node)
-
-    trio.run(main)
-
-
-def test_a_key_comes_back_as_it_was_put(tmp_path: Path) -> None:
+def test_key_round_trips(tmp_path: Path) -> None:
     async def body(node: EmbeddedNode) -> None:
         assert await node.get("k") is None
         assert await node.put("k", b"one") == PutResult(2)
@@ -68,7 +56,7 @@ def test_a_key_comes_back_as_it_was_put(tmp_path: Path) -> None:
     run(tmp_path, body)
 
 
-def test_ranges_are_cut_sorted_and_counted(tmp_path: Path) -> None:
+def test_ranges_are_limited_sorted_and_counted(tmp_path: Path) -> None:
     async def body(node: EmbeddedNode) -> None:
         for n, key in enumerate(("a", "b/2", "b/1", "c")):
             await node.put(key, b"%d" % n)
@@ -93,7 +81,7 @@ def test_ranges_are_cut_sorted_and_counted(tmp_path: Path) -> None:
     run(tmp_path, body)
 
 
-def test_a_scan_is_of_one_revision_whatever_is_written_meanwhile(tmp_path: Path) -> None:
+def test_scan_reads_one_revision_despite_concurrent_writes(tmp_path: Path) -> None:
     async def body(node: EmbeddedNode) -> None:
         for n in range(10):
             await node.put(f"k/{n}", b"old")
@@ -107,7 +95,7 @@ def test_a_scan_is_of_one_revision_whatever_is_written_meanwhile(tmp_path: Path)
     run(tmp_path, body)
 
 
-def test_deletes_tell_what_they_deleted(tmp_path: Path) -> None:
+def test_deletes_return_the_deleted_keys(tmp_path: Path) -> None:
     async def body(node: EmbeddedNode) -> None:
         for key in ("a", "b/1", "b/2", "c"):
             await node.put(key, key.encode())
@@ -120,7 +108,7 @@ def test_deletes_tell_what_they_deleted(tmp_path: Path) -> None:
     run(tmp_path, body)
 
 
-def test_a_transaction_takes_the_branch_its_comparisons_choose(tmp_path: Path) -> None:
+def test_transaction_takes_the_branch_its_comparisons_choose(tmp_path: Path) -> None:
     async def body(node: EmbeddedNode) -> None:
         first = await node.txn(compare=[Key("k").missing], success=[Put("k", b"1")], failure=[Get("k")])
         second = await node.txn(compare=[Key("k").missing], success=[Put("k", b"2")], failure=[Get("k")])
@@ -151,7 +139,7 @@ def test_a_transaction_takes_the_branch_its_comparisons_choose(tmp_path: Path) -
         (False, Key.prefix("k").mod_revision < 3),
     ],
 )
-def test_a_comparison_reads_as_it_is_decided(holds: bool, compare: Any, tmp_path: Path) -> None:
+def test_comparison_expressions_evaluate_as_written(holds: bool, compare: Any, tmp_path: Path) -> None:
     async def body(node: EmbeddedNode) -> None:
         await node.put("k", b"u")
         await node.put("k", b"v")
@@ -160,13 +148,13 @@ def test_a_comparison_reads_as_it_is_decided(holds: bool, compare: Any, tmp_path
     run(tmp_path, body)
 
 
-def test_a_comparison_has_no_truth_of_its_own() -> None:
+def test_comparison_cannot_be_used_as_a_bool() -> None:
     """With a truth value, `Key("a").missing and Key("b").missing` would silently drop the first comparison."""
     with pytest.raises(TypeError, match="or several"):
         bool(Key("k").version == 0)
 
 
-def test_transactions_nest_and_keep_what_they_are_told_to(tmp_path: Path) -> None:
+def test_transactions_nest_and_keep_values_on_request(tmp_path: Path) -> None:
     async def body(node: EmbeddedNode) -> None:
         lease = await node.lease_grant(600)
         await node.put("k", b"v", lease=lease.id)
@@ -180,7 +168,7 @@ def test_transactions_nest_and_keep_what_they_are_told_to(tmp_path: Path) -> Non
     run(tmp_path, body)
 
 
-def test_failures_are_the_classes_of_the_error_table(tmp_path: Path) -> None:
+def test_failures_raise_the_classes_from_the_error_table(tmp_path: Path) -> None:
     async def body(node: EmbeddedNode) -> None:
         await node.put("k", b"1")
         await node.put("k", b"2")
@@ -202,7 +190,7 @@ def test_failures_are_the_classes_of_the_error_table(tmp_path: Path) -> None:
     run(tmp_path, body)
 
 
-def test_a_codec_is_there_for_those_who_ask(tmp_path: Path) -> None:
+def test_typed_view_applies_a_codec(tmp_path: Path) -> None:
     async def body(node: EmbeddedNode) -> None:
         view = node.typed(JSON)
         await view.put("a", {"z": 1, "b": [2]})
@@ -215,7 +203,7 @@ def test_a_codec_is_there_for_those_who_ask(tmp_path: Path) -> None:
     run(tmp_path, body)
 
 
-def test_a_call_cancelled_before_it_began_has_done_nothing(tmp_path: Path) -> None:
+def test_call_cancelled_before_it_starts_has_no_effect(tmp_path: Path) -> None:
     async def body(node: EmbeddedNode) -> None:
         for call in (node.put("k", b"v"), node.delete("k"), node.txn(success=[Put("k", b"v")])):
             with trio.CancelScope() as scope:
@@ -227,7 +215,7 @@ def test_a_call_cancelled_before_it_began_has_done_nothing(tmp_path: Path) -> No
     run(tmp_path, body)
 
 
-def test_a_write_cancelled_under_way_is_done_all_the_same(tmp_path: Path) -> None:
+def test_write_cancelled_in_flight_is_still_applied(tmp_path: Path) -> None:
     """client/backend.py: cancelling stops the wait, not the request."""
 
     async def body(node: EmbeddedNode) -> None:
@@ -249,7 +237,7 @@ def test_a_write_cancelled_under_way_is_done_all_the_same(tmp_path: Path) -> Non
     run(tmp_path, body)
 
 
-def test_a_loop_of_gets_lets_others_run_and_can_be_cancelled(tmp_path: Path) -> None:
+def test_loop_of_gets_lets_others_run_and_can_be_cancelled(tmp_path: Path) -> None:
     async def body(node: EmbeddedNode) -> None:
         await node.put("k", b"v")
         turns = 0
@@ -270,8 +258,8 @@ def test_a_loop_of_gets_lets_others_run_and_can_be_cancelled(tmp_path: Path) -> 
     run(tmp_path, body)
 
 
-def test_a_task_that_writes_alone_lets_others_run(tmp_path: Path) -> None:
-    """Its calls may return without a switch to other tasks, but not for ever."""
+def test_task_that_writes_alone_lets_others_run(tmp_path: Path) -> None:
+    """Its calls may return without a switch to other tasks, but not forever."""
 
     async def body(node: EmbeddedNode) -> None:
         ran = trio.Event()
@@ -286,7 +274,7 @@ def test_a_task_that_writes_alone_lets_others_run(tmp_path: Path) -> None:
                 await node.put("k", str(n).encode())
                 if ran.is_set():
                     return
-        raise AssertionError("nobody else ran")
+        raise AssertionError("no other task ran")
 
     run(tmp_path, body)
 
@@ -312,7 +300,7 @@ def test_writes_of_many_tasks_share_a_sync_of_the_log(tmp_path: Path) -> None:
     run(tmp_path, body)
 
 
-def test_a_node_that_has_ended_refuses(tmp_path: Path) -> None:
+def test_stopped_node_rejects_calls(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_node(**settings(tmp_path)) as node:
             await node.put("k", b"v")
@@ -326,7 +314,7 @@ def test_a_node_that_has_ended_refuses(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_whoever_waits_when_the_node_ends_is_told(tmp_path: Path) -> None:
+def test_waiting_calls_fail_when_the_node_stops(tmp_path: Path) -> None:
     async def main() -> None:
         async def wait(client: Client) -> None:
             async with client.watch("k") as watch:
@@ -354,7 +342,7 @@ def test_whoever_waits_when_the_node_ends_is_told(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_a_put_under_way_when_the_node_ends_is_told(tmp_path: Path) -> None:
+def test_put_in_flight_fails_when_the_node_stops(tmp_path: Path) -> None:
     memory = Plugins().storage("memory")
     assert memory.open_log is not None
     open_log, disk_works = memory.open_log, threading.Event()
@@ -388,7 +376,7 @@ def test_a_put_under_way_when_the_node_ends_is_told(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_a_put_is_held_against_the_quota(tmp_path: Path) -> None:
+def test_put_counts_against_the_quota(tmp_path: Path) -> None:
     async def body(node: EmbeddedNode) -> None:
         for put in (Put("k", b"v" * 100), Put("k", b"v" * 100, prev_kv=True)):
             with pytest.raises(errors.NoSpace):
@@ -413,7 +401,7 @@ def test_two_nodes_in_one_process_are_independent(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_a_node_on_disk_is_there_again(tmp_path: Path) -> None:
+def test_node_on_disk_keeps_its_data_across_restarts(tmp_path: Path) -> None:
     async def main() -> None:
         for version in (1, 2):
             async with open_node(data_dir=str(tmp_path / "data")) as node:
@@ -425,7 +413,7 @@ def test_a_node_on_disk_is_there_again(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_a_lost_root_password_is_set_anew_in_the_members_data(tmp_path: Path) -> None:
+def test_lost_root_password_can_be_reset_through_an_embedded_node(tmp_path: Path) -> None:
     """docs/auth.md"""
     with open_node_blocking(data_dir=tmp_path) as node:
         node.auth.user_add("root", "lost")
@@ -436,7 +424,7 @@ def test_a_lost_root_password_is_set_anew_in_the_members_data(tmp_path: Path) ->
         assert node.auth.authenticate("root", "new")
 
 
-def test_a_node_listens_where_it_is_told_and_nowhere_else(tmp_path: Path) -> None:
+def test_node_listens_only_on_configured_urls(tmp_path: Path) -> None:
     async def silent(node: EmbeddedNode) -> None:
         assert node.client_urls == ()
 
@@ -453,7 +441,7 @@ def test_a_node_listens_where_it_is_told_and_nowhere_else(tmp_path: Path) -> Non
     run(tmp_path / "listening", listening, listen_client_urls=["http://127.0.0.1:0"])
 
 
-def test_settings_are_those_of_the_node() -> None:
+def test_settings_match_node_config() -> None:
     assert set(NodeSettings.__annotations__) == {field.name for field in fields(NodeConfig)}
 
 
@@ -464,11 +452,11 @@ def test_settings_are_converted_to_the_types_that_compiled_code_requires(tmp_pat
         assert node.node.config.pre_vote is True
 
     run(tmp_path, body, quota_backend_bytes=2e9, snapshot_count=1e4, max_request_bytes=1.5 * 2**20, pre_vote=1)
-    with pytest.raises(ConfigError, match=r"max_txn_ops is 1\.5; it must be a whole number"):
+    with pytest.raises(ConfigError, match=r"max_txn_ops must be an integer, got 1\.5"):
         run(tmp_path, body, max_txn_ops=1.5)
 
 
-def test_a_wrong_setting_is_refused_before_anything_is_opened(tmp_path: Path) -> None:
+def test_invalid_setting_is_rejected_before_anything_is_opened(tmp_path: Path) -> None:
     async def main() -> None:
         with pytest.raises(ConfigError, match="max-txn-ops"):
             async with open_node(**settings(tmp_path, max_txn_ops=0)):
@@ -481,7 +469,7 @@ def test_a_wrong_setting_is_refused_before_anything_is_opened(tmp_path: Path) ->
     assert not (tmp_path / "data").exists()
 
 
-def test_log_events_go_to_the_programs_own_logging(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_log_events_go_to_standard_logging(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def body(node: EmbeddedNode) -> None:
         await node.put("k", b"v")
 

@@ -25,7 +25,7 @@ from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
         ("unixs://:m0", ServerEndpoint("unixs://:m0", True, "localhost", 0, ":m0", "localhost")),
     ],
 )  # fmt: skip
-def test_an_endpoint_is_read(text: str, endpoint: ServerEndpoint) -> None:
+def test_endpoint_is_parsed(text: str, endpoint: ServerEndpoint) -> None:
     assert parse_endpoint(text) == endpoint
     assert parse_endpoint(endpoint.url) == endpoint  # the URL that is shown gives the same endpoint
 
@@ -39,10 +39,10 @@ def test_an_endpoint_is_read(text: str, endpoint: ServerEndpoint) -> None:
         ("http://etcd:0", "port 0"),
         ("http://etcd:99999", "out of range"),
         ("http://etcd:port", "could not be cast|Port"),
-        ("http://etcd/path", "more than a host and a port"),
-        ("http://etcd?x=1", "more than a host and a port"),
+        ("http://etcd/path", "only a host and a port"),
+        ("http://etcd?x=1", "only a host and a port"),
         ("http://[::1", "Invalid IPv6"),
-        ("ftp://etcd", "the scheme 'ftp'"),
+        ("ftp://etcd", "the unsupported scheme 'ftp'"),
         ("unix://", "contains no socket"),
         ("unix:///", "contains no socket"),
         ("etcd:23 79", "space or control"),
@@ -50,13 +50,13 @@ def test_an_endpoint_is_read(text: str, endpoint: ServerEndpoint) -> None:
         ("http://" + "ü" * 70 + ".example", "is not a valid name"),
     ],
 )
-def test_what_is_no_endpoint_is_named(text: str, words: str) -> None:
+def test_invalid_endpoint_is_reported(text: str, words: str) -> None:
     with pytest.raises(ValueError, match=words) as caught:
         parse_endpoint(text)
     assert repr(text) in str(caught.value)
 
 
-def test_a_password_in_an_endpoint_is_not_repeated() -> None:
+def test_password_in_an_endpoint_is_not_echoed() -> None:
     with pytest.raises(ValueError, match="must not contain a user") as caught:
         parse_endpoint("http://root:secret@etcd:2379")
     assert "secret" not in str(caught.value)

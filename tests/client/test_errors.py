@@ -10,7 +10,7 @@ from trimaran.api import errors as table
 from trimaran_client import LeaseLost, WatchCompacted, errors
 
 
-def test_every_error_of_the_table_has_its_name_among_the_clients() -> None:
+def test_every_error_in_the_table_is_exported_by_the_client() -> None:
     public = {
         name for name, value in vars(table).items() if inspect.isclass(value) and value.__module__ == table.__name__
     }
@@ -20,12 +20,12 @@ def test_every_error_of_the_table_has_its_name_among_the_clients() -> None:
         assert getattr(errors, name) is getattr(table, name)
 
 
-def test_the_names_come_with_the_package_and_cost_nothing_until_asked_for() -> None:
+def test_errors_are_importable_from_the_package_and_load_lazily() -> None:
     asked = "import sys, trimaran; assert 'trimaran.api' not in sys.modules; print(trimaran.errors.NoSpace.code.name)"
     assert subprocess.check_output([sys.executable, "-c", asked], text=True) == "RESOURCE_EXHAUSTED\n"
 
 
-def test_an_error_is_caught_as_what_it_is_a_kind_of() -> None:
+def test_error_is_caught_by_its_base_classes() -> None:
     assert issubclass(LeaseLost, errors.LeaseNotFound)
     assert issubclass(WatchCompacted, errors.Compacted)
     for name in errors.__all__:

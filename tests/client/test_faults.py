@@ -60,7 +60,7 @@ async def until_version(client: Client, key: str, version: int) -> None:
 # -- writes
 
 
-async def test_a_write_whose_answer_is_lost_is_not_sent_again(end: End, proxy: Proxy) -> None:
+async def test_write_whose_response_is_lost_is_not_resent(end: End, proxy: Proxy) -> None:
     """The server executed it, but the client cannot know that."""
     key = end.key()
     async with end.connect() as direct, trimaran.connect(proxy.url) as client:
@@ -87,7 +87,7 @@ async def test_a_write_whose_answer_is_lost_is_not_sent_again(end: End, proxy: P
         assert (kv.version, kv.value) == (3, b"third")
 
 
-async def test_a_write_that_no_server_has_seen_is_sent_elsewhere(end: End, proxies: tuple[Proxy, Proxy]) -> None:
+async def test_unsent_write_is_retried_at_another_endpoint(end: End, proxies: tuple[Proxy, Proxy]) -> None:
     one, two = proxies
     one.cut()
     key = end.key()
@@ -102,7 +102,7 @@ async def test_a_write_that_no_server_has_seen_is_sent_elsewhere(end: End, proxi
         assert two.url not in client.passed_over
 
 
-async def test_nobody_there_is_an_error_that_says_who_was_tried(end: End, proxies: tuple[Proxy, Proxy]) -> None:
+async def test_unreachable_error_lists_the_endpoints_tried(end: End, proxies: tuple[Proxy, Proxy]) -> None:
     for each in proxies:
         each.cut()
     async with trimaran.connect([each.url for each in proxies], dial_timeout_s=0.3) as client:
@@ -113,7 +113,7 @@ async def test_nobody_there_is_an_error_that_says_who_was_tried(end: End, proxie
             assert each.url in str(caught.value)
 
 
-async def test_an_endpoint_that_comes_back_is_asked_again(end: End, proxies: tuple[Proxy, Proxy]) -> None:
+async def test_recovered_endpoint_is_used_again(end: End, proxies: tuple[Proxy, Proxy]) -> None:
     one, two = proxies
     async with trimaran.connect([one.url, two.url], dial_timeout_s=SOON_S) as client:
         await client.put(end.key(), b"x")
@@ -133,7 +133,7 @@ async def test_an_endpoint_that_comes_back_is_asked_again(end: End, proxies: tup
 
 
 async def test_transactions_are_executed_once_or_not_at_all(end: End, proxy: Proxy) -> None:
-    """Several tasks raise a counter by compare-and-swap while connections are reset: no acknowledged raise is lost."""
+    """Several tasks increment a counter by compare-and-swap while connections are reset: no increment is lost."""
     key = end.key()
     acknowledged, unknown = [0], [0]
 
@@ -178,7 +178,7 @@ async def test_transactions_are_executed_once_or_not_at_all(end: End, proxy: Pro
 # -- reads
 
 
-async def test_a_read_whose_answer_is_lost_is_asked_again(end: End, proxy: Proxy) -> None:
+async def test_read_whose_response_is_lost_is_retried(end: End, proxy: Proxy) -> None:
     async with trimaran.connect(proxy.url) as client:
         await client.put(end.key(), b"there")
         with anyio.fail_after(SOON_S):
@@ -190,7 +190,7 @@ async def test_a_read_whose_answer_is_lost_is_asked_again(end: End, proxy: Proxy
         assert proxy.connections > 20
 
 
-async def test_a_long_answer_cut_in_the_middle_is_asked_again_whole(end: End, proxy: Proxy) -> None:
+async def test_read_with_a_truncated_response_is_retried_in_full(end: End, proxy: Proxy) -> None:
     async with trimaran.connect(proxy.url) as client:
         for number in range(8):
             await client.put(end.key(f"{number}"), b"%d" % number * 100_000)
@@ -201,7 +201,7 @@ async def test_a_long_answer_cut_in_the_middle_is_asked_again_whole(end: End, pr
         assert proxy.connections == 2
 
 
-async def test_a_member_that_half_closes_is_left_and_dialled_again(end: End, proxy: Proxy) -> None:
+async def test_half_closed_connection_is_dropped_and_redialled(end: End, proxy: Proxy) -> None:
     async with trimaran.connect(proxy.url) as client:
         await client.put(end.key(), b"1")
         proxy.half_close()
@@ -212,7 +212,7 @@ async def test_a_member_that_half_closes_is_left_and_dialled_again(end: End, pro
         assert proxy.connections == 2
 
 
-async def test_silence_is_noticed_by_pings_and_other_endpoints_go_on(end: End, proxies: tuple[Proxy, Proxy]) -> None:
+async def test_pings_detect_a_silent_endpoint_and_others_stay_in_use(end: End, proxies: tuple[Proxy, Proxy]) -> None:
     one, two = proxies
     urls = [one.url, two.url]
     async with trimaran.connect(urls, keepalive_interval_s=1, keepalive_timeout_s=0.5) as client:
@@ -229,7 +229,7 @@ async def test_silence_is_noticed_by_pings_and_other_endpoints_go_on(end: End, p
         one.heal()
 
 
-async def test_a_deadline_ends_a_call_and_says_what_it_was(end: End, proxy: Proxy) -> None:
+async def test_deadline_ends_a_call_and_names_the_timeout(end: End, proxy: Proxy) -> None:
     async with trimaran.connect(proxy.url) as client:
         await client.put(end.key(), b"x")
         proxy.stall()
@@ -239,7 +239,7 @@ async def test_a_deadline_ends_a_call_and_says_what_it_was(end: End, proxy: Prox
         assert await client.get(end.key()) is not None
 
 
-async def test_a_cancelled_call_leaves_the_connection_as_it_was(end: End, proxy: Proxy) -> None:
+async def test_cancelled_call_leaves_the_connection_usable(end: End, proxy: Proxy) -> None:
     async with trimaran.connect(proxy.url) as client:
         await client.put(end.key(), b"x")
         proxy.stall(up=False)
@@ -255,7 +255,7 @@ async def test_a_cancelled_call_leaves_the_connection_as_it_was(end: End, proxy:
 # -- endpoints
 
 
-async def test_endpoints_are_asked_in_turn(end: End, proxies: tuple[Proxy, Proxy]) -> None:
+async def test_endpoints_are_used_round_robin(end: End, proxies: tuple[Proxy, Proxy]) -> None:
     async with trimaran.connect([each.url for each in proxies]) as client:
         with anyio.fail_after(SOON_S):
             while not all(each.connections for each in proxies):
@@ -284,7 +284,7 @@ async def test_set_endpoints_moves_calls_watches_and_leases(end: End, proxies: t
         assert not lease.lost
 
 
-async def test_sync_asks_the_cluster_who_belongs_to_it(end: End, proxy: Proxy) -> None:
+async def test_sync_reads_endpoints_from_the_member_list(end: End, proxy: Proxy) -> None:
     async with trimaran.connect(proxy.url) as client:
         assert await client.sync() == (end.url,)
         assert client.endpoints == (end.url,)
@@ -292,7 +292,7 @@ async def test_sync_asks_the_cluster_who_belongs_to_it(end: End, proxy: Proxy) -
         assert await client.get(end.key()) is None
 
 
-async def test_auto_sync_does_so_by_itself(end: End, proxy: Proxy) -> None:
+async def test_auto_sync_updates_endpoints_periodically(end: End, proxy: Proxy) -> None:
     async with trimaran.connect(proxy.url, auto_sync_interval_s=0.05) as client:
         with anyio.fail_after(SOON_S):
             while client.endpoints != (end.url,):
@@ -302,7 +302,7 @@ async def test_auto_sync_does_so_by_itself(end: End, proxy: Proxy) -> None:
 # -- watches
 
 
-async def test_a_watch_through_broken_connections_has_no_gap_and_no_duplicate(
+async def test_watch_through_broken_connections_has_no_gap_and_no_duplicate(
     end: End, proxies: tuple[Proxy, Proxy]
 ) -> None:
     writes = 300
@@ -335,7 +335,7 @@ async def test_a_watch_through_broken_connections_has_no_gap_and_no_duplicate(
         assert all(versions == list(range(1, len(versions) + 1)) for versions in by_key.values())
 
 
-async def test_a_watch_that_comes_back_to_compacted_history_says_so(end: End, proxy: Proxy) -> None:
+async def test_watch_that_resumes_into_compacted_history_raises(end: End, proxy: Proxy) -> None:
     async with end.connect() as direct, trimaran.connect(proxy.url) as client, client.watch(end.key()) as watch:
         proxy.cut()
         for number in range(5):
@@ -349,7 +349,7 @@ async def test_a_watch_that_comes_back_to_compacted_history_says_so(end: End, pr
             assert (await anext(again)).kv.value == b"4"
 
 
-async def test_a_reader_that_does_not_read_holds_nobody_up_and_loses_nothing(end: End, proxy: Proxy) -> None:
+async def test_stalled_reader_blocks_no_other_watch_and_loses_nothing(end: End, proxy: Proxy) -> None:
     async with (
         trimaran.connect(proxy.url) as client,
         client.watch_prefix(end.key("slow")) as slow,
@@ -364,7 +364,7 @@ async def test_a_reader_that_does_not_read_holds_nobody_up_and_loses_nothing(end
         assert names == [end.key(f"slow/{number}") for number in range(60)]
 
 
-async def test_thousands_of_watches_share_one_stream_and_all_come_back(end: End, proxy: Proxy) -> None:
+async def test_thousands_of_watches_share_one_stream_and_all_resume(end: End, proxy: Proxy) -> None:
     count = 2_000
     async with end.connect() as direct, trimaran.connect(proxy.url) as client:
         async with anyio.create_task_group() as tasks:
@@ -392,7 +392,7 @@ async def test_thousands_of_watches_share_one_stream_and_all_come_back(end: End,
         assert len(set(got)) == count
 
 
-async def test_progress_is_told_after_a_break_as_well(end: End, proxy: Proxy) -> None:
+async def test_progress_is_reported_after_a_reconnect(end: End, proxy: Proxy) -> None:
     async with trimaran.connect(proxy.url) as client, client.watch(end.key()) as watch:
         await watch.request_progress()
         proxy.reset()
@@ -402,7 +402,7 @@ async def test_progress_is_told_after_a_break_as_well(end: End, proxy: Proxy) ->
         assert batch.revision >= 1
 
 
-async def test_a_watch_cancelled_while_it_waits_loses_no_event(end: End, proxy: Proxy) -> None:
+async def test_watch_cancelled_while_it_waits_loses_no_event(end: End, proxy: Proxy) -> None:
     async with trimaran.connect(proxy.url) as client, client.watch(end.key()) as watch:
         for number in range(20):
             with anyio.move_on_after(0):
@@ -416,7 +416,7 @@ async def test_a_watch_cancelled_while_it_waits_loses_no_event(end: End, proxy: 
 
 
 @pytest.mark.long
-async def test_a_lease_outlives_its_connections(end: End, proxies: tuple[Proxy, Proxy]) -> None:
+async def test_lease_outlives_its_connections(end: End, proxies: tuple[Proxy, Proxy]) -> None:
     """Meanwhile another lease of the same TTL, which is not renewed, expires twice.
 
     The lease really expires if this process is paused for two thirds of the TTL, so the TTL cannot be the minimum.
@@ -446,7 +446,7 @@ async def _reset_often(proxies: tuple[Proxy, Proxy]) -> None:
             each.reset()
 
 
-async def test_a_lease_that_cannot_be_renewed_is_known_to_be_lost(end: End, proxy: Proxy) -> None:
+async def test_lease_that_cannot_be_renewed_is_reported_lost(end: End, proxy: Proxy) -> None:
     async with (
         end.connect() as direct,
         trimaran.connect(proxy.url, timeout_s=2, dial_timeout_s=0.5) as client,
@@ -463,7 +463,7 @@ async def test_a_lease_that_cannot_be_renewed_is_known_to_be_lost(end: End, prox
         assert kinds == [EventKind.PUT, EventKind.DELETE]
 
 
-async def test_a_lease_revoked_by_somebody_else_is_known_to_be_lost(end: End, proxy: Proxy) -> None:
+async def test_lease_revoked_by_another_client_is_reported_lost(end: End, proxy: Proxy) -> None:
     async with end.connect() as direct, trimaran.connect(proxy.url) as client, client.lease(2) as lease:
         await direct.lease_revoke(lease.id)
         with anyio.fail_after(SOON_S):
@@ -472,7 +472,7 @@ async def test_a_lease_revoked_by_somebody_else_is_known_to_be_lost(end: End, pr
             await client.lease_renew(lease.id)
 
 
-async def test_a_lease_left_together_with_its_client_is_revoked_though_both_are_cancelled(end: End) -> None:
+async def test_lease_is_revoked_when_cancelled_together_with_its_client(end: End) -> None:
     leases: list[int] = []
     async with end.connect() as direct:
         with anyio.CancelScope() as scope:

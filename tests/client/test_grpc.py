@@ -14,7 +14,7 @@ MESSAGES = st.lists(st.binary(max_size=30) | st.integers(GZIP_BYTES_MIN, 2000).m
 
 
 @given(MESSAGES, st.booleans(), st.data())
-def test_messages_come_out_as_they_went_in_and_all_bytes_are_consumed(
+def test_messages_round_trip_and_all_bytes_are_consumed(
     messages: list[bytes], gzip: bool, source: st.DataObject
 ) -> None:
     data = b"".join(framed(message, 10_000, gzip=gzip) for message in messages)
@@ -43,7 +43,7 @@ def test_messages_come_out_as_they_went_in_and_all_bytes_are_consumed(
 
 
 @given(st.binary(max_size=100), st.integers(1, 50))
-def test_any_bytes_are_messages_or_a_declared_error(data: bytes, bytes_max: int) -> None:
+def test_arbitrary_bytes_decode_or_raise_a_declared_error(data: bytes, bytes_max: int) -> None:
     inbox = MessageDecoder(bytes_max)
     inbox.encoding = "gzip"
     try:
@@ -54,12 +54,12 @@ def test_any_bytes_are_messages_or_a_declared_error(data: bytes, bytes_max: int)
     assert all(len(message) <= bytes_max for message, _ in inbox.messages)
 
 
-def test_a_message_that_is_too_long_is_refused_by_its_prefix() -> None:
+def test_oversized_message_is_rejected_by_its_length_prefix() -> None:
     with pytest.raises(ApiError, match=r"received message larger than max \(5 vs. 4\)"):
         MessageDecoder(4).feed(raw(b"12345")[:5])
 
 
-def test_a_message_that_unpacks_to_too_much_is_refused() -> None:
+def test_message_that_decompresses_beyond_the_limit_is_rejected() -> None:
     inbox = MessageDecoder(1000)
     inbox.encoding = "gzip"
     with pytest.raises(ApiError, match="after decompression larger than max 1000") as caught:
@@ -67,7 +67,7 @@ def test_a_message_that_unpacks_to_too_much_is_refused() -> None:
     assert caught.value.code is StatusCode.RESOURCE_EXHAUSTED
 
 
-def test_what_gzip_makes_longer_goes_as_it_is() -> None:
+def test_incompressible_message_is_sent_uncompressed() -> None:
     noise = bytes(range(256)) * 2
     assert framed(noise[:GZIP_BYTES_MIN], 1000, gzip=True)[0] == 0
     assert framed(b"short", 1000, gzip=True) == raw(b"short")

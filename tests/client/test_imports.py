@@ -20,11 +20,11 @@ def loaded(statement: str, *names: str) -> str:
     return done.stdout.strip()
 
 
-def test_the_package_alone_loads_next_to_nothing() -> None:
+def test_importing_the_package_loads_no_heavy_dependency() -> None:
     assert loaded("import trimaran", "trio", "asyncio", "google.protobuf", "trimaran_client") == "[]"
 
 
-def test_a_remote_client_loads_no_node() -> None:
+def test_remote_client_loads_no_node() -> None:
     names = ("trio", "pluggy", "trimaran.runtime", "trimaran.raft", "trimaran.mvcc.store", "trimaran.state.machine")
     assert loaded("import trimaran; trimaran.connect", *names) == "[]"
 
@@ -37,14 +37,14 @@ def test_documented_module_is_the_same_object_as_its_implementation(name: str, s
 
 
 @pytest.mark.parametrize("name", trimaran_client.__all__)
-def test_every_name_is_there(name: str) -> None:
+def test_every_listed_name_can_be_imported(name: str) -> None:
     assert getattr(trimaran_client, name) is not None
 
 
-def test_a_name_that_is_not_there_is_said_to_be_so() -> None:
+def test_unknown_name_raises_attribute_error() -> None:
     with pytest.raises(AttributeError, match="no attribute 'Clint'"):
         trimaran_client.Clint  # type: ignore[attr-defined]  # noqa: B018
 
 
-def test_dir_lists_what_there_is_before_it_is_imported() -> None:
+def test_dir_lists_names_before_they_are_imported() -> None:
     assert {"connect", "open_node", "recipes"} <= set(dir(trimaran))

@@ -8,12 +8,12 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from tests.client.test_embedded import run, settings
+from tests.client.embedded import run, settings
 from trimaran.api import errors
 from trimaran_client import EmbeddedNode, EventKind, LeaseLost, open_node
 
 
-def test_a_lease_is_granted_looked_up_and_revoked(tmp_path: Path) -> None:
+def test_lease_is_granted_looked_up_and_revoked(tmp_path: Path) -> None:
     async def body(node: EmbeddedNode) -> None:
         lease = await node.lease_grant(60, lease_id=77)
         assert (lease.id, lease.ttl_s) == (77, 60)
@@ -33,7 +33,7 @@ def test_a_lease_is_granted_looked_up_and_revoked(tmp_path: Path) -> None:
     run(tmp_path, body)
 
 
-def test_a_lease_lives_as_long_as_its_block(tmp_path: Path) -> None:
+def test_lease_lives_as_long_as_its_block(tmp_path: Path) -> None:
     async def body(node: EmbeddedNode) -> None:
         async with node.lease(10) as lease:
             await node.put("k", b"v", lease=lease.id)
@@ -46,7 +46,7 @@ def test_a_lease_lives_as_long_as_its_block(tmp_path: Path) -> None:
     run(tmp_path, body)
 
 
-def test_leaving_a_cancelled_block_revokes_all_the_same(tmp_path: Path) -> None:
+def test_cancelled_block_still_revokes_the_lease(tmp_path: Path) -> None:
     async def body(node: EmbeddedNode) -> None:
         async with node.watch("k") as watch:
             with trio.CancelScope() as scope:
@@ -59,7 +59,7 @@ def test_leaving_a_cancelled_block_revokes_all_the_same(tmp_path: Path) -> None:
     run(tmp_path, body)
 
 
-def test_a_held_lease_outlives_its_ttl_and_one_that_is_not_runs_out(tmp_path: Path) -> None:
+def test_kept_alive_lease_outlives_its_ttl_and_a_plain_one_expires(tmp_path: Path) -> None:
     """The test moves the clock by hand, so that a slow machine cannot make a lease expire."""
 
     async def main() -> None:
@@ -82,7 +82,7 @@ def test_a_held_lease_outlives_its_ttl_and_one_that_is_not_runs_out(tmp_path: Pa
     trio.run(main, clock=clock)
 
 
-def test_a_lease_that_somebody_revoked_is_known_to_be_lost(tmp_path: Path) -> None:
+def test_lease_revoked_by_another_client_is_reported_lost(tmp_path: Path) -> None:
     async def body(node: EmbeddedNode) -> None:
         async with node.lease(2) as lease:
             await node.lease_revoke(lease.id)
@@ -94,7 +94,7 @@ def test_a_lease_that_somebody_revoked_is_known_to_be_lost(tmp_path: Path) -> No
     run(tmp_path, body)
 
 
-def test_a_lease_is_entered_before_it_is_used(tmp_path: Path) -> None:
+def test_lease_must_be_entered_before_use(tmp_path: Path) -> None:
     async def body(node: EmbeddedNode) -> None:
         lease = node.lease(10)
         with pytest.raises(RuntimeError, match="enter the lease first"):

@@ -1,4 +1,4 @@
-"""Clients used without a block, as in a notebook: open at once; closed by hand, by garbage collection or at exit."""
+"""Clients used without a block, as in a notebook: closed explicitly, by garbage collection or at exit."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ async def opened(opening: Any) -> Any:
     return await opening
 
 
-def test_a_blocking_node_is_used_at_once_and_closed_by_hand(tmp_path: Path) -> None:
+def test_blocking_node_works_without_with_and_is_closed_explicitly(tmp_path: Path) -> None:
     node = trimaran.open_node_blocking(data_dir=tmp_path / "data", storage="memory")
     node.put("k", b"v")
     assert node.get("k").value == b"v"  # type: ignore[union-attr]
@@ -45,7 +45,7 @@ def test_a_blocking_node_is_used_at_once_and_closed_by_hand(tmp_path: Path) -> N
         node.get("k")
 
 
-def test_what_was_written_is_there_after_a_program_that_closes_nothing(tmp_path: Path) -> None:
+def test_writes_survive_a_program_that_exits_without_closing(tmp_path: Path) -> None:
     code = (
         f"import trimaran; node = trimaran.open_node_blocking(data_dir={str(tmp_path / 'data')!r}); node.put('k', b'v')"
     )
@@ -56,7 +56,7 @@ def test_what_was_written_is_there_after_a_program_that_closes_nothing(tmp_path:
         assert node.get("k").value == b"v"  # type: ignore[union-attr]
 
 
-def test_a_dropped_client_is_closed_but_not_while_one_made_from_it_is_used(tmp_path: Path) -> None:
+def test_unreferenced_client_is_closed_unless_a_derived_client_is_in_use(tmp_path: Path) -> None:
     inside = [trimaran.open_node_blocking(data_dir=tmp_path / "data", storage="memory").namespace("app/")]
     gc.collect()
     inside[0].put("k", b"v")
@@ -65,7 +65,7 @@ def test_a_dropped_client_is_closed_but_not_while_one_made_from_it_is_used(tmp_p
 
 
 @pytest.mark.parametrize("run", [asyncio.run, run_trio], ids=["asyncio", "trio"])
-def test_an_awaited_client_is_open_until_it_is_closed(run: Callable[[Any], Any]) -> None:
+def test_awaited_client_is_open_until_it_is_closed(run: Callable[[Any], Any]) -> None:
     async def main() -> None:
         client = await trimaran.connect(NOWHERE, dial_timeout_s=0.01)
         with pytest.raises(errors.NotSent):
@@ -73,13 +73,13 @@ def test_an_awaited_client_is_open_until_it_is_closed(run: Callable[[Any], Any])
         await client.aclose()
         with anyio.fail_after(10), pytest.raises(errors.ApiError):
             await client.get("k")
-        with pytest.raises(RuntimeError, match="end of its `async with` block"):
+        with pytest.raises(RuntimeError, match="closes with its `async with` block"):
             await client.namespace("app/").aclose()
 
     run(main())
 
 
-def test_an_awaited_node_serves_the_next_cell_of_a_notebook(tmp_path: Path) -> None:
+def test_awaited_node_serves_the_next_cell_of_a_notebook(tmp_path: Path) -> None:
     """Each cell is a new task in the same running loop."""
     with asyncio.Runner() as notebook:
         node = notebook.run(opened(trimaran.open_node_asyncio(data_dir=tmp_path / "data", storage="memory")))
@@ -88,7 +88,7 @@ def test_an_awaited_node_serves_the_next_cell_of_a_notebook(tmp_path: Path) -> N
         notebook.run(node.aclose())
 
 
-def test_an_awaited_client_that_cannot_be_opened_says_why() -> None:
+def test_awaited_client_that_cannot_open_raises_the_cause() -> None:
     async def main() -> None:
         with pytest.raises(errors.ApiError):
             await trimaran.connect(NOWHERE, dial_timeout_s=0.01, reject_old_cluster=True)
@@ -96,19 +96,19 @@ def test_an_awaited_client_that_cannot_be_opened_says_why() -> None:
     asyncio.run(main())
 
 
-def test_a_client_that_is_not_open_says_what_to_write() -> None:
-    with pytest.raises(AttributeError, match="has no 'put': write `async with"):
+def test_unopened_client_error_shows_the_correct_usage() -> None:
+    with pytest.raises(AttributeError, match="has no attribute 'put'; use `async with"):
         trimaran.connect(NOWHERE).put("k", b"v")  # type: ignore[misc]
     with pytest.raises(TypeError, match="_blocking"), trimaran.connect(NOWHERE):
         pass
 
 
-def test_a_lock_that_is_not_entered_says_what_to_write() -> None:
+def test_unentered_lock_error_shows_the_correct_usage() -> None:
     async def main() -> None:
         async with trimaran.connect(NOWHERE) as client:
-            with pytest.raises(AttributeError, match="has no 'acquire': write `async with"):
+            with pytest.raises(AttributeError, match="has no attribute 'acquire': use `async with"):
                 client.lock("jobs").acquire()
 
     asyncio.run(main())
-    with trimaran.connect_blocking(NOWHERE) as client, pytest.raises(AttributeError, match="'acquire': write `with"):
+    with trimaran.connect_blocking(NOWHERE) as client, pytest.raises(AttributeError, match="'acquire': use `with"):
         client.lock("jobs").acquire()

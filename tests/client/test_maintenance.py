@@ -23,7 +23,7 @@ SHA256_BYTES = 32
 # -- status and hashes
 
 
-async def test_a_status_is_typed(end: End) -> None:
+async def test_status_is_typed(end: End) -> None:
     async with end.connect() as client:
         put = await client.put(end.key("k"), b"v")
         (member,) = await client.cluster.members()
@@ -46,7 +46,7 @@ async def test_a_status_is_typed(end: End) -> None:
             assert status.db_size_quota_bytes > 0
 
 
-async def test_one_member_is_asked_by_its_endpoint(end: End) -> None:
+async def test_status_targets_the_given_endpoint(end: End) -> None:
     async with end.connect() as client:
         endpoint = end.url or "http://127.0.0.1:2379"
         if end.is_embedded:
@@ -69,7 +69,7 @@ async def test_one_member_is_asked_by_its_endpoint(end: End) -> None:
                 assert await anext(snapshot)
 
 
-async def test_hashes_tell_states_apart(own_end: OwnEnd) -> None:
+async def test_hashes_distinguish_states(own_end: OwnEnd) -> None:
     async with own_end.open() as client:
         first = await client.put("k", b"1")
         at_first = await client.maintenance.hash_kv()
@@ -97,15 +97,15 @@ async def fill(client: Client) -> None:
         await client.put(f"full/{n}", bytes(256 * 1024))
 
 
-async def test_a_full_store_raises_an_alarm_and_goes_on_once_it_is_disarmed(own_end: OwnEnd) -> None:
+async def test_full_store_raises_an_alarm_and_accepts_writes_once_disarmed(own_end: OwnEnd) -> None:
     async with own_end.open(quota_bytes=QUOTA_BYTES) as client:
         assert await client.maintenance.alarms() == ()
         with pytest.raises(errors.NoSpace) as refused:
             await fill(client)
-        assert not refused.value.retry_safe  # etcd may have carried out the write
+        assert not refused.value.retry_safe  # etcd may have applied the write
         member_id = (await client.maintenance.status()).member_id
         alarm = Alarm(member_id, AlarmKind.NOSPACE)
-        # trimaran refuses first, and has the alarm in its log a moment later; etcd raises the alarm first.
+        # trimaran rejects the write first, and has the alarm in its log a moment later; etcd raises the alarm first.
         with anyio.fail_after(SOON_S):
             while await client.maintenance.alarms() != (alarm,):
                 assert not own_end.is_etcd
@@ -122,7 +122,7 @@ async def test_a_full_store_raises_an_alarm_and_goes_on_once_it_is_disarmed(own_
         await client.put("k", b"v")
 
 
-async def test_all_alarms_are_disarmed_those_of_unknown_kinds_too(own_end: OwnEnd) -> None:
+async def test_disarm_all_includes_unknown_alarm_types(own_end: OwnEnd) -> None:
     async with own_end.open() as client:
         member_id = (await client.maintenance.status()).member_id
         for kind in (AlarmKind.NOSPACE, 7):
@@ -140,14 +140,14 @@ async def test_all_alarms_are_disarmed_those_of_unknown_kinds_too(own_end: OwnEn
 # -- defragmentation
 
 
-async def test_a_defragmentation_has_no_limit_but_that_of_its_caller(end: End) -> None:
+async def test_defragment_ignores_the_client_timeout(end: End) -> None:
     async with end.connect() as client:
         await client.put(end.key("k"), b"v")
         await client.using(timeout_s=1e-6).maintenance.defragment()
         assert await client.get(end.key("k")) is not None
 
 
-async def test_a_defragmentation_gives_space_back(own_end: OwnEnd) -> None:
+async def test_defragment_reclaims_space(own_end: OwnEnd) -> None:
     async with own_end.open() as client:
         for n in range(20):
             await client.put(f"k{n}", bytes(256 * 1024))
@@ -164,7 +164,7 @@ async def test_a_defragmentation_gives_space_back(own_end: OwnEnd) -> None:
 # -- snapshots
 
 
-async def test_a_snapshot_is_the_database_and_its_hash(end: End) -> None:
+async def test_snapshot_is_the_database_and_its_hash(end: End) -> None:
     async with end.connect() as client:
         await client.put(end.key("k"), b"v" * 300_000)
         async with client.maintenance.snapshot() as snapshot:
@@ -186,15 +186,15 @@ async def test_a_snapshot_is_the_database_and_its_hash(end: End) -> None:
         assert b"v" * 1000 in whole
 
 
-async def test_a_snapshot_has_no_limit_but_that_of_its_caller(end: End) -> None:
+async def test_snapshot_ignores_the_client_timeout(end: End) -> None:
     async with end.connect() as client:
         await client.put(end.key("k"), b"v")
         async with client.using(timeout_s=1e-6).maintenance.snapshot() as snapshot:
             assert [chunk async for chunk in snapshot]
 
 
-async def test_a_snapshot_that_is_left_early_leaves_room_for_others(end: End) -> None:
-    """A trimaran member allows four snapshots at a time: if they were left open, the fifth would be refused."""
+async def test_snapshot_closed_early_frees_its_slot(end: End) -> None:
+    """A trimaran member allows four snapshots at a time: if they were left open, the fifth would be rejected."""
     async with end.connect() as client:
         await client.put(end.key("k"), b"v" * 300_000)
         for _ in range(8):
@@ -202,7 +202,7 @@ async def test_a_snapshot_that_is_left_early_leaves_room_for_others(end: End) ->
                 assert await anext(snapshot)
 
 
-async def test_a_snapshot_is_entered_once_and_before_it_is_read(end: End) -> None:
+async def test_snapshot_must_be_entered_once_before_reading(end: End) -> None:
     async with end.connect() as client:
         snapshot: Snapshot = client.maintenance.snapshot()
         with pytest.raises(RuntimeError, match="enter the snapshot first"):
@@ -215,7 +215,7 @@ async def test_a_snapshot_is_entered_once_and_before_it_is_read(end: End) -> Non
 # -- leaders and versions
 
 
-async def test_the_lead_goes_only_to_one_who_can_have_it(end: End) -> None:
+async def test_leadership_moves_only_to_an_eligible_member(end: End) -> None:
     async with end.connect() as client:
         member_id = (await client.maintenance.status()).member_id
         await client.maintenance.move_leader(member_id)
@@ -224,7 +224,7 @@ async def test_the_lead_goes_only_to_one_who_can_have_it(end: End) -> None:
             await client.maintenance.move_leader(77)
 
 
-async def test_the_leader_is_found_among_the_endpoints() -> None:
+async def test_leader_is_found_among_the_endpoints() -> None:
     with cluster_of(3, memory=True) as cluster:
         leader = cluster.wait_leader()
         urls = {name: f"http://{cluster.members[name].address}" for name in cluster.names}
@@ -244,7 +244,7 @@ async def test_the_leader_is_found_among_the_endpoints() -> None:
                 assert (await client.maintenance.status(urls[follower])).is_leader
 
 
-async def test_a_downgrade_says_what_it_cannot(end: End) -> None:
+async def test_unsupported_downgrade_is_reported(end: End) -> None:
     async with end.connect() as client:
         maintenance = client.maintenance
         if end.is_etcd:  # 3.4 has no downgrades

@@ -1,6 +1,6 @@
-"""Clusters whose members die, stop or are cut off while a client works: trimaran's and etcd's.
+"""Clusters whose members die, stop or are partitioned while a client works: trimaran's and etcd's.
 
-After each fault: every acknowledged write is there, each acknowledged raise of a counter is counted once, watches have
+After each fault: every acknowledged write exists, each acknowledged increment is counted once, watches have
 no gap and no duplicate, and leases that are kept alive still exist.
 """
 
@@ -50,7 +50,7 @@ class Work:
         self.added = anyio.Event()
 
     async def add(self) -> None:
-        """Raise a counter by compare-and-swap; an error without `retry_safe` may mean that the write was done."""
+        """Increment a counter by compare-and-swap; after an error without `retry_safe`, it may have been applied."""
         while not self.stopped:
             kv = await self.client.get("w/counter")
             compare = Key("w/counter").missing if kv is None else Key("w/counter").mod_revision == kv.mod_revision
@@ -74,12 +74,12 @@ class Work:
             while not condition():
                 await anyio.sleep(0.01)
 
-    async def go_on(self) -> None:
-        """Return once twenty more raises were acknowledged."""
+    async def wait_for_progress(self) -> None:
+        """Return once twenty more increments were acknowledged."""
         target = self.acknowledged + 20
         await self.until(lambda: self.acknowledged >= target)
 
-    async def judge(self) -> None:
+    async def classify_error(self) -> None:
         self.stopped = True
         with anyio.fail_after(SOON_S):
             await self.added.wait()
@@ -101,44 +101,44 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[list[Server]]:
             yield servers
 
 
-async def test_work_goes_on_when_members_are_killed(cluster: list[Server]) -> None:
+async def test_client_stays_available_when_members_are_killed(cluster: list[Server]) -> None:
     """The leader, then a follower, is killed with kill -9, and is back before the next one is killed."""
     async with trimaran.connect([server.url for server in cluster]) as client, client.lease(10) as lease:
         work = Work(client)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(work.add)
             tasks.start_soon(work.watch)
-            await work.go_on()
+            await work.wait_for_progress()
             for choose in (lambda lead: lead, lambda lead: next(each for each in cluster if each is not lead)):
                 victim = choose(await anyio.to_thread.run_sync(leader, cluster))
                 await anyio.to_thread.run_sync(victim.kill)
-                await work.go_on()
+                await work.wait_for_progress()
                 assert victim.url in client.passed_over
                 await anyio.to_thread.run_sync(victim.start)
                 await work.until(lambda victim=victim: victim.url not in client.passed_over)  # type: ignore[misc]
-            await work.judge()
+            await work.classify_error()
             assert not lease.lost
             assert await client.lease_renew(lease.id) > 0
             tasks.cancel_scope.cancel()
 
 
-async def test_work_goes_on_when_the_leader_is_stopped(cluster: list[Server]) -> None:
+async def test_client_stays_available_when_the_leader_is_stopped(cluster: list[Server]) -> None:
     """SIGSTOP: the member's connections stay open, but it sends nothing."""
     async with trimaran.connect([server.url for server in cluster], probe_interval_s=0.5) as client:
         work = Work(client)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(work.add)
             tasks.start_soon(work.watch)
-            await work.go_on()
+            await work.wait_for_progress()
             victim = await anyio.to_thread.run_sync(leader, cluster)
             assert victim.process is not None
             victim.process.send_signal(signal.SIGSTOP)
             try:
-                await work.go_on()
+                await work.wait_for_progress()
             finally:
                 victim.process.send_signal(signal.SIGCONT)
             await work.until(lambda: victim.url not in client.passed_over)
-            await work.judge()
+            await work.classify_error()
             tasks.cancel_scope.cancel()
 
 
@@ -153,7 +153,7 @@ def url(cluster: Cluster, name: str) -> str:
     return f"http://{cluster.members[name].address}"
 
 
-async def test_a_watch_on_a_member_that_is_cut_off_moves(apart: Cluster) -> None:
+async def test_watch_moves_away_from_a_partitioned_member(apart: Cluster) -> None:
     """The connection stays open. The stream ends because the member has no leader any more."""
     lead = apart.wait_leader()
     alone = apart.followers()[0]
@@ -174,7 +174,7 @@ async def test_a_watch_on_a_member_that_is_cut_off_moves(apart: Cluster) -> None
         assert lead in rest
 
 
-async def test_a_client_that_requires_a_leader_is_told_at_once(apart: Cluster) -> None:
+async def test_require_leader_fails_immediately_without_a_leader(apart: Cluster) -> None:
     apart.wait_leader()
     alone = apart.followers()[0]
     rest = [name for name in apart.members if name != alone]
@@ -194,7 +194,7 @@ async def _read_for_ever(client: Client) -> None:
         await client.get("k", serializable=True)
 
 
-async def test_learners_are_left_out(apart: Cluster) -> None:
+async def test_learners_are_skipped(apart: Cluster) -> None:
     lead = apart.wait_leader()
     learner = apart.add(through=lead, learner=True)
     apart.join(learner.name)

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.client.test_embedded import settings
+from tests.client.embedded import settings
 from trimaran.api import errors
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageError, StorageOptions, StoragePlugin
@@ -22,14 +22,14 @@ from trimaran_client import EventKind, Key, Put, WatchCompacted, open_node_async
 
 
 def node_threads() -> list[str]:
-    """Those that do not end. A thread gives its result to others just before its end."""
+    """Threads that do not exit. A thread publishes its result just before it exits."""
     ours = [thread for thread in threading.enumerate() if thread.name.startswith("trimaran")]
     for thread in ours:
         thread.join(30)
     return [thread.name for thread in ours if thread.is_alive()]
 
 
-def test_every_operation_answers_from_asyncio(tmp_path: Path) -> None:
+def test_every_operation_works_under_asyncio(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_node_asyncio(**settings(tmp_path)) as node:
             await asyncio.gather(*[node.put(f"k/{n}", b"%d" % n) for n in range(20)])
@@ -61,7 +61,7 @@ def test_every_operation_answers_from_asyncio(tmp_path: Path) -> None:
     assert node_threads() == []
 
 
-def test_an_asyncio_wait_that_times_out_loses_no_event(tmp_path: Path) -> None:
+def test_asyncio_wait_that_times_out_loses_no_event(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_node_asyncio(**settings(tmp_path)) as node, node.watch_prefix("") as watch:
             got: list[bytes] = []
@@ -81,7 +81,7 @@ def test_an_asyncio_wait_that_times_out_loses_no_event(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-def test_cancelling_an_asyncio_task_ends_its_call_on_the_other_side(tmp_path: Path) -> None:
+def test_cancelling_an_asyncio_task_cancels_its_call_in_the_node(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_node_asyncio(**settings(tmp_path)) as node, node.lease(600) as lease:
             waiting = asyncio.ensure_future(lease.wait_lost())
@@ -118,7 +118,7 @@ def test_threads_share_a_node(tmp_path: Path) -> None:
     assert node_threads() == []
 
 
-def test_a_thread_watches_and_holds_a_lease(tmp_path: Path) -> None:
+def test_thread_watches_and_holds_a_lease(tmp_path: Path) -> None:
     with open_node_blocking(**settings(tmp_path)) as node:
         with node.watch_prefix("k") as watch, node.lease(10) as lease:
             with pytest.raises(TimeoutError):
@@ -134,7 +134,7 @@ def test_a_thread_watches_and_holds_a_lease(tmp_path: Path) -> None:
         assert node.leases() == ()
 
 
-def test_a_node_that_cannot_start_says_why_and_leaves_no_thread(tmp_path: Path) -> None:
+def test_node_that_cannot_start_raises_the_cause_and_leaves_no_thread(tmp_path: Path) -> None:
     async def main() -> None:
         with pytest.raises(ConfigError):
             async with open_node_asyncio(**settings(tmp_path, max_txn_ops=0)):
@@ -173,7 +173,7 @@ def failing_storage(broken: threading.Event) -> StoragePlugin:
     return StoragePlugin("memory", "fails", open_failing, memory.open_state, on_disk=False)
 
 
-def test_a_store_that_fails_stops_every_call_and_comes_out_of_the_block(tmp_path: Path) -> None:
+def test_store_failure_stops_every_call_and_propagates_from_the_block(tmp_path: Path) -> None:
     broken = threading.Event()
     more = settings(tmp_path, storage=failing_storage(broken))
 

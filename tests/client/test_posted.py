@@ -1,4 +1,4 @@
-"""Calls that cross to the node's thread together (trimaran_client.embedded.posted), while that thread is held up."""
+"""Calls that cross to the node's thread together (trimaran_client.embedded.posted), while that thread is blocked."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 import trio
 
-from tests.client.test_embedded import settings
+from tests.client.embedded import settings
 from trimaran.api import errors
 from trimaran.api.messages import LockRequest
 from trimaran_client import Client, open_node, open_node_asyncio, open_node_blocking
@@ -58,7 +58,7 @@ def test_calls_made_together_share_a_write_of_the_log(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-def test_a_call_that_is_cancelled_before_it_starts_has_no_effect(tmp_path: Path) -> None:
+def test_call_that_is_cancelled_before_it_starts_has_no_effect(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_node_asyncio(**settings(tmp_path)) as node:
             backend: Any = node.backend
@@ -73,14 +73,14 @@ def test_a_call_that_is_cancelled_before_it_starts_has_no_effect(tmp_path: Path)
     asyncio.run(main())
 
 
-def test_a_thread_waits_for_its_timeout_and_no_longer(tmp_path: Path) -> None:
+def test_blocking_call_honours_its_timeout(tmp_path: Path) -> None:
     with open_node_blocking(**settings(tmp_path)) as node:
         with held_up(node.portal), pytest.raises(errors.DeadlineExceeded):
             node.namespace("n/").using(timeout_s=0.01).put("k", b"v")
         assert node.get("n/k") is None
 
 
-def test_a_mailbox_wakes_its_reader_once_for_all_that_gathers() -> None:
+def test_mailbox_wakes_its_reader_once_per_batch() -> None:
     wakes: list[Any] = []
     taken: list[list[int]] = []
     mailbox: Mailbox[int] = Mailbox(wakes.append, taken.append)
@@ -95,7 +95,7 @@ def test_a_mailbox_wakes_its_reader_once_for_all_that_gathers() -> None:
     assert taken == [[1, 2], [3]]
 
 
-def test_a_call_that_waits_when_the_client_closes_is_told_so(tmp_path: Path) -> None:
+def test_pending_call_fails_when_the_client_closes(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_node_asyncio(**settings(tmp_path)) as node:
             lock = LockRequest(name=b"l").SerializeToString()
@@ -109,7 +109,7 @@ def test_a_call_that_waits_when_the_client_closes_is_told_so(tmp_path: Path) -> 
     asyncio.run(main())
 
 
-def test_a_mistake_in_one_call_is_its_callers_alone(tmp_path: Path) -> None:
+def test_error_in_one_call_affects_only_its_caller(tmp_path: Path) -> None:
     with open_node_blocking(**settings(tmp_path)) as node, ThreadPoolExecutor(4) as threads:
         with held_up(node.portal):
             puts = [threads.submit(node.put, f"k/{n}", b"v") for n in range(3)]
@@ -123,7 +123,7 @@ async def call_with_text(client: Client) -> bytes:
     return await client.backend.call("/etcdserverpb.KV/Put", "text")  # type: ignore[arg-type]
 
 
-def test_a_value_of_none_is_refused_and_not_written_as_empty(tmp_path: Path) -> None:
+def test_none_value_is_rejected_and_not_written_as_empty(tmp_path: Path) -> None:
     with open_node_blocking(**settings(tmp_path)) as node:
         node.put("k", b"old")
         with pytest.raises(TypeError, match="not NoneType"):
@@ -133,7 +133,7 @@ def test_a_value_of_none_is_refused_and_not_written_as_empty(tmp_path: Path) -> 
         assert found.value == b"old"
 
 
-def test_the_node_for_trio_names_the_one_for_asyncio(tmp_path: Path) -> None:
+def test_open_node_under_asyncio_points_to_open_node_asyncio(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_node(**settings(tmp_path)):
             raise AssertionError("opened")
@@ -143,12 +143,12 @@ def test_the_node_for_trio_names_the_one_for_asyncio(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("timeout_s", [1e10, math.inf])
-def test_a_timeout_may_be_longer_than_a_lock_can_wait(tmp_path: Path, timeout_s: float) -> None:
+def test_timeout_may_exceed_the_threading_lock_maximum(tmp_path: Path, timeout_s: float) -> None:
     with open_node_blocking(**settings(tmp_path)) as node:
         assert node.using(timeout_s=timeout_s).put("k", b"v").revision
 
 
-def test_a_renewal_from_a_thread_has_the_clients_timeout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_renewal_from_a_thread_has_the_clients_timeout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def unanswered(*_: object) -> None:
         await trio.sleep_forever()
 
@@ -159,7 +159,7 @@ def test_a_renewal_from_a_thread_has_the_clients_timeout(tmp_path: Path, monkeyp
             node.using(timeout_s=0.01).lease_renew(1)
 
 
-def test_a_client_is_used_from_one_loop_after_another(tmp_path: Path) -> None:
+def test_client_works_across_successive_event_loops(tmp_path: Path) -> None:
     with asyncio.Runner() as runner:
         opening = open_node_asyncio(**settings(tmp_path))
         node = runner.run(opening.__aenter__())
@@ -169,7 +169,7 @@ def test_a_client_is_used_from_one_loop_after_another(tmp_path: Path) -> None:
         runner.run(opening.__aexit__(None, None, None))
 
 
-def test_a_learners_own_program_may_read_it(tmp_path: Path) -> None:
+def test_embedding_program_can_read_from_a_learner(tmp_path: Path) -> None:
     with open_node_blocking(**settings(tmp_path)) as node:
         node.put("k", b"v")
         node.inner.backend.calls.member.is_learner = True  # type: ignore[attr-defined]

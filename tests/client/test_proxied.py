@@ -36,7 +36,7 @@ ENDINGS: dict[str, Ending] = {
     ),
     "unavailable": lambda peer, stream_id: peer.trailers(stream_id, StatusCode.UNAVAILABLE, "upstream went away"),
 }
-#: The same for a call without a response yet; and how etcd ends a call that it has carried out all the same.
+#: The same for a call without a response yet; and how etcd ends a call that it has applied anyway.
 DONE_OR_NOT: dict[str, Ending] = {
     "bad gateway": lambda peer, stream_id: peer.headers(stream_id, ((b":status", b"502"),), end=True),
     "no space": lambda peer, stream_id: peer.headers(stream_id) + peer.trailers(stream_id, 8, NoSpace.text),
@@ -48,8 +48,8 @@ DONE_OR_NOT: dict[str, Ending] = {
 
 
 @pytest.mark.parametrize("first_id", [0, 1])
-async def test_each_watch_gets_its_own_events_whoever_numbers_them(first_id: int) -> None:
-    """Also after a reconnect, when all watches are created again at once."""
+async def test_each_watch_gets_its_own_events_whichever_side_assigns_ids(first_id: int) -> None:
+    """Also after a reconnect, when all watches are created again concurrently."""
     server = Numbering(first_id)
     names = ["a", "b", "c", "d"]
     async with serving(server.serve) as url, trimaran.connect(url) as client:
@@ -70,7 +70,7 @@ async def test_each_watch_gets_its_own_events_whoever_numbers_them(first_id: int
     assert [(event.kv.name, event.revision) for event in events] == [(name, 3) for name in names]
 
 
-async def test_a_watch_is_cancelled_by_the_id_that_the_server_gave_it() -> None:
+async def test_watch_is_cancelled_by_the_id_that_the_server_gave_it() -> None:
     server = Numbering(7)
     async with serving(server.serve) as url, trimaran.connect(url) as client, client.watch("kept"):
         with anyio.fail_after(SOON_S):
@@ -81,7 +81,7 @@ async def test_a_watch_is_cancelled_by_the_id_that_the_server_gave_it() -> None:
     assert server.keys[server.cancelled[0]] == b"left"
 
 
-async def test_a_watch_that_the_server_ended_is_cancelled_all_the_same() -> None:
+async def test_watch_ended_by_the_server_is_still_cancelled() -> None:
     """etcd's grpc-proxy frees the watch only then; otherwise later watches of the same keys would get no events."""
     server = Numbering(7)
     async with serving(server.serve) as url, trimaran.connect(url) as client, client.watch("kept"):
@@ -95,18 +95,18 @@ async def test_a_watch_that_the_server_ended_is_cancelled_all_the_same() -> None
     assert server.cancelled == [8]
 
 
-async def test_a_watch_given_up_before_it_was_confirmed_is_cancelled_once_it_has_an_id() -> None:
+async def test_watch_abandoned_before_confirmation_is_cancelled_once_it_has_an_id() -> None:
     server = Numbering(7)
-    answer = server.create
+    response = server.create
     asked, given_up = anyio.Event(), anyio.Event()
 
-    async def answer_late(key: bytes) -> None:
+    async def respond_late(key: bytes) -> None:
         if key == b"left":
             asked.set()
             await given_up.wait()
-        await answer(key)
+        await response(key)
 
-    server.create = answer_late  # type: ignore[method-assign]
+    server.create = respond_late  # type: ignore[method-assign]
     async with serving(server.serve) as url, trimaran.connect(url) as client, client.watch("kept"):
         with anyio.fail_after(SOON_S):
             async with anyio.create_task_group() as tasks:
@@ -120,7 +120,7 @@ async def test_a_watch_given_up_before_it_was_confirmed_is_cancelled_once_it_has
 
 
 @pytest.mark.parametrize("ending", ENDINGS.values(), ids=ENDINGS)
-async def test_a_watch_goes_on_when_a_proxy_has_ended_its_stream(ending: Ending) -> None:
+async def test_watch_resumes_after_a_proxy_ends_its_stream(ending: Ending) -> None:
     server = Numbering()
     async with serving(server.serve) as url, trimaran.connect(url) as client, client.watch("k") as watch:
         with anyio.fail_after(SOON_S):
@@ -142,7 +142,7 @@ async def test_a_watch_goes_on_when_a_proxy_has_ended_its_stream(ending: Ending)
     ],
     ids=["cancelled", "denied"],
 )
-async def test_a_watch_ends_where_another_stream_would_not_help(ending: Ending, code: StatusCode) -> None:
+async def test_watch_fails_on_an_error_that_a_new_stream_would_not_fix(ending: Ending, code: StatusCode) -> None:
     server = Numbering()
     async with serving(server.serve) as url, trimaran.connect(url) as client, client.watch("k") as watch:
         assert server.peer is not None
@@ -153,7 +153,7 @@ async def test_a_watch_ends_where_another_stream_would_not_help(ending: Ending, 
 
 
 @pytest.mark.parametrize("ending", DONE_OR_NOT.values(), ids=DONE_OR_NOT)
-async def test_a_write_that_may_have_been_done_is_sent_once(ending: Ending) -> None:
+async def test_write_that_may_have_been_applied_is_sent_once(ending: Ending) -> None:
     sent = 0
 
     async def script(peer: Peer) -> None:
@@ -171,7 +171,7 @@ async def test_a_write_that_may_have_been_done_is_sent_once(ending: Ending) -> N
     assert sent == 1
 
 
-async def test_a_watch_that_is_refused_for_an_old_token_signs_in_again() -> None:
+async def test_watch_rejected_for_an_expired_token_logs_in_again() -> None:
     """etcd 3.5.0 to 3.5.5, and 3.4.18 to 3.4.21, report an old token as "permission denied"."""
     server = Numbering()
     async with serving(server.serve) as url, trimaran.connect(url, user="ada", password="p") as client:
@@ -187,7 +187,7 @@ async def test_a_watch_that_is_refused_for_an_old_token_signs_in_again() -> None
                     assert [(await anext(watch)).kv.name for watch in (first, second)] == ["a", "b"]
 
 
-async def test_a_watch_that_is_forbidden_is_tried_once_more_unless_the_token_is_new() -> None:
+async def test_denied_watch_is_retried_once_unless_the_token_is_fresh() -> None:
     server = Numbering()
     async with serving(server.serve) as url, trimaran.connect(url, user="ada", password="p") as client:
         with anyio.fail_after(SOON_S):
@@ -201,7 +201,7 @@ async def test_a_watch_that_is_forbidden_is_tried_once_more_unless_the_token_is_
     assert 0 not in server.asked_ids
 
 
-async def test_a_lease_is_renewed_once_more_when_a_proxy_has_ended_the_stream() -> None:
+async def test_lease_renewal_is_resent_after_a_proxy_ends_the_stream() -> None:
     asked = 0
 
     async def script(peer: Peer) -> None:
@@ -213,8 +213,8 @@ async def test_a_lease_is_renewed_once_more_when_a_proxy_has_ended_the_stream() 
             if asked == 1:
                 await peer.say(reset_frame(stream_id, ErrorCode.INTERNAL_ERROR))
             else:
-                answer = pb.LeaseKeepAliveResponse(ID=7, TTL=60).SerializeToString()
-                await peer.say(peer.answer(stream_id, answer))
+                response = pb.LeaseKeepAliveResponse(ID=7, TTL=60).SerializeToString()
+                await peer.say(peer.response(stream_id, response))
 
     async with serving(script) as url, trimaran.connect(url) as client:
         with anyio.fail_after(SOON_S):

@@ -7,12 +7,12 @@ from pathlib import Path
 import pytest
 import trio
 
-from tests.client.test_embedded import run
+from tests.client.embedded import run
 from trimaran_client import EmbeddedNode, Event, EventKind, KeyValue, Put, WatchCompacted
 from trimaran_client.embedded.task_calls import STREAM_BYTES_MAX
 
 
-def test_events_come_in_order_with_what_they_replaced(tmp_path: Path) -> None:
+def test_events_arrive_in_order_with_previous_values(tmp_path: Path) -> None:
     async def body(node: EmbeddedNode) -> None:
         async with node.watch_prefix("k", prev_kv=True) as watch:
             await node.put("k1", b"a")
@@ -30,7 +30,7 @@ def test_events_come_in_order_with_what_they_replaced(tmp_path: Path) -> None:
     run(tmp_path, body)
 
 
-def test_filters_leave_out_what_was_not_asked_for(tmp_path: Path) -> None:
+def test_filters_drop_unwanted_events(tmp_path: Path) -> None:
     async def body(node: EmbeddedNode) -> None:
         async with node.watch("k", puts=False) as deletes, node.watch_range("a", None, deletes=False) as puts:
             await node.put("k", b"1")
@@ -42,7 +42,7 @@ def test_filters_leave_out_what_was_not_asked_for(tmp_path: Path) -> None:
     run(tmp_path, body)
 
 
-def test_a_watch_resumed_at_next_revision_misses_and_repeats_nothing(tmp_path: Path) -> None:
+def test_watch_resumed_at_next_revision_misses_and_repeats_nothing(tmp_path: Path) -> None:
     """etcd's guarantee "resumable"; also in the middle of a transaction, which is then delivered again as a whole."""
 
     async def body(node: EmbeddedNode) -> None:
@@ -66,7 +66,7 @@ def test_a_watch_resumed_at_next_revision_misses_and_repeats_nothing(tmp_path: P
     run(tmp_path, body)
 
 
-def test_batches_hold_whole_revisions_and_tell_progress(tmp_path: Path) -> None:
+def test_batches_hold_whole_revisions_and_report_progress(tmp_path: Path) -> None:
     async def body(node: EmbeddedNode) -> None:
         async with node.watch_prefix("k") as watch:
             await node.txn(success=[Put("k1", b""), Put("k2", b""), Put("x", b"")])
@@ -82,7 +82,7 @@ def test_batches_hold_whole_revisions_and_tell_progress(tmp_path: Path) -> None:
     run(tmp_path, body)
 
 
-def test_a_watch_overtaken_by_compaction_says_so(tmp_path: Path) -> None:
+def test_watch_overtaken_by_compaction_raises(tmp_path: Path) -> None:
     async def body(node: EmbeddedNode) -> None:
         for _ in range(4):
             await node.put("k", b"v")
@@ -97,7 +97,7 @@ def test_a_watch_overtaken_by_compaction_says_so(tmp_path: Path) -> None:
     run(tmp_path, body)
 
 
-def test_a_wait_for_an_event_that_is_cancelled_loses_none(tmp_path: Path) -> None:
+def test_wait_for_an_event_that_is_cancelled_loses_none(tmp_path: Path) -> None:
     async def body(node: EmbeddedNode) -> None:
         async with node.watch_prefix("") as watch:
             got = []
@@ -115,7 +115,7 @@ def test_a_wait_for_an_event_that_is_cancelled_loses_none(tmp_path: Path) -> Non
     run(tmp_path, body)
 
 
-def test_a_watch_that_is_not_read_is_bounded_and_misses_nothing(tmp_path: Path) -> None:
+def test_unread_watch_is_bounded_and_misses_nothing(tmp_path: Path) -> None:
     value = bytes(100_000)
 
     async def body(node: EmbeddedNode) -> None:
@@ -130,7 +130,7 @@ def test_a_watch_that_is_not_read_is_bounded_and_misses_nothing(tmp_path: Path) 
     run(tmp_path, body)
 
 
-def test_a_closed_watch_leaves_nothing_with_the_member(tmp_path: Path) -> None:
+def test_closed_watch_leaves_no_state_on_the_member(tmp_path: Path) -> None:
     async def body(node: EmbeddedNode) -> None:
         for _ in range(3):
             async with node.watch("k") as watch:

@@ -18,13 +18,13 @@ from trimaran_client.wire import plain_put, put_request, txn_request
 @example("k" * 127, b"v" * 127)
 @example("k" * 128, b"v" * 128)
 @example("k" * 20_000, b"v" * 3_000_000)
-def test_a_plain_put_is_encoded_and_charged_as_protobuf_and_the_quota_have_it(key: str | bytes, value: bytes) -> None:
+def test_plain_put_encoding_and_size_match_protobuf_and_the_quota(key: str | bytes, value: bytes) -> None:
     request = put_request(Put(key, value))
     body = request.SerializeToString()
     assert plain_put(Put(key, value)) == (body, put_cost(parse_put(body)) - KV_OVERHEAD)
 
 
-def test_a_put_with_more_in_it_is_left_to_the_service() -> None:
+def test_put_with_options_goes_through_the_service() -> None:
     """The service checks each of these: an empty key or value, a lease, `prev_kv`, and a value or a lease to keep."""
     for put in (
         Put("", b"v"),
@@ -38,7 +38,7 @@ def test_a_put_with_more_in_it_is_left_to_the_service() -> None:
         assert plain_put(put) is None, put
 
 
-def test_a_put_in_the_place_of_a_list_of_operations_is_told_so() -> None:
+def test_put_instead_of_a_list_of_operations_is_reported() -> None:
     """A Put is a tuple, so its fields would be taken for the operations."""
     with pytest.raises(TypeError, match="'key' is not an operation: pass a Put, Get, Delete or Txn, or a list of them"):
         txn_request(Txn(success=Put("key", b"value")))  # type: ignore[arg-type]

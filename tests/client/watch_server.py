@@ -26,7 +26,7 @@ class Numbering:
         self.keys: dict[int, bytes] = {}
         self.cancelled: list[int] = []
         self.asked_ids: list[int] = []
-        #: Tokens given so far: "1", "2", ... Only the newest may watch; the key "forbidden" is always refused.
+        #: Tokens given so far: "1", "2", ... Only the newest may watch; the key "forbidden" is always rejected.
         self.tokens = 0
         self.signed_out = False
         self.news = anyio.Event()
@@ -39,9 +39,9 @@ class Numbering:
         await peer.greet()
         self.peer = peer
         with suppress(anyio.ClosedResourceError):  # `hang_up`
-            await self._answer(peer)
+            await self._serve(peer)
 
-    async def _answer(self, peer: Peer) -> None:
+    async def _serve(self, peer: Peer) -> None:
         waiting: list[bytes] = []
         while True:
             word, flags, stream_id = FRAME_HEAD.unpack(await peer.read(9))
@@ -52,7 +52,7 @@ class Numbering:
                 if headers[":path"] == _AUTHENTICATE:
                     self.tokens += 1
                     await peer.say(
-                        peer.answer(stream_id, pb.AuthenticateResponse(token=f"{self.tokens}").SerializeToString())
+                        peer.response(stream_id, pb.AuthenticateResponse(token=f"{self.tokens}").SerializeToString())
                     )
                     continue
                 self.signed_out = headers.get("token", "0") != f"{self.tokens}"
@@ -67,7 +67,7 @@ class Numbering:
                     else:
                         self.cancelled.append(request.cancel_request.watch_id)
                         self._tell()
-                await peer.say(f.ping_frame(bytes(8), ack=False))  # the answer follows all earlier frames
+                await peer.say(f.ping_frame(bytes(8), ack=False))  # the acknowledgement follows all earlier frames
             elif kind == f.PING and flags & f.ACK:
                 while waiting:
                     await self.create(waiting.pop())
@@ -82,7 +82,7 @@ class Numbering:
         self._tell()
 
     async def _refuse(self) -> None:
-        """Refuse the watch as etcd 3.5.0 to 3.5.5 does, which gives the same reason for every refusal."""
+        """Reject the watch as etcd 3.5.0 to 3.5.5 does, which gives the same reason for every rejection."""
         reason = PermissionDenied().go_text
         await self.say(pb.WatchResponse(watch_id=self.asked_ids[-1], created=True, canceled=True, cancel_reason=reason))
 
@@ -90,9 +90,9 @@ class Numbering:
         self.news.set()
         self.news = anyio.Event()
 
-    async def say(self, answer: pb.WatchResponse) -> None:
+    async def say(self, response: pb.WatchResponse) -> None:
         assert self.peer is not None
-        await self.peer.say(data(self.stream_id, answer.SerializeToString()))
+        await self.peer.say(data(self.stream_id, response.SerializeToString()))
 
     async def put_all(self, revision: int) -> None:
         """Send an event to each watch; its value is the key that is watched."""

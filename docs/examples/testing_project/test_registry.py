@@ -23,7 +23,7 @@ def test_a_service_goes_with_its_lease(trimaran_node: BlockingClient) -> None:
     assert registry.names() == []
 
 
-def test_the_server_answers_over_the_wire(trimaran_endpoint: str) -> None:
+def test_server_responds_over_the_network(trimaran_endpoint: str) -> None:
     assert is_healthy(trimaran_endpoint)
 
 

@@ -1,7 +1,7 @@
-"""The client API, for a node in this process and for endpoints across the network. docs/client.md describes it.
+"""The client API, for embedded nodes and remote endpoints. docs/client.md describes it.
 
 Programs import it as `trimaran.client`. The names are listed in `__init__.pyi` and imported on first use, because
-running a node in this process imports the whole kernel.
+an embedded node imports the whole kernel.
 """
 
 from trimaran.lazy import lazy as _lazy

@@ -1,8 +1,8 @@
 """Users, roles and permissions: `client.auth`.
 
-The client keeps no password after the request: none is in a result, an error or a log line. With auth enabled, only
-root may use this API, except `authenticate`, `status` and questions of a user about itself. A node in this process has
-root's rights.
+The client keeps no password after the request: none appears in a result, an error or a log line. With auth enabled,
+only root may use this API, except for `authenticate`, `status` and a user's queries about itself. An embedded node has
+root's privileges.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ class Auth:
     async def _call(self, method: str, request: bytes) -> bytes:
         return await self._backend.call(_AUTH + method, request)
 
-    # -- auth as a whole
+    # -- enabling and logging in
 
     async def enable(self) -> None:
         """Check permissions of every request from now on.
@@ -32,31 +32,31 @@ class Auth:
         await self._call("AuthEnable", pb.AuthEnableRequest().SerializeToString())
 
     async def disable(self) -> None:
-        """Allow everything to everybody again. Users and roles are kept."""
+        """Stop checking permissions. Users and roles are kept."""
         await self._call("AuthDisable", pb.AuthDisableRequest().SerializeToString())
 
     async def status(self) -> AuthStatus:
         """Whether auth is enabled. Needs etcd 3.5; older servers raise StatusError with code UNIMPLEMENTED."""
-        answer = pb.AuthStatusResponse.FromString(
+        response = pb.AuthStatusResponse.FromString(
             await self._call("AuthStatus", pb.AuthStatusRequest().SerializeToString())
         )
-        return AuthStatus(answer.enabled, answer.authRevision)
+        return AuthStatus(response.enabled, response.authRevision)
 
     async def authenticate(self, name: str, password: str) -> str:
         """Log in; returns a token for the metadata of calls. Raises AuthFailed, AuthNotEnabled.
 
-        Not needed with `trimaran.connect(user=...)`, which logs in by itself.
+        Not needed with `trimaran.connect(user=...)`, which logs in automatically.
         """
         request = pb.AuthenticateRequest(name=name, password=_checked(name, password))
-        answer = await self._call("Authenticate", request.SerializeToString())
-        return pb.AuthenticateResponse.FromString(answer).token
+        response = await self._call("Authenticate", request.SerializeToString())
+        return pb.AuthenticateResponse.FromString(response).token
 
     # -- users
 
     async def user_add(self, name: str, password: str | None = None, *, no_password: bool = False) -> None:
         """Add a user without roles. Raises UserAlreadyExist.
 
-        With `no_password`, it can log in by certificate, or with a password that the server's plugin finds elsewhere.
+        With `no_password`, the user logs in by certificate, or with a password that a server plugin verifies.
         """
         if (password is None) is not no_password:
             raise ValueError(f"user {name!r}: pass either a password or no_password=True")
@@ -70,15 +70,15 @@ class Auth:
 
     async def user_get(self, name: str) -> tuple[str, ...]:
         """The user's roles. Raises UserNotFound."""
-        answer = await self._call("UserGet", pb.AuthUserGetRequest(name=name).SerializeToString())
-        return tuple(pb.AuthUserGetResponse.FromString(answer).roles)
+        response = await self._call("UserGet", pb.AuthUserGetRequest(name=name).SerializeToString())
+        return tuple(pb.AuthUserGetResponse.FromString(response).roles)
 
     async def user_list(self) -> tuple[str, ...]:
-        answer = await self._call("UserList", pb.AuthUserListRequest().SerializeToString())
-        return tuple(pb.AuthUserListResponse.FromString(answer).users)
+        response = await self._call("UserList", pb.AuthUserListRequest().SerializeToString())
+        return tuple(pb.AuthUserListResponse.FromString(response).users)
 
     async def user_change_password(self, name: str, password: str) -> None:
-        """Change the password. The user's present tokens become invalid."""
+        """Change the password. The user's current tokens become invalid."""
         request = pb.AuthUserChangePasswordRequest(name=name, password=_checked(name, password))
         await self._call("UserChangePassword", request.SerializeToString())
 
@@ -96,17 +96,17 @@ class Auth:
         await self._call("RoleAdd", pb.AuthRoleAddRequest(name=role).SerializeToString())
 
     async def role_delete(self, role: str) -> None:
-        """Delete the role, also from all users that have it."""
+        """Delete the role, and revoke it from all users that have it."""
         await self._call("RoleDelete", pb.AuthRoleDeleteRequest(role=role).SerializeToString())
 
     async def role_get(self, role: str) -> tuple[Permission, ...]:
         """The role's permissions. Raises RoleNotFound."""
-        answer = await self._call("RoleGet", pb.AuthRoleGetRequest(role=role).SerializeToString())
-        return tuple([_permission(each) for each in pb.AuthRoleGetResponse.FromString(answer).perm])
+        response = await self._call("RoleGet", pb.AuthRoleGetRequest(role=role).SerializeToString())
+        return tuple([_permission(each) for each in pb.AuthRoleGetResponse.FromString(response).perm])
 
     async def role_list(self) -> tuple[str, ...]:
-        answer = await self._call("RoleList", pb.AuthRoleListRequest().SerializeToString())
-        return tuple(pb.AuthRoleListResponse.FromString(answer).roles)
+        response = await self._call("RoleList", pb.AuthRoleListRequest().SerializeToString())
+        return tuple(pb.AuthRoleListResponse.FromString(response).roles)
 
     async def role_grant_permission(self, role: str, permission: Permission) -> None:
         """Set the permission for exactly this key or range. Other permissions stay, even if their ranges overlap."""
@@ -130,7 +130,7 @@ class Auth:
 def _checked(name: str, password: str) -> str:
     """Check the password here, because the encoder's own errors would show it."""
     if not isinstance(password, str):
-        raise TypeError(f"the password of user {name!r} is {type(password).__name__}; it must be str")
+        raise TypeError(f"the password of user {name!r} must be str, not {type(password).__name__}")
     try:
         password.encode()
     except UnicodeEncodeError:

@@ -1,4 +1,4 @@
-"""The interface between a client and what answers it: a node in this process, a node in another thread, or an endpoint.
+"""The interface between a client and its server: an embedded node in this thread or another, or a remote endpoint.
 
 Arguments and results are typed values; errors are subclasses of `trimaran.api.errors.ApiError`, one for each error of
 etcd. Cancelling a call ends the wait, not the request: a write may still take effect. This module uses no async
@@ -33,7 +33,7 @@ T = TypeVar("T")
 _LEASE: Final = "/etcdserverpb.Lease/"
 LEASE_KEEP_ALIVE: Final = _LEASE + "LeaseKeepAlive"
 
-#: Additional metadata for the calls of this task. A node in this process ignores it.
+#: Additional metadata for the calls of this task. An embedded node ignores it.
 CALL_METADATA: ContextVar[tuple[tuple[str, str], ...]] = ContextVar("CALL_METADATA", default=())
 #: A stage of a call inside a node: its name, its start and its end, in nanoseconds since 1970.
 Stage: TypeAlias = tuple[str, int, int]
@@ -44,15 +44,15 @@ class CallOptions:
     """Options for all calls that are made through a backend.
 
     A call that takes longer than `timeout_s` raises DeadlineExceeded; None means no timeout. The timeout includes
-    retries. It does not apply to watches and held leases. With `require_leader`, calls and watches fail at once with
-    NoLeader if their member has no leader.
+    retries. It does not apply to watches or kept-alive leases. With `require_leader`, calls and watches fail
+    immediately with NoLeader if their member has no leader.
     """
 
     timeout_s: float | None = None
     require_leader: bool = False
 
 
-class AnswerStream(Protocol):
+class ResponseStream(Protocol):
     """The responses of a call that returns several."""
 
     async def receive(self) -> bytes:
@@ -103,23 +103,23 @@ class Backend(Protocol):
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """The URLs that calls are sent to; empty for a node in this process."""
+        """The URLs that calls are sent to; empty for an embedded node."""
         ...
 
     def using(self, options: CallOptions) -> Backend:
-        """A backend with the same connections, and these options instead of the present ones."""
+        """A backend with the same connections, and these options instead of the current ones."""
         ...
 
     async def call(self, path: str, request: bytes, *, endpoint: str | None = None) -> bytes:
         """Call any RPC with one request and one response, both encoded.
 
         `path` is like "/etcdserverpb.Cluster/MemberList". `endpoint` selects the member: one of `endpoints`, or any
-        other URL. With None, the backend chooses. A node in this process raises ValueError if it is given. The stream
+        other URL. With None, the backend chooses. An embedded node raises ValueError if it is given. The stream
         LeaseKeepAlive can be called this way too.
         """
         ...
 
-    async def stream(self, path: str, request: bytes, *, endpoint: str | None = None) -> AnswerStream:
+    async def stream(self, path: str, request: bytes, *, endpoint: str | None = None) -> ResponseStream:
         """Call an RPC with one request and many responses (Snapshot, RangeStream). It has started when this returns."""
         ...
 
@@ -166,32 +166,32 @@ class Backend(Protocol):
         return cast(TxnResult, await self.do(request))
 
     async def compact(self, revision: int, *, physical: bool) -> int:
-        """Delete the history before `revision`. With `physical`, wait until its space is free.
+        """Delete the history before `revision`. With `physical`, wait until the space is reclaimed.
 
         Returns the store's revision.
         """
         request = pb.CompactionRequest(revision=revision, physical=physical)
-        answer = await self.call("/etcdserverpb.KV/Compact", request.SerializeToString())
-        return pb.CompactionResponse.FromString(answer).header.revision
+        response = await self.call("/etcdserverpb.KV/Compact", request.SerializeToString())
+        return pb.CompactionResponse.FromString(response).header.revision
 
     # -- leases
 
     async def lease_grant(self, ttl_s: int, lease_id: int) -> LeaseGrant:
         request = pb.LeaseGrantRequest(TTL=ttl_s, ID=checked_lease(lease_id))
-        answer = pb.LeaseGrantResponse.FromString(await self.call(_LEASE + "LeaseGrant", request.SerializeToString()))
-        if answer.error:
-            raise errors.from_status(int(errors.StatusCode.UNKNOWN), answer.error)
-        return LeaseGrant(answer.ID, answer.TTL)
+        response = pb.LeaseGrantResponse.FromString(await self.call(_LEASE + "LeaseGrant", request.SerializeToString()))
+        if response.error:
+            raise errors.from_status(int(errors.StatusCode.UNKNOWN), response.error)
+        return LeaseGrant(response.ID, response.TTL)
 
     async def lease_revoke(self, lease_id: int) -> None:
         await self.call(_LEASE + "LeaseRevoke", pb.LeaseRevokeRequest(ID=checked_lease(lease_id)).SerializeToString())
 
     async def lease_renew(self, lease_id: int) -> int:
         """Renew the lease once; returns its remaining seconds. Raises LeaseNotFound."""
-        answer = await self.call(
+        response = await self.call(
             LEASE_KEEP_ALIVE, pb.LeaseKeepAliveRequest(ID=checked_lease(lease_id)).SerializeToString()
         )
-        ttl_s = pb.LeaseKeepAliveResponse.FromString(answer).TTL
+        ttl_s = pb.LeaseKeepAliveResponse.FromString(response).TTL
         if ttl_s <= 0:
             raise errors.LeaseNotFound
         return ttl_s
@@ -202,12 +202,12 @@ class Backend(Protocol):
         return wire.lease_info(pb.LeaseTimeToLiveResponse.FromString(data))
 
     async def leases(self) -> tuple[int, ...]:
-        answer = await self.call(_LEASE + "LeaseLeases", b"")
-        return tuple([lease.ID for lease in pb.LeaseLeasesResponse.FromString(answer).leases])
+        response = await self.call(_LEASE + "LeaseLeases", b"")
+        return tuple([lease.ID for lease in pb.LeaseLeasesResponse.FromString(response).leases])
 
 
 class View(Backend):
-    """Passes everything to the backend `inner`. Subclasses override the methods that they change.
+    """Delegates everything to the backend `inner`. Subclasses override the methods that they change.
 
     Raw calls (`call`, `stream`) are always passed on unchanged, because views work on typed requests.
     """
@@ -229,7 +229,7 @@ class View(Backend):
     async def call(self, path: str, request: bytes, *, endpoint: str | None = None) -> bytes:
         return await self.inner.call(path, request, endpoint=endpoint)
 
-    async def stream(self, path: str, request: bytes, *, endpoint: str | None = None) -> AnswerStream:
+    async def stream(self, path: str, request: bytes, *, endpoint: str | None = None) -> ResponseStream:
         return await self.inner.stream(path, request, endpoint=endpoint)
 
     async def do(self, op: Op, *, endpoint: str | None = None) -> OpResult:

@@ -1,7 +1,7 @@
 """A backend with a timeout for each call, for `using(CallOptions(timeout_s=...))`.
 
-Only single calls have the timeout. Watches, response streams and held leases have none, nor have the calls that their
-backend makes for them. A call that reaches its timeout is cancelled; a write may still take effect.
+Only single calls have the timeout. Watches, response streams and kept-alive leases have none, and neither do the calls
+that their backend makes for them. A call that times out is cancelled; a write may still take effect.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The client: etcd's operations as methods, for any backend, in the async library that the backend uses.
 
 Keys are text (UTF-8) or bytes, values are bytes; results are immutable (values.py). Errors are the classes of
-`trimaran.api.errors`, one for each error of etcd; `error.retry_safe` is true if the request certainly had no effect.
+`trimaran.api.errors`, one for each error of etcd; `error.retry_safe` is true if the request was definitely not applied.
 Every method may be cancelled. A write that was cancelled after it started may still take effect.
 """
 
@@ -62,17 +62,17 @@ class Client:
         """Close a client that was opened with `await`. `async with` closes its client at the end of the block."""
         if self.closing is None:
             raise RuntimeError(
-                "this client closes at the end of its `async with` block, or with the client it was made from"
+                "aclose() is not supported here: this client closes with its `async with` block or its parent client"
             )
         await self.closing()
 
     def using(self, *, timeout_s: float | None = None, require_leader: bool = False) -> Client:
-        """Return a client that uses these options for all its calls, instead of the present ones (backend.CallOptions).
+        """Return a client that uses these options for all its calls, instead of the current ones (backend.CallOptions).
 
-        It works until this client is closed. Raises ValueError if `timeout_s` is not above 0.
+        It works until this client is closed. Raises ValueError if `timeout_s` is not positive.
         """
         if timeout_s is not None and not timeout_s > 0:
-            raise ValueError(f"timeout_s={timeout_s}: must be above 0; None means no timeout")
+            raise ValueError(f"timeout_s={timeout_s}: must be positive, or None for no timeout")
         return Client(self.backend.using(CallOptions(timeout_s, require_leader)))
 
     @property
@@ -190,7 +190,7 @@ class Client:
         return await self.backend.do(op)
 
     async def compact(self, revision: int, *, physical: bool = False) -> int:
-        """Delete the history before `revision`. With `physical`, wait until its disk space is free."""
+        """Delete the history before `revision`. With `physical`, wait until its disk space is reclaimed."""
         return await self.backend.compact(revision, physical=physical)
 
     # -- watches
@@ -245,7 +245,7 @@ class Client:
     def lease(self, ttl_s: int, *, lease_id: int = 0, revoke: bool = True) -> HeldLease:
         """Hold a lease during a block: `async with client.lease(10) as lease: put(..., lease=lease.id)`.
 
-        The end of the block revokes the lease. With `revoke` False, the lease expires by itself instead.
+        Exiting the block revokes the lease. If `revoke` is False, the lease is left to expire.
         """
         return HeldLease(self.backend, ttl_s, lease_id, revoke=revoke)
 

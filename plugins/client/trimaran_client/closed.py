@@ -1,4 +1,4 @@
-"""What a client refuses: calls after its end, and calls from another event loop than its own."""
+"""Rejects calls on a closed client, and calls from an event loop other than the client's own."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from trimaran.api.errors import Canceled, Stopped
 
 
 class ClientClosed(Stopped, Canceled):
-    """The client's block has ended, or its node has failed; in that case the end of the block raises the reason."""
+    """The client's block has exited, or its node has failed, in which case exiting the block raises the cause."""
 
-    text = "the client is closed: its block has ended, or its node has failed"
+    text = "the client is closed: its block has exited or its node has failed"
 
 
 class OwnLoop:
-    """The event loop in which this object was created. A thread has one of trio's at a time."""
+    """The event loop in which this object was created. A thread runs one trio loop at a time."""
 
     __slots__ = ("_loop",)
 
@@ -23,7 +23,7 @@ class OwnLoop:
         self._loop = _running()
 
     def check(self) -> None:
-        """Raises RuntimeError in another one, where the connections would hang now and then."""
+        """Raises RuntimeError in any other loop, where the connections would hang intermittently."""
         if _running() != self._loop:
             raise RuntimeError(
                 "the client belongs to another event loop: open one in each loop, or use connect_blocking"

@@ -1,7 +1,7 @@
 """Lists and changes the members of the cluster: `client.cluster`.
 
 A change is in effect when its call returns. A call that was cancelled or timed out may still have made the change:
-check `members()` before you repeat it.
+check `members()` before you retry it.
 """
 
 from __future__ import annotations
@@ -21,24 +21,24 @@ class Cluster:
         self._backend = backend
 
     async def members(self, *, linearizable: bool = True) -> tuple[Member, ...]:
-        """All members. With `linearizable` False, one member answers from its own data, which works without a quorum.
+        """All members. With `linearizable` False, one member responds from its local state, even without a quorum.
 
-        etcd 3.4 always answers from its own data.
+        etcd 3.4 always responds from its local state.
         """
         request = pb.MemberListRequest(linearizable=linearizable)
-        answer = await self._backend.call(_CLUSTER + "MemberList", request.SerializeToString())
-        return _members(pb.MemberListResponse.FromString(answer).members)
+        response = await self._backend.call(_CLUSTER + "MemberList", request.SerializeToString())
+        return _members(pb.MemberListResponse.FromString(response).members)
 
     async def add(self, peer_urls: Sequence[str], *, learner: bool = False) -> MemberAdded:
         """Add a member, which you start afterwards. A `learner` has no vote until it is promoted.
 
-        LearnerPolicy, what a trimaran learner does by itself, is a setting of the new node, not of this call.
+        LearnerPolicy, which controls automatic promotion, is a setting of the new node, not of this call.
         Raises Unhealthy if the cluster could lose its quorum, PeerURLExist, MemberBadURLs, TooManyLearners.
         """
         request = pb.MemberAddRequest(peerURLs=_urls(peer_urls), isLearner=learner)
         data = await self._backend.call(_CLUSTER + "MemberAdd", request.SerializeToString())
-        answer = pb.MemberAddResponse.FromString(data)
-        return MemberAdded(_member(answer.member), _members(answer.members))
+        response = pb.MemberAddResponse.FromString(data)
+        return MemberAdded(_member(response.member), _members(response.members))
 
     async def remove(self, member_id: int) -> tuple[Member, ...]:
         """Remove a member permanently: its id is never used again. Returns the remaining members.
@@ -46,14 +46,14 @@ class Cluster:
         Raises MemberNotFound.
         """
         request = pb.MemberRemoveRequest(ID=member_id)
-        answer = await self._backend.call(_CLUSTER + "MemberRemove", request.SerializeToString())
-        return _members(pb.MemberRemoveResponse.FromString(answer).members)
+        response = await self._backend.call(_CLUSTER + "MemberRemove", request.SerializeToString())
+        return _members(pb.MemberRemoveResponse.FromString(response).members)
 
     async def update(self, member_id: int, peer_urls: Sequence[str]) -> tuple[Member, ...]:
         """Replace the member's peer URLs. Returns all members."""
         request = pb.MemberUpdateRequest(ID=member_id, peerURLs=_urls(peer_urls))
-        answer = await self._backend.call(_CLUSTER + "MemberUpdate", request.SerializeToString())
-        return _members(pb.MemberUpdateResponse.FromString(answer).members)
+        response = await self._backend.call(_CLUSTER + "MemberUpdate", request.SerializeToString())
+        return _members(pb.MemberUpdateResponse.FromString(response).members)
 
     async def promote(self, member_id: int) -> tuple[Member, ...]:
         """Make a learner a voting member. Returns all members.
@@ -61,8 +61,8 @@ class Cluster:
         Raises MemberNotLearner, or LearnerNotReady: retry later.
         """
         request = pb.MemberPromoteRequest(ID=member_id)
-        answer = await self._backend.call(_CLUSTER + "MemberPromote", request.SerializeToString())
-        return _members(pb.MemberPromoteResponse.FromString(answer).members)
+        response = await self._backend.call(_CLUSTER + "MemberPromote", request.SerializeToString())
+        return _members(pb.MemberPromoteResponse.FromString(response).members)
 
 
 def _urls(peer_urls: Sequence[str]) -> Sequence[str]:

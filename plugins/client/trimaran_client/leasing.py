@@ -12,7 +12,7 @@ from trimaran_client.values import LeaseGrant
 class LeaseLost(LeaseNotFound):
     """The lease no longer exists: it was revoked, or it was not renewed within its TTL."""
 
-    retry_safe = False  # a part of the interrupted block may have taken effect
+    retry_safe = False  # part of the interrupted block may have taken effect
 
 
 class HeldLease:
@@ -49,7 +49,7 @@ class HeldLease:
         try:
             await self._held().stop(revoke=self._revoke)
         except (LeaseNotFound, Stopped):
-            return  # already gone; or it expires soon, as it is not renewed any more
+            return  # already gone; or it expires soon, because it is no longer renewed
 
     @property
     def id(self) -> int:
@@ -71,7 +71,7 @@ class HeldLease:
         """Raise LeaseLost if the lease is lost."""
         if self.lost:
             raise LeaseLost(
-                f"lease {self.id:x} is lost: it was revoked, or not renewed within its TTL of {self.ttl_s} s; "
+                f"lease {self.id:x} is lost: it was revoked or not renewed within its TTL of {self.ttl_s} s; "
                 "its keys are deleted"
             )
 

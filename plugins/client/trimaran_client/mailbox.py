@@ -1,7 +1,7 @@
-"""Items for another thread, which takes all that have gathered each time it wakes.
+"""Items for another thread, which takes all that have accumulated each time it wakes.
 
-A wake-up of a thread's loop costs more than many calls, and lets the woken thread compete for Python's lock. So there is
-at most one under way.
+Waking a thread's loop costs more than many calls and makes that thread compete for the GIL, so at most one wake-up is
+pending.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 class Mailbox(Generic[T]):
-    """`wake` has the other thread call a function soon; `take` gets the items there, in order."""
+    """`wake` schedules a function in the other thread; `take` gets the items there, in order."""
 
     def __init__(self, wake: Callable[[Callable[[], None]], object], take: Callable[[list[T]], None]) -> None:
         self._wake = wake
@@ -26,7 +26,7 @@ class Mailbox(Generic[T]):
     def put(self, item: T) -> None:
         """Can be called in any thread."""
         self._items.append(item)
-        if not self._woken:  # two threads that come here at once wake twice, which does no harm
+        if not self._woken:  # two threads that race here wake twice, which is harmless
             try:
                 self._woken = True
                 self._wake(self.empty)
@@ -35,9 +35,9 @@ class Mailbox(Generic[T]):
                 raise
 
     def empty(self) -> None:
-        self._woken = False  # first: an item that comes from now on wakes again
+        self._woken = False  # first: an item that arrives from now on triggers another wake-up
         items: list[T] = []
-        with suppress(IndexError):  # two threads may do this at the end of one of them
+        with suppress(IndexError):  # two threads may race here while one of them exits
             items += (self._items.popleft() for _ in range(len(self._items)))
         if items:
             self._take(items)

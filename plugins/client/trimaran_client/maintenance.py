@@ -1,7 +1,7 @@
 """Maintenance calls for operators: `client.maintenance`.
 
 Most of them concern one member. `endpoint` selects it: one of the client's endpoints, or another URL; with None the
-client chooses a member. A node in this process has no endpoints, and raises ValueError if one is given.
+client chooses a member. An embedded node has no endpoints, and raises ValueError if one is given.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from trimaran_client.values_maintenance import Alarm, AlarmKind, KeyspaceHash, S
 
 _MAINTENANCE = "/etcdserverpb.Maintenance/"
 _KINDS = {int(kind): kind for kind in AlarmKind}
-#: No timeout, for calls whose time depends on the size of the store.
+#: No timeout, for calls whose duration depends on the size of the store.
 _UNBOUNDED = CallOptions()
 
 
@@ -45,8 +45,8 @@ class Maintenance:
         return tuple([alarm for alarm in await self.alarms() if await self.disarm(alarm)])
 
     async def _alarm(self, request: pb.AlarmRequest) -> tuple[Alarm, ...]:
-        answer = await self._backend.call(_MAINTENANCE + "Alarm", request.SerializeToString())
-        alarms = pb.AlarmResponse.FromString(answer).alarms
+        response = await self._backend.call(_MAINTENANCE + "Alarm", request.SerializeToString())
+        alarms = pb.AlarmResponse.FromString(response).alarms
         return tuple([Alarm(each.memberID, _KINDS.get(each.alarm, each.alarm)) for each in alarms])
 
     # -- one member
@@ -61,7 +61,7 @@ class Maintenance:
     async def defragment(self, endpoint: str | None = None) -> None:
         """Return free pages to the disk. Takes as long as needed: limit it with a cancel scope, not with `timeout_s`.
 
-        Meanwhile an etcd member answers no requests, and a trimaran member saves nothing.
+        Meanwhile, an etcd member serves no requests and a trimaran member does not write its state to disk.
         """
         request = pb.DefragmentRequest().SerializeToString()
         await self._backend.using(_UNBOUNDED).call(_MAINTENANCE + "Defragment", request, endpoint=endpoint)
@@ -70,8 +70,8 @@ class Maintenance:
         """Hash all keys at `revision`, 0 for the newest. Raises FutureRev, or Compacted for a compacted revision."""
         request = pb.HashKVRequest(revision=revision)
         data = await self._backend.call(_MAINTENANCE + "HashKV", request.SerializeToString(), endpoint=endpoint)
-        answer = pb.HashKVResponse.FromString(data)
-        return KeyspaceHash(answer.header.member_id, answer.hash, answer.compact_revision, answer.hash_revision)
+        response = pb.HashKVResponse.FromString(data)
+        return KeyspaceHash(response.header.member_id, response.hash, response.compact_revision, response.hash_revision)
 
     def snapshot(self, endpoint: str | None = None) -> Snapshot:
         """The member's database as bytes, without a timeout: `async with client.maintenance.snapshot() as s`."""
@@ -80,9 +80,9 @@ class Maintenance:
     # -- the cluster
 
     async def move_leader(self, member_id: int, endpoint: str | None = None) -> None:
-        """Make another member the leader, and wait until it is. With `endpoint` None, the present leader is asked.
+        """Make another member the leader, and wait until it is. With `endpoint` None, the request goes to the leader.
 
-        Raises NotLeader if the asked member is not the leader, BadLeaderTransferee for a learner or an unknown member.
+        Raises NotLeader if that member is not the leader, BadLeaderTransferee for a learner or an unknown member.
         """
         if endpoint is None:
             endpoint = await self._leader_endpoint()
@@ -102,40 +102,40 @@ class Maintenance:
         return None
 
     async def downgrade_validate(self, version: str) -> str:
-        """Check whether the cluster can be downgraded to `version` ("3.6"); returns its present version.
+        """Check whether the cluster can be downgraded to `version` ("3.6"); returns its current version.
 
-        Raises if not.
+        Raises ApiError if it cannot.
         """
         return await self._downgrade(pb.DowngradeRequest(action=pb.DowngradeRequest.VALIDATE, version=version))
 
     async def downgrade_enable(self, version: str) -> str:
-        """Start a downgrade. Returns the cluster's present version."""
+        """Start a downgrade. Returns the cluster's current version."""
         return await self._downgrade(pb.DowngradeRequest(action=pb.DowngradeRequest.ENABLE, version=version))
 
     async def downgrade_cancel(self) -> str:
-        """Cancel a downgrade. Returns the cluster's present version."""
+        """Cancel a downgrade. Returns the cluster's current version."""
         return await self._downgrade(pb.DowngradeRequest(action=pb.DowngradeRequest.CANCEL))
 
     async def _downgrade(self, request: pb.DowngradeRequest) -> str:
-        answer = await self._backend.call(_MAINTENANCE + "Downgrade", request.SerializeToString())
-        return pb.DowngradeResponse.FromString(answer).version
+        response = await self._backend.call(_MAINTENANCE + "Downgrade", request.SerializeToString())
+        return pb.DowngradeResponse.FromString(response).version
 
 
-def _status(answer: pb.StatusResponse) -> Status:
+def _status(response: pb.StatusResponse) -> Status:
     return Status(
-        cluster_id=answer.header.cluster_id,
-        member_id=answer.header.member_id,
-        revision=answer.header.revision,
-        version=answer.version,
-        db_size_bytes=answer.dbSize,
-        db_size_in_use_bytes=answer.dbSizeInUse,
-        leader=answer.leader,
-        raft_index=answer.raftIndex,
-        raft_term=answer.raftTerm,
-        raft_applied_index=answer.raftAppliedIndex,
-        is_learner=answer.isLearner,
-        errors=tuple(answer.errors),
-        storage_version=answer.storageVersion,
-        db_size_quota_bytes=answer.dbSizeQuota,
-        downgrade_target=answer.downgradeInfo.targetVersion if answer.downgradeInfo.enabled else "",
+        cluster_id=response.header.cluster_id,
+        member_id=response.header.member_id,
+        revision=response.header.revision,
+        version=response.version,
+        db_size_bytes=response.dbSize,
+        db_size_in_use_bytes=response.dbSizeInUse,
+        leader=response.leader,
+        raft_index=response.raftIndex,
+        raft_term=response.raftTerm,
+        raft_applied_index=response.raftAppliedIndex,
+        is_learner=response.isLearner,
+        errors=tuple(response.errors),
+        storage_version=response.storageVersion,
+        db_size_quota_bytes=response.dbSizeQuota,
+        downgrade_target=response.downgradeInfo.targetVersion if response.downgradeInfo.enabled else "",
     )

@@ -1,6 +1,6 @@
 """Opens a client: for a block (`async with`), or until `aclose()` (`await`), for example in a notebook.
 
-One task must both enter and leave a client's block. For `await`, a task is started that does this.
+One task must both enter and exit a client's block. For `await`, a task is started that does this.
 """
 
 from __future__ import annotations
@@ -27,16 +27,16 @@ class Opening(AbstractAsyncContextManager[C], Generic[C]):
         return _open(self).__await__()
 
     def __enter__(self) -> NoReturn:
-        raise TypeError(f"{_HINT}; without async, `with` works with the function that ends in _blocking")
+        raise TypeError(f"{_HINT}; for a plain `with`, call the _blocking variant of this function")
 
     def __exit__(self, *_: object) -> None:
         """Never called, because `__enter__` raises."""
 
     def __getattr__(self, name: str) -> NoReturn:
-        raise AttributeError(f"the client is not open yet, and has no {name!r}: {_HINT}", name=name, obj=self)
+        raise AttributeError(f"the client is not open yet: it has no attribute {name!r}; {_HINT}", name=name, obj=self)
 
 
-_HINT = "write `async with ... as client:`, or `client = await ...`"
+_HINT = "use `async with ... as client:` or `client = await ...`"
 
 
 class OpeningBlock(Opening[C]):
@@ -56,7 +56,7 @@ class OpeningBlock(Opening[C]):
 
 async def _open(opening: Opening[C]) -> C:
     """Raises the error that entering the block raises."""
-    kept = _Kept(opening)
+    kept = _Keeper(opening)
     if "trio" in sys.modules and _runs_under_trio():
         import trio
 
@@ -81,7 +81,7 @@ def _runs_under_trio() -> bool:
     return trio.lowlevel.in_trio_run()
 
 
-class _Kept(Generic[C]):
+class _Keeper(Generic[C]):
     """The task that keeps the client's block open. `task` is stored, as asyncio drops tasks without a reference."""
 
     client: C

@@ -73,7 +73,7 @@ class Portal(Generic[C]):
         """Close the client.
 
         The future is done when it has closed, and raises the error if it had failed before (NodeError). In a forked
-        child there is nothing to close, and the future is done at once.
+        child there is nothing to close, and the future is done immediately.
         """
         return self._runner.close()
 
@@ -83,7 +83,7 @@ class Portal(Generic[C]):
 
     @property
     def is_closing(self) -> bool:
-        """Whether `close` was called. False if the client has failed by itself."""
+        """Whether `close` was called. False if the client stopped because of an error."""
         return self._runner.is_closing
 
     @property
@@ -92,9 +92,9 @@ class Portal(Generic[C]):
         return self._runner.calls
 
 
-#: The portals in this process, which are closed at the end of the program.
+#: The portals in this process, which are closed at exit.
 _running: set[Runner[Any]] = set()
-#: The time limit at the end of the program for revoking the clients' leases and closing the nodes' stores.
+#: The time limit at exit for revoking the clients' leases and closing the nodes' stores.
 _EXIT_S = 10.0
 
 
@@ -127,7 +127,7 @@ class Runner(Generic[C]):
         return self._ready
 
     def abandon(self) -> None:
-        """Close a client that was not closed and has no owner any more. Can be called in any thread; does not wait."""
+        """Close a client that was not closed and is no longer referenced. Thread-safe; does not wait."""
         if self in _running and not self.is_closing and not self.is_forked:
             warnings.warn(
                 "a trimaran client was not closed: use `with`, or call close()", ResourceWarning, stacklevel=2
@@ -226,7 +226,7 @@ class Runner(Generic[C]):
         assert self._nursery is not None
         try:
             self._nursery.start_soon(self._call, call, scope, future)
-        except RuntimeError:  # the nursery has closed: the client ends
+        except RuntimeError:  # the nursery has closed: the client is closing
             fail(future, ClientClosed())
 
     async def _call(self, call: Callable[[], Awaitable[Any]], scope: trio.CancelScope, future: Future[Any]) -> None:
@@ -236,7 +236,7 @@ class Runner(Generic[C]):
                 succeed(future, result)
         except Exception as error:  # raised in the caller's thread
             fail(future, error)
-        except BaseException:  # the client ends
+        except BaseException:  # the client is closing
             fail(future, ClientClosed())
             raise
 
@@ -286,7 +286,7 @@ class Receiver(Generic[T]):
 
 
 class Undoable(Generic[T]):
-    """Opens something in the client's thread. If the caller gives up just when it is open, it is closed again.
+    """Opens something in the client's thread. If the caller cancels just as it opens, it is closed again.
 
     Both steps run in the same thread, so each sees what the other has done.
     """

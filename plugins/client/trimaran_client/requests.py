@@ -29,10 +29,10 @@ def encode_key(key: KeyLike) -> bytes:
 
 
 def checked_lease(lease_id: Any) -> Any:
-    """Raises TypeError for a lease or a session in the place of its id."""
+    """Raises TypeError for a lease or a session passed instead of its id."""
     for name in ("id", "lease_id"):
         if hasattr(lease_id, name):
-            raise TypeError(f"a lease must be given by its id, not as a {type(lease_id).__name__}: pass its .{name}")
+            raise TypeError(f"expected a lease ID, got a {type(lease_id).__name__}: pass its .{name}")
     return lease_id
 
 
@@ -62,7 +62,7 @@ class Put(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Get:
-    """Read keys. `revision` 0 means the newest. A `serializable` read may return older data than other members have."""
+    """Read keys. `revision` 0 means the newest. A `serializable` read may return stale data."""
 
     key: KeyLike
     end: KeyLike | None = None
@@ -249,7 +249,7 @@ def reads_only(op: Op) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class WatchFrom:
-    """What to watch. `start_revision` 0 means from the next change on; to resume a watch, name the revision."""
+    """What to watch. `start_revision` 0 means from the next change on; to resume a watch, give the revision."""
 
     key: KeyLike
     end: KeyLike | None = None

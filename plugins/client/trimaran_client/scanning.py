@@ -17,7 +17,7 @@ class Scan:
 
     def __init__(self, backend: Backend, start: bytes, end: bytes, page_size: int, revision: int) -> None:
         if page_size <= 0:
-            raise ValueError(f"page_size is {page_size}; it must be positive")
+            raise ValueError(f"page_size must be positive, got {page_size}")
         self.revision = revision
         self._backend = backend
         self._start = start

@@ -7,7 +7,7 @@ from types import TracebackType
 import anyio
 
 from trimaran.api import messages as pb
-from trimaran_client.backend import AnswerStream, Backend
+from trimaran_client.backend import Backend, ResponseStream
 
 _SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"
 
@@ -20,7 +20,7 @@ class Snapshot:
     RequestTooManyRequests.
 
     Attributes:
-        version: the server's storage version, if it sends one (etcd from 3.6 on).
+        version: the server's storage version, if it sends one (etcd 3.6 and later).
         received_bytes: the number of bytes returned so far.
         remaining_bytes: the number of bytes still expected; servers do not count the SHA-256 at the end.
     """
@@ -28,7 +28,7 @@ class Snapshot:
     def __init__(self, backend: Backend, endpoint: str | None) -> None:
         self._backend = backend
         self._endpoint = endpoint
-        self._stream: AnswerStream | None = None
+        self._stream: ResponseStream | None = None
         self._first: pb.SnapshotResponse | None = None
         self.version = ""
         self.received_bytes = 0
@@ -83,7 +83,7 @@ class Snapshot:
         except anyio.EndOfStream:
             raise StopAsyncIteration from None
 
-    def _entered(self) -> AnswerStream:
+    def _entered(self) -> ResponseStream:
         if self._stream is None:
             raise RuntimeError("enter the snapshot first: async with client.maintenance.snapshot() as snapshot")
         return self._stream

@@ -34,12 +34,12 @@ class Tasks:
 
     async def open(self) -> None:
         if self._is_open:
-            raise RuntimeError("the block of this object can be entered only once; create another object")
+            raise RuntimeError("this object can be entered only once; create a new one")
         self._is_open = True
         await self._group.__aenter__()
 
     def start_soon(self, task: Callable[..., Coroutine[Any, Any, Any]], /, *args: Any) -> None:
-        """Start a task. It has no context variables: those of the caller, a request say, may end before it."""
+        """Start a task without context variables: the caller's context, such as a request, may end first."""
         Context().run(self._group.start_soon, self._run, task, args)
 
     async def _run(self, task: Callable[..., Coroutine[Any, Any, Any]], args: tuple[Any, ...]) -> None:

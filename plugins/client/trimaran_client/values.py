@@ -42,9 +42,9 @@ class PutResult(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class RangePage:
-    """A page of KeyValues, to iterate over. `count` counts all keys in the range; `more` is true if a limit cut it.
+    """A page of KeyValues, to iterate over. `count` counts all keys in the range; `more` is true if it is truncated.
 
-    `revision` is the store's revision at the time of the answer, also if an older one was read.
+    `revision` is the store's revision at the time of the response, even if an older one was read.
     """
 
     revision: int

@@ -25,7 +25,7 @@ class Member:
 
     @property
     def has_started(self) -> bool:
-        """Whether it has ever started, judged by its name. It may be down now."""
+        """Whether it has ever started, inferred from its name. It may be down now."""
         return bool(self.name)
 
 

@@ -11,7 +11,7 @@ class AlarmKind(IntEnum):
 
     #: The space quota is exceeded. Writes that grow the store are refused until the alarm is cleared.
     NOSPACE = 1
-    #: The data of the members differ.
+    #: The members' data differs.
     CORRUPT = 2
 
 

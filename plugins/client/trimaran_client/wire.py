@@ -1,6 +1,6 @@
 """Converts between the client's values and the API's messages: encodes requests, decodes responses.
 
-Pure, and used both for a node in this process and for remote endpoints.
+Pure, and used both for an embedded node and for remote endpoints.
 """
 
 from __future__ import annotations
@@ -97,15 +97,15 @@ def encode(op: Op) -> tuple[str, bytes]:
     raise no_operation(op)
 
 
-def decode(op: Op, answer: bytes) -> OpResult:
+def decode(op: Op, response: bytes) -> OpResult:
     """Decode the response to `op`."""
     if isinstance(op, Put):
-        return put_result(pb.PutResponse.FromString(answer))
+        return put_result(pb.PutResponse.FromString(response))
     if isinstance(op, Get):
-        return range_page(pb.RangeResponse.FromString(answer))
+        return range_page(pb.RangeResponse.FromString(response))
     if isinstance(op, Delete):
-        return delete_result(pb.DeleteRangeResponse.FromString(answer))
-    return txn_result(pb.TxnResponse.FromString(answer))
+        return delete_result(pb.DeleteRangeResponse.FromString(response))
+    return txn_result(pb.TxnResponse.FromString(response))
 
 
 # -- requests
@@ -113,7 +113,7 @@ def decode(op: Op, answer: bytes) -> OpResult:
 
 def put_request(put: Put) -> pb.PutRequest:
     value: object = put.value
-    if not isinstance(value, bytes):  # of None, protobuf would make an empty value
+    if not isinstance(value, bytes):  # protobuf would turn None into an empty value
         raise TypeError(f"the value of a Put must be bytes, not {type(value).__name__}")
     return pb.PutRequest(
         key=encode_key(put.key),
@@ -131,7 +131,7 @@ def plain_put(put: Put) -> tuple[bytes, int] | None:
     if not key or not value or put.lease or put.prev_kv or put.keep_value or put.keep_lease:
         return None
     if not isinstance(value, bytes):
-        return None  # refused by `put_request`
+        return None  # rejected by `put_request`
     return encode_put(key, value), len(key) + len(value)
 
 
@@ -233,62 +233,62 @@ def _key_values(kvs: Iterable[pb.KeyValue]) -> tuple[KeyValue, ...]:
     return tuple([key_value(kv) for kv in kvs])
 
 
-def put_result(answer: pb.PutResponse) -> PutResult:
-    prev = key_value(answer.prev_kv) if answer.HasField("prev_kv") else None
-    return PutResult(answer.header.revision, prev)
+def put_result(response: pb.PutResponse) -> PutResult:
+    prev = key_value(response.prev_kv) if response.HasField("prev_kv") else None
+    return PutResult(response.header.revision, prev)
 
 
-def range_page(answer: pb.RangeResponse) -> RangePage:
-    return RangePage(answer.header.revision, _key_values(answer.kvs), answer.count, answer.more)
+def range_page(response: pb.RangeResponse) -> RangePage:
+    return RangePage(response.header.revision, _key_values(response.kvs), response.count, response.more)
 
 
-def first_key_value(answer: bytes) -> KeyValue | None:
+def first_key_value(response: bytes) -> KeyValue | None:
     """The first key of an encoded RangeResponse."""
-    kvs = pb.RangeResponse.FromString(answer).kvs
+    kvs = pb.RangeResponse.FromString(response).kvs
     return key_value(kvs[0]) if kvs else None
 
 
-def delete_result(answer: pb.DeleteRangeResponse) -> DeleteResult:
-    return DeleteResult(answer.header.revision, answer.deleted, _key_values(answer.prev_kvs))
+def delete_result(response: pb.DeleteRangeResponse) -> DeleteResult:
+    return DeleteResult(response.header.revision, response.deleted, _key_values(response.prev_kvs))
 
 
-def txn_result(answer: pb.TxnResponse) -> TxnResult:
-    results = tuple([_op_result(each) for each in answer.responses])
-    return TxnResult(answer.header.revision, answer.succeeded, results)
+def txn_result(response: pb.TxnResponse) -> TxnResult:
+    results = tuple([_op_result(each) for each in response.responses])
+    return TxnResult(response.header.revision, response.succeeded, results)
 
 
-def _op_result(answer: pb.ResponseOp) -> OpResult:
-    which = answer.WhichOneof("response")
+def _op_result(response: pb.ResponseOp) -> OpResult:
+    which = response.WhichOneof("response")
     if which == "response_put":
-        return put_result(answer.response_put)
+        return put_result(response.response_put)
     if which == "response_range":
-        return range_page(answer.response_range)
+        return range_page(response.response_range)
     if which == "response_delete_range":
-        return delete_result(answer.response_delete_range)
-    return txn_result(answer.response_txn)
+        return delete_result(response.response_delete_range)
+    return txn_result(response.response_txn)
 
 
-def lease_info(answer: pb.LeaseTimeToLiveResponse) -> LeaseInfo:
-    return LeaseInfo(answer.ID, answer.TTL, answer.grantedTTL, tuple(answer.keys))
+def lease_info(response: pb.LeaseTimeToLiveResponse) -> LeaseInfo:
+    return LeaseInfo(response.ID, response.TTL, response.grantedTTL, tuple(response.keys))
 
 
-def watch_batch(answer: pb.WatchResponse) -> WatchBatch:
-    return WatchBatch(answer.header.revision, tuple([_event(event) for event in answer.events]))
+def watch_batch(response: pb.WatchResponse) -> WatchBatch:
+    return WatchBatch(response.header.revision, tuple([_event(event) for event in response.events]))
 
 
 _GO_STATUS: Final = re.compile(r"rpc error: code = (\w+) desc = (.*)", re.DOTALL)
 _GO_CODES: Final = {code.go_name: code for code in errors.StatusCode}
 
 
-def watch_error(answer: pb.WatchResponse) -> ApiError:
+def watch_error(response: pb.WatchResponse) -> ApiError:
     """The reason why the server cancelled the watch. etcd writes some reasons as Go's text form of a gRPC status."""
-    if answer.compact_revision:
-        return WatchCompacted(answer.compact_revision)
-    status = _GO_STATUS.fullmatch(answer.cancel_reason)
+    if response.compact_revision:
+        return WatchCompacted(response.compact_revision)
+    status = _GO_STATUS.fullmatch(response.cancel_reason)
     if status is not None:
         return errors.from_status(int(_GO_CODES.get(status[1], errors.StatusCode.UNKNOWN)), status[2])
-    if answer.cancel_reason:
-        return errors.from_status(int(errors.StatusCode.UNKNOWN), answer.cancel_reason)
+    if response.cancel_reason:
+        return errors.from_status(int(errors.StatusCode.UNKNOWN), response.cancel_reason)
     return errors.WatchCanceled()
 
 

@@ -11,13 +11,13 @@ from tests.client.ends import End
 
 @pytest.fixture
 def threads_end(end: End) -> Iterator[BlockingEnd]:
-    """A blocking client of each kind of server, with keys of the test's own."""
+    """A blocking client of each kind of server, with keys private to the test."""
     with BlockingEnd.open(end) as opened:
         yield opened
 
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[BlockingEnd]:
-    """A node in this process, for tests whose result does not depend on the kind of server."""
+    """An embedded node, for tests whose result does not depend on the kind of server."""
     with BlockingEnd.open(End("embedded", "", tmp_path, "test")) as opened:
         yield opened

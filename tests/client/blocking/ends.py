@@ -54,13 +54,13 @@ def calls_under_way(client: BlockingClient) -> int:
 
 
 def until(condition: Callable[[], bool]) -> None:
-    """Poll until the condition is true, where no event reports it. Blocks the calling thread."""
+    """Poll until the condition is true; for changes that no event reports. Blocks the calling thread."""
     tick = threading.Event()
     for _ in range(SOON_S * 1000):
         if condition():
             return
         tick.wait(0.001)
-    raise AssertionError("it did not come to that")
+    raise AssertionError("the condition never became true")
 
 
 def nothing_pending(client: BlockingClient) -> bool:

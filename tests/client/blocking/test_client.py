@@ -14,7 +14,7 @@ from trimaran_client import JSON, Delete, EventKind, Get, Key, Put, Txn, WatchCo
 from trimaran_client.values import DeleteResult, PutResult, RangePage, TxnResult
 
 
-def test_every_operation_answers(threads_end: BlockingEnd) -> None:
+def test_every_operation_works(threads_end: BlockingEnd) -> None:
     client, key = threads_end.client, threads_end.key
     for n in range(20):
         client.put(key(f"k/{n:02}"), b"%d" % n)
@@ -34,7 +34,7 @@ def test_every_operation_answers(threads_end: BlockingEnd) -> None:
         client.put("", b"")
 
 
-def test_operations_as_values_give_their_own_results(threads_end: BlockingEnd) -> None:
+def test_request_objects_return_their_own_result_types(threads_end: BlockingEnd) -> None:
     client, key = threads_end.client, threads_end.key("k")
     assert isinstance(client.do(Put(key, b"v")), PutResult)
     assert isinstance(client.do(Get(key)), RangePage)
@@ -57,7 +57,7 @@ def test_views_are_clients(threads_end: BlockingEnd) -> None:
         client.using(timeout_s=0)
 
 
-def test_a_watch_tells_what_happens(threads_end: BlockingEnd) -> None:
+def test_watch_delivers_events(threads_end: BlockingEnd) -> None:
     client, key = threads_end.client, threads_end.key
     with client.watch(key("k")) as one, client.watch_prefix(key(), deletes=False) as all_puts:
         with client.watch_range(key("k"), key("l"), prev_kv=True) as some:
@@ -74,7 +74,7 @@ def test_a_watch_tells_what_happens(threads_end: BlockingEnd) -> None:
         assert one.next_revision == revision + 1
 
 
-def test_a_watch_of_history_that_is_gone_says_so(threads_end: BlockingEnd) -> None:
+def test_watch_of_a_compacted_revision_raises(threads_end: BlockingEnd) -> None:
     client, key = threads_end.client, threads_end.key("k")
     revision = [client.put(key, b"v").revision for _ in range(3)][-1]
     client.compact(revision)
@@ -82,7 +82,7 @@ def test_a_watch_of_history_that_is_gone_says_so(threads_end: BlockingEnd) -> No
         watch.next(SOON_S)
 
 
-def test_a_wait_that_times_out_loses_nothing(threads_end: BlockingEnd) -> None:
+def test_wait_that_times_out_loses_nothing(threads_end: BlockingEnd) -> None:
     client, key = threads_end.client, threads_end.key("k")
     with client.watch(key) as watch:
         for _ in range(3):
@@ -126,7 +126,7 @@ def test_leases_are_held_for_a_block(threads_end: BlockingEnd) -> None:
     client.lease_revoke(other.id)
 
 
-def test_the_faces_answer(threads_end: BlockingEnd) -> None:
+def test_cluster_maintenance_and_auth_apis_work(threads_end: BlockingEnd) -> None:
     client, name = threads_end.client, threads_end.key("role")
     status = client.maintenance.status()
     assert status.member_id in [member.id for member in client.cluster.members()]
@@ -142,7 +142,7 @@ def test_the_faces_answer(threads_end: BlockingEnd) -> None:
         client.auth.role_get(name)
 
 
-def test_a_client_across_the_network_can_be_sent_elsewhere(trimaran_url: str) -> None:
+def test_remote_client_can_change_endpoints(trimaran_url: str) -> None:
     with connect_blocking(trimaran_url) as client:
         assert client.endpoints == (trimaran_url,)
         assert client.passed_over == {}
@@ -150,11 +150,11 @@ def test_a_client_across_the_network_can_be_sent_elsewhere(trimaran_url: str) ->
         assert client.sync() == client.endpoints
 
 
-def test_an_end_that_is_not_there_is_the_calls_error() -> None:
+def test_unreachable_endpoint_fails_the_call() -> None:
     with connect_blocking("http://127.0.0.1:1", dial_timeout_s=0.2) as client, pytest.raises(errors.ApiError):
         client.get("k")
 
 
-def test_arguments_that_cannot_be_are_refused_on_entering() -> None:
+def test_invalid_arguments_are_rejected_on_entering() -> None:
     with pytest.raises(ValueError, match="dial_timeout_s"), trimaran.connect_blocking(dial_timeout_s=0):
         raise AssertionError("opened")

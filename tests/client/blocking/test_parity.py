@@ -16,7 +16,7 @@ import pytest
 import trimaran.recipes
 import trimaran_client
 import trimaran_client.blocking
-from trimaran_client.blocking.adapters import IteratorFace
+from trimaran_client.blocking.adapters import IteratorAdapter
 from trimaran_client.client import Client
 from trimaran_client.embedded.aio import open_node_asyncio
 from trimaran_client.embedded.opening import open_node
@@ -114,7 +114,7 @@ def counterpart(of: type) -> Any:
 
 
 @pytest.mark.parametrize("of", COUNTERPARTS, ids=lambda each: each.__name__)
-def test_every_public_member_has_its_counterpart(of: type) -> None:
+def test_every_public_member_has_a_blocking_counterpart(of: type) -> None:
     blocking = counterpart(of)
     for name, member in vars(of).items():
         if not public(name, of):
@@ -122,28 +122,28 @@ def test_every_public_member_has_its_counterpart(of: type) -> None:
         assert hasattr(blocking, name), f"{blocking.__name__} has no {name}"
         there = inspect.getattr_static(blocking, name)
         if inspect.isfunction(member):
-            assert inspect.isfunction(there), f"{blocking.__name__}.{name} is no method"
+            assert inspect.isfunction(there), f"{blocking.__name__}.{name} is not a method"
             assert not inspect.iscoroutinefunction(there), f"{blocking.__name__}.{name} has to be awaited"
             expected = parameters(member)
             given = [each for each in parameters(there) if each[0] != "timeout_s" or each in expected]
             assert given == expected, f"{blocking.__name__}.{name} takes other arguments"
         else:
             assert isinstance(member, property), f"{of.__name__}.{name} is of a kind this test does not know"
-            assert isinstance(there, property), f"{blocking.__name__}.{name} is no attribute"
+            assert isinstance(there, property), f"{blocking.__name__}.{name} is not an attribute"
 
 
 @pytest.mark.parametrize(
     "of", [each for each in COUNTERPARTS if "__anext__" in vars(each)], ids=lambda each: each.__name__
 )
-def test_every_iterator_is_one_for_threads(of: type) -> None:
-    assert issubclass(counterpart(of), IteratorFace)
+def test_every_async_iterator_has_a_blocking_iterator(of: type) -> None:
+    assert issubclass(counterpart(of), IteratorAdapter)
 
 
 def entered_by() -> set[str]:
     """Names of the classes that the blocking API's `entering` methods enter, read from the return annotations."""
     found = set()
-    for face in BLOCKING.values():
-        for member in vars(face).values() if inspect.isclass(face) else ():
+    for adapter in BLOCKING.values():
+        for member in vars(adapter).values() if inspect.isclass(adapter) else ():
             if inspect.isfunction(member) and member.__code__.co_qualname == "entering.<locals>.call":
                 found.add(str(inspect.signature(member.__wrapped__).return_annotation))  # type: ignore[attr-defined]
     return found
@@ -152,7 +152,7 @@ def entered_by() -> set[str]:
 @pytest.mark.parametrize(
     "of", [each for each in COUNTERPARTS if "__aenter__" in vars(each)], ids=lambda each: each.__name__
 )
-def test_every_context_manager_is_one_for_threads(of: type) -> None:
+def test_every_async_context_manager_has_a_blocking_context_manager(of: type) -> None:
     """The class itself is a context manager, or a method that returns it is one."""
     is_block = hasattr(counterpart(of), "__enter__")
     made_by_function = of.__name__ == "LeasingClient" and "leasing_blocking" in BLOCKING
@@ -160,7 +160,7 @@ def test_every_context_manager_is_one_for_threads(of: type) -> None:
 
 
 @pytest.mark.parametrize("name", ENTERED_IN_PLACE)
-def test_what_is_entered_in_place_has_who_enters_it(name: str) -> None:
+def test_every_context_manager_without_an_adapter_has_a_method_that_enters_it(name: str) -> None:
     holder, method = ENTERED_IN_PLACE[name]
     assert hasattr(BLOCKING[holder], method) if method else callable(BLOCKING[holder])
 
@@ -170,7 +170,7 @@ def test_what_is_entered_in_place_has_who_enters_it(name: str) -> None:
     [each for each in COUNTERPARTS if "Blocking" + each.__name__ in BLOCKING and not issubclass(each, Client)],
     ids=lambda each: each.__name__,
 )
-def test_who_is_made_by_users_is_made_with_the_same_arguments(of: type) -> None:
+def test_public_constructors_take_the_same_arguments(of: type) -> None:
     given = parameters(counterpart(of).__init__)
     if [name for name, *_ in given] != ["portal", "inner"]:  # these are made by other blocking classes, not by users
         assert given == parameters(vars(of)["__init__"])
@@ -187,7 +187,7 @@ def functions() -> list[Any]:
     ]
 
 
-def test_what_is_looked_at_is_not_nothing() -> None:
+def test_parity_check_finds_classes_to_compare() -> None:
     """The tests here loop over a list, and would pass if the list were empty."""
     names = {each.__name__ for each in COUNTERPARTS}
     assert names >= {
@@ -206,12 +206,12 @@ def test_what_is_looked_at_is_not_nothing() -> None:
 
 
 @pytest.mark.parametrize("function", functions(), ids=lambda each: each.__name__)
-def test_every_function_of_the_recipes_has_its_counterpart(function: Any) -> None:
+def test_every_recipe_function_has_a_blocking_counterpart(function: Any) -> None:
     blocking = BLOCKING[function.__name__ + "_blocking"]
     assert [name for name, *_ in parameters(blocking)] == [name for name, *_ in parameters(function)]
 
 
-def test_the_same_options_open_a_blocking_client() -> None:
+def test_blocking_client_takes_the_same_options() -> None:
     given = inspect.signature(trimaran_client.connect_blocking).parameters
     assert list(given) == list(inspect.signature(connect).parameters)
     for opening in (open_node, open_node_asyncio):

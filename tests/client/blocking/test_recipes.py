@@ -37,7 +37,7 @@ from trimaran_client.recipes.session import SessionLost
 from trimaran_client.recipes.transactional import TooManyConflicts
 
 
-def test_a_lock_is_one_threads_at_a_time(threads_end: BlockingEnd) -> None:
+def test_lock_is_held_by_one_thread_at_a_time(threads_end: BlockingEnd) -> None:
     client, name = threads_end.client, threads_end.key("lock")
     inside: list[int] = []
     tokens: list[int] = []
@@ -58,7 +58,7 @@ def test_a_lock_is_one_threads_at_a_time(threads_end: BlockingEnd) -> None:
     assert client.get_prefix(name).count == 0
 
 
-def test_a_session_has_locks_that_are_taken_and_given_back(threads_end: BlockingEnd) -> None:
+def test_session_locks_are_acquired_and_released(threads_end: BlockingEnd) -> None:
     client, name = threads_end.client, threads_end.key("lock")
     with client.session(ttl_s=20) as session, client.session(ttl_s=20) as other:
         assert session.ttl_s == 20
@@ -77,7 +77,7 @@ def test_a_session_has_locks_that_are_taken_and_given_back(threads_end: Blocking
     assert session.lease_id not in client.leases()
 
 
-def test_an_election_has_one_leader_whom_others_follow(threads_end: BlockingEnd) -> None:
+def test_election_has_one_leader_that_others_observe(threads_end: BlockingEnd) -> None:
     client, name = threads_end.client, threads_end.key("election")
     election = client.election(name)
     observed = election.observe()
@@ -101,19 +101,19 @@ def _lead(end: BlockingEnd, name: str) -> bytes:
         return end.client.election(name).leader().value
 
 
-def test_a_shared_lock_has_many_readers_or_one_writer(threads_end: BlockingEnd) -> None:
+def test_shared_lock_has_many_readers_or_one_writer(threads_end: BlockingEnd) -> None:
     with threads_end.client.session() as session:
         rwmutex = BlockingRWMutex(session, threads_end.key("rw"))
         with rwmutex.read() as share, rwmutex.read():
             assert not share.lost
             with pytest.raises(TimeoutError), rwmutex.write(timeout_s=0.05):
-                raise AssertionError("written while it is read")
+                raise AssertionError("write lock acquired during a read")
         with rwmutex.write() as lock:
             lock.check()
         assert threads_end.client.get_prefix(threads_end.key("rw")).count == 0
 
 
-def test_barriers_keep_threads_back(threads_end: BlockingEnd) -> None:
+def test_barriers_block_threads(threads_end: BlockingEnd) -> None:
     client, key = threads_end.client, threads_end.key
     barrier = BlockingBarrier(client, key("barrier"))
     barrier.hold()
@@ -138,7 +138,7 @@ def test_barriers_keep_threads_back(threads_end: BlockingEnd) -> None:
     assert max(each.result(SOON_S) for each in phases) == 3
 
 
-def test_queues_give_each_value_once(threads_end: BlockingEnd) -> None:
+def test_queues_deliver_each_value_once(threads_end: BlockingEnd) -> None:
     client, key = threads_end.client, threads_end.key
     queue, urgent = BlockingQueue(client, key("queue")), BlockingPriorityQueue(client, key("urgent"))
     taking = [in_thread(queue.dequeue) for _ in range(4)]
@@ -150,7 +150,7 @@ def test_queues_give_each_value_once(threads_end: BlockingEnd) -> None:
     assert [urgent.dequeue(), urgent.dequeue()] == [b"now", b"later"]
 
 
-def test_a_transactional_function_runs_in_its_own_thread_until_it_fits(threads_end: BlockingEnd) -> None:
+def test_stm_function_runs_in_the_calling_thread_until_it_commits(threads_end: BlockingEnd) -> None:
     client, key = threads_end.client, threads_end.key
     client.put(key("n"), b"0")
 
@@ -173,7 +173,7 @@ def test_a_transactional_function_runs_in_its_own_thread_until_it_fits(threads_e
     assert kv.value == b"20"
 
 
-def test_what_a_transactional_function_raises_comes_out_and_nothing_is_written(threads_end: BlockingEnd) -> None:
+def test_stm_function_error_propagates_and_nothing_is_written(threads_end: BlockingEnd) -> None:
     client, key = threads_end.client, threads_end.key("k")
 
     def fail(txn: BlockingTransaction) -> None:
@@ -192,7 +192,7 @@ def test_what_a_transactional_function_raises_comes_out_and_nothing_is_written(t
         stm_blocking(client, conflict, attempts_max=2)
 
 
-def test_a_mirror_reads_the_base_and_then_what_follows(threads_end: BlockingEnd) -> None:
+def test_mirror_reads_the_base_and_then_updates(threads_end: BlockingEnd) -> None:
     client, key = threads_end.client, threads_end.key
     client.put(key("p/1"), b"v")
     mirror = BlockingMirror(client, key("p/"))
@@ -203,7 +203,7 @@ def test_a_mirror_reads_the_base_and_then_what_follows(threads_end: BlockingEnd)
         assert updates.next(SOON_S).kv.name == key("p/2")
 
 
-def test_a_copy_goes_from_one_client_to_another(threads_end: BlockingEnd, tmp_path: Path) -> None:
+def test_copy_goes_from_one_client_to_another(threads_end: BlockingEnd, tmp_path: Path) -> None:
     client, key = threads_end.client, threads_end.key
     for n in range(5):
         client.put(key(f"p/{n}"), b"%d" % n)
@@ -217,7 +217,7 @@ def test_a_copy_goes_from_one_client_to_another(threads_end: BlockingEnd, tmp_pa
         assert [kv.value for kv in other.get_prefix("copied/")] == [b"%d" % n for n in range(6)]
 
 
-def test_names_are_added_followed_and_resolved(threads_end: BlockingEnd) -> None:
+def test_endpoints_are_added_watched_and_resolved(threads_end: BlockingEnd) -> None:
     manager = BlockingEndpointManager(threads_end.client, threads_end.key("service"))
     key = manager.target + "/1"
     with manager.watch() as watch, manager.resolver() as resolver:
@@ -231,7 +231,7 @@ def test_names_are_added_followed_and_resolved(threads_end: BlockingEnd) -> None
         assert watch.next(SOON_S) == (Deleted(key.encode()),)
 
 
-def test_a_cache_is_read_without_a_server(threads_end: BlockingEnd) -> None:
+def test_cache_is_read_without_a_server(threads_end: BlockingEnd) -> None:
     client, key = threads_end.client, threads_end.key
     client.put(key("c/1"), b"v")
     with BlockingCache(client, key("c/")) as cache:
@@ -247,7 +247,7 @@ def test_a_cache_is_read_without_a_server(threads_end: BlockingEnd) -> None:
         assert (len(cache), cache.error) == (2, None)
 
 
-def test_a_client_owns_what_it_reads(threads_end: BlockingEnd) -> None:
+def test_leasing_client_owns_the_keys_it_reads(threads_end: BlockingEnd) -> None:
     client, key = threads_end.client, threads_end.key
     with leasing_blocking(client, key("leasing/")) as owner:
         owner.put(key("k"), b"v")
@@ -271,7 +271,7 @@ def test_ordered_reads_and_snapshots(threads_end: BlockingEnd, tmp_path: Path) -
 # -- loss of a lock, a leadership or a session
 
 
-def test_a_wait_ends_when_what_must_not_be_lost_is(threads_end: BlockingEnd) -> None:
+def test_cancel_on_loss_interrupts_a_wait(threads_end: BlockingEnd) -> None:
     client, key = threads_end.client, threads_end.key
     entered = threading.Event()
 
@@ -292,18 +292,18 @@ def test_a_wait_ends_when_what_must_not_be_lost_is(threads_end: BlockingEnd) -> 
     assert working.result(SOON_S) == "LockLost"
 
 
-def test_nothing_is_written_after_what_must_not_be_lost_is(threads_end: BlockingEnd) -> None:
+def test_cancel_on_loss_prevents_later_writes(threads_end: BlockingEnd) -> None:
     client, key = threads_end.client, threads_end.key
     for _ in range(5):
         with client.session() as session, session.lock(key("lock")) as lock:
-            with pytest.raises(LockLost), lock.cancel_on_loss():  # noqa: PT012 - which call raises, is what is tested
+            with pytest.raises(LockLost), lock.cancel_on_loss():  # noqa: PT012 - the test is about which call raises
                 client.delete_prefix(key("lock"))
                 in_thread(lock.wait_lost).result(SOON_S)
                 client.put(key("late"), b"v")
             assert client.get(key("late")) is None
 
 
-def test_a_block_that_makes_no_call_is_not_ended(threads_end: BlockingEnd) -> None:
+def test_cancel_on_loss_does_not_interrupt_a_block_without_calls(threads_end: BlockingEnd) -> None:
     client = threads_end.client
     with client.session() as session:
         with session.cancel_on_loss():
@@ -314,20 +314,20 @@ def test_a_block_that_makes_no_call_is_not_ended(threads_end: BlockingEnd) -> No
         with pytest.raises(SessionLost):
             session.check()
         with pytest.raises(SessionLost), session.cancel_on_loss():
-            raise AssertionError("entered what is lost")
+            raise AssertionError("entered after the loss")
 
 
-def test_a_block_that_did_not_come_to_be_leaves_nothing(end: End, tmp_path: Path) -> None:
+def test_block_that_fails_to_enter_leaves_no_key(end: End, tmp_path: Path) -> None:
     with BlockingEnd.open(end) as opened, opened.client.lock(opened.key("lock")):
         waiting = opened.client.lock(opened.key("lock"), timeout_s=0.05)
         with pytest.raises(TimeoutError), waiting:
-            raise AssertionError("two hold it")
+            raise AssertionError("two holders")
         with pytest.raises(RuntimeError, match="already entered"), waiting:
             raise AssertionError("entered twice")
         until(lambda: opened.client.get_prefix(opened.key("lock")).count == 1)
 
 
-def test_exception_from_the_body_propagates_unchanged(threads_end: BlockingEnd) -> None:
+def test_body_exception_propagates_unchanged(threads_end: BlockingEnd) -> None:
     client, name = threads_end.client, threads_end.key("lock")
     with pytest.raises(LookupError, match="mine") as raised, client.lock(name):
         raise LookupError("mine")

@@ -11,7 +11,7 @@ from tests.client.ends import SOON_S
 from trimaran_client import Put
 
 
-def test_a_watch_goes_on_from_what_a_thread_has_taken(threads_end: BlockingEnd) -> None:
+def test_watch_resumes_after_the_last_event_a_thread_took(threads_end: BlockingEnd) -> None:
     """`next_revision` counts what the thread has taken, not the whole batch that was sent to it."""
     key = threads_end.key
     client = threads_end.client
@@ -34,7 +34,7 @@ def test_a_watch_goes_on_from_what_a_thread_has_taken(threads_end: BlockingEnd) 
             assert [again.next(SOON_S).kv.key.decode() for _ in range(4)] == [key(f"n/{n}") for n in range(4)]
 
 
-def test_a_watch_that_is_told_progress_goes_on_from_there(threads_end: BlockingEnd) -> None:
+def test_watch_resumes_from_a_progress_notification(threads_end: BlockingEnd) -> None:
     key = threads_end.key
     client = threads_end.client
     with client.watch(key("k")) as watch:
@@ -47,7 +47,7 @@ def test_a_watch_that_is_told_progress_goes_on_from_there(threads_end: BlockingE
 
 
 @pytest.mark.parametrize("page_size", [1, 3, 100])
-def test_a_scan_gives_all_keys_once_to_however_many_threads(threads_end: BlockingEnd, page_size: int) -> None:
+def test_scan_yields_each_key_once_across_threads(threads_end: BlockingEnd, page_size: int) -> None:
     key = threads_end.key
     client = threads_end.client
     client.txn(success=[Put(key(f"s/{n}"), b"v") for n in range(8)])

@@ -53,7 +53,7 @@ def more_than(client: BlockingClient, calls: int) -> Callable[[], bool]:
 # -- interrupts
 
 
-def test_an_interrupt_cancels_the_call(node: BlockingEnd) -> None:
+def test_interrupt_cancels_the_call(node: BlockingEnd) -> None:
     client = node.client
     barrier = BlockingBarrier(client, "barrier")
     barrier.hold()
@@ -63,11 +63,11 @@ def test_an_interrupt_cancels_the_call(node: BlockingEnd) -> None:
     barrier.release()
 
 
-def test_an_interrupt_of_a_wait_for_a_lock_leaves_no_key(threads_end: BlockingEnd) -> None:
+def test_interrupted_wait_for_a_lock_leaves_no_key(threads_end: BlockingEnd) -> None:
     client, name = threads_end.client, threads_end.key("lock")
     with client.lock(name):
         with interrupted_once(lambda: client_sees(client, name, 2)), client.lock(name):
-            raise AssertionError("two hold it")
+            raise AssertionError("two holders")
         until(lambda: client_sees(client, name, 1))
     assert client_sees(client, name, 0)
 
@@ -76,7 +76,7 @@ def client_sees(client: BlockingClient, prefix: str, count: int) -> bool:
     return client.get_prefix(prefix).count == count
 
 
-def test_an_interrupt_of_an_iterator_loses_nothing(node: BlockingEnd) -> None:
+def test_interrupted_iterator_loses_nothing(node: BlockingEnd) -> None:
     client = node.client
     with client.watch("k") as watch:
         under_way = calls_under_way(client)
@@ -87,7 +87,7 @@ def test_an_interrupt_of_an_iterator_loses_nothing(node: BlockingEnd) -> None:
         assert watch.next(SOON_S).kv.value == b"v"
 
 
-def test_an_interrupt_in_a_transactional_function_ends_it(node: BlockingEnd) -> None:
+def test_interrupt_aborts_an_stm_function(node: BlockingEnd) -> None:
     client = node.client
     entered = threading.Event()
 
@@ -102,7 +102,7 @@ def test_an_interrupt_in_a_transactional_function_ends_it(node: BlockingEnd) -> 
     assert client.get("k") is None
 
 
-def test_an_interrupt_in_a_block_gives_up_what_it_held(node: BlockingEnd) -> None:
+def test_interrupt_in_a_block_releases_its_resources(node: BlockingEnd) -> None:
     client = node.client
     entered = threading.Event()
     with interrupted_once(entered.is_set), client.lock("lock"):
@@ -150,7 +150,7 @@ def waits(client: BlockingClient) -> list[Callable[[], object]]:
 
 
 @pytest.mark.parametrize("number", range(7))
-def test_closing_wakes_whoever_waits_with_a_typed_error(number: int, end: End) -> None:
+def test_closing_wakes_waiting_threads_with_a_typed_error(number: int, end: End) -> None:
     with ExitStack() as stack:
         opened = stack.enter_context(BlockingEnd.open(end))
         client = opened.client.namespace(opened.key())
@@ -167,7 +167,7 @@ def test_closing_wakes_whoever_waits_with_a_typed_error(number: int, end: End) -
     assert nothing_pending(client)
 
 
-def test_a_thread_that_follows_something_ends_with_its_client_and_one_line(
+def test_iterating_thread_stops_with_its_client_and_logs_one_line(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     with BlockingEnd.open(End("embedded", "", tmp_path, "test")) as opened:
@@ -180,11 +180,11 @@ def test_a_thread_that_follows_something_ends_with_its_client_and_one_line(
         until(lambda: calls_under_way(opened.client) > 1)
     assert following.result(SOON_S) == []
     assert [record.getMessage() for record in caplog.records if record.levelname == "WARNING"] == [
-        "BlockingWatch has ended: the client is closed"
+        "BlockingWatch stopped: the client is closed"
     ]
 
 
-def test_a_call_after_the_end_had_surely_no_effect(tmp_path: Path) -> None:
+def test_call_after_close_is_retry_safe(tmp_path: Path) -> None:
     with BlockingEnd.open(End("embedded", "", tmp_path, "test")) as opened:
         client = opened.client
     with pytest.raises(ClientClosed) as raised:
@@ -192,7 +192,7 @@ def test_a_call_after_the_end_had_surely_no_effect(tmp_path: Path) -> None:
     assert raised.value.retry_safe
 
 
-def test_what_is_held_is_given_up_when_the_client_ends_first(trimaran_url: str) -> None:
+def test_resources_are_released_when_the_client_closes_first(trimaran_url: str) -> None:
     with connect_blocking(trimaran_url) as witness:
         with ExitStack() as stack:
             client = stack.enter_context(connect_blocking(trimaran_url))
@@ -205,7 +205,7 @@ def test_what_is_held_is_given_up_when_the_client_ends_first(trimaran_url: str) 
         assert witness.get(key) is None
 
 
-def test_an_iterator_that_nobody_goes_on_with_ends(node: BlockingEnd) -> None:
+def test_abandoned_iterator_is_closed(node: BlockingEnd) -> None:
     client = node.client
     leaders = client.election("nobody leads").observe()
     with pytest.raises(TimeoutError):
@@ -216,7 +216,7 @@ def test_an_iterator_that_nobody_goes_on_with_ends(node: BlockingEnd) -> None:
     until(lambda: nothing_pending(client))
 
 
-def test_leaving_a_watchs_block_ends_the_waits_of_other_threads_in_it(threads_end: BlockingEnd) -> None:
+def test_exiting_a_watch_block_wakes_other_threads_waiting_on_it(threads_end: BlockingEnd) -> None:
     client = threads_end.client
     with client.watch(threads_end.key()) as watch:
         under_way = calls_under_way(client)
@@ -246,7 +246,7 @@ def in_child(function: Callable[[], None]) -> int:
     return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
 
 
-def test_a_forked_child_is_refused_and_does_not_hang(threads_end: BlockingEnd) -> None:
+def test_call_in_a_forked_child_raises_and_does_not_hang(threads_end: BlockingEnd) -> None:
     client, name = threads_end.client, threads_end.key("lock")
     with client.lock(name), client.watch(name) as watch:
 
@@ -260,7 +260,7 @@ def test_a_forked_child_is_refused_and_does_not_hang(threads_end: BlockingEnd) -
     assert client_sees(client, name, 0)
 
 
-def test_a_child_that_leaves_its_parents_blocks_takes_nothing_from_it(end: End) -> None:
+def test_child_exiting_inherited_blocks_does_not_affect_the_parent(end: End) -> None:
     with BlockingEnd.open(end) as witness:
 
         def leave() -> None:
@@ -276,7 +276,7 @@ def test_a_child_that_leaves_its_parents_blocks_takes_nothing_from_it(end: End) 
         assert client_sees(witness.client, name, 0)
 
 
-def test_a_child_opens_a_client_of_its_own(trimaran_url: str) -> None:
+def test_child_can_open_its_own_client(trimaran_url: str) -> None:
     def work() -> None:
         with connect_blocking(trimaran_url) as own, own.lock("in the child"):
             own.put("from the child", b"v")

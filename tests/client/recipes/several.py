@@ -17,7 +17,7 @@ SHORTEST_TTL_S = 2
 
 @asynccontextmanager
 async def clients(end: End, count: int = 2) -> AsyncIterator[list[Client]]:
-    """Clients with a connection each; for a node in this process, `count` times the same client. Has a timeout."""
+    """Clients with a connection each; for an embedded node, `count` times the same client. Has a timeout."""
     with anyio.fail_after(2 * SOON_S):
         async with AsyncExitStack() as stack:
             first = await stack.enter_async_context(end.connect())
@@ -39,15 +39,15 @@ async def keys(client: Client, prefix: KeyLike) -> list[bytes]:
     return [kv.key for kv in await client.get_prefix(prefix, sort_by="create_revision")]
 
 
-def answered_requests(client: Client, monkeypatch: pytest.MonkeyPatch) -> list[Get]:
-    """The list of reads that the client has answered from now on. It grows as more are answered."""
-    answered: list[Get] = []
+def completed_reads(client: Client, monkeypatch: pytest.MonkeyPatch) -> list[Get]:
+    """A live list of the reads that the client completes from now on."""
+    completed: list[Get] = []
     request = client.request
 
     async def count(get: Get) -> RangePage:
         page = await request(get)
-        answered.append(get)
+        completed.append(get)
         return page
 
     monkeypatch.setattr(client, "request", count)
-    return answered
+    return completed

@@ -18,7 +18,7 @@ from trimaran_client.recipes.session import Session
 pytestmark = pytest.mark.anyio
 
 
-async def test_a_barrier_keeps_those_who_wait_until_it_is_released(end: End) -> None:
+async def test_barrier_blocks_waiters_until_it_is_released(end: End) -> None:
     passed: list[int] = []
 
     async def wait(client: Client, number: int) -> None:
@@ -47,7 +47,7 @@ async def test_a_barrier_keeps_those_who_wait_until_it_is_released(end: End) -> 
         await barrier.hold()
 
 
-async def test_waiting_ends_when_it_is_to_and_leaves_nothing(end: End) -> None:
+async def test_wait_times_out_and_leaves_no_key(end: End) -> None:
     async with clients(end, 1) as [client], client.session() as session:
         await Barrier(client, end.key("b")).hold()
         with pytest.raises(TimeoutError):
@@ -57,14 +57,14 @@ async def test_waiting_ends_when_it_is_to_and_leaves_nothing(end: End) -> None:
         assert await keys(client, end.key("d")) == []
 
 
-async def test_a_barrier_of_a_session_goes_with_it(end: End) -> None:
+async def test_barrier_is_released_when_its_session_ends(end: End) -> None:
     async with clients(end) as [client, other]:
         async with client.session() as session:
             await Barrier(client, end.key("b")).hold(lease=session.lease_id)
         await Barrier(other, end.key("b")).wait()
 
 
-async def test_nobody_enters_before_all_have_and_nobody_leaves_before_all_do(end: End) -> None:
+async def test_double_barrier_waits_for_all_to_enter_and_all_to_leave(end: End) -> None:
     """Two rounds with the same name: keys left from the first round must let no client through in the second."""
     for _ in range(2):
         log: list[str] = []
@@ -91,7 +91,7 @@ async def test_nobody_enters_before_all_have_and_nobody_leaves_before_all_do(end
             assert await keys(some[0], end.key("d/")) == []
 
 
-async def test_who_is_inside_holds_the_others_back_from_leaving(end: End) -> None:
+async def test_participant_inside_keeps_the_others_from_leaving(end: End) -> None:
     left: list[int] = []
 
     async with clients(end, 3) as some, some[0].session() as a, some[1].session() as b, some[2].session() as c:
@@ -121,7 +121,7 @@ async def test_who_is_inside_holds_the_others_back_from_leaving(end: End) -> Non
         assert await keys(some[0], end.key("d/")) == []
 
 
-async def test_one_too_many_is_refused_and_leaves_no_key(end: End) -> None:
+async def test_extra_participant_is_rejected_and_leaves_no_key(end: End) -> None:
     async with clients(end, 3) as some, some[0].session() as a, some[1].session() as b, some[2].session() as c:
         async with anyio.create_task_group() as tasks:
             for session in (a, b):
@@ -131,7 +131,7 @@ async def test_one_too_many_is_refused_and_leaves_no_key(end: End) -> None:
         assert len(await keys(some[0], end.key("d/waiters/"))) == 2
 
 
-async def test_of_many_who_come_at_once_as_many_enter_as_are_counted(end: End) -> None:
+async def test_exactly_count_of_many_concurrent_participants_enter(end: End) -> None:
     results: list[str] = []
     all_told = anyio.Event()
 
@@ -156,7 +156,7 @@ async def test_of_many_who_come_at_once_as_many_enter_as_are_counted(end: End) -
         assert await keys(some[0], end.key("d/")) == []
 
 
-async def test_nobody_enters_while_some_of_the_last_round_have_not_left(end: End) -> None:
+async def test_next_round_waits_until_the_last_round_has_left(end: End) -> None:
     """With etcd's Go client, the third client could enter as soon as one of the two has left."""
     async with clients(end, 3) as some, some[0].session() as a, some[1].session() as b, some[2].session() as c:
         first, second = (DoubleBarrier(session, end.key("d"), 2) for session in (a, b))
@@ -172,7 +172,7 @@ async def test_nobody_enters_while_some_of_the_last_round_have_not_left(end: End
             await first.leave()
 
 
-async def test_who_leaves_does_not_wait_for_the_next_round(end: End) -> None:
+async def test_leaving_participant_does_not_wait_for_the_next_round(end: End) -> None:
     async with clients(end, 3) as some, some[0].session() as a, some[1].session() as b, some[2].session() as c:
         first, second = (DoubleBarrier(session, end.key("d"), 2) for session in (a, b))
         async with anyio.create_task_group() as tasks:
@@ -187,7 +187,7 @@ async def test_who_leaves_does_not_wait_for_the_next_round(end: End) -> None:
         assert await keys(some[0], end.key("d/")) == [end.key("d/waiters/of-a-go-client").encode()]
 
 
-async def test_a_barrier_is_not_complete_with_one_who_gives_up_meanwhile(
+async def test_participant_that_gives_up_does_not_complete_the_barrier(
     end: End, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One client gives up between the count that finds all clients and the write that says so."""
@@ -223,7 +223,7 @@ async def test_a_barrier_is_not_complete_with_one_who_gives_up_meanwhile(
         assert sorted(entered) == ["a", "b"]
 
 
-async def test_a_barrier_left_ready_by_those_who_died_holds_the_next_ones(end: End) -> None:
+async def test_barrier_left_ready_by_dead_participants_blocks_the_next_round(end: End) -> None:
     async with clients(end) as some, some[0].session() as a, some[1].session() as b:
         await some[0].put(end.key("d/ready"), b"")
         entered: list[int] = []
@@ -241,7 +241,7 @@ async def test_a_barrier_left_ready_by_those_who_died_holds_the_next_ones(end: E
         assert sorted(entered) == [0, 1]
 
 
-async def test_who_gives_up_leaves_no_key_and_another_may_come(end: End) -> None:
+async def test_participant_that_gives_up_leaves_no_key_and_frees_its_place(end: End) -> None:
     async with clients(end, 3) as some, some[0].session() as a, some[1].session() as b, some[2].session() as c:
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(DoubleBarrier(a, end.key("d"), 2).enter)
@@ -253,7 +253,7 @@ async def test_who_gives_up_leaves_no_key_and_another_may_come(end: End) -> None
             tasks.start_soon(DoubleBarrier(c, end.key("d"), 2).enter)
 
 
-async def test_a_body_that_fails_does_not_keep_the_others_inside(end: End) -> None:
+async def test_body_that_fails_does_not_keep_the_others_inside(end: End) -> None:
     async with clients(end) as some, some[0].session() as a, some[1].session() as b:
         fails, leaves = DoubleBarrier(a, end.key("d"), 2), DoubleBarrier(b, end.key("d"), 2)
 
@@ -272,7 +272,7 @@ async def test_a_body_that_fails_does_not_keep_the_others_inside(end: End) -> No
         assert await keys(some[0], end.key("d/waiters/")) == []
 
 
-async def test_who_loses_its_session_before_all_have_come_is_told(end: End) -> None:
+async def test_participant_that_loses_its_session_while_waiting_gets_an_error(end: End) -> None:
     async with (
         clients(end) as [client, other],
         client.session(ttl_s=3600) as session,
@@ -288,7 +288,7 @@ async def test_who_loses_its_session_before_all_have_come_is_told(end: End) -> N
         await other.lease_revoke(session.lease_id)
 
 
-async def test_a_count_that_nobody_can_reach_is_refused(end: End) -> None:
+async def test_invalid_count_is_rejected(end: End) -> None:
     async with clients(end, 1) as [client], client.session() as session:
         with pytest.raises(ValueError, match="count is 0"):
             DoubleBarrier(session, end.key("d"), 0)

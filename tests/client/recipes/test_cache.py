@@ -1,4 +1,4 @@
-"""The cache: what each of its reads guarantees. Where it matters, the test holds back updates of the local copy."""
+"""The cache: what each of its reads guarantees. When it matters, the test holds back updates of the local copy."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from trimaran.api import errors
 from trimaran_client import Backend, Client, Delete, Event, EventKind, Put, WatchBatch, WatchCompacted
 from trimaran_client.backend import View, WatchStream
 from trimaran_client.recipes.cache import Cache, ChangesLost, Peek
-from trimaran_client.recipes.catching_up import version_tells_progress_early
+from trimaran_client.recipes.catching_up import version_reports_progress_early
 from trimaran_client.recipes.prefix_feed import TooLarge
 from trimaran_client.requests import Get, Op, WatchFrom
 from trimaran_client.values import OpResult
@@ -33,7 +33,7 @@ class Held(View):
         self.open.set()
         self.fail: Exception | None = None
         self.reads: list[Get] = []
-        self.answered = 0
+        self.responded = 0
 
     def hold(self) -> None:
         self.open = anyio.Event()
@@ -43,7 +43,7 @@ class Held(View):
             return await self.inner.do(op, endpoint=endpoint)
         self.reads.append(op)
         page = await self.inner.do(op, endpoint=endpoint)
-        self.answered += 1
+        self.responded += 1
         return page
 
     async def watch(self, request: WatchFrom) -> WatchStream:
@@ -83,7 +83,7 @@ async def told(cache: Cache, revision: int) -> None:
         await cache.wait_revision(revision)
 
 
-async def test_the_copy_is_whole_when_the_block_begins(end: End) -> None:
+async def test_cache_is_complete_on_entering(end: End) -> None:
     async with clients(end) as (one, other):
         for n in range(5):
             await one.put(end.key(f"k{n}"), b"%d" % n)
@@ -129,7 +129,7 @@ async def test_get_waits_for_a_copy_that_lags_and_peek_does_not(end: End, delete
                 found.append(None if kv is None else kv.value)
 
             async with anyio.create_task_group() as tasks:
-                before = watches.answered
+                before = watches.responded
                 tasks.start_soon(read)
                 await asked(watches, before)
                 assert found == []
@@ -141,9 +141,9 @@ async def test_get_waits_for_a_copy_that_lags_and_peek_does_not(end: End, delete
 
 
 async def asked(watches: Held, before: int) -> None:
-    """Wait until the server has answered, and the waiting tasks have had time to run."""
+    """Wait until the server has responded, and the waiting tasks have had time to run."""
     with anyio.fail_after(SOON_S):
-        while watches.answered == before:
+        while watches.responded == before:
             await anyio.lowlevel.checkpoint()
     for _ in range(20):
         await anyio.lowlevel.checkpoint()
@@ -159,8 +159,8 @@ async def test_get_reads_no_value_from_the_server(end: End) -> None:
             assert [(request.keys_only, request.serializable) for request in watches.reads] == [(True, False)] * 2
 
 
-async def test_get_does_not_wait_where_the_copy_has_it(end: End) -> None:
-    """Also while the watch delivers nothing: the local copy has the key already."""
+async def test_get_does_not_wait_if_the_cache_is_current(end: End) -> None:
+    """Even while the watch delivers nothing: the local copy has the key already."""
     async with clients(end) as (one, other), held(other) as (watches, behind):
         await one.put(end.key("p/k"), b"v")
         async with Cache(behind, end.key("p/")) as cache:
@@ -173,7 +173,7 @@ async def test_get_does_not_wait_where_the_copy_has_it(end: End) -> None:
             assert kv.value == b"v"
 
 
-async def test_wait_revision_takes_the_copy_to_any_revision(end: End) -> None:
+async def test_wait_revision_advances_the_cache_to_any_revision(end: End) -> None:
     async with clients(end) as (one, other), Cache(other, end.key("p/")) as cache:
         inside = await one.put(end.key("p/k"), b"v")
         await told(cache, inside.revision)
@@ -183,7 +183,7 @@ async def test_wait_revision_takes_the_copy_to_any_revision(end: End) -> None:
         assert cache.revision >= outside.revision
 
 
-async def test_wait_revision_is_exact_where_progress_would_come_too_early(end: End) -> None:
+async def test_wait_revision_is_exact_if_the_server_reports_progress_early(end: End) -> None:
     """A server may report progress too early. The wait must still end after the events: puts and deletions."""
     async with clients(end) as (one, other), held(other) as (watches, behind):
         keys = [end.key(f"p/{n}") for n in range(4)]
@@ -196,7 +196,7 @@ async def test_wait_revision_is_exact_where_progress_would_come_too_early(end: E
                 revision = (await write).revision
                 reached = anyio.Event()
                 async with anyio.create_task_group() as tasks:
-                    before = watches.answered
+                    before = watches.responded
                     tasks.start_soon(_wait, cache, revision, reached)
                     await asked(watches, before)
                     assert not reached.is_set()
@@ -233,11 +233,11 @@ async def _wait(cache: Cache, revision: int, reached: anyio.Event) -> None:
         ("main", True),
     ],
 )
-async def test_versions_that_tell_progress_early_are_known(version: str, early: bool) -> None:
-    assert version_tells_progress_early(version) is early
+async def test_versions_that_report_progress_early_are_recognized(version: str, early: bool) -> None:
+    assert version_reports_progress_early(version) is early
 
 
-async def test_wait_revision_waits_for_one_that_is_to_come(end: End) -> None:
+async def test_wait_revision_waits_for_a_future_revision(end: End) -> None:
     async with clients(end) as (one, other), Cache(other, end.key("p/")) as cache:
         now = (await one.put(end.key("p/k"), b"")).revision
         reached = anyio.Event()
@@ -255,7 +255,7 @@ async def test_wait_revision_waits_for_one_that_is_to_come(end: End) -> None:
                     await one.put(end.key("elsewhere"), b"")
 
 
-async def test_a_cancelled_wait_asks_for_no_more(end: End) -> None:
+async def test_cancelled_wait_stops_requesting_progress(end: End) -> None:
     async with clients(end) as (one, other), Cache(other, end.key("p/")) as cache:
         with anyio.CancelScope() as scope:
             async with anyio.create_task_group() as tasks:
@@ -268,7 +268,7 @@ async def test_a_cancelled_wait_asks_for_no_more(end: End) -> None:
         await told(cache, put.revision)
 
 
-async def test_changes_come_in_order_with_what_they_replaced(end: End) -> None:
+async def test_changes_arrive_in_order_with_previous_values(end: End) -> None:
     async with clients(end) as (one, other), Cache(other, end.key("p/")) as cache:
         changes = cache.changes()
         key = end.key("p/k")
@@ -291,7 +291,7 @@ async def test_changes_come_in_order_with_what_they_replaced(end: End) -> None:
             assert (await anext(changes)).kv.value == b"3"
 
 
-async def test_a_reader_of_changes_that_is_too_slow_is_told(end: End) -> None:
+async def test_slow_reader_of_changes_gets_changes_lost(end: End) -> None:
     async with clients(end) as (one, other), Cache(other, end.key("p/"), history=3) as cache:
         changes = cache.changes()
         for n in range(5):
@@ -302,7 +302,7 @@ async def test_a_reader_of_changes_that_is_too_slow_is_told(end: End) -> None:
         assert caught.value.lost == 2
 
 
-async def test_after_a_compaction_the_prefix_is_read_anew(end: End) -> None:
+async def test_prefix_is_reloaded_after_a_compaction(end: End) -> None:
     async with clients(end) as (one, other), held(other) as (watches, behind):
         names = [end.key(f"p/{name}") for name in "abcd"]
         for name in names[:3]:
@@ -331,7 +331,7 @@ async def test_after_a_compaction_the_prefix_is_read_anew(end: End) -> None:
                 assert (await anext(changes)).kv.value == b"again"
 
 
-async def test_what_ends_the_watch_ends_the_cache_and_leaves_what_it_had(end: End) -> None:
+async def test_fatal_watch_error_fails_the_cache_and_keeps_its_contents(end: End) -> None:
     async with clients(end) as (one, other), held(other) as (watches, client):
         await one.put(end.key("p/k"), b"v")
         async with Cache(client, end.key("p/")) as cache:
@@ -350,7 +350,7 @@ async def test_what_ends_the_watch_ends_the_cache_and_leaves_what_it_had(end: En
             assert cache.peek(end.key("p/k")).kv is not None
 
 
-async def test_a_prefix_that_is_or_grows_too_large_is_refused(end: End) -> None:
+async def test_prefix_that_is_or_grows_too_large_is_rejected(end: End) -> None:
     async with clients(end) as (one, other):
         await one.put(end.key("p/k"), b"x" * 1000)
         with pytest.raises(TooLarge, match="smaller prefix"):
@@ -375,7 +375,7 @@ def _kept_bytes(event: Event) -> int:
     return sum(len(kv.key) + len(kv.value) for kv in (event.kv, event.prev_kv) if kv is not None)
 
 
-async def test_the_bodys_error_comes_out_as_it_is(end: End) -> None:
+async def test_body_exception_propagates_unchanged(end: End) -> None:
     async with clients(end) as (_, other):
         with pytest.raises(LookupError):
             async with Cache(other, end.key("p/")):
@@ -388,7 +388,7 @@ async def test_the_bodys_error_comes_out_as_it_is(end: End) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-async def test_the_copy_follows_whatever_is_done(end: End, seed: int) -> None:
+async def test_cache_tracks_any_sequence_of_operations(end: End, seed: int) -> None:
     """Random writes at any depth of the prefix, in a namespace; at the end the copy is equal to the store."""
     random = Random(seed)
     async with clients(end) as (one, other):

@@ -1,4 +1,4 @@
-"""Watches, caches and owned keys when connections break: no event is missed, and no old value is taken for new."""
+"""Watches, caches and owned keys when connections break: no event is missed, no stale value is served as current."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def proxy(served: End) -> Iterator[Proxy]:
         yield proxy
 
 
-async def test_a_cache_follows_again_after_a_cut(served: End, proxy: Proxy) -> None:
+async def test_cache_catches_up_after_a_disconnect(served: End, proxy: Proxy) -> None:
     async with served.connect() as direct, trimaran.connect(proxy.url) as client:
         key, gone = served.key("p/k"), served.key("p/gone")
         await direct.put(gone, b"")
@@ -60,8 +60,8 @@ async def test_a_cache_follows_again_after_a_cut(served: End, proxy: Proxy) -> N
         assert seen == [key.encode(), gone.encode(), gone.encode()] * 3
 
 
-async def test_an_owner_that_is_cut_off_gives_way_when_it_is_back(served: End, proxy: Proxy) -> None:
-    """While cut off, the owner answers reads from its copy. This is correct, because a writer waits for the owner."""
+async def test_disconnected_owner_releases_its_key_after_reconnecting(served: End, proxy: Proxy) -> None:
+    """While partitioned, the owner serves reads from its copy. This is correct because a writer waits for the owner."""
     prefix = served.key("leasing/")
     async with (
         served.connect() as direct,
@@ -78,7 +78,7 @@ async def test_an_owner_that_is_cut_off_gives_way_when_it_is_back(served: End, p
             async with anyio.create_task_group() as tasks:
                 async with direct.watch(prefix + key) as watch:
                     tasks.start_soon(writer.put, key, b"new")
-                    await anext(watch)  # the owner is asked to give the key up, but the request does not reach it
+                    await anext(watch)  # the owner is asked to release the key, but the request does not reach it
                 kv = await owner.get(key)
                 assert kv is not None
                 assert kv.value == b"old"
@@ -89,7 +89,7 @@ async def test_an_owner_that_is_cut_off_gives_way_when_it_is_back(served: End, p
         assert kv.value == b"new"
 
 
-async def test_a_copy_goes_on_after_a_cut_of_its_source(served: End, proxy: Proxy) -> None:
+async def test_copy_resumes_after_its_source_disconnects(served: End, proxy: Proxy) -> None:
     async with served.connect() as direct, trimaran.connect(proxy.url) as client:
         source, destination = served.key("from/"), served.key("to/")
         with anyio.fail_after(SOON_S):
@@ -106,7 +106,7 @@ async def test_a_copy_goes_on_after_a_cut_of_its_source(served: End, proxy: Prox
             assert [kv.name for kv in await direct.get_prefix(destination)] == [f"{destination}4"]
 
 
-async def test_a_resolver_is_up_to_date_again_after_a_cut(served: End, proxy: Proxy) -> None:
+async def test_resolver_catches_up_after_a_disconnect(served: End, proxy: Proxy) -> None:
     async with served.connect() as direct, trimaran.connect(proxy.url) as client:
         target = served.key("svc")
         with anyio.fail_after(SOON_S):
@@ -120,7 +120,7 @@ async def test_a_resolver_is_up_to_date_again_after_a_cut(served: End, proxy: Pr
                 assert list(resolver.addresses) == ["a:1"]
 
 
-async def test_a_session_lost_in_an_outage_begins_again_once_the_cluster_is_back(served: End, proxy: Proxy) -> None:
+async def test_session_lost_in_an_outage_restarts_once_the_cluster_is_back(served: End, proxy: Proxy) -> None:
     # The dial timeout also limits the first connection and the final revocation, which have to succeed.
     async with served.connect() as direct, trimaran.connect(proxy.url, dial_timeout_s=3) as client:
         with anyio.fail_after(SOON_S):

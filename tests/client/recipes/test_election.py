@@ -7,7 +7,7 @@ import anyio.lowlevel
 import pytest
 
 from tests.client.ends import End
-from tests.client.recipes.several import SHORTEST_TTL_S, answered_requests, clients, keys, until_keys
+from tests.client.recipes.several import SHORTEST_TTL_S, clients, completed_reads, keys, until_keys
 from trimaran.api import errors
 from trimaran_client import Client, Delete, Put
 from trimaran_client.recipes.election import Leader, LeadershipLost
@@ -15,7 +15,7 @@ from trimaran_client.recipes.election import Leader, LeadershipLost
 pytestmark = pytest.mark.anyio
 
 
-async def test_a_leader_has_the_key_and_the_value_of_go_clients(end: End) -> None:
+async def test_leader_key_and_value_match_the_go_client(end: End) -> None:
     """concurrency/election.go: the key is the prefix, a slash and the lease in hex; the value is what is proclaimed."""
     async with clients(end) as [client, other], client.session() as session:
         async with session.election(end.key("e")).campaign(b"one") as leadership:
@@ -31,7 +31,7 @@ async def test_a_leader_has_the_key_and_the_value_of_go_clients(end: End) -> Non
             await other.election(end.key("e")).leader()
 
 
-async def test_one_leads_at_a_time_and_the_next_one_after_it(end: End) -> None:
+async def test_candidates_lead_one_at_a_time_in_order(end: End) -> None:
     led: list[bytes] = []
 
     async def campaign(client: Client, value: bytes) -> None:
@@ -51,7 +51,7 @@ async def test_one_leads_at_a_time_and_the_next_one_after_it(end: End) -> None:
         assert await keys(client, end.key("e/")) == []
 
 
-async def test_a_campaign_that_times_out_or_is_cancelled_leaves_no_key(end: End) -> None:
+async def test_campaign_that_times_out_or_is_cancelled_leaves_no_key(end: End) -> None:
     async with (
         clients(end) as [client, other],
         other.session() as session,
@@ -59,7 +59,7 @@ async def test_a_campaign_that_times_out_or_is_cancelled_leaves_no_key(end: End)
     ):
         with pytest.raises(TimeoutError):
             async with session.election(end.key("e")).campaign(b"waits", timeout_s=0.05):
-                pytest.fail("two lead")
+                pytest.fail("two leaders")
         assert await keys(client, end.key("e/")) == [leadership.key]
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(session.election(end.key("e")).campaign(b"waits").__aenter__)
@@ -68,7 +68,7 @@ async def test_a_campaign_that_times_out_or_is_cancelled_leaves_no_key(end: End)
         assert await keys(client, end.key("e/")) == [leadership.key]
 
 
-async def test_what_the_body_raises_comes_out_after_it_has_resigned(end: End) -> None:
+async def test_body_exception_propagates_after_resigning(end: End) -> None:
     async with clients(end, 1) as [client]:
         with pytest.raises(ZeroDivisionError):
             async with client.election(end.key("e")).campaign(b"me"):
@@ -76,7 +76,7 @@ async def test_what_the_body_raises_comes_out_after_it_has_resigned(end: End) ->
         assert await keys(client, end.key("e/")) == []
 
 
-async def test_who_resigns_early_leads_no_more(end: End) -> None:
+async def test_resigning_early_ends_the_leadership(end: End) -> None:
     async with clients(end) as [client, other], client.election(end.key("e")).campaign(b"me") as leadership:
         await leadership.resign()
         async with other.election(end.key("e")).campaign(b"other"):
@@ -84,7 +84,7 @@ async def test_who_resigns_early_leads_no_more(end: End) -> None:
                 await leadership.proclaim(b"still me")
 
 
-async def test_a_leader_whose_key_or_lease_goes_is_told_at_once(end: End) -> None:
+async def test_leader_is_notified_immediately_when_its_key_or_lease_is_deleted(end: End) -> None:
     async with clients(end) as [client, other]:
         async with client.election(end.key("e")).campaign(b"me", ttl_s=3600) as leadership:
             await other.delete(leadership.key)
@@ -104,7 +104,7 @@ async def test_a_leader_whose_key_or_lease_goes_is_told_at_once(end: End) -> Non
                 await anyio.sleep_forever()
 
 
-async def test_a_proclamation_that_finds_the_key_gone_is_refused(end: End) -> None:
+async def test_proclaim_fails_if_the_key_was_deleted(end: End) -> None:
     """The watch of the key may not have reported the deletion yet: the transaction compares the key itself."""
     async with clients(end) as [client, other], client.election(end.key("e")).campaign(b"me") as leadership:
         await other.txn(success=[Delete(leadership.key)])
@@ -113,7 +113,7 @@ async def test_a_proclamation_that_finds_the_key_gone_is_refused(end: End) -> No
         assert await keys(client, end.key("e/")) == []
 
 
-async def test_an_observer_sees_every_leader_and_proclamation_in_order(end: End) -> None:
+async def test_observer_sees_every_leader_and_proclamation_in_order(end: End) -> None:
     """Even if the observer is slow, and leaders change while it is busy with something else."""
     async with clients(end) as [client, other]:
         observed = other.election(end.key("e")).observe()
@@ -121,7 +121,7 @@ async def test_an_observer_sees_every_leader_and_proclamation_in_order(end: End)
             for number in range(3):
                 async with session.election(end.key("e")).campaign(b"a%d" % number) as leadership:
                     if number == 1:
-                        assert (await anext(observed)).value == b"a1", "what is past when it begins is not told"
+                        assert (await anext(observed)).value == b"a1", "earlier values are not reported"
                         await leadership.proclaim(b"a1'")
                         await leadership.proclaim(b"a1''")
             async with second.election(end.key("e")).campaign(b"b") as leadership:
@@ -135,7 +135,7 @@ async def test_an_observer_sees_every_leader_and_proclamation_in_order(end: End)
                 assert (await anext(observed)).value == b"b'"
 
 
-async def test_an_observer_of_a_candidate_that_waited_sees_it_once_it_leads(end: End) -> None:
+async def test_observer_sees_a_waiting_candidate_once_it_leads(end: End) -> None:
     """Its key is older than the previous leader's last proclamation, and the observer must still report it."""
     async with clients(end) as [client, other], client.session() as first, client.session() as second:
         observed = other.election(end.key("e")).observe()
@@ -148,7 +148,7 @@ async def test_an_observer_of_a_candidate_that_waited_sees_it_once_it_leads(end:
         assert (await anext(observed)).value == b"second"
 
 
-async def test_an_observer_begins_with_an_election_that_has_no_leader(end: End) -> None:
+async def test_observer_can_start_before_there_is_a_leader(end: End) -> None:
     async with clients(end) as [client, other]:
         seen: list[bytes] = []
 
@@ -167,7 +167,7 @@ async def test_an_observer_begins_with_an_election_that_has_no_leader(end: End) 
         assert seen == [b"one", b"two"]
 
 
-async def test_an_observer_whose_history_is_compacted_goes_on_with_the_present_leader(
+async def test_observer_resumes_with_the_current_leader_after_a_compaction(
     end: End, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with clients(end) as [client, other], client.session() as session:
@@ -180,19 +180,19 @@ async def test_an_observer_whose_history_is_compacted_goes_on_with_the_present_l
             assert (await anext(observed)).value == b"two"
             await client.put(end.key("k"), b"")
             await client.compact((await client.put(end.key("k"), b"")).revision)
-            answered = answered_requests(other, monkeypatch)
+            reads = completed_reads(other, monkeypatch)
             async with anyio.create_task_group() as tasks:
 
                 async def look() -> None:
-                    assert (await anext(observed)).value == b"three", "what was told is not told again"
+                    assert (await anext(observed)).value == b"three", "no value is reported twice"
 
                 tasks.start_soon(look)
-                while not answered:
+                while not reads:
                     await client.get(end.key("k"))
                 await leadership.proclaim(b"three")
 
 
-async def test_a_wait_for_the_next_leader_that_is_cancelled_loses_none(end: End) -> None:
+async def test_cancelled_wait_for_the_next_leader_loses_none(end: End) -> None:
     async with clients(end) as [client, other]:
         observed = other.election(end.key("e")).observe()
         values: list[bytes] = []
@@ -214,8 +214,8 @@ async def test_a_wait_for_the_next_leader_that_is_cancelled_loses_none(end: End)
         assert values == [b"%d" % number for number in range(1, 25)]
 
 
-async def test_a_leader_goes_on_after_a_restart(end: End) -> None:
-    """As ResumeElection of etcd's Go client, but this one also checks that the leader still leads."""
+async def test_leader_resumes_after_a_restart(end: End) -> None:
+    """Like ResumeElection in etcd's Go client, but this one also checks that the leader still leads."""
     async with clients(end) as [client, other]:
         async with client.session(ttl_s=30) as session, session.election(end.key("e")).campaign(b"me") as leadership:
             token = leadership.fencing_token
@@ -233,11 +233,11 @@ async def test_a_leader_goes_on_after_a_restart(end: End) -> None:
             await other.election(end.key("e")).leader()
 
 
-async def test_who_does_not_lead_cannot_resume_and_does_not_queue_up(end: End) -> None:
+async def test_non_leader_cannot_resume_and_does_not_join_the_queue(end: End) -> None:
     async with clients(end) as [client, other], client.session() as session:
         with pytest.raises(errors.ElectionNoLeader):
             async with session.election(end.key("e")).resume():
-                pytest.fail("nobody led")
+                pytest.fail("there was no leader")
         async with other.election(end.key("e")).campaign(b"other") as leadership:
             with pytest.raises(LeadershipLost):
                 async with session.election(end.key("e")).resume():
@@ -247,7 +247,7 @@ async def test_who_does_not_lead_cannot_resume_and_does_not_queue_up(end: End) -
             client.election(end.key("e")).resume()
 
 
-async def test_a_campaign_with_the_lease_of_a_leader_proclaims_its_own_value(end: End) -> None:
+async def test_campaign_with_the_lease_of_a_leader_proclaims_its_own_value(end: End) -> None:
     async with clients(end) as [client, other]:
         async with client.session(ttl_s=30) as session, session.election(end.key("e")).campaign(b"before"):
             token = (await client.election(end.key("e")).leader()).fencing_token
@@ -260,7 +260,7 @@ async def test_a_campaign_with_the_lease_of_a_leader_proclaims_its_own_value(end
             assert (await client.election(end.key("e")).leader()).value == b"after"
 
 
-async def test_a_leader_that_is_not_renewed_is_followed_by_the_next(end: End) -> None:
+async def test_next_candidate_leads_when_the_leaders_lease_expires(end: End) -> None:
     async with (
         clients(end) as [client, other],
         client.session(ttl_s=SHORTEST_TTL_S) as session,

@@ -51,7 +51,7 @@ async def etcdctl(end: End, *arguments: str) -> AsyncIterator[Etcdctl]:
                 process.kill()
 
 
-async def test_etcdctl_waits_for_a_lock_of_ours_and_we_for_one_of_its(end: End) -> None:
+async def test_locks_exclude_etcdctl_in_both_directions(end: End) -> None:
     name = end.key("lock")
     async with clients(end) as [client, other], client.session() as session, other.session() as second:
         lock = session.lock(name)
@@ -73,7 +73,7 @@ async def test_etcdctl_waits_for_a_lock_of_ours_and_we_for_one_of_its(end: End) 
         assert await keys(client, name + "/") == []
 
 
-async def test_many_of_both_kinds_are_inside_one_at_a_time(end: End, tmp_path: Path) -> None:
+async def test_contending_clients_and_etcdctl_hold_the_lock_one_at_a_time(end: End, tmp_path: Path) -> None:
     name, path = end.key("lock"), anyio.Path(tmp_path / "inside")
 
     async def ours(client: Client) -> None:
@@ -86,7 +86,7 @@ async def test_many_of_both_kinds_are_inside_one_at_a_time(end: End, tmp_path: P
     async def theirs() -> None:
         for _ in range(3):
             async with etcdctl(end, "lock", name, "--", "sh", "-c", CRITICAL.format(path=path)) as program:
-                assert await program.process.wait() == 0, "somebody was inside already"
+                assert await program.process.wait() == 0, "two holders"
 
     async with clients(end) as some:
         async with anyio.create_task_group() as tasks:
@@ -96,7 +96,7 @@ async def test_many_of_both_kinds_are_inside_one_at_a_time(end: End, tmp_path: P
         assert await keys(some[0], name + "/") == []
 
 
-async def test_a_lock_of_a_process_that_was_killed_is_had_once_its_lease_runs_out(end: End) -> None:
+async def test_lock_of_a_killed_process_is_acquired_once_its_lease_expires(end: End) -> None:
     name = end.key("lock")
     async with clients(end, 1) as [client], etcdctl(end, "lock", f"--ttl={SHORTEST_TTL_S}", name) as program:
         key = (await program.line()).encode()
@@ -107,7 +107,7 @@ async def test_a_lock_of_a_process_that_was_killed_is_had_once_its_lease_runs_ou
             assert await client.get(key) is None
 
 
-async def test_etcdctl_leads_then_we_and_each_sees_the_other(end: End) -> None:
+async def test_client_and_etcdctl_observe_each_other_as_leader(end: End) -> None:
     name = end.key("e")
     async with clients(end) as [client, other]:
         observed = other.election(name).observe()

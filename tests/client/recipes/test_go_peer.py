@@ -1,4 +1,4 @@
-"""etcd's Go client and this one on the same keys, at both servers: leasing, naming, mirrors and namespaces."""
+"""etcd's Go client and this one on the same keys, on both servers: leasing, naming, mirrors and namespaces."""
 
 from __future__ import annotations
 
@@ -48,9 +48,9 @@ class Peer:
         line = json.dumps({"do": command, "key": key, "value": value})
         with anyio.fail_after(SOON_S):
             await self._stdin.send(line.encode() + b"\n")
-            answer: dict[str, Any] = json.loads(await self._stdout.receive_until(b"\n", 1 << 20))
-        assert not answer["error"], answer["error"]
-        return dict(zip(answer["keys"] or [], answer["values"] or [], strict=True))
+            response: dict[str, Any] = json.loads(await self._stdout.receive_until(b"\n", 1 << 20))
+        assert not response["error"], response["error"]
+        return dict(zip(response["keys"] or [], response["values"] or [], strict=True))
 
     async def leave(self) -> None:
         await self._stdin.aclose()
@@ -70,7 +70,7 @@ async def go(program: Path, end: End) -> AsyncIterator[Peer]:
 
 
 @pytest.mark.parametrize("write", ["put", "delete", "delete_prefix", "txn"])
-async def test_leasing_clients_of_both_languages_give_way_to_each_other(served: End, program: Path, write: str) -> None:
+async def test_python_and_go_leasing_clients_release_keys_to_each_other(served: End, program: Path, write: str) -> None:
     async with (
         served.connect() as client,
         leasing(client, served.key("leasing/")) as cached,
@@ -96,7 +96,7 @@ async def test_leasing_clients_of_both_languages_give_way_to_each_other(served: 
                 assert await peer.do("get", key) == ({} if n % 2 else {key: "again"})
 
 
-async def test_a_write_here_waits_for_an_owner_in_go_and_the_other_way_round(served: End, program: Path) -> None:
+async def test_write_waits_for_an_owner_in_the_other_language(served: End, program: Path) -> None:
     """The lease on the leasing key shows which client owns the key."""
     async with (
         served.connect() as client,
@@ -124,7 +124,7 @@ async def test_a_write_here_waits_for_an_owner_in_go_and_the_other_way_round(ser
         assert kv.value == b"theirs"
 
 
-async def test_endpoints_are_read_both_ways(served: End, program: Path) -> None:
+async def test_endpoints_are_readable_in_both_languages(served: End, program: Path) -> None:
     async with served.connect() as client, go(program, served) as peer:
         target = served.key("svc")
         manager = EndpointManager(client, target)
@@ -140,7 +140,7 @@ async def test_endpoints_are_read_both_ways(served: End, program: Path) -> None:
         }
 
 
-async def test_mirrors_and_namespaces_are_the_same(served: End, program: Path) -> None:
+async def test_mirrors_and_namespaces_match_the_go_client(served: End, program: Path) -> None:
     async with served.connect() as client, go(program, served) as peer:
         inside = client.namespace(served.key("m/"))
         await inside.put("ours", b"from here")

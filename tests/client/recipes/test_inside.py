@@ -114,7 +114,7 @@ async def leased(client: Client) -> AsyncIterator[Client]:
 
 @pytest.mark.parametrize("view", [namespaced, in_order, leased])
 @pytest.mark.parametrize("recipe", RECIPES)
-async def test_a_recipe_works_inside_a_namespace(
+async def test_recipe_works_inside_a_namespace(
     end: End, recipe: Callable[[Client], Awaitable[None]], view: Callable[[Client], AbstractAsyncContextManager[Client]]
 ) -> None:
     async with end.connect() as client:
@@ -129,5 +129,5 @@ async def test_a_recipe_works_inside_a_namespace(
                     if event.kv.name == last:
                         break
                     written.append(event.kv.name)
-        assert written, "what it writes is seen"
+        assert written, "its writes are visible"
         assert [name for name in written if not name.startswith(inside)] == []

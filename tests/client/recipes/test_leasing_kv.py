@@ -33,7 +33,7 @@ pytestmark = pytest.mark.anyio
 
 
 class Counted(View):
-    """A backend that counts requests, and can make transactions fail, before or after they are carried out."""
+    """A backend that counts requests, and can make transactions fail, before or after they are applied."""
 
     def __init__(self, inner: Backend) -> None:
         super().__init__(inner)
@@ -108,7 +108,7 @@ async def eventually(condition: Callable[[], Awaitable[bool]]) -> None:
             await anyio.lowlevel.checkpoint()
 
 
-async def test_an_owned_key_is_read_without_a_server(end: End) -> None:
+async def test_owned_key_is_read_without_a_server(end: End) -> None:
     async with clients(end) as (plain, other), owner(end, other) as (cached, backend):
         key = end.key("k")
         put = await plain.put(key, b"v")
@@ -126,7 +126,7 @@ async def test_an_owned_key_is_read_without_a_server(end: End) -> None:
         assert cached.owns(key)
 
 
-async def test_that_a_key_is_missing_is_owned_too(end: End) -> None:
+async def test_missing_key_can_be_owned(end: End) -> None:
     async with clients(end) as (plain, other), owner(end, other) as (cached, backend):
         assert await cached.get(end.key("none")) is None
         asked = backend.asked
@@ -138,7 +138,7 @@ async def test_that_a_key_is_missing_is_owned_too(end: End) -> None:
         assert backend.asked == asked
 
 
-async def test_the_layout_is_that_of_etcds_client(end: End) -> None:
+async def test_key_layout_matches_the_etcd_client(end: End) -> None:
     """Own a key as etcd's client does (client/v3/leasing/kv.go, acquire), until the end of the block.
 
     The leasing key is <prefix><key>, empty, on the session's lease.
@@ -154,7 +154,7 @@ async def test_the_layout_is_that_of_etcds_client(end: End) -> None:
         assert not (await plain.lease_time_to_live(found.lease)).exists
 
 
-async def test_an_owner_gives_a_key_up_when_it_is_told_as_etcds_client_tells(end: End) -> None:
+async def test_owner_releases_a_key_on_an_etcd_style_revocation(end: End) -> None:
     """The steps of `revoke` in etcd's Go client: write REVOKE and keep the lease, then wait for the deletion."""
     async with clients(end) as (plain, other), owner(end, other) as (cached, _):
         key, leasing_key = end.key("k"), end.key("leasing/") + end.key("k")
@@ -175,8 +175,8 @@ async def test_an_owner_gives_a_key_up_when_it_is_told_as_etcds_client_tells(end
         assert found.value == b"new"
 
 
-async def test_a_writer_waits_for_an_owner_of_etcds_client(end: End) -> None:
-    """The test plays the owner: it gets REVOKE on its lease, and the write is done once it deletes its leasing key."""
+async def test_writer_waits_for_an_owner_that_uses_the_etcd_client(end: End) -> None:
+    """The test plays the owner: it gets REVOKE on its lease, and the write completes once it drops its leasing key."""
     async with clients(end) as (plain, other), owner(end, other) as (cached, _), plain.lease(60) as lease:
         key, leasing_key = end.key("k"), end.key("leasing/") + end.key("k")
         await plain.put(leasing_key, b"", lease=lease.id)
@@ -196,7 +196,7 @@ async def test_a_writer_waits_for_an_owner_of_etcds_client(end: End) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("write", ["put", "delete", "txn", "delete_range"])
-async def test_owners_give_way_to_each_other(end: End, write: str) -> None:
+async def test_owners_release_keys_to_each_other(end: End, write: str) -> None:
     async with clients(end) as (one, other), owner(end, one) as (first, _), owner(end, other) as (second, _):
         key = end.key("p/k")
         for round_ in range(5):
@@ -221,7 +221,7 @@ async def test_owners_give_way_to_each_other(end: End, write: str) -> None:
                 assert (None if kv is None else kv.value) == value
 
 
-async def test_what_the_owner_writes_is_known_as_the_server_has_it(end: End) -> None:
+async def test_cached_write_matches_the_server(end: End) -> None:
     async with clients(end) as (plain, other), owner(end, other) as (cached, backend):
         keys = [end.key(f"k/{n}") for n in range(4)]
         await plain.put(keys[3], b"there")
@@ -248,7 +248,7 @@ async def test_what_the_owner_writes_is_known_as_the_server_has_it(end: End) -> 
         assert (await plain.get_prefix(end.key("k/"))).kvs == ()
 
 
-async def test_a_transaction_of_owned_keys_is_decided_here_as_the_server_decides_it(end: End) -> None:
+async def test_local_transaction_on_owned_keys_matches_the_server(end: End) -> None:
     async with clients(end) as (plain, other), owner(end, other) as (cached, backend):
         here, missing = end.key("k"), end.key("none")
         await plain.put(here, b"abc")
@@ -261,8 +261,10 @@ async def test_a_transaction_of_owned_keys_is_decided_here_as_the_server_decides
             asked = backend.asked
             served = await cached.txn(compare=[compare], success=success, failure=failure)
             assert backend.asked == asked
-            answered = await plain.txn(compare=[compare], success=success, failure=failure)
-            assert (served.succeeded, _results(served)) == (answered.succeeded, _results(answered)), compare
+            expected_result = await plain.txn(compare=[compare], success=success, failure=failure)
+            assert (served.succeeded, _results(served)) == (expected_result.succeeded, _results(expected_result)), (
+                compare
+            )
             assert served.revision >= put.revision
 
 
@@ -279,7 +281,7 @@ def _results(result: TxnResult) -> list[object]:
     return [_results(each) if isinstance(each, TxnResult) else getattr(each, "kvs", None) for each in result.results]
 
 
-async def test_ranges_and_older_revisions_are_the_servers(end: End) -> None:
+async def test_ranges_and_older_revisions_are_read_from_the_server(end: End) -> None:
     async with clients(end) as (plain, other), owner(end, other) as (cached, _):
         first = await plain.put(end.key("k/a"), b"1")
         await cached.get(end.key("k/a"))
@@ -295,8 +297,8 @@ async def test_ranges_and_older_revisions_are_the_servers(end: End) -> None:
             await cached.put("", b"")
 
 
-async def test_a_key_with_a_lease_is_not_owned(end: End) -> None:
-    """It may expire without notice. Also if the owner itself adds the lease (etcd's Go client still owns it then)."""
+async def test_key_with_a_lease_is_not_owned(end: End) -> None:
+    """It may expire without notice. Even if the owner itself adds the lease (etcd's Go client still owns it then)."""
     async with clients(end) as (plain, other), owner(end, other) as (cached, _), plain.lease(60) as lease:
         await plain.put(end.key("a"), b"", lease=lease.id)
         await cached.get(end.key("a"))
@@ -309,7 +311,7 @@ async def test_a_key_with_a_lease_is_not_owned(end: End) -> None:
         assert await cached.get(end.key("b")) is None
 
 
-async def test_a_range_is_deleted_up_to_the_end_of_keys(end: End) -> None:
+async def test_open_ended_range_is_deleted(end: End) -> None:
     """With no end, the leasing keys range up to the end of their prefix. The namespace protects other tests' keys."""
     async with clients(end) as (one, other):
         ours, theirs = one.namespace(end.key("n/")), other.namespace(end.key("n/"))
@@ -338,7 +340,7 @@ async def test_deleting_everything_deletes_the_leasing_keys_and_ends_ownership(e
             assert await cached.get("k") is None
 
 
-async def test_a_write_of_unknown_outcome_gives_the_key_up(end: End) -> None:
+async def test_write_with_unknown_outcome_releases_the_key(end: End) -> None:
     async with clients(end) as (plain, other), owner(end, other) as (cached, backend):
         key, leasing_key = end.key("k"), end.key("leasing/") + end.key("k")
         for done in (False, True):
@@ -355,8 +357,8 @@ async def test_a_write_of_unknown_outcome_gives_the_key_up(end: End) -> None:
             await eventually(lambda: _gone_or_owned(plain, leasing_key, cached, key))
 
 
-async def test_a_write_that_was_done_though_there_is_no_space_is_read_as_it_is(end: End) -> None:
-    """When a write exceeds the quota, etcd carries it out and still answers with NoSpace."""
+async def test_write_applied_despite_no_space_is_read_back_correctly(end: End) -> None:
+    """When a write exceeds the quota, etcd applies it and still returns NoSpace."""
     async with clients(end) as (_, other), owner(end, other) as (cached, backend):
         key = end.key("k")
         await cached.put(key, b"old")
@@ -378,7 +380,7 @@ async def _gone_or_owned(plain: Client, leasing_key: str, cached: LeasingClient,
     return await plain.get(leasing_key) is None or cached.owns(key)
 
 
-async def test_a_write_that_surely_had_no_effect_keeps_the_key(end: End) -> None:
+async def test_write_that_was_definitely_not_applied_keeps_the_key(end: End) -> None:
     async with clients(end) as (_, other), owner(end, other) as (cached, _backend):
         await cached.put(end.key("k"), b"v")
         await cached.get(end.key("k"))
@@ -392,7 +394,7 @@ async def test_a_write_that_surely_had_no_effect_keeps_the_key(end: End) -> None
         assert kv.value == b"v"
 
 
-async def test_a_cancelled_read_or_write_leaves_a_client_that_works(end: End) -> None:
+async def test_cancelled_read_or_write_leaves_a_client_that_works(end: End) -> None:
     async with clients(end) as (plain, other), owner(end, other) as (cached, _):
         key = end.key("k")
         for n in range(20):
@@ -412,7 +414,7 @@ async def _do(call: Awaitable[object]) -> None:
     await call
 
 
-async def test_a_lost_lease_ends_ownership_and_another_begins(end: End) -> None:
+async def test_lost_lease_ends_ownership_and_is_replaced(end: End) -> None:
     async with clients(end) as (plain, other), owner(end, other, SHORTEST_TTL_S) as (cached, _):
         key = end.key("k")
         await cached.put(key, b"v")
@@ -475,8 +477,8 @@ def test_ownership_ends_before_the_lease_does(tmp_path: Path) -> None:
     trio.run(main, clock=clock)
 
 
-async def test_a_key_that_is_being_written_is_not_answered_from_here(end: End) -> None:
-    """The write is done but its response has not come yet: other clients can already read the new value."""
+async def test_key_being_written_is_not_served_locally(end: End) -> None:
+    """The write is applied but its response has not arrived yet: other clients can already read the new value."""
     async with clients(end) as (plain, other), owner(end, other) as (cached, backend):
         key = end.key("k")
         await cached.put(key, b"old")
@@ -493,7 +495,7 @@ async def test_a_key_that_is_being_written_is_not_answered_from_here(end: End) -
         assert await cached.get(key) == await plain.get(key)
 
 
-async def test_a_key_that_was_revoked_while_it_was_acquired_is_not_owned(end: End) -> None:
+async def test_key_that_was_revoked_while_it_was_acquired_is_not_owned(end: End) -> None:
     """The revocation arrives before the response that would make the key owned."""
     async with clients(end) as (one, other), owner(end, one) as (first, backend), owner(end, other) as (second, _):
         key = end.key("k")
@@ -508,7 +510,7 @@ async def test_a_key_that_was_revoked_while_it_was_acquired_is_not_owned(end: En
         assert kv.value == b"new"
 
 
-async def test_a_range_is_not_deleted_under_an_older_owner(end: End) -> None:
+async def test_range_is_not_deleted_under_an_older_owner(end: End) -> None:
     """The other owner's leasing key is older than the newest one that the deleting client owns in the range."""
     async with clients(end) as (one, other), owner(end, one) as (first, _), owner(end, other) as (second, _):
         await first.put(end.key("p/a"), b"")
@@ -520,7 +522,7 @@ async def test_a_range_is_not_deleted_under_an_older_owner(end: End) -> None:
         assert await first.get(end.key("p/a")) is None
 
 
-async def test_the_bodys_error_comes_out_as_it_is_and_the_lease_is_gone(end: End) -> None:
+async def test_body_exception_propagates_unchanged_and_the_lease_is_revoked(end: End) -> None:
     async with clients(end) as (plain, other):
         lease_id = 0
         with pytest.raises(LookupError):  # noqa: PT012  (the block is what raises)
@@ -536,7 +538,7 @@ async def test_the_bodys_error_comes_out_as_it_is_and_the_lease_is_gone(end: End
         assert not (await plain.lease_time_to_live(lease_id)).exists
 
 
-async def test_a_transaction_may_write_as_many_keys_as_the_server_takes(end: End) -> None:
+async def test_transaction_may_write_as_many_keys_as_the_server_allows(end: End) -> None:
     async with clients(end) as (plain, other), owner(end, other) as (cached, _):
         result = await cached.txn(success=[Put(end.key(f"k/{n}"), b"") for n in range(128)])
         assert len(result.results) == 128
@@ -545,8 +547,8 @@ async def test_a_transaction_may_write_as_many_keys_as_the_server_takes(end: End
             await cached.txn(success=[Put(end.key(f"k/{n}"), b"") for n in range(129)])
 
 
-async def test_a_revision_answered_here_that_was_compacted_is_not_answered_again(end: End) -> None:
-    """A caller that reads on at that revision, and starts again when it is compacted, must make progress."""
+async def test_compacted_revision_is_not_served_locally_again(end: End) -> None:
+    """A caller that keeps reading at that revision, and starts over when it is compacted, must make progress."""
     async with clients(end) as (plain, other), owner(end, other) as (cached, _):
         key = end.key("k")
         await cached.get(key)
@@ -575,9 +577,9 @@ async def test_views_of_a_leasing_client_share_what_it_owns(end: End) -> None:
         assert kv.value == b"w"
 
 
-async def test_an_empty_prefix_is_refused(end: End) -> None:
+async def test_empty_prefix_is_rejected(end: End) -> None:
     async with end.connect() as client:
-        with pytest.raises(ValueError, match="leasing prefix is empty"):
+        with pytest.raises(ValueError, match="leasing prefix must not be empty"):
             leasing(client, "")
 
 

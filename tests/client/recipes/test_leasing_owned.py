@@ -34,7 +34,7 @@ def value(keys: OwnedKeys, key: bytes = KEY) -> KeyValue | None:
 
 
 @pytest.mark.parametrize("span", [KeyRange(KEY), KeyRange(b"a", b"z"), KeyRange(KEY, END_OF_KEYS)])
-def test_a_write_that_begins_during_an_acquisition_spoils_it(keys: OwnedKeys, span: KeyRange) -> None:
+def test_write_during_an_acquisition_invalidates_it(keys: OwnedKeys, span: KeyRange) -> None:
     acquisition = keys.begin_acquire(KEY)
     assert acquisition is not None
     write = keys.begin_write((span,))
@@ -43,7 +43,7 @@ def test_a_write_that_begins_during_an_acquisition_spoils_it(keys: OwnedKeys, sp
     assert keys.find(KEY) is None
 
 
-def test_a_key_is_not_acquired_while_it_is_written_or_acquired(keys: OwnedKeys) -> None:
+def test_key_is_not_acquired_while_it_is_written_or_acquired(keys: OwnedKeys) -> None:
     write = keys.begin_write((KeyRange(b"a", b"z"),))
     assert keys.begin_acquire(KEY) is None
     keys.end_unchanged(write)
@@ -52,7 +52,7 @@ def test_a_key_is_not_acquired_while_it_is_written_or_acquired(keys: OwnedKeys) 
 
 
 @pytest.mark.parametrize(("lost_at", "owned"), [(9, True), (10, True), (11, False)])
-def test_a_leasing_key_lost_after_it_was_made_is_not_owned(keys: OwnedKeys, lost_at: int, owned: bool) -> None:
+def test_leasing_key_lost_after_creation_is_not_owned(keys: OwnedKeys, lost_at: int, owned: bool) -> None:
     """A loss reported at an earlier revision is about an earlier leasing key."""
     acquisition = keys.begin_acquire(KEY)
     assert acquisition is not None
@@ -64,7 +64,7 @@ def test_a_leasing_key_lost_after_it_was_made_is_not_owned(keys: OwnedKeys, lost
     assert keys.find(KEY) is None
 
 
-def test_what_was_acquired_in_another_session_is_not_owned(keys: OwnedKeys) -> None:
+def test_key_acquired_in_another_session_is_not_owned(keys: OwnedKeys) -> None:
     own(keys)
     acquisition = keys.begin_acquire(b"other")
     assert acquisition is not None
@@ -74,7 +74,7 @@ def test_what_was_acquired_in_another_session_is_not_owned(keys: OwnedKeys) -> N
     assert not keys.end_acquire(acquisition, None, 11)
 
 
-def test_a_key_under_a_write_is_not_answered_and_holds_what_was_written_after_it(keys: OwnedKeys) -> None:
+def test_key_is_not_served_during_a_write_and_has_the_new_value_afterwards(keys: OwnedKeys) -> None:
     own(keys)
     put = Put(KEY, b"new")
     write = keys.begin_write((KeyRange(KEY),))
@@ -99,7 +99,7 @@ def test_only_the_branch_that_was_taken_is_applied(keys: OwnedKeys) -> None:
     assert found.value == b"yes"
 
 
-def test_writes_that_overlap_give_up_what_both_cover(keys: OwnedKeys) -> None:
+def test_overlapping_writes_release_the_keys_both_cover(keys: OwnedKeys) -> None:
     """The client does not know which of the two writes came last."""
     own(keys)
     own(keys, b"l", None, 11)
@@ -110,7 +110,7 @@ def test_writes_that_overlap_give_up_what_both_cover(keys: OwnedKeys) -> None:
     assert len(keys) == 0
 
 
-def test_a_write_of_unknown_outcome_gives_up_what_it_covers(keys: OwnedKeys) -> None:
+def test_write_with_unknown_outcome_releases_the_keys_it_covers(keys: OwnedKeys) -> None:
     own(keys)
     own(keys, b"l", None, 11)
     write = keys.begin_write((KeyRange(KEY),))
@@ -118,7 +118,7 @@ def test_a_write_of_unknown_outcome_gives_up_what_it_covers(keys: OwnedKeys) -> 
     assert value(keys, b"l") is None
 
 
-def test_the_guard_of_a_range_is_its_youngest_leasing_key(keys: OwnedKeys) -> None:
+def test_range_is_guarded_by_its_newest_leasing_key(keys: OwnedKeys) -> None:
     own(keys)
     own(keys, b"l", None, 11)
     assert keys.leasing_revision(KeyRange(KEY)) == 10

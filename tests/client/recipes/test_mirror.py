@@ -31,10 +31,10 @@ async def until(copying: Copy, revision: int) -> CopyProgress:
     async for progress in copying:
         if progress.revision >= revision:
             return progress
-    raise AssertionError("a copy goes on until it is left")
+    raise AssertionError("a copy runs until it is exited")
 
 
-async def test_the_base_is_of_one_revision_and_the_updates_are_all_after_it(end: End) -> None:
+async def test_base_is_at_one_revision_and_updates_start_after_it(end: End) -> None:
     async with stores(end) as (client, _):
         for n in range(7):
             await client.put(f"k{n}", b"old")
@@ -52,7 +52,7 @@ async def test_the_base_is_of_one_revision_and_the_updates_are_all_after_it(end:
             assert [(await anext(watch)).kv.key for _ in range(2)] == [b"k5", b"k6"]
 
 
-async def test_a_copy_has_what_the_source_has_and_follows_it(end: End) -> None:
+async def test_copy_matches_the_source_and_tracks_it(end: End) -> None:
     async with stores(end) as (source, destination), Copy(source, destination, "k", "copy/") as copying:
         for n in range(300):
             await source.put(f"k{n}", b"%d" % n)
@@ -70,7 +70,7 @@ async def test_a_copy_has_what_the_source_has_and_follows_it(end: End) -> None:
         assert await held(destination) == {**wanted, b"copy/8": b"new", b"copy/new": b"x"}
 
 
-async def test_a_revision_is_not_split_in_the_copy_unless_it_is_too_large(end: End) -> None:
+async def test_revision_is_not_split_in_the_copy_unless_it_is_too_large(end: End) -> None:
     async with stores(end) as (source, destination), Copy(source, destination, txn_ops_max=3) as copying:
         assert (await anext(copying)).written == 0
         async with destination.watch_prefix("") as watch:
@@ -84,7 +84,7 @@ async def test_a_revision_is_not_split_in_the_copy_unless_it_is_too_large(end: E
         assert revisions == [first] * 3 + [second] * 3 + [third]
 
 
-async def test_a_copy_from_a_revision_leaves_the_base_out(end: End) -> None:
+async def test_copy_from_a_revision_skips_the_base(end: End) -> None:
     async with stores(end) as (source, destination):
         await source.put("before", b"")
         put = await source.put("from", b"1")
@@ -95,8 +95,8 @@ async def test_a_copy_from_a_revision_leaves_the_base_out(end: End) -> None:
         assert await held(destination) == {b"from": b"1", b"after": b"2"}
 
 
-async def test_a_cancelled_copy_goes_on_where_it_was(end: End) -> None:
-    """The copy is cancelled again and again, wherever it waits, and still reaches the state of the source."""
+async def test_cancelled_copy_resumes_where_it_stopped(end: End) -> None:
+    """The copy is cancelled repeatedly, wherever it waits, and still reaches the state of the source."""
     async with stores(end) as (source, destination), Copy(source, destination, page_size=3, txn_ops_max=5) as copying:
         for n in range(20):
             await source.put(f"k{n}", b"1")
@@ -126,7 +126,7 @@ async def test_copy_runs_until_it_is_cancelled(end: End) -> None:
         assert await held(destination) == {}
 
 
-async def test_a_copy_whose_changes_are_compacted_away_says_so(end: End) -> None:
+async def test_copy_raises_if_its_changes_are_compacted(end: End) -> None:
     async with stores(end) as (source, destination):
         put = await source.put("a", b"")
         await source.put("a", b"")
@@ -137,8 +137,8 @@ async def test_a_copy_whose_changes_are_compacted_away_says_so(end: End) -> None
                 await anext(copying)
 
 
-async def test_a_copy_into_itself_is_refused(end: End) -> None:
+async def test_copy_into_itself_is_rejected(end: End) -> None:
     async with end.connect() as client:
-        with pytest.raises(ValueError, match="would never end"):
+        with pytest.raises(ValueError, match="would loop forever"):
             Copy(client, client, "a/", "a/b/")
         Copy(client, client, "a/", "b/")

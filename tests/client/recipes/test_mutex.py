@@ -1,4 +1,4 @@
-"""Locks: one holder at a time, in order. A loss is known at once. A wait that ends without the lock leaves no key."""
+"""Locks: one holder at a time, in order. A loss is detected immediately. A failed wait leaves no key."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from trimaran_client.recipes.session import SessionLost
 pytestmark = pytest.mark.anyio
 
 
-async def test_a_lock_has_the_key_of_go_clients(end: End) -> None:
+async def test_lock_key_matches_the_go_client(end: End) -> None:
     """concurrency/mutex.go: the key is the prefix, a slash and the lease in hex; it is empty and on the lease."""
     async with clients(end, 1) as [client], client.session() as session:
         async with session.lock(end.key("lock")) as lock:
@@ -33,7 +33,7 @@ async def test_a_lock_has_the_key_of_go_clients(end: End) -> None:
         assert not lock.acquired
 
 
-async def test_only_one_at_a_time_and_each_with_a_higher_token(end: End) -> None:
+async def test_holders_are_exclusive_and_fencing_tokens_increase(end: End) -> None:
     """A counter that is read and written in two steps, while other tasks run between the steps."""
     tokens: list[int] = []
 
@@ -57,7 +57,7 @@ async def test_only_one_at_a_time_and_each_with_a_higher_token(end: End) -> None
         assert await keys(some[0], end.key("lock")) == []
 
 
-async def test_who_waits_comes_in_the_order_of_asking(end: End) -> None:
+async def test_waiters_acquire_in_request_order(end: End) -> None:
     order: list[int] = []
 
     async def wait(client: Client, number: int) -> None:
@@ -73,7 +73,7 @@ async def test_who_waits_comes_in_the_order_of_asking(end: End) -> None:
         assert order == [0, 1, 2]
 
 
-async def test_try_acquire_takes_what_is_free_and_writes_nothing_otherwise(end: End) -> None:
+async def test_try_acquire_takes_a_free_lock_and_otherwise_writes_nothing(end: End) -> None:
     async with clients(end) as [client, other], client.session() as session, other.session() as second:
         mine, theirs = session.lock(end.key("lock")), second.lock(end.key("lock"))
         assert await mine.try_acquire()
@@ -81,13 +81,13 @@ async def test_try_acquire_takes_what_is_free_and_writes_nothing_otherwise(end: 
             assert not await theirs.try_acquire()
             assert not theirs.acquired
             await mine.release()
-            assert (await anext(watch)).kind is EventKind.DELETE, "the first thing that was written"
+            assert (await anext(watch)).kind is EventKind.DELETE, "nothing was written before it"
         assert await theirs.try_acquire()
         assert await keys(client, end.key("lock")) == [theirs.key]
         await theirs.release()
 
 
-async def test_a_lock_is_not_reentrant(end: End) -> None:
+async def test_lock_is_not_reentrant(end: End) -> None:
     async with clients(end, 1) as [client], client.session() as session:
         async with session.lock(end.key("lock")) as lock:
             with pytest.raises(RuntimeError, match="not reentrant"):
@@ -100,27 +100,27 @@ async def test_a_lock_is_not_reentrant(end: End) -> None:
                 pass
         await lock.acquire()
         await lock.release()
-        with pytest.raises(RuntimeError, match="is not acquired"):
+        with pytest.raises(RuntimeError, match="is not held"):
             await lock.release()
-        with pytest.raises(RuntimeError, match="is not acquired"):
+        with pytest.raises(RuntimeError, match="is not held"):
             _ = lock.held
 
 
-async def test_a_time_out_leaves_no_key(end: End) -> None:
+async def test_timeout_leaves_no_key(end: End) -> None:
     async with clients(end) as [client, other], client.session() as session, other.session() as second:
         async with session.lock(end.key("lock")) as lock:
-            holder = rf"lock .*lock was not acquired within 0\.05 s: lease {session.lease_id:x} has had it since revision \d+"
+            holder = rf"lock .*lock was not acquired within 0\.05 s: lease {session.lease_id:x} has held it since revision \d+"
             with pytest.raises(TimeoutError, match=holder):
                 await second.lock(end.key("lock")).acquire(timeout_s=0.05)
             with pytest.raises(TimeoutError):
                 async with other.lock(end.key("lock"), timeout_s=0.05):
-                    pytest.fail("two hold it")
+                    pytest.fail("two holders")
             assert await keys(client, end.key("lock")) == [lock.key]
         assert len(await client.leases()) >= 2
         await second.lock(end.key("lock")).acquire(timeout_s=30)
 
 
-async def test_a_cancelled_wait_leaves_no_key_and_the_next_one_waits_on(end: End) -> None:
+async def test_cancelled_wait_leaves_no_key_and_the_next_waiter_keeps_waiting(end: End) -> None:
     """The client behind the cancelled one wakes up, and must see that another client still holds the lock."""
     held: list[str] = []
     scope = anyio.CancelScope()
@@ -151,7 +151,7 @@ async def test_a_cancelled_wait_leaves_no_key_and_the_next_one_waits_on(end: End
         assert await keys(client, end.key("lock/")) == []
 
 
-async def test_cancelled_at_any_checkpoint_no_key_is_left(end: End) -> None:
+async def test_cancellation_at_any_checkpoint_leaves_no_key(end: End) -> None:
     """Cancelled before it starts, and while its key is created, watched and deleted."""
     async with clients(end) as [client, other], client.session() as session, other.session() as second:
         lock = session.lock(end.key("lock"))
@@ -166,14 +166,14 @@ async def test_cancelled_at_any_checkpoint_no_key_is_left(end: End) -> None:
                         await anyio.lowlevel.checkpoint()
                     tasks.cancel_scope.cancel()
                 if theirs.acquired:
-                    assert free, "two hold it"
+                    assert free, "two holders"
                     await theirs.release()
                 assert await keys(client, end.key("lock/")) == ([] if free else [lock.key])
 
 
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
-async def test_cancelled_by_asyncio_itself_no_key_is_left(end: End) -> None:
-    """Task.cancel ignores anyio's shields, and comes once: while the key is created, waited with, or deleted."""
+async def test_native_asyncio_cancellation_leaves_no_key(end: End) -> None:
+    """Task.cancel ignores anyio's shields, and comes once: while the key is created, waited on, or deleted."""
 
     async def use(lock: Mutex) -> None:
         async with lock:
@@ -191,11 +191,11 @@ async def test_cancelled_by_asyncio_itself_no_key_is_left(end: End) -> None:
                 task.cancel()
                 with contextlib.suppress(asyncio.CancelledError):
                     await task
-                    assert free, "two hold it"
+                    assert free, "two holders"
                 assert await keys(client, end.key("lock/")) == ([] if free else [lock.key])
 
 
-async def test_a_release_that_is_cancelled_is_finished(end: End) -> None:
+async def test_cancelled_release_completes(end: End) -> None:
     async with clients(end, 1) as [client], client.session() as session:
         with anyio.CancelScope() as scope:
             async with session.lock(end.key("lock")):
@@ -209,7 +209,7 @@ async def test_a_release_that_is_cancelled_is_finished(end: End) -> None:
         assert await keys(client, end.key("lock/")) == []
 
 
-async def test_what_the_body_raises_comes_out_and_the_lock_is_released(end: End) -> None:
+async def test_body_exception_propagates_and_the_lock_is_released(end: End) -> None:
     async with clients(end, 1) as [client]:
         with pytest.raises(ZeroDivisionError):
             async with client.lock(end.key("lock")):
@@ -217,8 +217,8 @@ async def test_what_the_body_raises_comes_out_and_the_lock_is_released(end: End)
         assert await keys(client, end.key("lock/")) == []
 
 
-async def test_a_lock_whose_key_is_deleted_is_lost_at_once(end: End) -> None:
-    """The lease lives on, so only the deleted key shows the loss."""
+async def test_lock_is_lost_immediately_when_its_key_is_deleted(end: End) -> None:
+    """The lease survives, so only the deleted key shows the loss."""
     async with clients(end) as [client, other], client.session(ttl_s=3600) as session:
         async with session.lock(end.key("lock")) as lock:
             await other.delete(lock.key)
@@ -232,7 +232,7 @@ async def test_a_lock_whose_key_is_deleted_is_lost_at_once(end: End) -> None:
         assert not session.lost
 
 
-async def test_a_lock_whose_lease_is_revoked_is_lost_at_once_and_its_body_cancelled(end: End) -> None:
+async def test_revoking_the_lease_loses_the_lock_immediately_and_cancels_the_body(end: End) -> None:
     async with clients(end) as [client, other], client.session(ttl_s=3600) as session:
         async with anyio.create_task_group() as tasks, session.lock(end.key("lock")) as lock:
             tasks.start_soon(other.lease_revoke, session.lease_id)
@@ -242,8 +242,8 @@ async def test_a_lock_whose_lease_is_revoked_is_lost_at_once_and_its_body_cancel
             assert theirs.fencing_token > 0
 
 
-async def test_a_lock_of_a_lost_session_is_lost_though_its_key_may_be_there(end: End) -> None:
-    """A client that is cut off can tell the loss only by its own clock."""
+async def test_lock_is_lost_with_its_session_even_if_its_key_exists(end: End) -> None:
+    """A partitioned client can detect the loss only by its own clock."""
     async with clients(end, 1) as [client], client.session() as session, session.lock(end.key("lock")) as lock:
         session.lose()
         assert lock.lost
@@ -252,7 +252,7 @@ async def test_a_lock_of_a_lost_session_is_lost_though_its_key_may_be_there(end:
         assert await keys(client, end.key("lock/")) == [lock.key]
 
 
-async def test_a_lock_of_a_session_that_is_not_renewed_is_lost_and_the_next_one_holds_it(end: End) -> None:
+async def test_lock_passes_to_the_next_waiter_when_the_session_expires(end: End) -> None:
     async with (
         clients(end) as [client, other],
         client.session(ttl_s=SHORTEST_TTL_S) as session,
@@ -267,13 +267,13 @@ async def test_a_lock_of_a_session_that_is_not_renewed_is_lost_and_the_next_one_
             assert not await client.txn(compare=[lock.held], success=[Put(end.key("k"), b"stale")])
 
 
-async def test_a_waiter_that_loses_its_key_or_its_lease_stops_waiting(end: End) -> None:
+async def test_waiter_that_loses_its_key_or_its_lease_stops_waiting(end: End) -> None:
     errors: list[BaseException] = []
 
     async def wait(client: Client, ttl_s: int) -> None:
         try:
             async with client.lock(end.key("lock"), ttl_s=ttl_s):
-                pytest.fail("two hold it")
+                pytest.fail("two holders")
         except (LockLost, SessionLost) as error:
             errors.append(error)
 
@@ -290,7 +290,7 @@ async def test_a_waiter_that_loses_its_key_or_its_lease_stops_waiting(end: End) 
         assert await keys(client, end.key("lock/")) == [lock.key]
 
 
-async def test_a_waiter_whose_key_goes_with_the_holders_does_not_take_the_lock(end: End) -> None:
+async def test_waiter_whose_key_is_deleted_with_the_holders_does_not_acquire(end: End) -> None:
     """Even if the watch of its own key is late: in this test that watch reports nothing."""
     prefix = end.key("lock/").encode()
     async with clients(end) as [client, other], client.lock(end.key("lock")) as lock, other.session() as session:
@@ -308,7 +308,7 @@ async def test_a_waiter_whose_key_goes_with_the_holders_does_not_take_the_lock(e
             await client.txn(success=[Delete(lock.key), Delete(entered.claim.key)])
 
 
-async def test_a_lock_cannot_be_had_with_a_lease_that_is_gone(end: End) -> None:
+async def test_lock_cannot_be_acquired_with_a_revoked_lease(end: End) -> None:
     async with clients(end) as [client, other], client.session(ttl_s=3600) as session:
         await other.lease_revoke(session.lease_id)
         with pytest.raises(SessionLost):
@@ -318,7 +318,7 @@ async def test_a_lock_cannot_be_had_with_a_lease_that_is_gone(end: End) -> None:
             await session.lock(end.key("lock")).try_acquire()
 
 
-async def test_a_successor_of_the_session_goes_on_holding_the_lock(end: End) -> None:
+async def test_successor_session_keeps_holding_the_lock(end: End) -> None:
     async with clients(end) as [client, other]:
         async with client.session(ttl_s=30) as session, session.lock(end.key("lock")) as lock:
             token = lock.fencing_token
@@ -331,13 +331,13 @@ async def test_a_successor_of_the_session_goes_on_holding_the_lock(end: End) -> 
             assert await keys(client, end.key("lock/")) == []
 
 
-async def test_a_lock_of_another_name_below_is_counted_as_in_go(end: End) -> None:
+async def test_lock_with_a_nested_name_counts_as_in_go(end: End) -> None:
     """The keys of "a/b" are below "a/". etcd's Go client counts them too, and both clients must agree on the holder."""
     async with clients(end, 1) as [client], client.session() as session, session.lock(end.key("a/b")):
         assert not await session.lock(end.key("a")).try_acquire()
 
 
-async def test_a_release_deletes_only_the_key_it_made(end: End) -> None:
+async def test_release_deletes_only_the_key_it_made(end: End) -> None:
     async with clients(end, 1) as [client], client.session() as session:
         lock = session.lock(end.key("lock"))
         await lock.acquire()
@@ -348,10 +348,10 @@ async def test_a_release_deletes_only_the_key_it_made(end: End) -> None:
         assert await keys(client, end.key("lock/")) == [key]
 
 
-async def test_a_lock_left_together_with_its_client_is_released_though_both_are_cancelled(end: End) -> None:
+async def test_lock_is_released_when_cancelled_together_with_its_client(end: End) -> None:
     """As when a program is interrupted: the next client does not have to wait until the lease expires."""
     if end.is_embedded:
-        pytest.skip("a node in this process goes with its client")
+        pytest.skip("an embedded node stops with its client")
     async with end.connect() as other:
         with anyio.CancelScope() as scope:
             async with end.connect() as client, client.lock(end.key("lock"), ttl_s=600):

@@ -12,13 +12,13 @@ import trimaran.recipes
 import trimaran_client.recipes
 
 
-def test_every_name_is_there() -> None:
+def test_every_listed_name_can_be_imported() -> None:
     for name in trimaran.recipes.__all__:
         assert getattr(trimaran.recipes, name).__name__ == name
     assert not hasattr(trimaran.recipes, "Nonesuch")
 
 
-def test_every_error_that_a_recipe_raises_has_its_name_here() -> None:
+def test_every_recipe_error_is_exported() -> None:
     raised = set()
     for found in pkgutil.iter_modules(trimaran_client.recipes.__path__):
         module = import_module(f"trimaran_client.recipes.{found.name}")
@@ -28,7 +28,7 @@ def test_every_error_that_a_recipe_raises_has_its_name_here() -> None:
     assert {"LockLost", "TooManyConflicts"} <= raised <= set(trimaran.recipes.__all__)
 
 
-def test_a_recipe_is_imported_when_it_is_asked_for() -> None:
+def test_recipe_is_imported_on_first_use() -> None:
     asked = (
         "import sys, trimaran.recipes as r; assert 'trimaran_client.client' not in sys.modules; print(r.Queue.__name__)"
     )

@@ -38,7 +38,7 @@ NAMES = (b"\0", b"a", b"a\0", b"a/b", b"b", b"\xff", b"\xff\xff")
 EDGES = (b"p", b"p/", b"p\xff")
 
 
-async def test_keys_get_the_prefix_on_the_way_in_and_lose_it_on_the_way_out(end: End) -> None:
+async def test_prefix_is_added_to_requests_and_removed_from_results(end: End) -> None:
     async with end.connect() as client:
         inside = client.namespace(end.key("app/"))
         await inside.put("k", b"v")
@@ -52,7 +52,7 @@ async def test_keys_get_the_prefix_on_the_way_in_and_lose_it_on_the_way_out(end:
         assert [(kv.key, kv.value) for kv in deleted.prev_kvs] == [(b"k", b"w")]
 
 
-async def test_ranges_to_the_end_of_keys_end_with_the_prefix(end: End) -> None:
+async def test_open_ended_ranges_stop_at_the_end_of_the_prefix(end: End) -> None:
     async with end.connect() as client:
         inside = client.namespace(end.key("m/"))
         before, after = end.key("m."), end.key("m0")
@@ -69,7 +69,7 @@ async def test_ranges_to_the_end_of_keys_end_with_the_prefix(end: End) -> None:
         assert await client.get(after) is not None
 
 
-async def test_an_empty_key_is_refused_and_not_taken_for_the_prefix_itself(end: End) -> None:
+async def test_empty_key_is_rejected_and_not_treated_as_the_prefix(end: End) -> None:
     async with end.connect() as client:
         prefix = end.key("p")
         await client.put(prefix, b"the prefix itself is outside: inside it had no name")
@@ -90,7 +90,7 @@ async def test_an_empty_key_is_refused_and_not_taken_for_the_prefix_itself(end: 
         assert await client.get(prefix) is not None
 
 
-async def test_transactions_compare_read_and_write_inside_at_any_depth(end: End) -> None:
+async def test_nested_transactions_stay_inside_the_namespace(end: End) -> None:
     async with end.connect() as client:
         inside = client.namespace(end.key("t/"))
         await client.put("k" + end.key(), b"outside")
@@ -110,7 +110,7 @@ async def test_transactions_compare_read_and_write_inside_at_any_depth(end: End)
         assert [kv.key for kv in await inside.get_prefix("")] == [b"new"]
 
 
-async def test_watches_see_what_is_inside_without_the_prefix(end: End) -> None:
+async def test_watches_see_only_keys_inside_without_the_prefix(end: End) -> None:
     async with end.connect() as client:
         inside = client.namespace(end.key("w/"))
         async with inside.watch_range("", None, prev_kv=True) as watch:
@@ -123,7 +123,7 @@ async def test_watches_see_what_is_inside_without_the_prefix(end: End) -> None:
             assert deleted.prev_kv == put.kv
 
 
-async def test_a_lease_shows_its_keys_inside_only(end: End) -> None:
+async def test_lease_lists_only_keys_inside_the_namespace(end: End) -> None:
     async with end.connect() as client:
         inside = client.namespace(end.key("l/"))
         async with inside.lease(60) as lease:
@@ -144,7 +144,7 @@ async def test_namespaces_nest(end: End) -> None:
             assert (await anext(watch)).kv.key == b"k"
 
 
-async def test_a_namespace_keeps_its_prefix_under_other_options(end: End) -> None:
+async def test_namespace_keeps_its_prefix_under_other_options(end: End) -> None:
     async with end.connect() as client:
         inside = client.namespace(end.key("o/")).using(timeout_s=30.0)
         await inside.put("k", b"v")
@@ -152,7 +152,7 @@ async def test_a_namespace_keeps_its_prefix_under_other_options(end: End) -> Non
 
 
 @pytest.mark.parametrize("seed", range(4))
-async def test_a_namespaced_store_behaves_as_a_plain_one(end: End, seed: int) -> None:
+async def test_namespaced_store_behaves_as_a_plain_one(end: End, seed: int) -> None:
     """Run the same random operations on both, and compare. Revisions differ, so they are compared by their order.
 
     The plain store uses keys with another prefix, which the test adds to its requests by hand. Keys just outside both

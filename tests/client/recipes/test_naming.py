@@ -14,7 +14,7 @@ from trimaran_client.recipes.naming import Added, Deleted, Endpoint, EndpointMan
 pytestmark = pytest.mark.anyio
 
 
-async def test_an_endpoint_is_stored_as_gos_client_has_it(end: End) -> None:
+async def test_endpoint_is_stored_as_by_the_go_client(end: End) -> None:
     """client/v3/naming/endpoints/internal/update.go: Op, Addr, Metadata."""
     async with end.connect() as client:
         manager = EndpointManager(client, end.key("svc"))
@@ -43,7 +43,7 @@ async def test_values_are_read_as_go_reads_them(value: bytes, endpoint: Endpoint
     assert Endpoint.decode(value) == endpoint
 
 
-async def test_updates_are_done_at_once_or_not_at_all(end: End) -> None:
+async def test_updates_are_atomic(end: End) -> None:
     async with end.connect() as client:
         manager = EndpointManager(client, end.key("svc"))
         a, b = end.key("svc/a"), end.key("svc/b")
@@ -59,7 +59,7 @@ async def test_updates_are_done_at_once_or_not_at_all(end: End) -> None:
         assert list(await manager.list()) == [b.encode()]
 
 
-async def test_an_endpoint_goes_with_its_lease(end: End) -> None:
+async def test_endpoint_is_removed_with_its_lease(end: End) -> None:
     async with end.connect() as client:
         manager = EndpointManager(client, end.key("svc"))
         async with client.lease(60) as lease:
@@ -68,7 +68,7 @@ async def test_an_endpoint_goes_with_its_lease(end: End) -> None:
         assert await manager.list() == {}
 
 
-async def test_a_watch_tells_what_is_there_and_then_what_changes(end: End) -> None:
+async def test_watch_delivers_current_endpoints_and_then_changes(end: End) -> None:
     async with end.connect() as client:
         manager = EndpointManager(client, end.key("svc"))
         a, b = end.key("svc/a").encode(), end.key("svc/b").encode()
@@ -88,12 +88,12 @@ async def test_a_watch_tells_what_is_there_and_then_what_changes(end: End) -> No
                 assert await anext(watch) == (Added(a, Endpoint("a:2")),)
 
 
-async def test_a_watch_of_a_target_without_endpoints_begins_with_an_empty_batch(end: End) -> None:
+async def test_watch_of_a_target_without_endpoints_begins_with_an_empty_batch(end: End) -> None:
     async with end.connect() as client, EndpointManager(client, end.key("svc")).watch() as watch:
         assert await anext(watch) == ()
 
 
-async def test_after_a_compaction_a_watch_tells_the_difference(end: End, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_watch_delivers_the_difference_after_a_compaction(end: End, monkeypatch: pytest.MonkeyPatch) -> None:
     async with end.connect() as client:
         manager = EndpointManager(client, end.key("svc"))
         keys = [end.key(f"svc/{name}").encode() for name in "abcd"]
@@ -126,7 +126,7 @@ def lose_the_watch(watch: EndpointWatch, monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.setattr(inner, "next_batch", compacted)
 
 
-async def test_a_resolver_keeps_the_current_set(end: End) -> None:
+async def test_resolver_keeps_the_current_set(end: End) -> None:
     async with end.connect() as client:
         manager = EndpointManager(client, end.key("svc"))
         a, b = end.key("svc/a"), end.key("svc/b")

@@ -1,4 +1,4 @@
-"""Reads in order: what one member has shown, no later read may miss."""
+"""Ordered reads: no read may miss state that an earlier read returned."""
 
 from __future__ import annotations
 
@@ -34,15 +34,15 @@ class Members(Backend):
     def endpoints(self) -> tuple[str, ...]:
         return tuple(self.members)
 
-    def _answer(self, name: str) -> int:
+    def _respond(self, name: str) -> int:
         self.asked[name] += 1
-        answer = self.members[name]
-        if isinstance(answer, ApiError):
-            raise answer
-        return answer
+        response = self.members[name]
+        if isinstance(response, ApiError):
+            raise response
+        return response
 
     async def do(self, op: Op, *, endpoint: str | None = None) -> OpResult:
-        revision = self._answer(endpoint or self.next)
+        revision = self._respond(endpoint or self.next)
         if isinstance(op, Txn):
             return TxnResult(revision, succeeded=True)
         assert isinstance(op, Get)
@@ -51,7 +51,7 @@ class Members(Backend):
         return RangePage(revision, (), 0)
 
 
-async def test_an_older_answer_is_asked_for_again_at_other_endpoints() -> None:
+async def test_stale_read_is_retried_at_other_endpoints() -> None:
     members = Members(a=9, b=5, c=7)
     client = ordered(members.client)
     await client.get("k", serializable=True)
@@ -62,7 +62,7 @@ async def test_an_older_answer_is_asked_for_again_at_other_endpoints() -> None:
     assert members.asked == {"a": 2, "b": 2, "c": 1}
 
 
-async def test_a_read_that_nobody_can_answer_in_order_is_refused() -> None:
+async def test_read_fails_if_every_endpoint_is_stale() -> None:
     members = Members(a=9, b=5)
     client = ordered(members.client)
     await client.get("k", serializable=True)
@@ -75,7 +75,7 @@ async def test_a_read_that_nobody_can_answer_in_order_is_refused() -> None:
         await client.txn(success=[Get("k", serializable=True)])
 
 
-async def test_a_write_is_never_sent_twice() -> None:
+async def test_write_is_never_sent_twice() -> None:
     members = Members(a=9, b=5)
     client = ordered(members.client)
     await client.get("k")
@@ -87,7 +87,7 @@ async def test_a_write_is_never_sent_twice() -> None:
 
 
 @pytest.mark.parametrize("writes", [False, True])
-async def test_a_cluster_that_was_set_back_is_told_of_once_and_then_read_again(writes: bool) -> None:
+async def test_cluster_rollback_is_reported_once_and_then_reads_succeed(writes: bool) -> None:
     """Serializable reads alone cannot tell a cluster that was reset from members that lag."""
     members = Members(a=9)
     client = ordered(members.client)
@@ -104,7 +104,7 @@ async def test_a_cluster_that_was_set_back_is_told_of_once_and_then_read_again(w
         await client.get("k", serializable=True)
 
 
-async def test_a_revision_that_was_seen_is_not_in_the_future_of_a_member_that_lags() -> None:
+async def test_seen_revision_is_not_a_future_revision_on_a_lagging_member() -> None:
     members = Members(a=9, b=errors.FutureRev())
     client = ordered(members.client)
     await client.get("k")
@@ -114,14 +114,14 @@ async def test_a_revision_that_was_seen_is_not_in_the_future_of_a_member_that_la
         await client.get_range("k", None, revision=10, serializable=True)
 
 
-async def test_an_error_of_the_request_is_not_asked_for_again() -> None:
+async def test_request_error_is_not_retried() -> None:
     members = Members(a=errors.PermissionDenied(), b=5)
     with pytest.raises(errors.PermissionDenied):
         await ordered(members.client).get("k")
     assert members.asked == {"a": 1}
 
 
-async def test_a_namespace_below_keeps_its_prefix_when_an_endpoint_is_named() -> None:
+async def test_namespace_below_keeps_its_prefix_when_an_endpoint_is_named() -> None:
     members = Members(a=9, b=5)
     client = ordered(members.client.namespace("app/"))
     await client.get("k", serializable=True)
@@ -130,7 +130,7 @@ async def test_a_namespace_below_keeps_its_prefix_when_an_endpoint_is_named() ->
     assert members.keys == [b"app/k"]
 
 
-async def test_each_ordered_client_remembers_for_itself_and_for_its_options() -> None:
+async def test_each_ordered_client_tracks_its_own_revision_across_its_views() -> None:
     members = Members(a=9, b=5)
     client = ordered(members.client)
     await client.get("k")
@@ -140,7 +140,7 @@ async def test_each_ordered_client_remembers_for_itself_and_for_its_options() ->
         await client.get("k")
 
 
-async def test_an_ordered_client_does_what_a_client_does(end: End) -> None:
+async def test_ordered_client_supports_all_client_operations(end: End) -> None:
     async with end.connect() as plain:
         client = ordered(plain)
         key = end.key("k")

@@ -18,7 +18,7 @@ from trimaran_client.recipes.queue import Queue, QueueEmpty
 pytestmark = pytest.mark.anyio
 
 
-async def test_values_come_out_as_they_went_in(end: End) -> None:
+async def test_values_are_dequeued_in_fifo_order(end: End) -> None:
     async with clients(end) as [client, other]:
         queue = Queue(client, end.key("q"))
         key = await queue.enqueue(b"0")
@@ -30,7 +30,7 @@ async def test_values_come_out_as_they_went_in(end: End) -> None:
 
 
 @pytest.mark.parametrize("kind", [Queue, PriorityQueue])
-async def test_who_waits_for_so_long_takes_nothing(end: End, kind: type[Queue | PriorityQueue]) -> None:
+async def test_dequeue_that_times_out_takes_nothing(end: End, kind: type[Queue | PriorityQueue]) -> None:
     async with clients(end, 1) as [client]:
         with pytest.raises(QueueEmpty, match=r"nothing was added to .*q/ within 0\.05 s"):
             await kind(client, end.key("q")).dequeue(timeout_s=0.05)
@@ -38,7 +38,7 @@ async def test_who_waits_for_so_long_takes_nothing(end: End, kind: type[Queue | 
         assert await kind(client, end.key("q")).dequeue(timeout_s=SOON_S) == b"job"
 
 
-async def test_the_order_is_that_of_the_store_and_not_of_the_names(end: End) -> None:
+async def test_order_follows_revisions_and_not_key_names(end: End) -> None:
     """recipe.Queue takes the lowest revision, because names come from clocks that may differ."""
     async with clients(end, 1) as [client]:
         await client.put(end.key("q/2"), b"first")
@@ -47,7 +47,7 @@ async def test_the_order_is_that_of_the_store_and_not_of_the_names(end: End) -> 
         assert [await queue.dequeue(), await queue.dequeue()] == [b"first", b"second"]
 
 
-async def test_each_value_is_taken_by_exactly_one(end: End) -> None:
+async def test_each_value_is_taken_by_exactly_one_consumer(end: End) -> None:
     taken: list[bytes] = []
 
     async def take(client: Client, count: int) -> None:
@@ -70,7 +70,7 @@ async def test_each_value_is_taken_by_exactly_one(end: End) -> None:
         assert sorted(taken) == sorted(name + b"%d" % each for name in (b"a", b"b") for each in range(10))
 
 
-async def test_a_wait_in_an_empty_queue_ends_with_the_next_value(end: End) -> None:
+async def test_wait_in_an_empty_queue_ends_with_the_next_value(end: End) -> None:
     async with clients(end) as [client, other], anyio.create_task_group() as tasks:
 
         async def take() -> None:
@@ -82,7 +82,7 @@ async def test_a_wait_in_an_empty_queue_ends_with_the_next_value(end: End) -> No
         await Queue(other, end.key("q")).enqueue(b"late")
 
 
-async def test_a_wait_in_an_empty_queue_asks_nothing(end: End, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_waiting_on_an_empty_queue_does_not_poll(end: End, monkeypatch: pytest.MonkeyPatch) -> None:
     async with clients(end) as [client, other]:
         asked = 0
         request = client.request
@@ -104,7 +104,7 @@ async def test_a_wait_in_an_empty_queue_asks_nothing(end: End, monkeypatch: pyte
         assert asked == 2
 
 
-async def test_cancelled_anywhere_no_value_is_lost(end: End) -> None:
+async def test_cancellation_at_any_point_loses_no_value(end: End) -> None:
     """Each value is either still in the queue or was returned to a caller."""
     taken: list[bytes] = []
     async with clients(end) as [client, other]:
@@ -127,7 +127,7 @@ async def test_cancelled_anywhere_no_value_is_lost(end: End) -> None:
 
 
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
-async def test_cancelled_by_asyncio_itself_no_value_is_lost(end: End) -> None:
+async def test_native_asyncio_cancellation_loses_no_value(end: End) -> None:
     """Task.cancel ignores anyio's shields: a value that was already taken is put back."""
     taken: list[bytes] = []
     async with clients(end) as [client, other]:
@@ -148,7 +148,7 @@ async def test_cancelled_by_asyncio_itself_no_value_is_lost(end: End) -> None:
         assert await keys(client, end.key("q")) == []
 
 
-async def test_the_lowest_priority_number_comes_first_and_of_equals_the_oldest(end: End) -> None:
+async def test_lowest_priority_number_comes_first_and_ties_are_fifo(end: End) -> None:
     async with clients(end) as [client, other]:
         queue = PriorityQueue(client, end.key("p"))
         random = Random(5)
@@ -161,7 +161,7 @@ async def test_the_lowest_priority_number_comes_first_and_of_equals_the_oldest(e
         assert values == [b"%d" % each for _, each in sorted(expected)]
 
 
-async def test_a_priority_queue_has_the_keys_of_go_clients(end: End) -> None:
+async def test_priority_queue_keys_match_the_go_client(end: End) -> None:
     """recipes/key.go, newSequentialKV: five digits of priority, sixteen of sequence, and a key that counts writes."""
     async with clients(end, 1) as [client]:
         queue = PriorityQueue(client, end.key("p"))
@@ -174,7 +174,7 @@ async def test_a_priority_queue_has_the_keys_of_go_clients(end: End) -> None:
                 await queue.enqueue(b"", wrong)
 
 
-async def test_many_who_enqueue_at_once_take_different_numbers(end: End) -> None:
+async def test_concurrent_enqueues_get_different_sequence_numbers(end: End) -> None:
     async with clients(end, 4) as some:
         made: list[bytes] = []
 
@@ -190,7 +190,7 @@ async def test_many_who_enqueue_at_once_take_different_numbers(end: End) -> None
         assert sorted(made) == await keys(some[0], end.key("p/"))
 
 
-async def test_a_wait_in_an_empty_priority_queue_takes_the_first_of_several_that_come(end: End) -> None:
+async def test_waiting_on_an_empty_priority_queue_takes_the_first_of_several_arrivals(end: End) -> None:
     async with clients(end) as [client, other]:
         values: list[bytes] = []
 

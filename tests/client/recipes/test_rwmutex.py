@@ -1,4 +1,4 @@
-"""Read-write locks: many readers or one writer, in the order in which they came."""
+"""Read-write locks: many readers or one writer, in arrival order."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from trimaran_client.recipes.rwmutex import RWMutex
 pytestmark = pytest.mark.anyio
 
 
-async def test_many_read_at_a_time_with_the_keys_of_go_clients(end: End) -> None:
+async def test_readers_share_the_lock_and_keys_match_the_go_client(end: End) -> None:
     """recipes/rwmutex.go: "read/" or "write/" under the name, then a unique part."""
     async with clients(end) as [client, other], client.session() as a, other.session() as b:
         async with RWMutex(a, end.key("rw")).read() as first, RWMutex(b, end.key("rw")).read() as second:
@@ -34,7 +34,7 @@ async def test_one_session_may_read_several_times(end: End) -> None:
             assert 0 < first.fencing_token < second.fencing_token
 
 
-async def test_a_writer_excludes_all_others_and_is_not_overtaken(end: End) -> None:
+async def test_writer_excludes_all_others_and_is_not_overtaken(end: End) -> None:
     order: list[str] = []
 
     async def take(client: Client, kind: str, name: str) -> None:
@@ -72,14 +72,14 @@ async def test_writes_are_not_lost(end: End) -> None:
         assert kv.value == b"9"
 
 
-async def test_who_gives_up_or_fails_leaves_no_key(end: End) -> None:
+async def test_cancelled_or_failed_attempt_leaves_no_key(end: End) -> None:
     async with clients(end) as [client, other], client.session() as a, other.session() as b:
         mine, theirs = RWMutex(a, end.key("rw")), RWMutex(b, end.key("rw"))
         async with mine.write() as lock:
             for hold in (theirs.read(timeout_s=0.05), theirs.write(timeout_s=0.05)):
                 with pytest.raises(TimeoutError):
                     async with hold:
-                        pytest.fail("held beside a writer")
+                        pytest.fail("acquired while a writer holds the lock")
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(theirs.read().__aenter__)
                 await until_keys(client, end.key("rw/"), 2)
@@ -91,7 +91,7 @@ async def test_who_gives_up_or_fails_leaves_no_key(end: End) -> None:
         assert await keys(client, end.key("rw/")) == []
 
 
-async def test_the_loss_of_a_key_is_known_at_once(end: End) -> None:
+async def test_loss_of_a_key_is_detected_immediately(end: End) -> None:
     async with (
         clients(end) as [client, other],
         client.session(ttl_s=3600) as session,

@@ -1,4 +1,4 @@
-"""Sessions: what ends with the block, how a loss is reported, and how a lease is handed on."""
+"""Sessions: what ends with the block, how a loss is reported, and how a lease is handed over."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from trimaran_client.recipes.session import Session, SessionLost
 pytestmark = pytest.mark.anyio
 
 
-async def test_a_session_and_its_keys_live_as_long_as_its_block(end: End) -> None:
+async def test_session_and_its_keys_live_as_long_as_its_block(end: End) -> None:
     async with clients(end, 1) as [client]:
         async with client.session(ttl_s=30) as session:
             assert session.ttl_s == 30
@@ -27,7 +27,7 @@ async def test_a_session_and_its_keys_live_as_long_as_its_block(end: End) -> Non
         assert session.lease_id not in await client.leases()
 
 
-async def test_exception_from_the_body_propagates_unchanged(end: End) -> None:
+async def test_body_exception_propagates_unchanged(end: End) -> None:
     async with clients(end, 1) as [client]:
         with pytest.raises(ZeroDivisionError):
             async with client.session() as session:
@@ -35,7 +35,7 @@ async def test_exception_from_the_body_propagates_unchanged(end: End) -> None:
         assert session.lease_id not in await client.leases()
 
 
-async def test_a_block_cancelled_from_outside_ends_and_revokes(end: End) -> None:
+async def test_block_cancelled_from_outside_ends_and_revokes(end: End) -> None:
     async with clients(end, 1) as [client], client.watch(end.key("k")) as watch:
         with anyio.CancelScope() as scope:
             async with client.session() as session:
@@ -46,7 +46,7 @@ async def test_a_block_cancelled_from_outside_ends_and_revokes(end: End) -> None
         assert [(await anext(watch)).kind for _ in range(2)] == [EventKind.PUT, EventKind.DELETE]
 
 
-async def test_a_revoked_session_is_known_to_be_lost(end: End) -> None:
+async def test_revoked_session_is_detected_as_lost(end: End) -> None:
     async with clients(end) as [client, other], client.session(ttl_s=SHORTEST_TTL_S) as session:
         await other.lease_revoke(session.lease_id)
         await session.wait_lost()
@@ -55,10 +55,10 @@ async def test_a_revoked_session_is_known_to_be_lost(end: End) -> None:
             session.check()
         assert isinstance(told.value, LeaseLost)
         with pytest.raises(SessionLost), session.cancel_on_loss():
-            pytest.fail("a block that could not be cancelled any more was begun")
+            pytest.fail("a block was entered after the loss")
 
 
-async def test_a_loss_cancels_the_blocks_that_asked_for_it_and_no_other(end: End) -> None:
+async def test_loss_cancels_only_cancel_on_loss_blocks(end: End) -> None:
     ended = []
 
     async with clients(end) as [client, other], client.session(ttl_s=SHORTEST_TTL_S) as session:
@@ -76,10 +76,10 @@ async def test_a_loss_cancels_the_blocks_that_asked_for_it_and_no_other(end: End
             await other.lease_revoke(session.lease_id)
             await session.wait_lost()
         assert ended == ["asked", "asked"]
-        await client.put(end.key("k"), b"the body itself goes on")
+        await client.put(end.key("k"), b"the body itself continues")
 
 
-async def test_what_a_cancelled_block_raises_itself_is_not_replaced(end: End) -> None:
+async def test_exception_raised_by_a_cancelled_block_is_not_replaced(end: End) -> None:
     async with clients(end) as [client, other], client.session(ttl_s=SHORTEST_TTL_S) as session:
 
         async def fails_when_cancelled() -> None:
@@ -93,7 +93,7 @@ async def test_what_a_cancelled_block_raises_itself_is_not_replaced(end: End) ->
             await fails_when_cancelled()
 
 
-async def test_a_session_goes_on_with_a_lease_that_exists(end: End) -> None:
+async def test_session_can_reuse_an_existing_lease(end: End) -> None:
     async with clients(end) as [client, other]:
         grant = await client.lease_grant(40)
         await client.put(end.key("k"), b"v", lease=grant.id)
@@ -105,7 +105,7 @@ async def test_a_session_goes_on_with_a_lease_that_exists(end: End) -> None:
                 pytest.fail("the lease is gone")
 
 
-async def test_an_orphaned_session_leaves_lease_and_keys_to_its_successor(end: End) -> None:
+async def test_orphaned_session_leaves_lease_and_keys_to_its_successor(end: End) -> None:
     async with clients(end) as [client, other]:
         async with client.session(ttl_s=30) as session:
             await client.put(end.key("k"), b"v", lease=session.lease_id)
@@ -120,7 +120,7 @@ async def test_an_orphaned_session_leaves_lease_and_keys_to_its_successor(end: E
         assert await client.get(end.key("k")) is None
 
 
-async def test_a_lease_nobody_renews_runs_out(end: End) -> None:
+async def test_lease_that_is_not_renewed_expires(end: End) -> None:
     async with clients(end, 1) as [client], client.watch(end.key("k"), puts=False) as watch:
         async with client.session(ttl_s=SHORTEST_TTL_S) as session:
             await client.put(end.key("k"), b"v", lease=session.lease_id)
@@ -128,7 +128,7 @@ async def test_a_lease_nobody_renews_runs_out(end: End) -> None:
         assert (await anext(watch)).kind is EventKind.DELETE
 
 
-async def test_a_session_is_open_once_and_not_after_its_block(end: End) -> None:
+async def test_session_can_be_entered_only_once_and_not_used_afterwards(end: End) -> None:
     async with clients(end, 1) as [client]:
         session = Session(client)
         with pytest.raises(RuntimeError, match="enter the lease first"):
@@ -141,7 +141,7 @@ async def test_a_session_is_open_once_and_not_after_its_block(end: End) -> None:
         await until_keys(client, end.key(), 0)
 
 
-async def test_a_lost_session_begins_again_and_so_does_what_hung_on_it(end: End) -> None:
+async def test_lost_session_and_its_dependents_can_restart(end: End) -> None:
     name, key = end.key("lock"), end.key("k")
     async with clients(end) as [client, other], client.session(ttl_s=30) as session:
         first = session.lease_id
@@ -174,8 +174,8 @@ async def test_a_lost_session_begins_again_and_so_does_what_hung_on_it(end: End)
         session.check()
 
 
-async def test_a_session_that_begins_again_ends_a_lease_that_outlived_its_loss(end: End) -> None:
-    """After an outage the cluster restarts the TTL of every lease, so old keys would live on and block new ones."""
+async def test_restart_revokes_a_lease_that_outlived_the_loss(end: End) -> None:
+    """After an outage the cluster restarts the TTL of every lease, so old keys would survive and block new ones."""
     async with clients(end) as [client, other], client.session(ttl_s=600) as session:
         first = session.lease_id
         await client.put(end.key("k"), b"old", lease=first)
@@ -189,7 +189,7 @@ async def test_a_session_that_begins_again_ends_a_lease_that_outlived_its_loss(e
         assert session.lease_id in leases
 
 
-async def test_an_orphaned_session_does_not_begin_again(end: End) -> None:
+async def test_orphaned_session_cannot_restart(end: End) -> None:
     async with clients(end, 1) as [client]:
         async with client.session(ttl_s=SHORTEST_TTL_S) as session:
             await session.orphan()

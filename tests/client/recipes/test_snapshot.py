@@ -20,7 +20,7 @@ from tests.durability.etcd_files import etcdctl_status
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran_client import Client, open_node
-from trimaran_client.backend import AnswerStream, CallOptions
+from trimaran_client.backend import CallOptions, ResponseStream
 from trimaran_client.recipes import (
     RestoreError,
     SnapshotIncomplete,
@@ -47,7 +47,7 @@ class Replayed:
         self.options = options
         return self
 
-    async def stream(self, path: str, request: bytes, *, endpoint: str | None = None) -> AnswerStream:
+    async def stream(self, path: str, request: bytes, *, endpoint: str | None = None) -> ResponseStream:
         assert (path, endpoint) == ("/etcdserverpb.Maintenance/Snapshot", None)
         return self
 
@@ -89,7 +89,7 @@ async def filled(client: Client, end: End) -> int:
     return (await client.delete(end.key("k3"))).revision
 
 
-async def test_a_saved_snapshot_holds_what_was_written_before(end: End, tmp_path: Path) -> None:
+async def test_saved_snapshot_contains_earlier_writes(end: End, tmp_path: Path) -> None:
     file, progress = tmp_path / "saved", SnapshotProgress()
     async with end.connect() as client:
         revision = await filled(client, end)
@@ -105,7 +105,7 @@ async def test_a_saved_snapshot_holds_what_was_written_before(end: End, tmp_path
     assert [name for name in os.listdir(tmp_path) if "part" in name] == []
 
 
-async def test_a_saved_snapshot_is_restored_with_its_history(end: End, tmp_path: Path) -> None:
+async def test_saved_snapshot_is_restored_with_its_history(end: End, tmp_path: Path) -> None:
     async with end.connect() as client:
         revision = await filled(client, end)
         expected = [await client.get_prefix(end.key(), revision=revision - past) for past in (0, 5, 12)]
@@ -126,7 +126,7 @@ async def test_a_saved_snapshot_is_restored_with_its_history(end: End, tmp_path:
     await anyio.to_thread.run_sync(lambda: anyio.run(look, backend="trio"))
 
 
-async def test_one_member_may_be_named(end: End, tmp_path: Path) -> None:
+async def test_snapshot_can_be_taken_from_a_given_member(end: End, tmp_path: Path) -> None:
     async with end.connect() as client:
         if end.is_embedded:
             with pytest.raises(ValueError, match="endpoint"):
@@ -137,13 +137,13 @@ async def test_one_member_may_be_named(end: End, tmp_path: Path) -> None:
             assert saved.bytes_total == (tmp_path / "saved").stat().st_size
 
 
-async def test_what_the_server_sends_is_written_down_and_replaces_an_older_file(tmp_path: Path) -> None:
+async def test_snapshot_is_written_as_sent_and_replaces_an_older_file(tmp_path: Path) -> None:
     (tmp_path / "saved").write_bytes(b"older")
     client, backend = replayed([*PARTS, DIGEST])
     saved = await save_snapshot(client, str(tmp_path / "saved"))
     assert (tmp_path / "saved").read_bytes() == STATE + DIGEST
     assert saved.sha256 == DIGEST.hex()
-    assert backend.options == CallOptions(timeout_s=None), "no call's time-out bounds it"
+    assert backend.options == CallOptions(timeout_s=None), "the client's timeout does not apply"
     assert backend.closed
 
 
@@ -158,9 +158,9 @@ async def test_what_the_server_sends_is_written_down_and_replaces_an_older_file(
         (PARTS[:5], errors.Stopped(), errors.Stopped),
         ([], errors.PermissionDenied(), errors.PermissionDenied),
     ],
-    ids=["other hash", "no hash", "a part is missing", "cut off", "nothing", "stopped", "refused"],
+    ids=["other hash", "no hash", "a part is missing", "truncated", "nothing", "stopped", "refused"],
 )
-async def test_a_snapshot_that_is_not_whole_leaves_the_older_file(
+async def test_incomplete_snapshot_keeps_the_older_file(
     blobs: list[bytes], end: Exception | None, expected: type[Exception], tmp_path: Path
 ) -> None:
     (tmp_path / "saved").write_bytes(b"older")
@@ -174,22 +174,22 @@ async def test_a_snapshot_that_is_not_whole_leaves_the_older_file(
 @asynccontextmanager
 async def waiting_at(receive: int, backend: Replayed) -> AsyncIterator[anyio.Event]:
     """The stream gives `receive` messages, and no more until the event is set."""
-    go_on, given = anyio.Event(), 0
+    resume, given = anyio.Event(), 0
     original: Callable[[], Any] = backend.receive
 
     async def wait() -> bytes:
         nonlocal given
         given += 1
         if given > receive:
-            await go_on.wait()
-        answer: bytes = await original()
-        return answer
+            await resume.wait()
+        response: bytes = await original()
+        return response
 
     backend.receive = wait  # type: ignore[method-assign]
-    yield go_on
+    yield resume
 
 
-async def test_its_progress_can_be_looked_at_and_cancelling_leaves_nothing(tmp_path: Path) -> None:
+async def test_progress_is_visible_and_cancelling_leaves_no_file(tmp_path: Path) -> None:
     client, backend = replayed([*PARTS, DIGEST])
     progress = SnapshotProgress()
     async with waiting_at(40, backend), anyio.create_task_group() as tasks:
@@ -210,16 +210,16 @@ async def test_its_progress_can_be_looked_at_and_cancelling_leaves_nothing(tmp_p
 
 
 @pytest.mark.parametrize("step", ["open", "write", "keep"])
-def test_asyncios_own_cancellation_leaves_no_part_behind(
+def test_native_asyncio_cancellation_leaves_no_partial_file(
     step: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Cancelling ends the wait for a worker thread, not its work. This must not bring a discarded file back."""
-    begun, go_on, over = threading.Event(), threading.Event(), threading.Event()
+    begun, resume, over = threading.Event(), threading.Event(), threading.Event()
     original = getattr(recipe._Part, step)
 
     def slow(part: Any, *arguments: Any) -> Any:
         begun.set()
-        go_on.wait(SOON_S)
+        resume.wait(SOON_S)
         try:
             return original(part, *arguments)
         finally:
@@ -234,7 +234,7 @@ def test_asyncios_own_cancellation_leaves_no_part_behind(
         saving.cancel()
         with pytest.raises(asyncio.CancelledError):
             await saving
-        go_on.set()
+        resume.set()
         await asyncio.to_thread(over.wait, SOON_S)
 
     asyncio.run(main())
@@ -242,9 +242,7 @@ def test_asyncios_own_cancellation_leaves_no_part_behind(
 
 
 @pytest.mark.parametrize("failing", ["fsync", "replace"])
-async def test_a_disk_that_fails_leaves_the_older_file(
-    failing: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_disk_failure_keeps_the_older_file(failing: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*_: Any) -> None:
         raise OSError(5, "Input/output error")
 
@@ -256,14 +254,14 @@ async def test_a_disk_that_fails_leaves_the_older_file(
     assert held(tmp_path) == {"saved": b"older"}
 
 
-async def test_a_folder_that_is_not_there_is_an_error_before_anything_is_asked(tmp_path: Path) -> None:
+async def test_missing_directory_is_an_error_before_any_request(tmp_path: Path) -> None:
     client, backend = replayed([*PARTS, DIGEST])
     with pytest.raises(FileNotFoundError):
         await save_snapshot(client, tmp_path / "missing" / "saved")
-    assert not backend.closed, "a stream was begun"
+    assert not backend.closed, "a stream was opened"
 
 
-async def test_the_order_of_what_makes_a_file_durable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_file_is_synced_and_renamed_in_a_durable_order(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Write the content, then the name, then the directory: after a crash the old or the complete new file is there."""
     done: list[str] = []
     for module, name in ((os, "fsync"), (os, "replace"), (recipe, "fsync_dir")):
@@ -279,9 +277,9 @@ async def test_the_order_of_what_makes_a_file_durable(tmp_path: Path, monkeypatc
     assert done == ["fsync", "replace", "fsync_dir", "fsync"]  # fsync_dir makes the last call
 
 
-async def test_what_is_no_snapshot_is_neither_shown_nor_restored(tmp_path: Path) -> None:
+async def test_status_and_restore_reject_a_file_that_is_not_a_snapshot(tmp_path: Path) -> None:
     (tmp_path / "wrong").write_bytes(b"hello")
-    with pytest.raises(RestoreError, match="not a snapshot of trimaran or etcd"):
+    with pytest.raises(RestoreError, match="not a trimaran or etcd snapshot"):
         snapshot_status(tmp_path / "wrong")
     with pytest.raises(RestoreError, match="SHA-256"):
         await anyio.to_thread.run_sync(lambda: restore_snapshot(tmp_path / "wrong", data_dir=tmp_path / "new"))

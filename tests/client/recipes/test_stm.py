@@ -33,7 +33,7 @@ async def stored(client: Client, key: str) -> bytes | None:
 
 
 @levels
-async def test_a_function_reads_writes_and_returns(end: End, isolation: Isolation) -> None:
+async def test_function_reads_writes_and_returns(end: End, isolation: Isolation) -> None:
     a, b, c = end.key("a"), end.key("b"), end.key("c")
     async with clients(end, 1) as [client]:
         put = await client.put(a, b"1")
@@ -56,7 +56,7 @@ async def test_a_function_reads_writes_and_returns(end: End, isolation: Isolatio
 
 
 @levels
-async def test_all_writes_come_at_one_revision(end: End, isolation: Isolation) -> None:
+async def test_all_writes_commit_at_one_revision(end: End, isolation: Isolation) -> None:
     a, b = end.key("a"), end.key("b")
     async with clients(end, 1) as [client]:
 
@@ -72,7 +72,7 @@ async def test_all_writes_come_at_one_revision(end: End, isolation: Isolation) -
 
 
 @levels
-async def test_a_function_that_raises_writes_nothing(end: End, isolation: Isolation) -> None:
+async def test_function_that_raises_writes_nothing(end: End, isolation: Isolation) -> None:
     async with clients(end, 1) as [client]:
 
         async def function(txn: Transaction) -> None:
@@ -101,7 +101,7 @@ async def increments(client: Client, end: End, isolation: Isolation, between: Ca
 
 
 @checked_levels
-async def test_an_update_is_not_lost(end: End, isolation: Isolation) -> None:
+async def test_update_is_not_lost(end: End, isolation: Isolation) -> None:
     async with clients(end) as [client, other]:
         await client.put(end.key("n"), b"10")
         attempts = await increments(client, end, isolation, lambda: other.put(end.key("n"), b"20"))
@@ -142,19 +142,19 @@ async def read_around_a_change(
 
 
 @pytest.mark.parametrize("isolation", [Isolation.SERIALIZABLE_SNAPSHOT, Isolation.SERIALIZABLE])
-async def test_an_attempt_sees_one_revision(end: End, isolation: Isolation) -> None:
+async def test_attempt_sees_one_revision(end: End, isolation: Isolation) -> None:
     async with clients(end) as [client, other]:
         seen = await read_around_a_change(end, client, other, isolation)
         assert seen == [(b"old", b"old"), (b"new", b"new")]
 
 
-async def test_repeatable_reads_see_two_revisions_before_they_run_again(end: End) -> None:
+async def test_repeatable_reads_may_see_two_revisions_before_retrying(end: End) -> None:
     async with clients(end) as [client, other]:
         seen = await read_around_a_change(end, client, other, Isolation.REPEATABLE_READS)
         assert seen == [(b"old", b"new"), (b"new", b"new")]
 
 
-async def test_read_committed_sees_two_revisions_and_leaves_it_at_that(end: End) -> None:
+async def test_read_committed_sees_two_revisions_and_does_not_retry(end: End) -> None:
     async with clients(end) as [client, other]:
         seen = await read_around_a_change(end, client, other, Isolation.READ_COMMITTED)
         assert seen == [(b"old", b"new")]
@@ -177,13 +177,13 @@ async def overwrite_blindly(end: End, client: Client, other: Client, isolation: 
     return attempts
 
 
-async def test_serializable_snapshot_minds_what_it_overwrites(end: End) -> None:
+async def test_serializable_snapshot_detects_conflicts_on_blind_writes(end: End) -> None:
     async with clients(end) as [client, other]:
         assert await overwrite_blindly(end, client, other, Isolation.SERIALIZABLE_SNAPSHOT) == 2
 
 
 @pytest.mark.parametrize("isolation", [each for each in ALL if each is not Isolation.SERIALIZABLE_SNAPSHOT])
-async def test_the_other_levels_overwrite_what_they_have_not_read(end: End, isolation: Isolation) -> None:
+async def test_other_levels_allow_blind_writes(end: End, isolation: Isolation) -> None:
     async with clients(end) as [client, other]:
         assert await overwrite_blindly(end, client, other, isolation) == 1
 
@@ -248,7 +248,7 @@ async def test_concurrent_transfers_keep_the_sum(end: End, isolation: Isolation,
         async def function(txn: Transaction) -> int:
             total = sum([await number(txn, account) for account in accounts])
             if isolation.snapshot:
-                assert total == 400, "a state that never was"
+                assert total == 400, "an inconsistent state"
             return total
 
         for _ in range(6):
@@ -269,7 +269,7 @@ async def test_concurrent_transfers_keep_the_sum(end: End, isolation: Isolation,
 
 
 @checked_levels
-async def test_conflicts_without_end_are_an_error_that_says_over_what(end: End, isolation: Isolation) -> None:
+async def test_endless_conflicts_raise_an_error_that_names_the_keys(end: End, isolation: Isolation) -> None:
     attempts = 0
     async with clients(end) as [client, other]:
 
@@ -284,12 +284,12 @@ async def test_conflicts_without_end_are_an_error_that_says_over_what(end: End, 
             await stm(client, function, isolation=isolation, attempts_max=3)
         assert (attempts, told.value.attempts, told.value.keys) == (3, 3, (end.key("n").encode(),))
         assert await stored(client, end.key("n")) == b"again"
-        with pytest.raises(ValueError, match="attempts_max is 0"):
+        with pytest.raises(ValueError, match="attempts_max must be positive, got 0"):
             await stm(client, function, attempts_max=0)
 
 
 @levels
-async def test_what_is_fetched_ahead_counts_as_read_only_where_it_is_read(end: End, isolation: Isolation) -> None:
+async def test_prefetched_key_counts_as_read_only_if_it_is_read(end: End, isolation: Isolation) -> None:
     a, b = end.key("a"), end.key("b")
     attempts = 0
     async with clients(end) as [client, other]:
@@ -310,7 +310,7 @@ async def test_what_is_fetched_ahead_counts_as_read_only_where_it_is_read(end: E
 
 @pytest.mark.parametrize("ahead", [False, True], ids=["read", "fetched_ahead"])
 @pytest.mark.parametrize("isolation", [Isolation.SERIALIZABLE_SNAPSHOT, Isolation.SERIALIZABLE])
-async def test_a_snapshot_that_is_compacted_away_is_a_conflict(end: End, isolation: Isolation, ahead: bool) -> None:
+async def test_compacted_snapshot_is_a_conflict(end: End, isolation: Isolation, ahead: bool) -> None:
     attempts = 0
     async with clients(end) as [client, other]:
 
@@ -328,7 +328,7 @@ async def test_a_snapshot_that_is_compacted_away_is_a_conflict(end: End, isolati
 
 
 @levels
-async def test_what_only_reads_writes_nothing(end: End, isolation: Isolation) -> None:
+async def test_read_only_transaction_writes_nothing(end: End, isolation: Isolation) -> None:
     async with clients(end, 1) as [client]:
         await client.put(end.key("a"), b"1")
 
@@ -338,4 +338,4 @@ async def test_what_only_reads_writes_nothing(end: End, isolation: Isolation) ->
         async with client.watch_prefix(end.key()) as watch:
             assert await stm(client, function, isolation=isolation) == b"1"
             await client.delete(end.key("a"))
-            assert (await anext(watch)).kind is EventKind.DELETE, "the first thing that was written"
+            assert (await anext(watch)).kind is EventKind.DELETE, "nothing was written before it"

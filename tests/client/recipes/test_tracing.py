@@ -1,6 +1,6 @@
 """Spans of the client's calls: they are children of the program's own spans, and contain the member's stages.
 
-The member is a node in this process or a remote one.
+The member is an embedded node or a remote one.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def spans() -> Iterator[Spans]:
 
 
 @pytest.mark.anyio
-async def test_a_call_is_a_span_below_the_program_s_own(end: End, spans: Spans) -> None:
+async def test_call_is_a_child_of_the_current_span(end: End, spans: Spans) -> None:
     async with end.connect() as plain:
         client = traced(plain, spans.provider)
         with spans.provider.get_tracer("program").start_as_current_span("checkout"):
@@ -75,7 +75,7 @@ async def test_a_call_is_a_span_below_the_program_s_own(end: End, spans: Spans) 
 
 
 @pytest.mark.anyio
-async def test_what_is_no_operation_is_refused_as_without_traces(end: End, spans: Spans) -> None:
+async def test_invalid_operation_is_rejected_as_without_tracing(end: End, spans: Spans) -> None:
     async with end.connect() as plain:
         for client in (plain, traced(plain, spans.provider)):
             with pytest.raises(TypeError, match="is not an operation"):
@@ -83,7 +83,7 @@ async def test_what_is_no_operation_is_refused_as_without_traces(end: End, spans
 
 
 @pytest.mark.anyio
-async def test_a_watch_is_one_span_with_an_event_for_each_batch(end: End, spans: Spans) -> None:
+async def test_watch_is_one_span_with_an_event_for_each_batch(end: End, spans: Spans) -> None:
     async with end.connect() as plain:
         client = traced(plain, spans.provider)
         async with client.watch(end.key("k")) as watch:
@@ -96,9 +96,9 @@ async def test_a_watch_is_one_span_with_an_event_for_each_batch(end: End, spans:
 
 
 @pytest.mark.anyio
-async def test_a_second_reader_s_error_does_not_end_the_span_of_a_watch(end: End, spans: Spans) -> None:
+async def test_error_of_a_second_reader_does_not_end_the_watch_span(end: End, spans: Spans) -> None:
     if end.is_embedded:
-        pytest.skip("a node in this process refuses a second reader with an error of its own")
+        pytest.skip("an embedded node rejects a second reader with its own error")
     async with end.connect() as plain, traced(plain, spans.provider).watch(end.key("k")) as watch:
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(anext, watch)
@@ -110,7 +110,7 @@ async def test_a_second_reader_s_error_does_not_end_the_span_of_a_watch(end: End
     assert len(spans.named("etcdserverpb.Watch/Watch").events) == 1
 
 
-def test_threads_bring_their_own_span(tmp_path: Path, spans: Spans) -> None:
+def test_threads_use_their_own_current_span(tmp_path: Path, spans: Spans) -> None:
     with trimaran.open_node_blocking(data_dir=tmp_path, storage="memory") as node:
         client = traced_blocking(node, spans.provider)
         with spans.provider.get_tracer("program").start_as_current_span("job"):
@@ -119,9 +119,7 @@ def test_threads_bring_their_own_span(tmp_path: Path, spans: Spans) -> None:
     assert [span.name for span in spans.below(put)] == WRITE
 
 
-def test_a_member_goes_on_with_the_program_s_trace(
-    tmp_path: Path, spans: Spans, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_member_continues_the_callers_trace(tmp_path: Path, spans: Spans, monkeypatch: pytest.MonkeyPatch) -> None:
     """The member has a sampling rate of 0, so it traces only requests that arrive with a trace."""
     served = InMemorySpanExporter()
     monkeypatch.setattr("trimaran_etcd.tracing.make_exporter", lambda _: served)

@@ -3,11 +3,11 @@
 waiting.py     how a thread waits, and what ends its wait
 pulling.py     async iterators, used from threads
 holding.py     async context managers, used from threads
-errands.py     functions of the caller that async functions call
-faces.py       the adapters that all classes here are made of
+callbacks.py   the caller's functions, called from async code
+adapters.py    the adapters that all classes here are built from
 client.py, watching.py, operating.py    the client, and the objects it returns
-sessions.py, recipes.py, following.py   the recipes
-opening.py     `open_node_blocking`, `connect_blocking`
+sessions.py, recipes.py, prefix_recipes.py    the recipes
+opening.py     `connect_blocking`
 """
 
 from trimaran.lazy import lazy as _lazy

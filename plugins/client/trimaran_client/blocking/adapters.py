@@ -1,6 +1,6 @@
 """Adapters for async objects, which make them usable from threads: the same names and parameters, without `await`.
 
-    blocking(Client.put)              a coroutine method: called and waited for
+    blocking(Client.put)              a coroutine method: blocks until it returns
     on_thread(Session.check)          a plain method that uses data of the client's thread
     deriving(Client.scan, Scan)       a plain method that returns another object, which is adapted too
     entering(Client.watch, Watch)     a method that returns an async context manager, adapted to a context manager
@@ -32,7 +32,7 @@ T = TypeVar("T")
 H = TypeVar("H", bound="Held")
 
 
-class Face(Generic[C]):
+class Adapter(Generic[C]):
     """`inner` is for use in the portal's thread only; this object can be used in any other thread."""
 
     def __init__(self, portal: Portal[Any], inner: C) -> None:
@@ -44,38 +44,38 @@ class Face(Generic[C]):
         return call_in(self.portal, method, self.inner, *args, **kwargs)
 
 
-def blocking(method: Callable[Concatenate[C, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Face[C], P], T]:
+def blocking(method: Callable[Concatenate[C, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Adapter[C], P], T]:
     @wraps(method)
-    def call(self: Face[C], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    def call(self: Adapter[C], /, *args: P.args, **kwargs: P.kwargs) -> T:
         return self.run(method, *args, **kwargs)
 
     return call
 
 
-def on_thread(method: Callable[Concatenate[C, P], T]) -> Callable[Concatenate[Face[C], P], T]:
+def on_thread(method: Callable[Concatenate[C, P], T]) -> Callable[Concatenate[Adapter[C], P], T]:
     @wraps(method)
-    def call(self: Face[C], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    def call(self: Adapter[C], /, *args: P.args, **kwargs: P.kwargs) -> T:
         return run_on_thread(self.portal, partial(method, self.inner, *args, **kwargs))
 
     return call
 
 
 def deriving(
-    method: Callable[Concatenate[C, P], D], face: Callable[[Portal[Any], D], B]
-) -> Callable[Concatenate[Face[C], P], B]:
+    method: Callable[Concatenate[C, P], D], adapter: Callable[[Portal[Any], D], B]
+) -> Callable[Concatenate[Adapter[C], P], B]:
     @wraps(method)
-    def call(self: Face[C], /, *args: P.args, **kwargs: P.kwargs) -> B:
-        return face(self.portal, run_on_thread(self.portal, partial(method, self.inner, *args, **kwargs)))
+    def call(self: Adapter[C], /, *args: P.args, **kwargs: P.kwargs) -> B:
+        return adapter(self.portal, run_on_thread(self.portal, partial(method, self.inner, *args, **kwargs)))
 
     return call
 
 
 def entering(
-    method: Callable[Concatenate[C, P], AbstractAsyncContextManager[D]], face: Callable[[Portal[Any], D], B]
-) -> Callable[Concatenate[Face[C], P], Entering[B]]:
+    method: Callable[Concatenate[C, P], AbstractAsyncContextManager[D]], adapter: Callable[[Portal[Any], D], B]
+) -> Callable[Concatenate[Adapter[C], P], Entering[B]]:
     @wraps(method)
-    def call(self: Face[C], /, *args: P.args, **kwargs: P.kwargs) -> Entering[B]:
-        return Entering(self.portal, partial(method, self.inner, *args, **kwargs), face)
+    def call(self: Adapter[C], /, *args: P.args, **kwargs: P.kwargs) -> Entering[B]:
+        return Entering(self.portal, partial(method, self.inner, *args, **kwargs), adapter)
 
     return call
 
@@ -92,10 +92,10 @@ class Held(Protocol):
     def lost(self) -> bool: ...
 
 
-def is_lost(face: Face[H]) -> bool:
+def is_lost(adapter: Adapter[H]) -> bool:
     """Checked in the client's thread, because it may need that loop's clock. True if the client is closed."""
     try:
-        return run_on_thread(face.portal, lambda: face.inner.lost)
+        return run_on_thread(adapter.portal, lambda: adapter.inner.lost)
     except ClientClosed:
         return True
 
@@ -103,7 +103,7 @@ def is_lost(face: Face[H]) -> bool:
 _LOG = logging.getLogger("trimaran.client")
 
 
-class IteratorFace(Generic[T]):
+class IteratorAdapter(Generic[T]):
     """Iterate over it, or call `next` with a timeout. Several threads can do so; each item goes to one of them."""
 
     _items: Pull[T]
@@ -113,13 +113,13 @@ class IteratorFace(Generic[T]):
         return self
 
     def __next__(self) -> T:
-        """Ends when the program has closed the client, so that threads that follow a stream end too."""
+        """Stops when the client is closed, so that threads reading a stream exit too."""
         try:
             return self.next()
         except ClientClosed:
             if not self.portal.is_closing:
                 raise
-            _LOG.warning("%s has ended: the client is closed", type(self).__name__)
+            _LOG.warning("%s stopped: the client is closed", type(self).__name__)
             raise StopIteration from None
 
     def next(self, timeout_s: float | None = None) -> T:
@@ -130,7 +130,7 @@ class IteratorFace(Generic[T]):
             raise StopIteration from None
 
 
-class BlockFace(Generic[C]):
+class ContextAdapter(Generic[C]):
     """A context manager, for an async context manager that returns itself."""
 
     portal: Portal[Any]
@@ -148,5 +148,5 @@ class BlockFace(Generic[C]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool | None:
         hold, self._hold = self._hold, None
-        assert hold is not None, "entered before it is left"
+        assert hold is not None, "exited without being entered"
         return hold.leave((kind, error, trace))

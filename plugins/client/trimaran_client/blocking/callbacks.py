@@ -1,7 +1,6 @@
-"""Lets an async function call a function of the caller. It runs in the caller's thread, which waits for the call.
+"""Lets async code call back into the caller's thread, which is waiting for the async call.
 
-So the function can use thread-locals, be debugged step by step, and be interrupted, like any function that the caller
-calls itself.
+The callback can use thread-locals, be stepped through and be interrupted, like any function the caller calls directly.
 Invariant: it runs only while the call waits for it.
 """
 
@@ -21,7 +20,7 @@ R = TypeVar("R")
 T = TypeVar("T")
 
 
-class _Errand(Generic[A, R]):
+class _Callback(Generic[A, R]):
     """One call of the function. Created and awaited in the client's thread, run in the caller's."""
 
     def __init__(self, portal: Portal[Any], argument: A) -> None:
@@ -31,7 +30,7 @@ class _Errand(Generic[A, R]):
         self._outcome: Future[R] = Future()
 
     def do(self, function: Callable[[A], R]) -> None:
-        """An error of the function is raised in the async call; KeyboardInterrupt and SystemExit also here."""
+        """The callback's exception is raised in the async call; KeyboardInterrupt and SystemExit here too."""
         try:
             self._outcome.set_result(function(self.argument))
         except Exception as error:
@@ -51,18 +50,18 @@ def call_with(
     portal: Portal[Any], call: Callable[[Callable[[A], Awaitable[R]]], Awaitable[T]], function: Callable[[A], R]
 ) -> T:
     """Wait for `call(ask)`. In it, `await ask(argument)` runs `function(argument)` in this thread."""
-    errands: SimpleQueue[_Errand[A, R] | None] = SimpleQueue()
+    callbacks: SimpleQueue[_Callback[A, R] | None] = SimpleQueue()
 
     async def ask(argument: A) -> R:
-        errand: _Errand[A, R] = _Errand(portal, argument)
-        errands.put(errand)
-        return await errand.outcome()
+        callback: _Callback[A, R] = _Callback(portal, argument)
+        callbacks.put(callback)
+        return await callback.outcome()
 
     future = portal.submit(call, ask)
-    future.add_done_callback(lambda _: errands.put(None))
+    future.add_done_callback(lambda _: callbacks.put(None))
     try:
-        while (errand := errands.get()) is not None:
-            errand.do(function)
+        while (callback := callbacks.get()) is not None:
+            callback.do(function)
         return future.result()
     except BaseException:
         future.cancel()

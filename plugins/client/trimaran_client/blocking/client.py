@@ -1,6 +1,6 @@
 """The client for threads: the methods of trimaran_client.Client without `await`. Any number of threads can use it.
 
-A KeyboardInterrupt in a waiting call cancels it. After the client is closed, all calls, also waiting ones, raise
+A KeyboardInterrupt in a waiting call cancels it. After the client is closed, all calls, including pending ones, raise
 ClientClosed. In a forked child, all calls raise ForkedClient.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
-from trimaran_client.blocking.adapters import Face, blocking, deriving, entering
+from trimaran_client.blocking.adapters import Adapter, blocking, deriving, entering
 from trimaran_client.blocking.operating import BlockingAuth, BlockingCluster, BlockingMaintenance
 from trimaran_client.blocking.sessions import BlockingElection, BlockingMutex, BlockingSession
 from trimaran_client.blocking.waiting import call_in, may_be_lost
@@ -42,10 +42,10 @@ class BlockingCodecView(Generic[V]):
         return call_in(self._portal, self._view.put, key, value, lease=lease)
 
 
-class BlockingClient(Face[Client]):
+class BlockingClient(Adapter[Client]):
     """See the module's docstring. `inner` is the async client, for use in the portal's thread only.
 
-    `here` is the same client for the calling thread, if its backend can wait there: its coroutines never wait for a loop.
+    `here` is the same client for the calling thread, if its backend can block it: its coroutines never wait for a loop.
     """
 
     def __init__(self, portal: Portal[Any], inner: Client, here: Client | None = None) -> None:

@@ -1,9 +1,9 @@
-"""Lets a thread use an async context manager: one task in the client's thread enters and leaves it.
+"""Lets a thread use an async context manager: one task in the client's thread enters and exits it.
 
 It must be one task, because the context manager may contain cancel scopes and task groups, which belong to the task
 that opens them.
-Invariants: every block that was entered is left, even if the client ends first, or if the thread is interrupted, also
-while it enters. A forked child leaves no block, because the blocks belong to the parent.
+Invariants: every block that was entered is exited, even if the client closes first or the thread is interrupted,
+including while it enters. A forked child exits no block, because the blocks belong to the parent.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 import anyio
 
-from trimaran_client.blocking.waiting import refuse_lost, wait
+from trimaran_client.blocking.waiting import raise_if_lost, wait
 from trimaran_client.closed import ClientClosed
 from trimaran_client.portal import Portal, fail, succeed
 
@@ -27,7 +27,7 @@ _Body = tuple[type[BaseException] | None, BaseException | None, TracebackType | 
 
 
 class EnteredBlock(Generic[C]):
-    """Enters and leaves one context manager. `make` is called in the client's thread."""
+    """Enters and exits one context manager. `make` is called in the client's thread."""
 
     def __init__(self, portal: Portal[Any], make: Callable[[], AbstractAsyncContextManager[C]]) -> None:
         self._portal = portal
@@ -38,7 +38,7 @@ class EnteredBlock(Generic[C]):
         self._body: _Body = (None, None, None)
 
     def enter(self) -> C:
-        refuse_lost()
+        raise_if_lost()
         self._over = self._portal.submit(self._run)
         self._over.add_done_callback(self._ended)
         try:
@@ -49,7 +49,7 @@ class EnteredBlock(Generic[C]):
 
     def leave(self, body: _Body) -> bool:
         """Returns whether the body's exception is suppressed."""
-        assert self._over is not None, "entered before it is left"
+        assert self._over is not None, "exited without being entered"
         if self._portal.is_forked:
             return False
         assert self._leaving is not None
@@ -58,7 +58,7 @@ class EnteredBlock(Generic[C]):
         try:
             return self._over.result()
         except ClientClosed:
-            return False  # the client has ended, and its own block raises the reason
+            return False  # the client has closed, and its own block raises the reason
         except BaseException:
             self._over.cancel()
             raise
@@ -87,24 +87,24 @@ class EnteredBlock(Generic[C]):
 
 
 class Entering(Generic[B]):
-    """A context manager that can be entered once. Its end may wait, for example until a lock is released."""
+    """A context manager that can be entered once. Exiting may block, for example until a lock is released."""
 
     def __init__(
         self,
         portal: Portal[Any],
         make: Callable[[], AbstractAsyncContextManager[C]],
-        face: Callable[[Portal[Any], C], B],
+        adapter: Callable[[Portal[Any], C], B],
     ) -> None:
         self._portal = portal
         self._hold = EnteredBlock(portal, make)
-        self._face: Callable[[Portal[Any], Any], B] = face
+        self._adapter: Callable[[Portal[Any], Any], B] = adapter
         self._entered = False
 
     def __enter__(self) -> B:
         if self._entered:
             raise RuntimeError("this block was already entered: create a new one, as in `with client.lock(...)`")
         self._entered = True
-        return self._face(self._portal, self._hold.enter())
+        return self._adapter(self._portal, self._hold.enter())
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -114,5 +114,5 @@ class Entering(Generic[B]):
     if not TYPE_CHECKING:  # a type checker would accept any name
 
         def __getattr__(self, name: str) -> object:
-            hint = "write `with ... as entered:`, and use `entered`"
-            raise AttributeError(f"this is a context manager, and has no {name!r}: {hint}", name=name, obj=self)
+            hint = "use `with ... as value:` and access it on `value`"
+            raise AttributeError(f"this context manager has no attribute {name!r}: {hint}", name=name, obj=self)

@@ -1,6 +1,6 @@
-"""A blocking client of a cluster across the network.
+"""A blocking client of a remote cluster.
 
-For a node in this process, see trimaran_client.embedded.blocking.
+For an embedded node, see trimaran_client.embedded.blocking.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ P = ParamSpec("P")
 
 
 class OpenClient(BlockingClient):
-    """A client that is open from the start, until the end of its `with` block, `close()`, or the end of the program."""
+    """A client that is open from creation until its `with` block exits, `close()` is called or the program exits."""
 
     def close(self) -> None:
-        """Revokes the leases that it holds. Threads that wait in a call raise ClientClosed."""
+        """Revokes the leases that it holds. Threads blocked in a call raise ClientClosed."""
         self.portal.close().result()
 
     def __enter__(self) -> Self:
@@ -44,12 +44,12 @@ class BlockingRemoteClient(OpenClient):
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """The URLs that calls are sent to, in turn."""
+        """The URLs that calls are sent to, round-robin."""
         return self._remote.endpoints
 
     @property
     def passed_over(self) -> Mapping[str, str]:
-        """Endpoints that are not used at present, as {URL: reason}."""
+        """Endpoints that are currently skipped, as {URL: reason}."""
         return self._remote.passed_over
 
     def set_endpoints(self, endpoints: str | Iterable[str]) -> None:
@@ -57,7 +57,7 @@ class BlockingRemoteClient(OpenClient):
         run_on_thread(self.portal, partial(self._remote.set_endpoints, endpoints))
 
     def sync(self) -> tuple[str, ...]:
-        """Same as RemoteClient.sync: from now on, use the cluster's present voting members as endpoints."""
+        """Same as RemoteClient.sync: from now on, use the cluster's current voting members as endpoints."""
         return call_in(self.portal, self._remote.sync)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from trimaran_client.auth import Auth
-from trimaran_client.blocking.adapters import Face, IteratorFace, blocking, entering
+from trimaran_client.blocking.adapters import Adapter, IteratorAdapter, blocking, entering
 from trimaran_client.blocking.pulling import Pull
 from trimaran_client.cluster import Cluster
 from trimaran_client.maintenance import Maintenance
@@ -13,7 +13,7 @@ from trimaran_client.portal import Portal
 from trimaran_client.snapshot import Snapshot
 
 
-class BlockingCluster(Face[Cluster]):
+class BlockingCluster(Adapter[Cluster]):
     members = blocking(Cluster.members)
     add = blocking(Cluster.add)
     remove = blocking(Cluster.remove)
@@ -21,7 +21,7 @@ class BlockingCluster(Face[Cluster]):
     promote = blocking(Cluster.promote)
 
 
-class BlockingSnapshot(IteratorFace[bytes], Face[Snapshot]):
+class BlockingSnapshot(IteratorAdapter[bytes], Adapter[Snapshot]):
     def __init__(self, portal: Portal[Any], inner: Snapshot) -> None:
         super().__init__(portal, inner)
         self._items = Pull(portal, inner.__anext__)
@@ -43,7 +43,7 @@ class BlockingSnapshot(IteratorFace[bytes], Face[Snapshot]):
         return self.inner.size_bytes
 
 
-class BlockingMaintenance(Face[Maintenance]):
+class BlockingMaintenance(Adapter[Maintenance]):
     alarms = blocking(Maintenance.alarms)
     disarm = blocking(Maintenance.disarm)
     disarm_all = blocking(Maintenance.disarm_all)
@@ -57,7 +57,7 @@ class BlockingMaintenance(Face[Maintenance]):
     downgrade_cancel = blocking(Maintenance.downgrade_cancel)
 
 
-class BlockingAuth(Face[Auth]):
+class BlockingAuth(Adapter[Auth]):
     enable = blocking(Auth.enable)
     disable = blocking(Auth.disable)
     status = blocking(Auth.status)

@@ -1,4 +1,4 @@
-"""Recipes that follow a prefix, for threads: mirrors and copies, naming, the cache, leasing clients."""
+"""Recipes that track a prefix, for threads: mirrors and copies, naming, the cache, leasing clients."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from typing import Any
 import anyio
 
 from trimaran_client.blocking.adapters import (
-    BlockFace,
-    Face,
-    IteratorFace,
+    Adapter,
+    ContextAdapter,
+    IteratorAdapter,
     blocking,
     deriving,
     entering,
@@ -37,7 +37,7 @@ from trimaran_client.values import Event, TxnResult
 # -- mirrors and copies
 
 
-class BlockingMirror(Face[Mirror]):
+class BlockingMirror(Adapter[Mirror]):
     """Iterate first over `base()`, then over the watch of `updates()`."""
 
     def __init__(
@@ -53,7 +53,7 @@ class BlockingMirror(Face[Mirror]):
     updates = entering(Mirror.updates, BlockingWatch)
 
 
-class BlockingCopy(BlockFace[Copy], IteratorFace[CopyProgress], Face[Copy]):
+class BlockingCopy(ContextAdapter[Copy], IteratorAdapter[CopyProgress], Adapter[Copy]):
     """`with BlockingCopy(source, destination, "p/") as copying:`, then iterate over it or call `next(timeout_s)`."""
 
     def __init__(
@@ -96,10 +96,10 @@ def copy_blocking(
 
 
 def _as_destination(source: BlockingClient, destination: BlockingClient) -> Client:
-    return destination.inner if source.portal is destination.portal else _Elsewhere(source.portal, destination)
+    return destination.inner if source.portal is destination.portal else _CrossThreadClient(source.portal, destination)
 
 
-class _Elsewhere(Client):
+class _CrossThreadClient(Client):
     """Makes a client in another portal's thread usable as the destination of a copy."""
 
     def __init__(self, here: Portal[Any], client: BlockingClient) -> None:
@@ -125,7 +125,7 @@ class _Elsewhere(Client):
 # -- naming
 
 
-class BlockingEndpointWatch(IteratorFace[tuple[Update, ...]], Face[EndpointWatch]):
+class BlockingEndpointWatch(IteratorAdapter[tuple[Update, ...]], Adapter[EndpointWatch]):
     def __init__(self, portal: Portal[Any], inner: EndpointWatch) -> None:
         super().__init__(portal, inner)
         self._items = Pull(portal, inner.__anext__)
@@ -140,7 +140,7 @@ class BlockingEndpointWatch(IteratorFace[tuple[Update, ...]], Face[EndpointWatch
         return self.inner.revision
 
 
-class BlockingResolver(IteratorFace[dict[bytes, Endpoint]], Face[Resolver]):
+class BlockingResolver(IteratorAdapter[dict[bytes, Endpoint]], Adapter[Resolver]):
     def __init__(self, portal: Portal[Any], inner: Resolver) -> None:
         super().__init__(portal, inner)
         self._items = Pull(portal, inner.__anext__)
@@ -154,7 +154,7 @@ class BlockingResolver(IteratorFace[dict[bytes, Endpoint]], Face[Resolver]):
         return run_on_thread(self.portal, lambda: self.inner.addresses)
 
 
-class BlockingEndpointManager(Face[EndpointManager]):
+class BlockingEndpointManager(Adapter[EndpointManager]):
     def __init__(self, client: BlockingClient, target: str) -> None:
         super().__init__(client.portal, EndpointManager(client.inner, target))
         self.target = target
@@ -170,14 +170,14 @@ class BlockingEndpointManager(Face[EndpointManager]):
 # -- the cache
 
 
-class BlockingCacheChanges(IteratorFace[Event], Face[CacheChanges]):
+class BlockingCacheChanges(IteratorAdapter[Event], Adapter[CacheChanges]):
     def __init__(self, portal: Portal[Any], inner: CacheChanges) -> None:
         super().__init__(portal, inner)
         self._items = Pull(portal, inner.__anext__)
 
 
-class BlockingCache(BlockFace[Cache], Face[Cache]):
-    """`with BlockingCache(client, "config/") as cache:`. A peek needs no server, but a call to the client's thread."""
+class BlockingCache(ContextAdapter[Cache], Adapter[Cache]):
+    """`with BlockingCache(client, "config/") as cache:`. A peek calls into the client's thread but not the server."""
 
     def __init__(
         self,
@@ -237,5 +237,5 @@ class BlockingLeasingClient(BlockingClient):
 
 
 def leasing_blocking(client: BlockingClient, prefix: KeyLike, *, ttl_s: int = TTL_S) -> Entering[BlockingLeasingClient]:
-    """Same as recipes.leasing_kv.leasing. A read of an owned key needs no server, but a call to the client's thread."""
+    """Same as recipes.leasing_kv.leasing. A read of an owned key calls into the client's thread but not the server."""
     return Entering(client.portal, partial(leasing, client.inner, prefix, ttl_s=ttl_s), BlockingLeasingClient)

@@ -1,7 +1,7 @@
 """Lets threads read from an async iterator. One call runs at a time, and its result is kept until a thread takes it.
 
 Invariants: no item is lost if a thread times out or is interrupted. Several threads can read; each item goes to one of
-them. The next read continues a call that was given up; if there is no next read, the call ends with its owner.
+them. The next read resumes an abandoned call; if there is no next read, the call ends with its owner.
 """
 
 from __future__ import annotations
@@ -98,7 +98,7 @@ class Pull(Generic[T]):
 
 
 class PullSeveral(Pull[T]):
-    """For streams with many items, because a change of threads for each item would be the main cost."""
+    """For streams with many items, where a thread switch per item would dominate the cost."""
 
     def __init__(self, portal: Portal[Any], receive: Callable[[], Awaitable[Iterable[T]]]) -> None:
         async def bring(brought: deque[T]) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
-from trimaran_client.blocking.adapters import BlockFace, Face, blocking, on_thread, run_on_thread
+from trimaran_client.blocking.adapters import Adapter, ContextAdapter, blocking, on_thread, run_on_thread
 from trimaran_client.blocking.callbacks import call_with
 from trimaran_client.blocking.client import BlockingClient
 from trimaran_client.blocking.sessions import BlockingSession
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class BlockingBarrier(Face[Barrier]):
+class BlockingBarrier(Adapter[Barrier]):
     def __init__(self, client: BlockingClient, name: KeyLike) -> None:
         super().__init__(client.portal, Barrier(client.inner, name))
 
@@ -36,7 +36,7 @@ class BlockingBarrier(Face[Barrier]):
     wait = blocking(Barrier.wait)
 
 
-class BlockingDoubleBarrier(BlockFace[DoubleBarrier], Face[DoubleBarrier]):
+class BlockingDoubleBarrier(ContextAdapter[DoubleBarrier], Adapter[DoubleBarrier]):
     """`with BlockingDoubleBarrier(session, "phase", count=3):`, or `enter` and `leave`."""
 
     def __init__(self, session: BlockingSession, name: KeyLike, count: int) -> None:
@@ -46,7 +46,7 @@ class BlockingDoubleBarrier(BlockFace[DoubleBarrier], Face[DoubleBarrier]):
     leave = blocking(DoubleBarrier.leave)
 
 
-class BlockingQueue(Face[Queue]):
+class BlockingQueue(Adapter[Queue]):
     def __init__(self, client: BlockingClient, name: KeyLike) -> None:
         super().__init__(client.portal, Queue(client.inner, name))
 
@@ -54,7 +54,7 @@ class BlockingQueue(Face[Queue]):
     dequeue = blocking(Queue.dequeue)
 
 
-class BlockingPriorityQueue(Face[PriorityQueue]):
+class BlockingPriorityQueue(Adapter[PriorityQueue]):
     def __init__(self, client: BlockingClient, name: KeyLike) -> None:
         super().__init__(client.portal, PriorityQueue(client.inner, name))
 
@@ -62,7 +62,7 @@ class BlockingPriorityQueue(Face[PriorityQueue]):
     dequeue = blocking(PriorityQueue.dequeue)
 
 
-class BlockingTransaction(Face[Transaction]):
+class BlockingTransaction(Adapter[Transaction]):
     get = blocking(Transaction.get)
     rev = blocking(Transaction.rev)
     put = on_thread(Transaction.put)

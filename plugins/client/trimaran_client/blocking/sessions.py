@@ -10,9 +10,9 @@ from contextlib import AbstractContextManager
 from typing import Any, Protocol, TypeVar
 
 from trimaran_client.blocking.adapters import (
-    BlockFace,
-    Face,
-    IteratorFace,
+    Adapter,
+    ContextAdapter,
+    IteratorAdapter,
     blocking,
     deriving,
     entering,
@@ -47,7 +47,7 @@ class _Claimed(Losable, Protocol):
 H = TypeVar("H", bound=_Claimed)
 
 
-class ClaimFace(Face[H]):
+class ClaimAdapter(Adapter[H]):
     """The common properties of locks, shared locks and leaderships."""
 
     @property
@@ -71,7 +71,7 @@ class ClaimFace(Face[H]):
         return cancelling_on_loss(self.portal, self.inner)
 
 
-class BlockingMutex(BlockFace[Mutex], ClaimFace[Mutex]):
+class BlockingMutex(ContextAdapter[Mutex], ClaimAdapter[Mutex]):
     """`with session.lock("jobs") as lock:`, or `acquire`, `try_acquire` and `release`.
 
     Competing threads need a session each.
@@ -92,7 +92,7 @@ class BlockingMutex(BlockFace[Mutex], ClaimFace[Mutex]):
         return self.inner.acquired
 
 
-class BlockingClaim(ClaimFace[Claim]):
+class BlockingClaim(ClaimAdapter[Claim]):
     """The lock that a block of a BlockingRWMutex holds."""
 
     wait_lost = blocking(Claim.wait_lost)
@@ -103,7 +103,7 @@ class BlockingClaim(ClaimFace[Claim]):
         return self.inner.create_revision
 
 
-class BlockingLeadership(ClaimFace[Leadership]):
+class BlockingLeadership(ClaimAdapter[Leadership]):
     @property
     def session(self) -> BlockingSession:
         return BlockingSession(self.portal, self.inner.session)
@@ -114,13 +114,13 @@ class BlockingLeadership(ClaimFace[Leadership]):
     check = on_thread(Leadership.check)
 
 
-class BlockingLeaders(IteratorFace[Leader], Face[Leaders]):
+class BlockingLeaders(IteratorAdapter[Leader], Adapter[Leaders]):
     def __init__(self, portal: Portal[Any], inner: Leaders) -> None:
         super().__init__(portal, inner)
         self._items = Pull(portal, inner.__anext__)
 
 
-class BlockingElection(Face[Election]):
+class BlockingElection(Adapter[Election]):
     """`with client.election("db").campaign(b"me") as leadership:`; others call `leader()` or `observe()`."""
 
     campaign = entering(Election.campaign, BlockingLeadership)
@@ -129,7 +129,7 @@ class BlockingElection(Face[Election]):
     observe = deriving(Election.observe, BlockingLeaders)
 
 
-class BlockingSession(Face[Session]):
+class BlockingSession(Adapter[Session]):
     wait_lost = blocking(Session.wait_lost)
     check = on_thread(Session.check)
     orphan = blocking(Session.orphan)
@@ -158,7 +158,7 @@ class BlockingSession(Face[Session]):
         return cancelling_on_loss(self.portal, self.inner)
 
 
-class BlockingRWMutex(Face[RWMutex]):
+class BlockingRWMutex(Adapter[RWMutex]):
     """`with rwmutex.read() as share:` or `with rwmutex.write() as lock:`, in any number of threads."""
 
     def __init__(self, session: BlockingSession, name: KeyLike) -> None:

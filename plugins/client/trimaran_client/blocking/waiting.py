@@ -42,8 +42,8 @@ def may_be_lost() -> bool:
     return bool(_losses.futures)
 
 
-def refuse_lost() -> None:
-    """Raise the loss that ended a `cancel_on_loss` block of this thread: no call may begin after it."""
+def raise_if_lost() -> None:
+    """Raise the loss error if a `cancel_on_loss` block of this thread has ended: no call may start after that."""
     for loss in _losses.futures:
         if loss.done():
             loss.result()
@@ -51,12 +51,12 @@ def refuse_lost() -> None:
 
 def call_in(portal: Portal[Any], function: Callable[..., Coroutine[Any, Any, T]], *args: Any, **kwargs: Any) -> T:
     """Call a coroutine function in the client's thread, and wait for its result."""
-    refuse_lost()
+    raise_if_lost()
     return wait(portal.submit(function, *args, **kwargs))
 
 
 def wait(future: Future[T], timeout_s: float | None = None) -> T:
-    """Raises TimeoutError after `timeout_s`, and then the call continues. Any other interruption cancels the call."""
+    """Raises TimeoutError after `timeout_s`, and leaves the call running. Any other interruption cancels the call."""
     try:
         if _losses.futures:
             _wait_unless_lost(future, timeout_s)
@@ -72,7 +72,7 @@ def wait(future: Future[T], timeout_s: float | None = None) -> T:
 def _wait_unless_lost(future: Future[Any], timeout_s: float | None) -> None:
     wait_for_any((future, *_losses.futures), timeout_s, FIRST_COMPLETED)
     if not future.done():
-        refuse_lost()
+        raise_if_lost()
 
 
 @contextmanager

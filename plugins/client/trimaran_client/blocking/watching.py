@@ -1,11 +1,11 @@
-"""Scans, watches and held leases for threads."""
+"""Scans, watches and kept-alive leases for threads."""
 
 from __future__ import annotations
 
 import threading
 from typing import Any
 
-from trimaran_client.blocking.adapters import Face, IteratorFace, blocking, deriving, is_lost, on_thread
+from trimaran_client.blocking.adapters import Adapter, IteratorAdapter, blocking, deriving, is_lost, on_thread
 from trimaran_client.blocking.pulling import Pull, PullSeveral
 from trimaran_client.blocking.waiting import deadline_after, left_until
 from trimaran_client.leasing import HeldLease
@@ -15,7 +15,7 @@ from trimaran_client.values import Event, KeyValue, WatchBatch
 from trimaran_client.watching import Batches, Watch
 
 
-class BlockingScan(IteratorFace[KeyValue], Face[Scan]):
+class BlockingScan(IteratorAdapter[KeyValue], Adapter[Scan]):
     def __init__(self, portal: Portal[Any], inner: Scan) -> None:
         super().__init__(portal, inner)
         self._items = PullSeveral(portal, inner.next_page)
@@ -25,13 +25,13 @@ class BlockingScan(IteratorFace[KeyValue], Face[Scan]):
         return self.inner.revision
 
 
-class BlockingBatches(IteratorFace[WatchBatch], Face[Batches]):
+class BlockingBatches(IteratorAdapter[WatchBatch], Adapter[Batches]):
     def __init__(self, portal: Portal[Any], inner: Batches) -> None:
         super().__init__(portal, inner)
         self._items = Pull(portal, inner.__anext__)
 
 
-class BlockingWatch(IteratorFace[Event], Face[Watch]):
+class BlockingWatch(IteratorAdapter[Event], Adapter[Watch]):
     """Iterate over events or over `batches()`, but not over both. `next` and `next_batch` have a timeout."""
 
     def __init__(self, portal: Portal[Any], inner: Watch) -> None:
@@ -43,17 +43,17 @@ class BlockingWatch(IteratorFace[Event], Face[Watch]):
 
     def next(self, timeout_s: float | None = None) -> Event:
         deadline = deadline_after(timeout_s)
-        self._go_on_from(self.next_revision)  # from now on, it counts the events that threads have taken
+        self._resume_from(self.next_revision)  # from now on, it counts the events that threads have taken
         while True:
             try:
                 event, next_revision = self._events.next(left_until(deadline))
             except TimeoutError:
                 raise TimeoutError(f"no event within {timeout_s:g} s") from None
-            self._go_on_from(next_revision)
+            self._resume_from(next_revision)
             if event is not None:
                 return event
 
-    def _go_on_from(self, revision: int) -> None:
+    def _resume_from(self, revision: int) -> None:
         with self._lock:
             self._next_revision = max(self._next_revision, revision)
 
@@ -69,7 +69,7 @@ class BlockingWatch(IteratorFace[Event], Face[Watch]):
     request_progress = blocking(Watch.request_progress)
 
 
-class BlockingHeldLease(Face[HeldLease]):
+class BlockingHeldLease(Adapter[HeldLease]):
     @property
     def id(self) -> int:
         return self.inner.id

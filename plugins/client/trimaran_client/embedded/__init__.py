@@ -1,4 +1,4 @@
-"""A node in this process, and its client. Only this part of the client imports the kernel.
+"""An embedded node, and its client. Only this part of the client imports the kernel.
 
 opening.py      `open_node` for trio; aio.py for asyncio, blocking.py for threads
 backend.py      the backend, which calls the node directly

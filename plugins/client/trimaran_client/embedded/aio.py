@@ -1,6 +1,6 @@
 """A node for asyncio programs: it runs in its own thread, and the same client is used from the asyncio loop.
 
-Does not use trio: portal.py has the thread and its loop. Cancelling an asyncio task cancels its call in the node's
+Does not use trio: portal.py owns the thread and its loop. Cancelling an asyncio task cancels its call in the node's
 thread.
 """
 
@@ -15,7 +15,7 @@ from typing import Any, TypeVar, Unpack
 
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
-from trimaran_client.backend import AnswerStream, Backend, CallOptions, LeaseHold, Stage, WatchStream
+from trimaran_client.backend import Backend, CallOptions, LeaseHold, ResponseStream, Stage, WatchStream
 from trimaran_client.bounded import bounded
 from trimaran_client.client import Client
 from trimaran_client.embedded.backend import EmbeddedBackend
@@ -29,12 +29,12 @@ from trimaran_client.values import LeaseGrant, WatchBatch
 
 T = TypeVar("T")
 
-#: The list for the stages of this task's call, if they are wanted.
+#: The list for the stages of this task's call, if it is traced.
 _STAGES: ContextVar[list[Stage] | None] = ContextVar("_STAGES", default=None)
 
 
 class Arrivals:
-    """Tells an asyncio loop which answers have come: one wake-up for all that come together."""
+    """Delivers responses to an asyncio loop, with one wake-up for all that arrive together."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
@@ -42,7 +42,7 @@ class Arrivals:
         self.put = self._mailbox.put
 
     def _wake(self, empty: Callable[[], None]) -> None:
-        with suppress(RuntimeError):  # the loop has closed: no task waits for the answer
+        with suppress(RuntimeError):  # the loop has closed: no task waits for the response
             self.loop.call_soon_threadsafe(empty)
 
 
@@ -95,7 +95,7 @@ class AsyncioBackend(PostedBackend):
             return await self.in_task(self._inner.call, path, request, endpoint=endpoint)
         return await super().call(path, request, endpoint=endpoint)
 
-    async def answer(self, path: str, request: bytes) -> bytes:
+    async def round_trip(self, path: str, request: bytes) -> bytes:
         loop, arrivals = asyncio.get_running_loop(), self._arrivals
         if arrivals is None or arrivals.loop is not loop:
             self._arrivals = arrivals = Arrivals(loop)
@@ -108,23 +108,23 @@ class AsyncioBackend(PostedBackend):
             raise
         return call.result()
 
-    async def stream(self, path: str, request: bytes, *, endpoint: str | None = None) -> AsyncioAnswers:
-        answers = await self._opened(_close, self._inner.stream, path, request, endpoint=endpoint)
-        return AsyncioAnswers(self._portal, answers)
+    async def stream(self, path: str, request: bytes, *, endpoint: str | None = None) -> AsyncioResponses:
+        responses = await self._opened(_close, self._inner.stream, path, request, endpoint=endpoint)
+        return AsyncioResponses(self._portal, responses)
 
     async def watch(self, request: WatchFrom) -> AsyncioWatch:
         return AsyncioWatch(self._portal, await self._opened(_close, self._inner.watch, request))
 
     async def lease_hold(self, grant: LeaseGrant) -> AsyncioHold:
-        return AsyncioHold(self._portal, await self._opened(_let_go, self._inner.lease_hold, grant))
+        return AsyncioHold(self._portal, await self._opened(_stop_renewing, self._inner.lease_hold, grant))
 
 
-async def _close(stream: AnswerStream | WatchStream) -> None:
+async def _close(stream: ResponseStream | WatchStream) -> None:
     await stream.close()
 
 
-async def _let_go(hold: LeaseHold) -> None:
-    """Stop renewing the lease: it expires by itself."""
+async def _stop_renewing(hold: LeaseHold) -> None:
+    """Stop renewing the lease and let it expire."""
     await hold.stop(revoke=False)
 
 
@@ -134,7 +134,7 @@ def _seen(future: asyncio.Future[Any]) -> None:
 
 
 async def _received(receiver: Receiver[T]) -> T:
-    """The next item. Shielded: if the task is cancelled, an item that is on its way goes to the next call."""
+    """The next item. Shielded: if the task is cancelled, an item in flight goes to the next call."""
     future = asyncio.wrap_future(receiver.next())
     try:
         received = await asyncio.shield(future)
@@ -148,8 +148,8 @@ async def _received(receiver: Receiver[T]) -> T:
     return received
 
 
-class AsyncioAnswers:
-    def __init__(self, portal: Portal[Any], stream: AnswerStream) -> None:
+class AsyncioResponses:
+    def __init__(self, portal: Portal[Any], stream: ResponseStream) -> None:
         self._receiver = Receiver(portal, stream)
 
     async def receive(self) -> bytes:
@@ -203,7 +203,7 @@ class AsyncioNode(Client):
 def open_node_asyncio(
     *, plugins: Plugins | None = None, log: Logger | None = None, **settings: Unpack[NodeSettings]
 ) -> Opening[AsyncioNode]:
-    """`open_node` for asyncio. If a store fails, calls raise Stopped, and the end of the block raises NodeError."""
+    """`open_node` for asyncio. If a store fails, calls raise Stopped, and exiting the block raises NodeError."""
     return OpeningBlock(
         _run_node(partial(open_node, plugins=plugins, log=log, **settings), settings.get("name", "default"))
     )
@@ -215,7 +215,7 @@ async def _run_node(opening: Callable[[], Opening[EmbeddedNode]], name: str) -> 
     try:
         node = await asyncio.wrap_future(portal.start())
         inner = node.backend
-        assert isinstance(inner, EmbeddedBackend), "a node in this process"
+        assert isinstance(inner, EmbeddedBackend), "expected an embedded node"
         yield AsyncioNode(AsyncioBackend(portal, inner, PostedCalls(portal, inner.calls)), node.client_urls)
     finally:
         # Shielded, so that the node stops even if the task is cancelled again.

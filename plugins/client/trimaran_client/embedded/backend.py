@@ -1,10 +1,10 @@
-"""The backend for a node in this process. It uses no socket, and no messages where they are not needed.
+"""The backend for an embedded node. It uses no socket, and no messages where they are not needed.
 
 A Get of one key reads the store directly. Other reads and all writes use the member's own methods, so that checks and
 errors are the same as for remote clients. Writes are encoded, because the log stores these bytes. The embedding program
-has all rights: there is no user, and permissions are not checked.
+has all privileges: there is no user, and permissions are not checked.
 
-Everything runs in the node's trio thread; calls.py has the running calls.
+Everything runs in the node's trio thread; calls.py tracks the running calls.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ from trimaran.state.entry import Kind
 from trimaran_client import wire
 from trimaran_client.backend import LEASE_KEEP_ALIVE, Backend, CallOptions, Stage
 from trimaran_client.bounded import bounded
-from trimaran_client.embedded.calls import READS_PER_YIELD, Current, EmbeddedCalls, Proposed
+from trimaran_client.embedded.calls import READS_PER_YIELD, EmbeddedCalls, Proposed, ReadBarrier
 from trimaran_client.embedded.hold import EmbeddedHold, open_renewals
-from trimaran_client.embedded.responses import EmbeddedAnswers
+from trimaran_client.embedded.responses import EmbeddedResponses
 from trimaran_client.embedded.task_calls import NO_METADATA, LocalStreamCall
 from trimaran_client.embedded.tracing import followed
 from trimaran_client.embedded.watch import EmbeddedWatch, open_watch
@@ -37,7 +37,7 @@ from trimaran_client.values import KeyValue, LeaseGrant, OpResult, PutResult
 
 T = TypeVar("T")
 
-#: With this metadata, the member's services refuse a call if there is no leader; etcd's clients send the same.
+#: With this metadata, the member's services reject a call if there is no leader; etcd's clients send the same.
 _LEADER_METADATA: Final[Mapping[str, str]] = MappingProxyType({"hasleader": "true"})
 
 
@@ -58,7 +58,7 @@ class EmbeddedBackend(Backend):
         return cls(EmbeddedCalls(node))
 
     def close(self, error: ApiError) -> None:
-        """The node has ended: end all running calls of all views with `error`, and refuse new ones."""
+        """The node has stopped: fail the running calls of all views with `error`, and reject new ones."""
         self.calls.close(error)
 
     @property
@@ -73,7 +73,7 @@ class EmbeddedBackend(Backend):
         return EmbeddedBackend(self.calls, require_leader=options.require_leader)
 
     def _check_leader(self) -> None:
-        """The same check as the services make by the metadata, for calls that do not use them."""
+        """The check that the services make on the metadata, for calls that bypass them."""
         if not self.calls.member.has_leader:
             raise errors.NoLeader
 
@@ -100,12 +100,12 @@ class EmbeddedBackend(Backend):
         method = self.calls.method(path)
         if method.client_streaming or method.server_streaming:
             raise ValueError(
-                f"{path} is a stream: use `stream` for one request with many responses, or `watch`, or leases"
+                f"{path} is a streaming RPC: use `stream` for server streaming, or the watch and lease methods"
             )
         return method
 
     async def _renew_once(self, request: bytes) -> bytes:
-        await self.calls.breathe()
+        await self.calls.maybe_yield()
         call, handler = open_renewals(self.calls, self.metadata)
         try:
             handler.on_message(request)
@@ -113,16 +113,16 @@ class EmbeddedBackend(Backend):
         finally:
             self.calls.end_call(call)
 
-    async def stream(self, path: str, request: bytes, *, endpoint: str | None = None) -> EmbeddedAnswers:
+    async def stream(self, path: str, request: bytes, *, endpoint: str | None = None) -> EmbeddedResponses:
         _check_endpoint(endpoint)
         method = self.calls.method(path)
         if method.client_streaming or not method.server_streaming:
-            raise ValueError(f"{path} does not have one request and many responses: use `call`, or `watch`, or leases")
-        await self.calls.breathe()
+            raise ValueError(f"{path} is not a server-streaming RPC: use `call`, or the watch and lease methods")
+        await self.calls.maybe_yield()
         call = LocalStreamCall(path, self.metadata)
         self.calls.open.add(call)
         method.start(call, request)
-        return EmbeddedAnswers(self.calls, call)
+        return EmbeddedResponses(self.calls, call)
 
     # -- reads
 
@@ -139,9 +139,9 @@ class EmbeddedBackend(Backend):
         current = calls.current
         calls.member.read(current.done)
         if current.is_set and current.error is None:
-            current.is_set = False  # no other task uses it, so the next read can use it again
+            current.is_set = False  # no other task uses it, so the next read can reuse it
         else:
-            calls.current = Current()
+            calls.current = ReadBarrier()
             await calls.wait(current)
             if current.error is not None:
                 raise current.error
@@ -189,7 +189,7 @@ class EmbeddedBackend(Backend):
     # -- leases
 
     async def lease_hold(self, grant: LeaseGrant) -> EmbeddedHold:
-        """Not a checkpoint, so that a newly granted lease is always held, even if the task is cancelled."""
+        """Not a checkpoint, so that a newly granted lease is always kept alive, even if the task is cancelled."""
         self.calls.check_open()
         hold = EmbeddedHold(self.calls, grant)
         self.calls.holds.add(hold)
@@ -199,6 +199,6 @@ class EmbeddedBackend(Backend):
 def _check_endpoint(endpoint: str | None) -> None:
     if endpoint is not None:
         raise ValueError(
-            f"endpoint={endpoint!r}: the client of a node in this process has no endpoints; omit it, or "
+            f"endpoint={endpoint!r}: an embedded node has no endpoints; omit it, or "
             "use trimaran.connect for another member"
         )

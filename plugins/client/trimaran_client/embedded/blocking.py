@@ -1,4 +1,4 @@
-"""A node in this process for plain threads: `open_node`, opened in its own thread."""
+"""An embedded node for plain threads: `open_node`, opened in its own thread."""
 
 from __future__ import annotations
 
@@ -41,13 +41,13 @@ class ThreadBackend(PostedBackend):
     async def in_task(self, call: Callable[..., Coroutine[Any, Any, T]], *args: Any, **kwargs: Any) -> T:
         return call_in(self._portal, call, *args, **kwargs)
 
-    async def answer(self, path: str, request: bytes) -> bytes:
+    async def round_trip(self, path: str, request: bytes) -> bytes:
         patience_s = -1.0 if self._timeout_s is None else min(self._timeout_s, threading.TIMEOUT_MAX)
-        answered = threading.Lock()
-        answered.acquire()
-        call = self.start(path, request, answered.release)
+        done = threading.Lock()
+        done.acquire()
+        call = self.start(path, request, done.release)
         try:
-            if not answered.acquire(timeout=patience_s):
+            if not done.acquire(timeout=patience_s):
                 raise errors.DeadlineExceeded
         except BaseException:
             self._posted.cancel(call)
@@ -55,13 +55,13 @@ class ThreadBackend(PostedBackend):
         return call.result()
 
     async def stream(self, *call: object, **options: object) -> NoReturn:
-        raise AssertionError(f"{call} {options} is for the node's thread")
+        raise AssertionError(f"{call} {options} must run in the node's thread")
 
     async def watch(self, request: WatchFrom) -> NoReturn:
-        raise AssertionError(f"{request} is for the node's thread")
+        raise AssertionError(f"{request} must run in the node's thread")
 
     async def lease_hold(self, grant: LeaseGrant) -> NoReturn:
-        raise AssertionError(f"{grant} is for the node's thread")
+        raise AssertionError(f"{grant} must run in the node's thread")
 
 
 class BlockingNode(OpenClient):
@@ -69,7 +69,7 @@ class BlockingNode(OpenClient):
 
     def __init__(self, portal: Portal[EmbeddedNode], inner: EmbeddedNode) -> None:
         backend = inner.backend
-        assert isinstance(backend, EmbeddedBackend), "a node in this process"
+        assert isinstance(backend, EmbeddedBackend), "expected an embedded node"
         here = ThreadBackend(portal, backend, PostedCalls(portal, backend.calls))
         super().__init__(portal, inner, Client(here))
         self.client_urls = inner.client_urls

@@ -1,8 +1,8 @@
-"""The running calls at a node in this process, from all views of its client.
+"""The running calls at an embedded node, from all views of its client.
 
-Has the waiting calls, the held leases, and the tasks that wait for the member without a call. Everything runs in the
-node's trio thread.
-Invariant: after `close`, no task waits, and all new calls are refused.
+Owns the waiting calls, the kept-alive leases, and the tasks that wait for the member without a call. Everything runs in
+the node's trio thread.
+Invariant: after `close`, no task waits, and all new calls are rejected.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ if TYPE_CHECKING:
     from trimaran.member.member import Member
     from trimaran.runtime.node import Node
 
-#: The number of reads without a wait before other tasks run: at some 5 us each, well below a millisecond.
+#: The number of reads without a wait before other tasks run: at about 5 us each, well below a millisecond.
 READS_PER_YIELD: Final = 64
-#: A task that is the only writer may continue for this time before others run.
+#: A task that is the only writer may continue for this long before others run.
 _ALONE_S: Final = 0.002
 
 
@@ -53,7 +53,7 @@ class Waiter:
         return trio.lowlevel.Abort.SUCCEEDED
 
 
-class Current(Waiter):
+class ReadBarrier(Waiter):
     """Waits until reads are linearizable."""
 
     __slots__ = ("error",)
@@ -87,13 +87,13 @@ class Proposed(Waiter):
 
 
 class LeaseKeeper(Protocol):
-    """A renewed lease, which is told when the node ends."""
+    """A renewed lease, which is notified when the node stops."""
 
     def lose(self) -> None: ...
 
 
 class EmbeddedCalls:
-    """Starts calls, waits for them, and ends them all when the node ends.
+    """Starts calls, waits for them, and ends them all when the node stops.
 
     Attributes:
         reads: the number of reads so far; every READS_PER_YIELDth lets other tasks run.
@@ -106,7 +106,7 @@ class EmbeddedCalls:
         self.open: set[LocalCall] = set()
         self.holds: set[LeaseKeeper] = set()
         self.reads = 0
-        self.current = Current()
+        self.current = ReadBarrier()
         self._methods = node.methods
         self.with_turn = node.with_turn
         self.arrive = node.arrive
@@ -116,7 +116,7 @@ class EmbeddedCalls:
         self._waiting: set[Waiter] = set()
 
     def close(self, error: ApiError) -> None:
-        """The node has ended: end all running calls with `error`, and refuse new ones."""
+        """The node has stopped: fail all running calls with `error`, and reject new ones."""
         if self.closed is None:
             self.closed = error
             calls, self.open = self.open, set()
@@ -131,8 +131,8 @@ class EmbeddedCalls:
         if self.closed is not None:
             raise self.closed
 
-    async def breathe(self) -> None:
-        """Raise if cancelled, and let other tasks run now and then."""
+    async def maybe_yield(self) -> None:
+        """Raise if cancelled, and let other tasks run periodically."""
         self.check_open()
         self.reads += 1
         if self.reads % READS_PER_YIELD:
@@ -141,7 +141,7 @@ class EmbeddedCalls:
             await trio.lowlevel.checkpoint()
 
     async def before_write(self) -> None:
-        """Raise if cancelled, and let other tasks run if this one has been the only writer for long."""
+        """Raise if cancelled, and let other tasks run if this one has been the only writer for too long."""
         if self._writer is None or perf_counter() < self._alone_until:
             await trio.lowlevel.checkpoint_if_cancelled()
         else:
@@ -160,7 +160,7 @@ class EmbeddedCalls:
         return before is self._writer
 
     async def wait(self, waiter: Waiter) -> None:
-        """Not a checkpoint if the result is already there. A cancelled wait is removed."""
+        """Not a checkpoint if the result is ready. A cancelled wait is removed."""
         if waiter.is_set:
             return
         waiter.task = trio.lowlevel.current_task()
@@ -183,7 +183,7 @@ class EmbeddedCalls:
         raise errors.unknown_service(service)
 
     async def unary(self, path: str, request: bytes, metadata: Mapping[str, str] = NO_METADATA) -> bytes:
-        await self.breathe()
+        await self.maybe_yield()
         return await self.start_unary(path, request, metadata)
 
     async def start_unary(self, path: str, request: bytes, metadata: Mapping[str, str] = NO_METADATA) -> bytes:
@@ -194,7 +194,7 @@ class EmbeddedCalls:
         method.start(call, request)
         self.open.add(call)
         try:
-            return await call.answer()
+            return await call.response()
         finally:
             self.open.discard(call)
 

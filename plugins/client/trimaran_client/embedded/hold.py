@@ -37,7 +37,7 @@ class EmbeddedHold:
         self._grant = grant
         self._lost = trio.Event()
         self._stopped = False
-        # Measured from the request: a slow answer must not make the lease seem to last longer.
+        # Measured from the request: a slow response must not make the lease seem to last longer.
         self._renewed_at = self._asked_at = calls.now
         self._renewal: LocalStreamCall | None = None
         self._timer = self._later()
@@ -76,14 +76,14 @@ class EmbeddedHold:
 
     def _collect(self) -> None:
         call = self._renewal
-        answer = None if call is None else call.take()
-        if call is None or (answer is None and call.error is None):
+        response = None if call is None else call.take()
+        if call is None or (response is None and call.error is None):
             return
         self._renewal = None
         self._calls.end_call(call)
-        if answer is None:
-            return  # a failed renewal is repeated: the lease is lost only after its TTL
-        if pb.LeaseKeepAliveResponse.FromString(answer).TTL > 0:
+        if response is None:
+            return  # a failed renewal is retried: the lease is lost only after its TTL
+        if pb.LeaseKeepAliveResponse.FromString(response).TTL > 0:
             self._renewed_at = self._asked_at
         else:
             self.lose()

@@ -1,7 +1,7 @@
-"""Opens a node in this process, for trio. Settings are keyword arguments; no global state is changed.
+"""Opens an embedded node, for trio. Settings are keyword arguments.
 
 Differences from runtime.node: listeners only if configured, log events go to the standard library's `logging` (logger
-"trimaran", which is not configured here), and all calls end when the node ends.
+"trimaran", which is not configured here), and all calls end when the node stops.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
 from trimaran.hooks.order import OrderPlugin
 from trimaran.hooks.pages import PagesPlugin
+from trimaran.hooks.services import ServicesPlugin
 from trimaran.hooks.storage import StoragePlugin
 from trimaran.hooks.transport import PeerTlsFiles, TransportPlugin
 from trimaran.member.config import AutoCompactionMode
@@ -56,6 +57,8 @@ class NodeSettings(TypedDict, total=False):
     peer_auto_tls: bool
     self_signed_cert_validity: int
     order: str | OrderPlugin
+    services: Sequence[str | ServicesPlugin]
+    default_services: Sequence[str | ServicesPlugin]
     transports: Mapping[str, TransportPlugin]
     heartbeat_interval_s: float
     election_timeout_s: float
@@ -137,7 +140,7 @@ def _as_declared(name: str, declared: object, value: Any) -> Any:
         return bool(value)
     if declared is int and isinstance(value, float):
         if not value.is_integer():
-            raise ConfigError(f"{name} is {value!r}; it must be a whole number")
+            raise ConfigError(f"{name} must be an integer, got {value!r}")
         return int(value)
     return value
 
@@ -157,7 +160,7 @@ def open_node(
 @asynccontextmanager
 async def _run_node(plugins: Plugins | None, log: Logger | None, settings: NodeSettings) -> AsyncIterator[EmbeddedNode]:
     if not trio.lowlevel.in_trio_run():
-        raise RuntimeError("open_node is for programs that run in trio: with asyncio, use open_node_asyncio")
+        raise RuntimeError("open_node requires trio: under asyncio, use open_node_asyncio")
     config = make_config(settings)
     logger = log if log is not None else LibraryLog(logging.getLogger("trimaran"), config.name)
     async with assemble(config, plugins=plugins, log=logger) as node:
@@ -167,7 +170,7 @@ async def _run_node(plugins: Plugins | None, log: Logger | None, settings: NodeS
 
 @contextmanager
 def client_of(node: Node) -> Iterator[EmbeddedNode]:
-    """A client of a running node. The end of the block ends its calls with Stopped."""
+    """A client of a running node. Exiting the block ends its calls with Stopped."""
     backend = EmbeddedBackend.of(node)
     try:
         yield EmbeddedNode(node, backend)

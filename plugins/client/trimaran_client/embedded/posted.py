@@ -76,10 +76,10 @@ class PostedCalls:
         call = PostedCall(self._calls, method, request, metadata, done)
         try:
             self._mailbox.put(call)
-        except BaseException:  # such as KeyboardInterrupt: the caller does not wait for the call
+        except BaseException:  # such as KeyboardInterrupt: the caller will not wait for the call
             call.done = None
             raise
-        if self._ended.done():  # just now: its thread may not have seen the call
+        if self._ended.done():  # it has just ended, so its thread may not have seen the call
             self._mailbox.empty()
         return call
 
@@ -104,12 +104,12 @@ class PostedCalls:
                 self._calls.open.add(call)
                 try:
                     call.method.start(call, call.request)
-                except Exception as error:  # for its caller alone
+                except Exception as error:  # affects only its caller
                     call.abandon(error)
 
 
 class PostedBackend(Backend):
-    """Calls from another thread. Subclasses say how that thread waits.
+    """Calls from another thread. Subclasses define how that thread waits.
 
     `tasks` is the backend for calls that need a task in the node's thread.
     """
@@ -127,7 +127,7 @@ class PostedBackend(Backend):
         return self._posted.start(self._inner.unary_method(path), request, self._inner.metadata, done)
 
     @abstractmethod
-    async def answer(self, path: str, request: bytes) -> bytes:
+    async def round_trip(self, path: str, request: bytes) -> bytes:
         """`start` a call, and wait for its result."""
 
     @abstractmethod
@@ -137,20 +137,20 @@ class PostedBackend(Backend):
     async def call(self, path: str, request: bytes, *, endpoint: str | None = None) -> bytes:
         if endpoint is not None or path == LEASE_KEEP_ALIVE:
             return await self.in_task(self._tasks.call, path, request, endpoint=endpoint)
-        return await self.answer(path, request)
+        return await self.round_trip(path, request)
 
     @property
-    def _learns(self) -> bool:
-        """A learner's services refuse what its own program may do."""
+    def _is_learner(self) -> bool:
+        """A learner's services reject requests that the embedding program is allowed to make."""
         return self._inner.calls.member.is_learner
 
     async def get(self, key: bytes) -> KeyValue | None:
-        if self._learns:
+        if self._is_learner:
             return await self.in_task(self._tasks.get, key)
         return wire.first_key_value(await self.call(wire.RANGE, wire.get_request(key)))
 
     async def do(self, op: Op, *, endpoint: str | None = None) -> OpResult:
-        if self._learns:
+        if self._is_learner:
             return await self.in_task(self._tasks.do, op, endpoint=endpoint)
         path, request = wire.encode(op)
         return wire.decode(op, await self.call(path, request, endpoint=endpoint))

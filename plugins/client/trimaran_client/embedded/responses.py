@@ -1,4 +1,4 @@
-"""The responses of a streaming call, from a node in this process (backend.AnswerStream)."""
+"""The responses of a streaming call, from an embedded node (backend.ResponseStream)."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from trimaran_client.embedded.calls import EmbeddedCalls
 from trimaran_client.embedded.task_calls import LocalStreamCall
 
 
-class EmbeddedAnswers:
-    """Unread responses wait in the call, up to its limit; the member produces more when there is room."""
+class EmbeddedResponses:
+    """Unread responses are buffered in the call, up to its limit; the member sends more as the buffer drains."""
 
     def __init__(self, calls: EmbeddedCalls, call: LocalStreamCall) -> None:
         self._calls = calls

@@ -18,7 +18,7 @@ def restore_snapshot(
     plugins: Plugins | None = None,
     **settings: Unpack[NodeSettings],
 ) -> Restored:
-    """Create a data directory from a snapshot of trimaran or etcd. `settings` are the same as for `open_node`.
+    """Create a data directory from a trimaran or etcd snapshot. `settings` are the same as for `open_node`.
 
     Blocks until it is done: in an async program, call it in a worker thread. `skip_hash_check` accepts a file without
     its SHA-256, such as etcd's own `member/snap/db`. `bump_revision` increases the revision by this number and marks

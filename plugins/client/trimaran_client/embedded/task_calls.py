@@ -3,7 +3,7 @@
 A task waits for the member without another task, a nursery or a copy per call: the member's callback reschedules the
 waiting task. Everything runs in the trio thread of the member.
 
-Invariants: a cancelled call gets no more messages, and the member is told; only one task at a time waits for a call.
+Invariants: a cancelled call gets no more messages, and the member is notified; at most one task waits for a call.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from trimaran.api import errors
 from trimaran.api.call import InProcess
 
 NO_METADATA: Final[Mapping[str, str]] = MappingProxyType({})
-#: The buffer of a stream that is not read. Beyond this, the member keeps the rest, as history.
+#: The buffer limit for an unread stream. Beyond this, the member keeps the rest, as history.
 STREAM_BYTES_MAX: Final = 1024 * 1024
 
 
@@ -50,7 +50,7 @@ class LocalCall(InProcess):
             self._wake()
 
     def cancel(self) -> None:
-        """No task waits any more: the member can drop the call."""
+        """No task is waiting any longer: the member can drop the call."""
         if not self.cancelled:
             self.cancelled = True
             if self.on_cancel is not None:
@@ -69,26 +69,26 @@ class LocalCall(InProcess):
 class LocalUnaryCall(LocalCall):
     """A call with one response."""
 
-    __slots__ = ("_answer",)
+    __slots__ = ("_response",)
 
     def __init__(self, path: str, metadata: Mapping[str, str] = NO_METADATA) -> None:
         super().__init__(path, metadata)
-        self._answer: bytes | None = None
+        self._response: bytes | None = None
 
     def reply(self, message: bytes) -> None:
         if not self.cancelled:
-            self._answer = message
+            self._response = message
             self._wake()
 
     def send(self, message: bytes) -> bool:
-        raise AssertionError(f"{self.path} has one response, but sends {len(message)} bytes of a stream")
+        raise AssertionError(f"{self.path} is unary, but sent a stream message of {len(message)} bytes")
 
     def finish(self) -> None:
-        raise AssertionError(f"{self.path} has one response")
+        raise AssertionError(f"{self.path} is unary")
 
-    async def answer(self) -> bytes:
-        """Wait for the response. Not a checkpoint if it is already there. Raises ApiError."""
-        if self._answer is None and self.error is None:
+    async def response(self) -> bytes:
+        """Wait for the response. Not a checkpoint if it has already arrived. Raises ApiError."""
+        if self._response is None and self.error is None:
             self._task = trio.lowlevel.current_task()
             try:
                 await trio.lowlevel.wait_task_rescheduled(self._gave_up)
@@ -98,11 +98,11 @@ class LocalUnaryCall(LocalCall):
         return self.result()
 
     def result(self) -> bytes:
-        """The response, which is there. Raises the ApiError that ended the call."""
+        """The response, which must have arrived. Raises the ApiError that ended the call."""
         if self.error is not None:
             raise self.error
-        assert self._answer is not None
-        return self._answer
+        assert self._response is not None
+        return self._response
 
 
 class LocalStreamCall(LocalCall):
@@ -119,7 +119,7 @@ class LocalStreamCall(LocalCall):
         self._size = 0
 
     def reply(self, message: bytes) -> None:
-        raise AssertionError(f"{self.path} has a stream of responses, not one of {len(message)} bytes")
+        raise AssertionError(f"{self.path} is streaming, but sent a unary response of {len(message)} bytes")
 
     def send(self, message: bytes) -> bool:
         if not self.cancelled:
@@ -144,7 +144,7 @@ class LocalStreamCall(LocalCall):
         return message
 
     async def receive(self) -> bytes:
-        """The next message; returns at once if there is one. If cancelled, the message stays in the buffer.
+        """The next message; returns immediately if there is one. If cancelled, the message stays in the buffer.
 
         Always raises if the task is cancelled. Raises the ApiError that ended the call after all earlier messages were
         read.
@@ -156,7 +156,7 @@ class LocalStreamCall(LocalCall):
             if self.cancelled:
                 raise errors.Canceled
             if self._task is not None:
-                raise trio.BusyResourceError(f"another task waits for {self.path}")
+                raise trio.BusyResourceError(f"another task is already waiting for {self.path}")
             self._task = trio.lowlevel.current_task()
             await trio.lowlevel.wait_task_rescheduled(self._gave_up)
         message = self.take()

@@ -1,4 +1,4 @@
-"""Assigns what a call does inside the node of this process, its proposals and reads, to the call's trace."""
+"""Attributes a call's work inside an embedded node, its proposals and reads, to the call's trace."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ def followed(traces: RequestTraces, trace: RequestTrace, call: Coroutine[Any, An
         try:
             waits_for = resume(value)
         except StopIteration as end:
-            answer: T = end.value
-            return answer
+            response: T = end.value
+            return response
         finally:
             traces.current = None
         try:

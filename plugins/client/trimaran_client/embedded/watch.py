@@ -1,4 +1,4 @@
-"""A watch at a node in this process: a call of its own, with nothing in between (backend.WatchStream)."""
+"""A watch on an embedded node: a direct call with its own stream (backend.WatchStream)."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ _WATCH = "/etcdserverpb.Watch/Watch"
 
 
 async def open_watch(calls: EmbeddedCalls, request: WatchFrom, metadata: Mapping[str, str]) -> EmbeddedWatch:
-    """Returns when the watch is active. Raises the reason if it is refused, for example WatchCompacted."""
-    await calls.breathe()
+    """Returns when the watch is active. Raises the error if it is rejected, for example WatchCompacted."""
+    await calls.maybe_yield()
     call = LocalStreamCall(_WATCH, metadata)
     handler: StreamHandler = calls.method(_WATCH).start(call)
     handler.on_message(wire.watch_request(request).SerializeToString())
@@ -47,11 +47,11 @@ class EmbeddedWatch:
         self._handler = handler
 
     async def receive(self) -> WatchBatch:
-        answer = pb.WatchResponse.FromString(await self._call.receive())
-        if answer.canceled:
+        response = pb.WatchResponse.FromString(await self._call.receive())
+        if response.canceled:
             self._calls.end_call(self._call)
-            raise wire.watch_error(answer)
-        return wire.watch_batch(answer)
+            raise wire.watch_error(response)
+        return wire.watch_batch(response)
 
     async def request_progress(self) -> None:
         await trio.lowlevel.checkpoint_if_cancelled()

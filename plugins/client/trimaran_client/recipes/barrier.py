@@ -30,7 +30,7 @@ class Barrier:
     async def hold(self, *, lease: int = 0) -> None:
         """Raises BarrierHeld if it is already held.
 
-        With a lease (`session.lease_id`), it ends with the holder's lease.
+        With a lease (`session.lease_id`), it is released when that lease ends.
         """
         if not await self._client.txn(compare=[Key(self._key).missing], success=[Put(self._key, b"", lease)]):
             raise BarrierHeld(
@@ -42,7 +42,7 @@ class Barrier:
         await self._client.delete(self._key)
 
     async def wait(self, *, timeout_s: float | None = None) -> None:
-        """Wait until the barrier is released; returns at once if it is not held.
+        """Wait until the barrier is released; returns immediately if it is not held.
 
         Raises TimeoutError after `timeout_s`.
         """

@@ -2,7 +2,7 @@
 
 Reads:
 
-    peek, peek_prefix   return the copy's present state: exactly the prefix at `revision`, which may lag behind the
+    peek, peek_prefix   return the copy's current state: exactly the prefix at `revision`, which may lag behind the
                         store. Later peeks never return older state. They do not need a server, and are not checkpoints.
     get                 is linearizable: it includes every write that any client finished before the call. It asks the
                         server for the key without its value, then waits until the copy has reached that state.
@@ -15,8 +15,8 @@ The copy always changes by whole revisions. If the watch needs history that was 
 `changes` then gives the differences between the old and the new copy: a key that was created and deleted in between is
 missing, and a deletion has the revision of the new read.
 
-Invariants: `revision` never decreases; keys and values of the copy have at most `size_bytes_max` bytes, and so have the
-changes that are kept for readers, of which there are at most `history`.
+Invariants: `revision` never decreases. The copy's keys and values take at most `size_bytes_max` bytes. So do the
+changes kept for readers, of which there are at most `history`.
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ from typing import TYPE_CHECKING
 import anyio
 
 from trimaran.api.errors import ApiError
-from trimaran_client.recipes.catching_up import Goal, read_goal, tells_progress_early
-from trimaran_client.recipes.prefix_feed import PAGE_SIZE, Changes, Following, PrefixContents, TooLarge, size_bytes
+from trimaran_client.recipes.catching_up import Goal, read_goal, reports_progress_early
+from trimaran_client.recipes.prefix_feed import PAGE_SIZE, Changes, PrefixContents, PrefixFeed, TooLarge, size_bytes
 from trimaran_client.recipes.signal import Notifier
 from trimaran_client.requests import Get, KeyLike, encode_key
 from trimaran_client.tasks import Tasks
@@ -44,12 +44,12 @@ if TYPE_CHECKING:
 
 SIZE_BYTES_MAX = 64 * 1024 * 1024
 HISTORY = 10_000
-#: A server may ignore a progress request while the watch lags behind: the request is repeated after this time.
-ASK_AGAIN_S = 0.1
+#: A server may ignore a progress request while the watch lags behind: the request is resent after this long.
+RESEND_S = 0.1
 
 
 class ChangesLost(Exception):
-    """A reader of `changes` was too slow, and changes that it has not read were dropped. Read the copy and start again.
+    """A reader of `changes` was too slow, and unread changes were dropped. Read the copy and start over.
 
     Attributes:
         lost: the number of dropped changes.
@@ -58,7 +58,7 @@ class ChangesLost(Exception):
     def __init__(self, lost: int) -> None:
         self.lost = lost
         super().__init__(
-            f"{lost} changes were dropped: read faster, keep a longer history, or read the copy and start again"
+            f"{lost} changes were dropped: read faster, keep a longer history, or read the copy and start over"
         )
 
     def __reduce__(self) -> tuple[object, ...]:
@@ -76,7 +76,7 @@ class Peek:
 class Cache:
     """`async with Cache(client, "config/") as cache:`. In the block, the copy is complete. Its keys include the prefix.
 
-    While no server answers, the copy gets older, and `get` waits as long as other calls of the client do. The cache
+    While no server responds, the copy goes stale, and `get` waits as long as other calls of the client do. The cache
     fails with TooLarge, or if the watch ends permanently (permission revoked, embedded node closed). Then `get`,
     `wait_revision` and `changes` raise that error; peeks still return the last state, and `error` has the error.
     """
@@ -96,12 +96,12 @@ class Cache:
         self.error: Exception | None = None
         self._client = client
         self._size_bytes_max = size_bytes_max
-        self._following = Following(client, prefix, page_size=page_size, size_bytes_max=size_bytes_max)
+        self._following = PrefixFeed(client, prefix, page_size=page_size, size_bytes_max=size_bytes_max)
         self._tasks = Tasks()
         self._kvs: dict[bytes, KeyValue] = {}
         self._order: list[bytes] | None = None
         #: The revision of the last event or read.
-        self._heard = 0
+        self._last_revision = 0
         self._goal: Goal | None = None
         self._by_goals = False
         self._history: deque[Event] = deque()
@@ -116,7 +116,7 @@ class Cache:
         """Returns after the prefix was read. Raises ApiError, TooLarge."""
         await self._tasks.open()
         try:
-            self._by_goals = await tells_progress_early(self._client)
+            self._by_goals = await reports_progress_early(self._client)
             self._take(await self._following.next())
         except BaseException:
             await self._end()
@@ -139,11 +139,11 @@ class Cache:
     # -- reads
 
     def peek(self, key: KeyLike) -> Peek:
-        return Peek(self.revision, self._kvs.get(self._mine(key)))
+        return Peek(self.revision, self._kvs.get(self._checked_key(key)))
 
     def peek_prefix(self, prefix: KeyLike | None = None) -> tuple[KeyValue, ...]:
         """All keys that start with `prefix`, or all keys of the cache for None; in order, at `revision`."""
-        wanted = self.prefix if prefix is None else self._mine(prefix)
+        wanted = self.prefix if prefix is None else self._checked_key(prefix)
         if self._order is None:
             self._order = sorted(self._kvs)
         found = []
@@ -158,19 +158,19 @@ class Cache:
 
     async def get(self, key: KeyLike) -> KeyValue | None:
         """Linearizable. Asks the server for the key without its value; usually the copy already has that state."""
-        mine = self._mine(key)
+        encoded = self._checked_key(key)
         self._check()
-        page = await self._client.request(Get(mine, keys_only=True))
+        page = await self._client.request(Get(encoded, keys_only=True))
         if page.kvs:
-            await self._until(lambda: self._has(mine, page.kvs[0].mod_revision))
+            await self._until(lambda: self._has(encoded, page.kvs[0].mod_revision))
         else:
-            await self._until(lambda: not self._has_older(mine, page.revision))
-        return self._kvs.get(mine)
+            await self._until(lambda: not self._has_older(encoded, page.revision))
+        return self._kvs.get(encoded)
 
     def _has(self, key: bytes, mod_revision: int) -> bool:
         """Whether the copy has this put of the key, or a later change."""
         kv = self._kvs.get(key)
-        return kv.mod_revision >= mod_revision if kv is not None else self._heard >= mod_revision
+        return kv.mod_revision >= mod_revision if kv is not None else self._last_revision >= mod_revision
 
     def _has_older(self, key: bytes, revision: int) -> bool:
         """Whether the copy still has a put of the key that was deleted by `revision`."""
@@ -203,11 +203,11 @@ class Cache:
             self._check()
             await self._moved.wait()
 
-    def _mine(self, key: KeyLike) -> bytes:
+    def _checked_key(self, key: KeyLike) -> bytes:
         """Raises ValueError for a key outside the prefix, because the cache does not know whether it exists."""
         encoded = encode_key(key)
         if not encoded.startswith(self.prefix):
-            raise ValueError(f"key {encoded!r} is not in this cache: it has only keys that start with {self.prefix!r}")
+            raise ValueError(f"key {encoded!r} is not in this cache: it holds only the prefix {self.prefix!r}")
         return encoded
 
     def _check(self) -> None:
@@ -225,15 +225,15 @@ class Cache:
             self._moved.send()
 
     async def _ask(self) -> None:
-        """Request progress as long as a reader waits for a revision that may bring no event."""
+        """Request progress as long as a reader waits for a revision that may produce no event."""
         while True:
             while not self._waited_for:
                 await self._moved.wait()
             self._new_wish = False
-            # Errors are ignored: either `_feed` notices that the watch has ended, or the request is repeated.
+            # Errors are ignored: either `_feed` notices that the watch has ended, or the request is resent.
             with suppress(ApiError):
                 await self._ask_once()
-            with anyio.move_on_after(ASK_AGAIN_S):
+            with anyio.move_on_after(RESEND_S):
                 while self._waited_for and not self._new_wish:
                     await self._moved.wait()
 
@@ -246,7 +246,7 @@ class Cache:
 
     def _reach_goal(self) -> None:
         goal = self._goal
-        if goal is not None and goal.reached(self._heard, len(self._kvs)):
+        if goal is not None and goal.reached(self._last_revision, len(self._kvs)):
             self._goal = None
             self.revision = max(self.revision, goal.revision)
             self._moved.send()
@@ -255,30 +255,30 @@ class Cache:
     def _waited_for(self) -> bool:
         return self.error is None and any(revision > self.revision for revision in self._wanted)
 
-    def _take(self, news: PrefixContents | Changes) -> None:
-        if isinstance(news, Changes):
-            self._apply(news.events)
-        elif self._heard:
-            self._apply(tuple(self._difference(news)))
+    def _take(self, update: PrefixContents | Changes) -> None:
+        if isinstance(update, Changes):
+            self._apply(update.events)
+        elif self._last_revision:
+            self._apply(tuple(self._difference(update)))
         else:
-            self._kvs = {kv.key: kv for kv in news.kvs}
-            self.size_bytes = sum(size_bytes(kv) for kv in news.kvs)
-        if isinstance(news, PrefixContents) or news.events:
-            self._heard = news.revision
-        # Progress that was not requested is correct from every server; where early answers are possible, none is
-        # requested.
-        self.revision = max(self.revision, news.revision)
+            self._kvs = {kv.key: kv for kv in update.kvs}
+            self.size_bytes = sum(size_bytes(kv) for kv in update.kvs)
+        if isinstance(update, PrefixContents) or update.events:
+            self._last_revision = update.revision
+        # Unsolicited progress is correct on every server, and none is requested from servers that may respond too
+        # early.
+        self.revision = max(self.revision, update.revision)
         self._moved.send()
         self._reach_goal()
         if self.size_bytes > self._size_bytes_max:
             raise TooLarge(self.prefix, self.size_bytes, self._size_bytes_max)
 
-    def _difference(self, news: PrefixContents) -> Iterator[Event]:
-        now = {kv.key for kv in news.kvs}
+    def _difference(self, update: PrefixContents) -> Iterator[Event]:
+        now = {kv.key for kv in update.kvs}
         for key in sorted(self._kvs):
             if key not in now:
-                yield Event(EventKind.DELETE, KeyValue(key, mod_revision=news.revision))
-        for kv in sorted(news.kvs, key=lambda kv: kv.mod_revision):
+                yield Event(EventKind.DELETE, KeyValue(key, mod_revision=update.revision))
+        for kv in sorted(update.kvs, key=lambda kv: kv.mod_revision):
             if self._kvs.get(kv.key) != kv:
                 yield Event(EventKind.PUT, kv)
 

@@ -1,7 +1,7 @@
-"""Finds out that a copy of a prefix is up to date when no event shows it.
+"""Determines whether a copy of a prefix is up to date when no event arrives to show it.
 
-The server is asked for the watch's progress, and answers after it has sent everything up to a revision. etcd before
-3.4.25 and 3.5.8 may answer too early (etcd issue 15220). With such a server, the number of keys under the prefix and
+The server is asked for the watch's progress, and responds after it has sent everything up to a revision. etcd before
+3.4.25 and 3.5.8 may respond too early (etcd issue 15220). With such a server, the number of keys under the prefix and
 the last put are read instead: a copy that agrees with both is up to date. This is exact, but costs the server O(n) in
 the prefix.
 Source: etcd server/mvcc/watcher.go, server/etcdserver/api/v3rpc/watch.go, CHANGELOG-3.4.md, CHANGELOG-3.5.md.
@@ -18,8 +18,7 @@ from trimaran_client.requests import Get, prefix_bounds
 if TYPE_CHECKING:
     from trimaran_client.client import Client
 
-#: For each minor version of etcd 3, the first patch version with correct progress answers. Later minors are all
-#: correct.
+#: For each minor version of etcd 3, the first patch release that reports progress correctly. Later minors all do.
 _FIXED = {4: 25, 5: 8}
 
 
@@ -46,19 +45,19 @@ async def read_goal(client: Client, prefix: bytes) -> Goal:
     return Goal(page.revision, page.kvs[0].mod_revision if page.kvs else 0, page.count)
 
 
-async def tells_progress_early(client: Client) -> bool:
-    """Whether the member that answers is an affected version.
+async def reports_progress_early(client: Client) -> bool:
+    """Whether the responding member runs an affected version.
 
-    True if it does not tell its version, which is always safe.
+    True if it does not report its version, which is always safe.
     """
     try:
         version = (await client.maintenance.status()).version
     except ApiError:
         return True
-    return version_tells_progress_early(version)
+    return version_reports_progress_early(version)
 
 
-def version_tells_progress_early(version: str) -> bool:
+def version_reports_progress_early(version: str) -> bool:
     try:
         major, minor, patch = (int(part) for part in version.partition("-")[0].split("."))
     except ValueError:

@@ -1,10 +1,10 @@
 """A claim: a key with a session's lease, whose create revision is its place in a queue.
 
-Creates, watches and deletes such keys, so that a cancelled, refused or timed-out attempt leaves no key behind.
+Creates, watches and deletes such keys, so that a cancelled, rejected or timed-out attempt leaves no key behind.
 A lock or a leadership is a claim that has become the first.
 
 Invariants: after a failed `enter`, or after `leave`, the key is deleted, or expires with the lease if the server could
-not be asked. A claim whose key was deleted is lost permanently, even if another client creates the key again.
+not be reached. A claim whose key was deleted is lost permanently, even if another client creates the key again.
 Source: etcd client/v3/concurrency/mutex.go, election.go and client/v3/experimental/recipes/key.go (keys and their
 order).
 """
@@ -25,7 +25,7 @@ from trimaran.api.errors import ApiError, LeaseNotFound
 from trimaran_client.recipes.deadline import first_of
 from trimaran_client.recipes.loss import Loss
 from trimaran_client.recipes.session import SessionLost
-from trimaran_client.recipes.shielded import Unbroken
+from trimaran_client.recipes.shielded import ShieldedCall
 from trimaran_client.recipes.waiting import until_deleted, until_first
 from trimaran_client.requests import Compare, Delete, Get, Key, Put, SortBy, Txn
 from trimaran_client.values import KeyValue, RangePage, TxnResult
@@ -37,7 +37,7 @@ T = TypeVar("T")
 
 
 class Claim:
-    """See the module's docstring. `lost_error` is the error class for its loss, `what` its name in error texts."""
+    """See the module's docstring. `lost_error` is the error class for its loss, `what` its name in error messages."""
 
     def __init__(
         self, session: Session, key: bytes, create_revision: int, lost_error: type[ApiError], what: str
@@ -87,13 +87,13 @@ class Claim:
             # This key's own watch may lag behind the watch of the other keys.
             kv = await self.session.client.get(self.key)
             if kv is None or kv.create_revision != self.create_revision:
-                self.lose("its key was deleted while it waited")
+                self.lose("its key was deleted while waiting")
         self._loss.check()
 
     async def leave(self) -> None:
         """Delete the key, even if cancelled. Raises ApiError or TimeoutError; it can then be called again."""
         self._watching.cancel()
-        deletion = Unbroken(lambda: self.session.client.txn(compare=[self.held], success=[Delete(self.key)]))
+        deletion = ShieldedCall(lambda: self.session.client.txn(compare=[self.held], success=[Delete(self.key)]))
         try:
             await deletion.run()
         finally:
@@ -134,7 +134,7 @@ class Entered:
 async def enter(
     session: Session, prefix: bytes, value: bytes, lost_error: type[ApiError], what: str, *, only_first: bool = False
 ) -> Entered | None:
-    """Queue under `prefix`, with the same key as Go's clients: the lease's id in hex. An existing key is used again.
+    """Queue under `prefix`, with the same key as Go's clients: the lease's id in hex. An existing key is reused.
 
     With `only_first`, the key is created only if there is no other key; otherwise the result is None.
     """
@@ -144,7 +144,7 @@ async def enter(
     request = Txn(tuple(compare), (Put(key, value, session.lease_id), first), (Get(key), first))
 
     async def make() -> Entered | None:
-        result = await _surely(lambda: session.client.backend.txn(request))
+        result = await _until_known(lambda: session.client.backend.txn(request))
         oldest = _only(result, 1)
         if result:
             assert oldest is not None
@@ -170,7 +170,7 @@ async def enter_unique(session: Session, prefix: bytes, lost_error: type[ApiErro
 
 async def _make_unique(session: Session, key: bytes, lost_error: type[ApiError], what: str) -> Claim | None:
     request = Txn((Key(key).version == 0,), (Put(key, b"", session.lease_id),), (Get(key),))
-    result = await _surely(lambda: session.client.backend.txn(request))
+    result = await _until_known(lambda: session.client.backend.txn(request))
     if result:
         return Claim(session, key, result.revision, lost_error, what)
     found = _only(result, 0)
@@ -188,7 +188,7 @@ async def _reserved(session: Session, key: bytes, make: Callable[[], Awaitable[T
         made = await make()
     except LeaseNotFound:
         session.lose()
-        raise SessionLost(f"lease {session.lease_id:x} of the session no longer exists") from None
+        raise SessionLost(f"the session's lease {session.lease_id:x} no longer exists") from None
     except BaseException as error:
         await _remove(session, key, error)
         raise
@@ -198,12 +198,12 @@ async def _reserved(session: Session, key: bytes, make: Callable[[], Awaitable[T
     return made
 
 
-async def _surely(call: Callable[[], Awaitable[TxnResult]]) -> TxnResult:
-    """Repeat the call, which must be repeatable, until its result is known. Can be cancelled between attempts."""
+async def _until_known(call: Callable[[], Awaitable[TxnResult]]) -> TxnResult:
+    """Retry the call, which must be idempotent, until its result is known. Can be cancelled between attempts."""
     while True:
         await anyio.lowlevel.checkpoint_if_cancelled()
         try:
-            return await Unbroken(call).run()
+            return await ShieldedCall(call).run()
         except TimeoutError:
             continue
 
@@ -212,7 +212,7 @@ async def _remove(session: Session, key: bytes, error: BaseException) -> None:
     """Delete the session's key, if it exists."""
     compare: Sequence[Compare] = [Key(key).lease == session.lease_id]
     try:
-        await Unbroken(lambda: session.client.txn(compare=compare, success=[Delete(key)])).run()
+        await ShieldedCall(lambda: session.client.txn(compare=compare, success=[Delete(key)])).run()
     except (ApiError, TimeoutError) as failed:
         error.add_note(f"{key!r} could not be deleted ({failed!r}); if created, it expires with the session's lease")
 

@@ -14,8 +14,8 @@ from trimaran_client.requests import Get, prefix_bounds
 if TYPE_CHECKING:
     from trimaran_client.client import Client
 
-#: The time limit for finding out the holder, because the wait itself is already over.
-_LOOK_S = 0.5
+#: The time limit for looking up the holder, after the wait itself has timed out.
+_LOOKUP_S = 0.5
 
 
 def first_of(prefix: bytes) -> Get:
@@ -26,7 +26,7 @@ def first_of(prefix: bytes) -> Get:
 
 @asynccontextmanager
 async def within(timeout_s: float | None, what: str, client: Client, prefix: bytes) -> AsyncIterator[None]:
-    """Like `anyio.fail_after`. `what` begins the error text: "lock jobs was not acquired".
+    """Like `anyio.fail_after`. `what` begins the error message: "lock jobs was not acquired".
 
     The holder has the first key.
     """
@@ -40,13 +40,13 @@ async def within(timeout_s: float | None, what: str, client: Client, prefix: byt
 
 
 async def _holder(client: Client, prefix: bytes) -> str:
-    with anyio.move_on_after(_LOOK_S):
+    with anyio.move_on_after(_LOOKUP_S):
         try:
             page = await client.request(first_of(prefix))
         except ApiError as error:
             return f"; {error}"
         if page.kvs:
             first = page.kvs[0]
-            says = f" ({first.value.decode(errors='backslashreplace')})" if first.value else ""
-            return f": lease {first.lease:x}{says} has had it since revision {first.create_revision}"
+            value = f" ({first.value.decode(errors='backslashreplace')})" if first.value else ""
+            return f": lease {first.lease:x}{value} has held it since revision {first.create_revision}"
     return ""

@@ -23,7 +23,7 @@ from trimaran_client.values import KeyValue, RangePage
 
 
 class BarrierFull(Exception):
-    """The maximum number of clients has entered; it can be entered again after they have left."""
+    """The maximum number of clients have entered; it can be entered again after they have left."""
 
 
 class PlaceLost(ApiError):
@@ -68,12 +68,12 @@ class DoubleBarrier:
         """
         if self._claim is not None:
             raise RuntimeError(f"the {self._what} is already taken: leave it first, or use another DoubleBarrier")
-        what = f"{self._what}: {self.count} clients have not entered"
+        what = f"{self._what}: fewer than {self.count} clients entered"
         async with within(timeout_s, what, self.session.client, self._waiters):
             await self._enter()
 
     async def _enter(self) -> None:
-        if self._is_full(await self._look(), coming=1):
+        if self._is_full(await self._read_state(), coming=1):
             raise self._full()
         claim = await enter_unique(self.session, self._waiters, PlaceLost, self._what)
         try:
@@ -86,9 +86,9 @@ class DoubleBarrier:
 
     async def _gather(self, claim: Claim) -> int:
         """Returns the revision at which all had entered."""
-        # Read at the revision of this key, so that a client that gives up later does not make room for one too many.
+        # Read at the revision of this key, so that a client that gives up later does not let one too many in.
         # The client that completes the count reports it, if all counted clients are still there.
-        seen = await self._look(claim.create_revision)
+        seen = await self._read_state(claim.create_revision)
         if self._is_full(seen):
             raise self._full()
         client = self.session.client
@@ -104,15 +104,15 @@ class DoubleBarrier:
         if claim is None:
             return
         try:
-            await self._disperse(claim)
+            await self._leave_together(claim)
         except BaseException as error:
             await claim.abandon(error)
             raise
 
-    async def _disperse(self, claim: Claim) -> None:
+    async def _leave_together(self, claim: Claim) -> None:
         """The first client stays until the end; the others leave and wait for it.
 
-        So each deletion wakes one client, the last all.
+        Each deletion therefore wakes one client, and the last one wakes all.
         """
         client = self.session.client
         start, end = prefix_bounds(self._waiters)
@@ -130,7 +130,7 @@ class DoubleBarrier:
                 await client.txn(compare=[claim.held], success=[Delete(self._ready), Delete(claim.key)])
                 await claim.leave()
 
-    async def _look(self, revision: int = 0) -> _Seen:
+    async def _read_state(self, revision: int = 0) -> _State:
         """Read the barrier at `revision`, or now."""
         start, end = prefix_bounds(self._waiters)
         waiters = Get(start, end, sort_by="create_revision", revision=revision)
@@ -138,18 +138,18 @@ class DoubleBarrier:
         ready, entered = result.results
         assert isinstance(ready, RangePage)
         assert isinstance(entered, RangePage)
-        return _Seen(ready.kvs[0].mod_revision if ready.kvs else 0, entered.kvs)
+        return _State(ready.kvs[0].mod_revision if ready.kvs else 0, entered.kvs)
 
-    def _is_full(self, seen: _Seen, *, coming: int = 0) -> bool:
+    def _is_full(self, seen: _State, *, coming: int = 0) -> bool:
         """Whether `coming` more clients would be too many, or clients of a complete round have not left yet."""
         return len(seen.waiters) + coming > self.count or any(kv.create_revision < seen.ready for kv in seen.waiters)
 
     def _full(self) -> BarrierFull:
-        return BarrierFull(f"{self.count} clients have entered the barrier, and not all have left: enter it after that")
+        return BarrierFull(f"the barrier is full: wait until all {self.count} clients have left, then enter it")
 
 
 @dataclass(frozen=True, slots=True)
-class _Seen:
+class _State:
     """`ready` is the revision at which a round was complete, 0 if none is."""
 
     ready: int

@@ -1,7 +1,7 @@
 """An election: the client with the oldest key under its name leads, and the key's value is the leader's message.
 
-Has campaigns, leaderships, and observers. Compatible with Go's concurrency.Election and `etcdctl elect`: the keys are
-`{name}/{lease id in hex}`, in the order of their create revisions.
+Implements campaigns, leaderships and observers. Compatible with Go's concurrency.Election and `etcdctl elect`: the keys
+are `{name}/{lease id in hex}`, in the order of their create revisions.
 
 Invariants: a campaign that ends without leadership leaves no key; observers see leaders in the order of revisions.
 Source: etcd client/v3/concurrency/election.go.
@@ -76,14 +76,14 @@ class Election:
         return Campaign(self, None, TTL_S, None, fencing_token)
 
     async def leader(self) -> Leader:
-        """The present leader. Raises ElectionNoLeader if there is none."""
+        """The current leader. Raises ElectionNoLeader if there is none."""
         page = await self.client.request(first_of(self.prefix))
         if not page.kvs:
             raise ElectionNoLeader
         return Leader.of(page.kvs[0])
 
     def observe(self) -> Leaders:
-        """The present leader, if there is one, then each new leader and each new value: `async for leader in ...`."""
+        """The current leader, if there is one, then each new leader and each new value: `async for leader in ...`."""
         return Leaders(self.client, self.prefix)
 
     @property
@@ -109,7 +109,7 @@ class Leadership:
     async def resign(self) -> None:
         """Give up the leadership, even if cancelled. Raises as `Mutex.release` does.
 
-        The end of the block does the same.
+        Exiting the block does the same.
         """
         await self._claim.leave()
 
@@ -213,7 +213,7 @@ class Campaign:
         return leadership
 
     async def _resume(self, session: Session) -> Leadership:
-        """Reads the leader first, because a lease that no longer leads must not queue again."""
+        """Reads the leader first, because a lease that no longer leads must not rejoin the queue."""
         prefix, what = self._election.prefix, self._election.what
         leader = await self._election.leader()
         if leader.lease_id != session.lease_id or self._fencing_token not in (0, leader.fencing_token):
@@ -232,8 +232,8 @@ class Campaign:
 class Leaders:
     """An async iterator over leaders and their values, in order, without an end.
 
-    No leader is left out, however short it led, except by compaction; the present one always comes. Each wait has its
-    own watch, so there is nothing to close after a `break`. Cancelling a wait loses nothing.
+    No leader is skipped, however briefly it led, except by compaction; the current one is always delivered. Each wait
+    has its own watch, so there is nothing to close after a `break`. Cancelling a wait loses nothing.
     """
 
     def __init__(self, client: Client, prefix: bytes) -> None:
@@ -245,7 +245,7 @@ class Leaders:
         self._leader: KeyValue | None = None
         #: Everything up to this revision was delivered, or is in `_ready`.
         self._reached = 0
-        self._told = (b"", 0)
+        self._last_reported = (b"", 0)
 
     def __aiter__(self) -> Leaders:
         return self
@@ -260,25 +260,25 @@ class Leaders:
 
     async def _advance(self) -> None:
         if self._look_at is not None:
-            await self._look(self._look_at)
+            await self._read_leader(self._look_at)
         elif self._leader is None:
             await self._wait_for_one()
         else:
             await self._follow(self._leader)
 
-    async def _look(self, revision: int) -> None:
+    async def _read_leader(self, revision: int) -> None:
         page = await self._client.request(replace(first_of(self._prefix), revision=revision))
         self._look_at = self._leader = None
         self._reached = revision or page.revision
         if page.kvs:
-            self._tell(page.kvs[0])
+            self._report(page.kvs[0])
 
     async def _wait_for_one(self) -> None:
         async with self._client.watch_prefix(self._prefix, start_revision=self._reached + 1, deletes=False) as watch:
             event = await anext(watch)
             # If there was no key, the first new key is the leader's.
             self._reached = event.revision
-            self._tell(event.kv)
+            self._report(event.kv)
 
     async def _follow(self, leader: KeyValue) -> None:
         async with self._client.watch(leader.key, start_revision=self._reached + 1) as watch:
@@ -288,10 +288,10 @@ class Leaders:
                 if event.kind is EventKind.DELETE:
                     self._look_at = event.revision
                     return
-                self._tell(event.kv)
+                self._report(event.kv)
 
-    def _tell(self, kv: KeyValue) -> None:
+    def _report(self, kv: KeyValue) -> None:
         self._leader = kv
-        if (kv.key, kv.mod_revision) != self._told:
-            self._told = (kv.key, kv.mod_revision)
+        if (kv.key, kv.mod_revision) != self._last_reported:
+            self._last_reported = (kv.key, kv.mod_revision)
             self._ready.append(Leader.of(kv))

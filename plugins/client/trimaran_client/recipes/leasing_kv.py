@@ -1,11 +1,11 @@
-"""Leasing: a client owns the keys it reads, and reads them again without a server until another client writes them.
+"""Leasing: a client owns the keys it reads, and serves later reads locally until another client writes them.
 
 The protocol is that of etcd's Go client. The leasing key of a key k is <prefix>k, empty, on the owner's lease; it is
 created in the transaction that reads k. A client writes k on the condition that no other client has the leasing key. If
 one has it, the writer puts "REVOKE" into the leasing key, waits until the owner has deleted it, and tries again. Both
 kinds of client can share keys under one leasing prefix. There are two differences from Go's client, neither visible in
-the store. A key that was put with a lease is not owned, because it may expire without notice. A write with unknown
-result gives up the leasing keys of its range, because it may still take effect.
+the store. A key that was put with a lease is not owned, because it may expire without notice. A write with an unknown
+outcome releases the leasing keys of its range, because it may still take effect.
 
 All reads are linearizable if every writer of the keys uses a leasing client with the same prefix: a plain client may
 read them, but must not write them. A write costs no more than usual if no other client owns the key. If the owner has
@@ -13,7 +13,7 @@ died, the write waits until the owner's lease has expired.
 
 A transaction may write as many keys as the server allows operations in one. With a condition or two branches, the
 transaction itself and the keys it writes, in both branches together, count towards this limit.
-Source: etcd client/v3/leasing (kv.go, txn.go, cache.go: behaviour, layout); leasing_owned.py keeps the local answers
+Source: etcd client/v3/leasing (kv.go, txn.go, cache.go: behaviour, layout); leasing_owned.py keeps the local responses
 correct.
 """
 
@@ -30,7 +30,7 @@ from trimaran.api.errors import ApiError, Compacted, LeaseNotFound
 from trimaran.api.keyrange import KeyRange
 from trimaran_client.backend import Backend, View
 from trimaran_client.client import Client
-from trimaran_client.recipes.leasing_owned import OwnedKeys, answerable, page_of, spans_of
+from trimaran_client.recipes.leasing_owned import OwnedKeys, is_cacheable, page_of, spans_of
 from trimaran_client.recipes.leasing_session import GIVE_UP_MAX, REVOKE, LeasingSession
 from trimaran_client.recipes.namespace import Prefix
 from trimaran_client.recipes.session import TTL_S
@@ -44,7 +44,7 @@ _READS_PER_YIELD = 64
 class LeasingBackend(View):
     """Sends requests by the leasing protocol. `over` another backend it is the same client: both share the owned keys.
 
-    A local answer has the highest revision that this client has seen, at which it is certainly correct. The store may
+    A local response has the highest revision that this client has seen, at which it is certainly correct. The store may
     have a newer revision, and may even have compacted that one.
     """
 
@@ -71,10 +71,10 @@ class LeasingBackend(View):
 
     async def _read(self, request: Get) -> RangePage:
         """Local if the key is owned; every 64th local read lets other tasks run."""
-        if not answerable(request) or not request.key:
+        if not is_cacheable(request) or not request.key:
             return await self._ask(request)
-        await self._breathe()
-        page = self._owned.answer(request) if self._session.valid else None
+        await self._maybe_yield()
+        page = self._owned.read_local(request) if self._session.valid else None
         if page is not None:
             return page
         key = encode_key(request.key)
@@ -82,7 +82,7 @@ class LeasingBackend(View):
             return await self._ask(request)
         return await self._acquire(key, request)
 
-    async def _breathe(self) -> None:
+    async def _maybe_yield(self) -> None:
         self._reads += 1
         if not self._reads % _READS_PER_YIELD:
             await anyio.lowlevel.checkpoint()
@@ -91,7 +91,7 @@ class LeasingBackend(View):
         try:
             page = await self.inner.range(request)
         except Compacted:
-            # The requested revision may come from a local answer: make sure that the next local answer has a newer one.
+            # The requested revision may come from a local response: the next one must have a newer revision.
             self._owned.note((await self.inner.range(Get(request.key, keys_only=True))).revision)
             raise
         self._owned.note(page.revision)
@@ -139,7 +139,7 @@ class LeasingBackend(View):
 
     async def _transact(self, request: Txn) -> OpResult:
         """Local if all its keys are owned and the branch taken only reads; see `_read`."""
-        await self._breathe()
+        await self._maybe_yield()
         served = self._owned.evaluate(request) if self._session.valid else None
         if served is not None:
             return served
@@ -150,7 +150,7 @@ class LeasingBackend(View):
         return await self._write(request)
 
     async def _write(self, op: Op) -> OpResult:
-        """If it is cancelled, or fails with an unknown result, the leasing keys of its range are given up."""
+        """If it is cancelled, or fails with an unknown outcome, the leasing keys of its range are released."""
         spans = tuple(dict.fromkeys(spans_of(op)))
         # Nested only if it has a condition, because the server counts the operations of each level towards the same
         # limit.
@@ -214,7 +214,7 @@ class LeasingBackend(View):
         return self._prefix + span.start, self._leasing.end(span.end)
 
     async def _free(self, spans: tuple[KeyRange, ...], refused: TxnResult) -> None:
-        """Give up this client's leasing keys that prevent the write, and ask the owners of the others to do so."""
+        """Release this client's leasing keys that prevent the write, and ask the owners of the others to do so."""
         own: dict[bytes, int] = {}
         others: dict[bytes, KeyValue] = {}
         for span, page in zip(spans, refused.results, strict=True):
@@ -233,7 +233,7 @@ class LeasingBackend(View):
         await self._revoke(list(others.values()))
 
     async def _revoke(self, leasing_kvs: list[KeyValue]) -> None:
-        """Ask all owners at once, then wait for each."""
+        """Ask all owners concurrently, then wait for each."""
         for at in range(0, len(leasing_kvs), GIVE_UP_MAX):
             some = leasing_kvs[at : at + GIVE_UP_MAX]
             asked = await self.inner.txn(Txn(success=tuple(_revoking(kv) for kv in some)))
@@ -263,8 +263,8 @@ def _revoking(kv: KeyValue) -> Txn:
 class LeasingClient(Client):
     """A client that owns the keys it reads: `async with leasing(client, "_leasing/") as cached:`.
 
-    Reads of single keys, and transactions of such reads, are answered locally the next time if no client has written
-    the keys. The end of the block gives up all keys. If the lease is lost, the client owns nothing until it has a new
+    Reads of single keys, and transactions of such reads, are served locally the next time if no client has written
+    the keys. Exiting the block releases all keys. If the lease is lost, the client owns nothing until it has a new
     one; reads and writes then go to the server. Use it only inside its block.
     """
 
@@ -272,7 +272,7 @@ class LeasingClient(Client):
         leasing_prefix = encode_key(prefix)
         if not leasing_prefix:
             raise ValueError(
-                "the leasing prefix is empty, so leasing keys would be the keys themselves; use one like '_leasing/'"
+                "the leasing prefix must not be empty, or leasing keys would overwrite data: use one like '_leasing/'"
             )
         self._owned = OwnedKeys()
         self._session = LeasingSession(client, leasing_prefix, self._owned, ttl_s)
@@ -289,7 +289,7 @@ class LeasingClient(Client):
         await self._session.close()
 
     def owns(self, key: KeyLike) -> bool:
-        """Whether a read of the key would be answered locally now."""
+        """Whether a read of the key would be served locally now."""
         return self._session.valid and self._owned.find(encode_key(key)) is not None
 
     @property

@@ -1,14 +1,14 @@
-"""The keys that a leasing client owns: their values, and when these may be used to answer.
+"""The keys that a leasing client owns: their values, and when reads may be served from them.
 
-Pure. Knows keys, requests and results, but no store, time or lease; leasing_kv.py asks, leasing_session.py reports
-losses.
+Pure. Knows keys, requests and results, but no store, time or lease; leasing_kv.py queries it, leasing_session.py
+reports losses.
 
 Rules that keep an owned key's value correct:
 - A key becomes owned by one acquisition, whose transaction reads the key and creates its leasing key. No write of this
   client and no loss of the leasing key may overlap with it.
-- During a write of this client, its keys are not answered locally.
-- A write with unknown result, or one that overlapped another, ends the ownership of all its keys. Their leasing keys
-  are given up. A later leasing key is newer than the condition of a write that may still take effect, so it fails.
+- During a write of this client, its keys are not served locally.
+- A write with an unknown outcome, or one that overlapped another, ends ownership of its keys. Their leasing keys
+  are released. A later leasing key is newer than the condition of a write that may still take effect, so it fails.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from trimaran_client.values import KeyValue, OpResult, RangePage, TxnResult
 
 @dataclass(slots=True)
 class Owned:
-    """`kv` is the key's present state; `leasing_revision` is the revision that created its leasing key."""
+    """`kv` is the key's current state; `leasing_revision` is the revision that created its leasing key."""
 
     kv: KeyValue | None
     leasing_revision: int
@@ -38,16 +38,16 @@ class Acquisition:
 
     key: bytes
     session: int
-    spoiled: bool = False
+    invalid: bool = False
     lost_at: int = 0
 
 
 @dataclass(slots=True, eq=False)
 class Write:
-    """A running write. `tangled`: another write overlaps with it, so their order is not known."""
+    """A running write. `overlapped`: another write overlaps with it, so their order is not known."""
 
     spans: tuple[KeyRange, ...]
-    tangled: bool = False
+    overlapped: bool = False
 
     def covers(self, key: bytes) -> bool:
         return any(key in span for span in self.spans)
@@ -55,7 +55,7 @@ class Write:
 
 @dataclass
 class OwnedKeys:
-    """`revision` is the highest revision of any answer; owned keys are up to date at least to it."""
+    """`revision` is the highest revision of any response; owned keys are up to date at least to it."""
 
     revision: int = 0
     session: int = 0
@@ -70,7 +70,7 @@ class OwnedKeys:
         self.session = lease_id
 
     def end_session(self) -> None:
-        """Give up all keys."""
+        """Release all keys."""
         self.session = 0
         self._owned.clear()
 
@@ -80,7 +80,7 @@ class OwnedKeys:
     # -- reads
 
     def find(self, key: bytes) -> Owned | None:
-        """The key's state, if it is certainly the present one."""
+        """The key's state, if it is known to be current."""
         owned = self._owned.get(key)
         if owned is None or any(write.covers(key) for write in self._writes):
             return None
@@ -105,7 +105,7 @@ class OwnedKeys:
     def end_acquire(self, acquisition: Acquisition, kv: KeyValue | None, revision: int) -> bool:
         """Whether the key is now owned. The acquisition has read `kv` at `revision`, which is 0 if it failed."""
         del self._acquiring[acquisition.key]
-        if not revision or acquisition.spoiled or acquisition.lost_at > revision or acquisition.session != self.session:
+        if not revision or acquisition.invalid or acquisition.lost_at > revision or acquisition.session != self.session:
             return False
         self._owned[acquisition.key] = Owned(kv, revision)
         return True
@@ -125,19 +125,19 @@ class OwnedKeys:
         write = Write(spans)
         for other in self._writes:
             if any(mine.intersects(span) for mine in spans for span in other.spans):
-                write.tangled = other.tangled = True
+                write.overlapped = other.overlapped = True
         for key, acquisition in self._acquiring.items():
             if write.covers(key):
-                acquisition.spoiled = True
+                acquisition.invalid = True
         self._writes.append(write)
         return write
 
     def end_unchanged(self, write: Write) -> None:
-        """The write certainly had no effect."""
+        """The write was definitely not applied."""
         self._writes.remove(write)
 
     def end_unknown(self, write: Write) -> list[tuple[bytes, int]]:
-        """The write may have taken effect, or still may. Returns the keys to give up, with their leasing revisions."""
+        """The write may have been applied or may still be. Returns the keys to release, with leasing revisions."""
         self._writes.remove(write)
         return [
             (key, self._owned.pop(key).leasing_revision) for key in [key for key in self._owned if write.covers(key)]
@@ -145,7 +145,7 @@ class OwnedKeys:
 
     def end_done(self, write: Write, op: Op, result: OpResult, revision: int) -> list[tuple[bytes, int]]:
         """The write took effect at `revision`. Returns the same as `end_unknown`."""
-        if write.tangled:
+        if write.overlapped:
             return self.end_unknown(write)
         self._writes.remove(write)
         given_up: list[tuple[bytes, int]] = []
@@ -158,7 +158,7 @@ class OwnedKeys:
         return given_up
 
     def keep_only(self, span: KeyRange, leasing_keys: set[bytes]) -> None:
-        """Give up the keys of the span that are not in `leasing_keys`: this client no longer has their leasing keys."""
+        """Release the keys of the span that are not in `leasing_keys`: this client no longer has their leasing keys."""
         for key in [key for key in self._owned if key in span and key not in leasing_keys]:
             del self._owned[key]
 
@@ -205,14 +205,14 @@ class OwnedKeys:
             return None
         results: list[OpResult] = []
         for op in txn.success if succeeded else txn.failure:
-            result = self.evaluate(op) if isinstance(op, Txn) else self.answer(op) if isinstance(op, Get) else None
+            result = self.evaluate(op) if isinstance(op, Txn) else self.read_local(op) if isinstance(op, Get) else None
             if result is None:
                 return None
             results.append(result)
         return TxnResult(self.revision, succeeded, tuple(results))
 
-    def answer(self, get: Get) -> RangePage | None:
-        owned = self.find(encode_key(get.key)) if answerable(get) else None
+    def read_local(self, get: Get) -> RangePage | None:
+        owned = self.find(encode_key(get.key)) if is_cacheable(get) else None
         return None if owned is None else page_of(owned.kv, get, self.revision)
 
     def _holds(self, comparisons: Iterable[Compare]) -> bool | None:
@@ -225,11 +225,11 @@ class OwnedKeys:
         return True
 
 
-# -- of requests
+# -- request helpers
 
 
-def answerable(get: Get) -> bool:
-    """Whether the request is for the present state of a single key."""
+def is_cacheable(get: Get) -> bool:
+    """Whether the request is for the current state of a single key."""
     filtered = get.min_mod_revision or get.max_mod_revision or get.min_create_revision or get.max_create_revision
     return not (get.end or get.revision or filtered) and get.limit >= 0
 
@@ -271,9 +271,9 @@ def holds(kv: KeyValue | None, compare: Compare) -> bool:
     """Evaluates as the server does: a key that does not exist has no value, and all its numbers are 0."""
     operand = compare.operand
     if isinstance(operand, bytes):
-        return kv is not None and _stands(compare.relation, (kv.value > operand) - (kv.value < operand))
+        return kv is not None and _satisfies(compare.relation, (kv.value > operand) - (kv.value < operand))
     number = _number(kv, compare.target)
-    return _stands(compare.relation, (number > operand) - (number < operand))
+    return _satisfies(compare.relation, (number > operand) - (number < operand))
 
 
 def _number(kv: KeyValue | None, target: Target) -> int:
@@ -286,7 +286,7 @@ def _number(kv: KeyValue | None, target: Target) -> int:
     return kv.mod_revision if target is Target.MOD else kv.lease
 
 
-def _stands(relation: Relation, order: int) -> bool:
+def _satisfies(relation: Relation, order: int) -> bool:
     if relation is Relation.EQUAL:
         return order == 0
     if relation is Relation.NOT_EQUAL:

@@ -1,11 +1,11 @@
 """The lease of a leasing client: created, renewed, and replaced when it is lost.
 
-Also deletes leasing keys that are given up. Has the client's lease, the watch for revocations of leasing keys, and the
-time until which owned keys may be used to answer. Knows owned keys by name and revision only.
+Also deletes leasing keys that are released. Owns the client's lease, the watch for revocations of leasing keys, and the
+time until which reads may be served from owned keys. Knows owned keys by name and revision only.
 
-Invariants: no key is owned before the session's watch is active, or after the session has ended. The session's time is
-nine tenths of the TTL, from when a renewal was sent; the server's lease lasts longer, as it counts from when the
-renewal arrived. So a process that was paused finds the time over, even if its tasks could not run.
+Invariants: no key is owned before the session's watch is active, or after the session has ended. The session is valid
+for nine tenths of the TTL from when a renewal was sent; the server's lease lasts longer, because it counts from when
+the renewal arrived. So a paused process sees that the session has expired, even if its tasks could not run.
 """
 
 from __future__ import annotations
@@ -27,19 +27,18 @@ from trimaran_client.watching import Watch
 if TYPE_CHECKING:
     from trimaran_client.client import Client
 
-#: The value that asks the owner of a leasing key to give it up; the same as in etcd's clients.
+#: The value that asks the owner of a leasing key to release it; the same as in etcd's clients.
 REVOKE = b"REVOKE"
-#: A revoked key is not acquired again for this time, because the other client may write more. The same as in etcd's
-#: clients.
+#: How long a revoked key is not acquired again, because the other client may write more. Same as in etcd's clients.
 BACKOFF_S = 2.0
-#: The wait after a server's error, before the next request.
+#: The delay after a server error, before the next request.
 RETRY_S = 0.5
-#: The time limit for revoking the lease at the end of the block; otherwise it expires by itself.
+#: The time limit for revoking the lease at the end of the block; otherwise it is left to expire.
 LEAVE_S = 5.0
 #: The number of leasing keys deleted in one transaction; a server allows 128 operations.
 GIVE_UP_MAX = 64
 _RENEWALS_PER_TTL = 3
-#: The part of the TTL in which owned keys may be answered locally. The rest allows for clocks with different speeds,
+#: The fraction of the TTL during which owned keys may be served locally. The rest allows for clock drift,
 #: and for a server that counts a lease's time in heartbeats, and so may end it early by one.
 _OWNING_PER_TTL = 0.9
 
@@ -75,7 +74,7 @@ class LeasingSession:
             raise
 
     async def close(self) -> None:
-        """Give up all keys, and revoke the lease."""
+        """Release all keys, and revoke the lease."""
         await self._background.close()
 
     @property
@@ -85,7 +84,7 @@ class LeasingSession:
 
     @property
     def valid(self) -> bool:
-        """Whether owned keys may be answered locally."""
+        """Whether owned keys may be served locally."""
         return anyio.current_time() < self._deadline
 
     def is_own(self, lease_id: int) -> bool:
@@ -103,7 +102,7 @@ class LeasingSession:
             del self._not_before[first]
 
     def abandon(self) -> None:
-        """The lease no longer exists: give up all keys, and start a new session."""
+        """The lease no longer exists: release all keys, and start a new session."""
         self._end()
         if self._tasks is not None:
             self._tasks.cancel_scope.cancel()
@@ -137,7 +136,7 @@ class LeasingSession:
                 self._failure = None
                 self._changed.send()
                 tasks.start_soon(self._renew, grant, tasks)
-                tasks.start_soon(self._heed, watch, tasks)
+                tasks.start_soon(self._handle_events, watch, tasks)
                 tasks.start_soon(self._give_up_all)
         finally:
             self._tasks = None
@@ -149,7 +148,7 @@ class LeasingSession:
         self._owned.end_session()
 
     async def _revoke(self, grant: LeaseGrant) -> None:
-        """Revoke the lease, so that others need not wait for its end.
+        """Revoke the lease, so that others need not wait for it to expire.
 
         If that fails, it expires, or its keys are revoked.
         """
@@ -172,7 +171,7 @@ class LeasingSession:
             except LeaseNotFound:
                 break
             except ApiError:
-                pass  # the session ends only when its time is over
+                pass  # the session ends only when it expires
             if not self.valid:
                 break
             if ttl_s > 0:
@@ -180,7 +179,7 @@ class LeasingSession:
             pause_s = grant.ttl_s / _RENEWALS_PER_TTL if ttl_s > 0 else RETRY_S
         tasks.cancel_scope.cancel()
 
-    async def _heed(self, watch: Watch, tasks: TaskGroup) -> None:
+    async def _handle_events(self, watch: Watch, tasks: TaskGroup) -> None:
         """Handle revocations and deletions.
 
         The session ends with the watch, because later revocations would be missed.

@@ -1,7 +1,7 @@
 """The loss of a lock or another held object: reported once, to all tasks that check it or wait for it.
 
-Has the event and the cancel scopes; does not know what is lost or who reports it.
-Invariant: it happens at most once, and the text of the first report stays. Used in one event loop only.
+Owns the event and the cancel scopes; does not know what is lost or who reports it.
+Invariant: it happens at most once, and the first report's message is kept. Used in one event loop only.
 """
 
 from __future__ import annotations
@@ -45,8 +45,8 @@ class Loss:
     def cancelling(self) -> Iterator[anyio.CancelScope]:
         """Cancel the block when the loss happens, and then raise its error, as `anyio.fail_after` does.
 
-        If the loss has already happened, the error is raised at once. A block that ends before the cancellation reaches
-        it ends normally.
+        If the loss has already happened, the error is raised immediately. A block that ends before the cancellation
+        reaches it ends normally.
         """
         self.check()
         scope = anyio.CancelScope()

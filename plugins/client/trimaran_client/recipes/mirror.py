@@ -1,7 +1,7 @@
 """Mirrors: all keys with a prefix at one revision, then their changes; and a copy of both into another store.
 
 A copy is written in the order of revisions. A revision is split over several transactions only if it is too large for
-one. The copy has the source's keys and values, but not its revisions, versions or leases: if a lease's end deletes a
+one. The copy has the source's keys and values, but not its revisions, versions or leases: if an expired lease deletes a
 key in the source, the key is also deleted in the copy.
 Source: etcd client/v3/mirror/syncer.go, etcdctl make-mirror (behaviour, numbers).
 """
@@ -34,7 +34,7 @@ class Mirror:
 
     `revision` is the revision of the base; with 0 it is the newest one, known after the first key was read. With a
     given revision, `updates` can be used alone and returns all later changes. Both raise Compacted (WatchCompacted) if
-    their revision is compacted: start again with a new Mirror.
+    their revision is compacted: start over with a new Mirror.
     """
 
     def __init__(self, client: Client, prefix: KeyLike, *, revision: int = 0, page_size: int = PAGE_SIZE) -> None:
@@ -74,8 +74,8 @@ class CopyProgress:
 class Copy:
     """A continuous copy: `async with Copy(source, destination, "p/") as copying: async for progress in copying: ...`.
 
-    Each step of the loop is one transaction in the destination. The loop runs until it is left or cancelled, or until a
-    store raises an error; WatchCompacted means that changes are lost. A cancelled loop can be continued: changes that
+    Each step of the loop is one transaction in the destination. The loop runs until it is exited or cancelled, or until
+    a store raises an error; WatchCompacted means that changes are lost. A cancelled loop can be resumed: changes that
     may not have been written are written again.
 
     `dest_prefix` replaces the prefix; with None the keys stay the same. `start_revision` skips the base and starts with
@@ -94,12 +94,12 @@ class Copy:
         page_size: int = PAGE_SIZE,
     ) -> None:
         if txn_ops_max <= 0:
-            raise ValueError(f"txn_ops_max is {txn_ops_max}; it must be positive")
+            raise ValueError(f"txn_ops_max must be positive, got {txn_ops_max}")
         self._prefix = encode_key(prefix)
         self._dest_prefix = self._prefix if dest_prefix is None else encode_key(dest_prefix)
         if source.backend is destination.backend and self._dest_prefix.startswith(self._prefix):
             raise ValueError(
-                f"{self._dest_prefix!r} is inside {self._prefix!r} of the same store: the copy would never end; "
+                f"{self._dest_prefix!r} is inside {self._prefix!r} in the same store, so the copy would loop forever: "
                 "choose another destination"
             )
         self._destination = destination

@@ -35,7 +35,7 @@ class Mutex:
     """`async with session.lock("jobs") as lock:`, or `acquire`, `try_acquire` and `release`.
 
     Holding the lock does not make writes safe, because this process may be paused for longer than the lease lasts. Put
-    `lock.held` into the transaction that writes, or pass `lock.fencing_token` to a service that refuses lower tokens.
+    `lock.held` into the transaction that writes, or pass `lock.fencing_token` to a service that rejects lower tokens.
     Not reentrant. Tasks that compete for a lock need a session each.
     """
 
@@ -65,7 +65,7 @@ class Mutex:
         Raises TimeoutError after `timeout_s`; SessionLost or LockLost if it cannot be held. If it fails or is
         cancelled, it deletes its key before it returns.
         """
-        self._refuse_twice()
+        self._check_not_held()
         async with within(timeout_s, f"{self._what} was not acquired", self.session.client, self._prefix):
             entered = await enter(self.session, self._prefix, b"", LockLost, self._what)
             assert entered is not None
@@ -79,7 +79,7 @@ class Mutex:
 
     async def try_acquire(self) -> bool:
         """Whether the lock is held now. If another client holds it or waits for it, nothing is written."""
-        self._refuse_twice()
+        self._check_not_held()
         entered = await enter(self.session, self._prefix, b"", LockLost, self._what, only_first=True)
         if entered is None:
             return False
@@ -89,7 +89,7 @@ class Mutex:
     async def release(self) -> None:
         """Delete the key, so that the next client gets the lock. Completes even if cancelled.
 
-        Releasing a lost lock is not an error. Raises ApiError or TimeoutError if the server does not answer: then
+        Releasing a lost lock is not an error. Raises ApiError or TimeoutError if the server does not respond: then
         release it again, or leave the session.
         """
         claim = self._held()
@@ -120,7 +120,7 @@ class Mutex:
 
     @property
     def lost(self) -> bool:
-        """Whether it was acquired and then lost. A watch of its key reports this at once."""
+        """Whether it was acquired and then lost. A watch of its key reports this immediately."""
         return self._claim is not None and self._claim.lost
 
     async def wait_lost(self) -> None:
@@ -140,18 +140,18 @@ class Mutex:
 
     def _held(self) -> Claim:
         if self._claim is None:
-            raise RuntimeError(f"{self._what} is not acquired: acquire it first, or use async with")
+            raise RuntimeError(f"{self._what} is not held: acquire it first, or use async with")
         return self._claim
 
-    def _refuse_twice(self) -> None:
+    def _check_not_held(self) -> None:
         if self._claim is not None:
-            raise RuntimeError(f"{self._what} is already acquired, and is not reentrant: release it first")
+            raise RuntimeError(f"{self._what} is already held and is not reentrant: release it first")
 
 
 class OwnSessionMutex:
     """A lock with its own session, for one block: `async with client.lock("jobs") as lock:`.
 
-    The end of the block releases the lock and revokes the session's lease. Raises the same errors as `Mutex.acquire`.
+    Exiting the block releases the lock and revokes the session's lease. Raises the same errors as `Mutex.acquire`.
     """
 
     def __init__(self, client: Client, name: KeyLike, *, ttl_s: int = TTL_S, timeout_s: float | None = None) -> None:
@@ -179,5 +179,5 @@ class OwnSessionMutex:
     if not TYPE_CHECKING:  # a type checker would accept any name
 
         def __getattr__(self, name: str) -> object:
-            hint = "write `async with client.lock(...) as lock:`; `session.lock(...)` has acquire and release"
-            raise AttributeError(f"this is a context manager, and has no {name!r}: {hint}", name=name, obj=self)
+            hint = "use `async with client.lock(...) as lock:`; `session.lock(...)` has acquire and release"
+            raise AttributeError(f"this context manager has no attribute {name!r}: {hint}", name=name, obj=self)

@@ -4,7 +4,7 @@ The prefix is added to every key and range of a request, and removed from result
 to the end of the prefix, so nothing outside it is read or written. Revisions, leases and lease ids are those of the
 whole store. So these reach beyond the prefix: compactions, revoking a lease that has keys elsewhere, and raw calls.
 
-Invariant: every key sent starts with the prefix. An empty key is refused here, as the server would refuse it, because
+Invariant: every key sent starts with the prefix. An empty key is rejected here, as the server would reject it, because
 with the prefix it would be a valid key.
 Source: etcd client/v3/namespace (kv.go, watch.go, lease.go: behaviour).
 """
@@ -39,7 +39,7 @@ class Prefix:
         self.prefix = prefix
         self._end = prefix_end(prefix)
 
-    # -- in
+    # -- requests
 
     def key(self, key: KeyLike) -> bytes:
         """Raises EmptyKey."""
@@ -79,7 +79,7 @@ class Prefix:
         r"""Only in a watch, an empty key means the first possible key (b"\0")."""
         return replace(request, key=self.key(encode_key(request.key) or b"\0"), end=self.end(request.end))
 
-    # -- out
+    # -- results
 
     def kv(self, kv: KeyValue) -> KeyValue:
         return kv._replace(key=kv.key[len(self.prefix) :])

@@ -1,4 +1,4 @@
-"""Naming: the addresses of a service, kept in the store. Servers register them, clients follow them.
+"""Naming: the addresses of a service, kept in the store. Servers register them, clients watch them.
 
 The layout is that of etcd's clients and grpc-go's resolver: key "<target>/<anything>", value {"Op": 0, "Addr":
 "host:port", "Metadata": any}. Other values are ignored; if one replaces an endpoint, the endpoint is removed.
@@ -14,7 +14,7 @@ from types import MappingProxyType, TracebackType
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from trimaran.api.errors import ApiError
-from trimaran_client.recipes.prefix_feed import Changes, Following, PrefixContents
+from trimaran_client.recipes.prefix_feed import Changes, PrefixContents, PrefixFeed
 from trimaran_client.recipes.signal import Notifier
 from trimaran_client.requests import Delete, KeyLike, Op, Put, encode_key
 from trimaran_client.tasks import Tasks
@@ -72,7 +72,7 @@ class EndpointManager:
 
     def __init__(self, client: Client, target: str) -> None:
         if not target:
-            raise ValueError("the target is empty: name the service, as in EndpointManager(client, 'shop/orders')")
+            raise ValueError("target must not be empty: name the service, e.g. EndpointManager(client, 'shop/orders')")
         self.target = target
         self._prefix = f"{target}/".encode()
         self._client = client
@@ -93,7 +93,7 @@ class EndpointManager:
     def _op(self, update: Update) -> Op:
         key = encode_key(update.key)
         if not key.startswith(self._prefix):
-            raise ValueError(f"the key {key!r} is not of target {self.target!r}: it must start with {self._prefix!r}")
+            raise ValueError(f"key {key!r} is outside target {self.target!r}: it must start with {self._prefix!r}")
         return Put(key, update.endpoint.encode(), update.lease) if isinstance(update, Added) else Delete(key)
 
     async def list(self, *, serializable: bool = False) -> dict[bytes, Endpoint]:
@@ -101,7 +101,7 @@ class EndpointManager:
         return dict(_endpoints(page.kvs))
 
     def watch(self) -> EndpointWatch:
-        """The present endpoints, then their changes, in batches: `async with manager.watch() as watch:`."""
+        """The current endpoints, then their changes, in batches: `async with manager.watch() as watch:`."""
         return EndpointWatch(self._client, self._prefix)
 
     def resolver(self) -> Resolver:
@@ -117,7 +117,7 @@ def _endpoints(kvs: Sequence[KeyValue]) -> Iterator[tuple[bytes, Endpoint]]:
 
 
 class EndpointWatch:
-    """Batches of updates, each of one or more whole revisions. The first has all present endpoints, and may be empty.
+    """Batches of updates, each of one or more whole revisions. The first has all current endpoints, and may be empty.
 
     If changes were compacted before they were read, a batch has the differences instead. Cancelling a wait loses
     nothing.
@@ -128,7 +128,7 @@ class EndpointWatch:
     """
 
     def __init__(self, client: Client, prefix: bytes) -> None:
-        self._following = Following(client, prefix)
+        self._following = PrefixFeed(client, prefix)
         self._current: dict[bytes, Endpoint] = {}
         self.endpoints: Mapping[bytes, Endpoint] = MappingProxyType(self._current)
         self.revision = 0
@@ -174,20 +174,20 @@ class EndpointWatch:
 
 
 class Resolver:
-    """The present set of endpoints, updated by a background task during the block.
+    """The current set of endpoints, updated by a background task during the block.
 
     `async for endpoints in resolver:` gives the newest set after each change; it skips sets that were replaced while
-    the loop was busy. If the server is unavailable for a time, no error is raised. Errors that end the watch
+    the loop was busy. If the server is unavailable for a while, no error is raised. Errors that end the watch
     permanently (permission revoked, embedded node closed) are raised by the loop and by `endpoints`.
     """
 
     def __init__(self, watch: EndpointWatch) -> None:
         self._watch = watch
         self._tasks = Tasks()
-        self._news = Notifier()
+        self._changed = Notifier()
         #: The number of sets so far; the first one has number 1.
         self._version = 1
-        self._handed_on = 0
+        self._delivered = 0
         self._error: ApiError | None = None
 
     async def __aenter__(self) -> Resolver:
@@ -221,12 +221,12 @@ class Resolver:
         return self
 
     async def __anext__(self) -> dict[bytes, Endpoint]:
-        """The present set first, then each new one. Cancelling a wait loses nothing."""
-        while self._handed_on == self._version:
+        """The current set first, then each new one. Cancelling a wait loses nothing."""
+        while self._delivered == self._version:
             self._check()
-            await self._news.wait()
+            await self._changed.wait()
         self._check()
-        self._handed_on = self._version
+        self._delivered = self._version
         return self.endpoints
 
     async def _follow(self) -> None:
@@ -234,10 +234,10 @@ class Resolver:
             try:
                 async for _ in watch:
                     self._version += 1
-                    self._news.send()
+                    self._changed.send()
             except ApiError as error:
                 self._error = error
-                self._news.send()
+                self._changed.send()
 
     def _check(self) -> None:
         if self._error is not None:

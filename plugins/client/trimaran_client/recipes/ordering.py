@@ -1,14 +1,14 @@
 """Ordered reads: a view of a client that never reads older state than it has already seen.
 
-A serializable read may be answered by a member that lags. `ordered(client)` remembers the highest revision of all
-answers and watch batches it has returned. If an answer is older than the revision known when the read began, each
+A serializable read may be served by a lagging member. `ordered(client)` remembers the highest revision of all
+responses and watch batches it has returned. If a response is older than the revision known when the read began, each
 endpoint is asked in turn, and the read fails if none has newer state. So serializable reads cost no more than usual
 while members are up to date, and each read includes at least every write and read of this view that ended before it
 began.
 
-Only reads are repeated. A transaction that may write goes through the leader, as does a linearizable read. An old
-answer to one of these means that the cluster was restored from an older snapshot. This is reported once, by
-OrderingViolation; after that, the remembered revision starts again from the answer's.
+Only reads are retried. A transaction that may write goes through the leader, as does a linearizable read. A stale
+response to one of these means that the cluster was restored from an older snapshot. This is reported once, by
+OrderingViolation; after that, the remembered revision restarts from the response's.
 Source: etcd client/v3/ordering (kv.go, util.go: five rounds).
 """
 
@@ -33,7 +33,7 @@ class OrderingViolation(ApiError):
 
     Attributes:
         seen: the highest revision known when the read began.
-        answered: the newest revision of an endpoint's answer; 0 if none has answered.
+        answered: the newest revision in any endpoint's response; 0 if none responded.
     """
 
     code = StatusCode.UNAVAILABLE
@@ -42,7 +42,7 @@ class OrderingViolation(ApiError):
     def __init__(self, seen: int, answered: int) -> None:
         self.seen = seen
         self.answered = answered
-        super().__init__(f"revision {seen} was read before, and no endpoint has more than {answered}; try again later")
+        super().__init__(f"revision {seen} was already read, but no endpoint is past revision {answered}; retry later")
 
     def __reduce__(self) -> tuple[object, ...]:
         return OrderingViolation, (self.seen, self.answered), {"retry_safe": self.retry_safe}
@@ -64,7 +64,7 @@ class Seen:
     def note(self, revision: int) -> None:
         self.revision = max(self.revision, revision)
 
-    def begin_anew(self, revision: int) -> None:
+    def reset(self, revision: int) -> None:
         """The cluster was restored from an older snapshot, and the caller gets an error for it."""
         self.revision = revision
 
@@ -83,8 +83,8 @@ class OrderedBackend(View):
         bound = self.seen.revision
         result = await self.inner.do(op, endpoint=endpoint)
         if isinstance(op, Txn) and result.revision < bound:
-            self.seen.begin_anew(result.revision)
-            raise _set_back(bound, result.revision)
+            self.seen.reset(result.revision)
+            raise _rollback_error(bound, result.revision)
         self.seen.note(result.revision)
         return result
 
@@ -98,7 +98,7 @@ class OrderedBackend(View):
         newest = 0
         for endpoint in (None, *self.inner.endpoints * ROUNDS):
             try:
-                answer = await self.inner.do(op, endpoint=endpoint)
+                response = await self.inner.do(op, endpoint=endpoint)
             except FutureRev:
                 if revision > bound:
                     raise  # the revision may really not exist
@@ -107,12 +107,12 @@ class OrderedBackend(View):
                 if endpoint is None or error.code not in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED):
                     raise
                 continue  # try another endpoint
-            if answer.revision >= bound:
-                self.seen.note(answer.revision)
-                return answer
-            newest = max(newest, answer.revision)
+            if response.revision >= bound:
+                self.seen.note(response.revision)
+                return response
+            newest = max(newest, response.revision)
         if newest and isinstance(op, Get) and not (op.serializable or op.revision):
-            self.seen.begin_anew(newest)
+            self.seen.reset(newest)
         raise OrderingViolation(bound, newest)
 
 
@@ -136,7 +136,7 @@ class OrderedWatch:
         await self._stream.close()
 
 
-def _set_back(seen: int, answered: int) -> OrderingViolation:
+def _rollback_error(seen: int, answered: int) -> OrderingViolation:
     """The error for a write that took effect, and so must not be sent again."""
     violation = OrderingViolation(seen, answered)
     violation.retry_safe = False

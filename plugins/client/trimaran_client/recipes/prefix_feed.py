@@ -1,10 +1,10 @@
-"""Follows a prefix: first all its keys at one revision, then every change; after a compaction, all keys again.
+"""Tracks a prefix: first all its keys at one revision, then every change; after a compaction, all keys again.
 
-The watch starts at the revision after the read, so no change is missed and none comes twice. The recipes decide what to
-do with the result (cache.py, naming.py, mirror.py).
+The watch starts at the revision after the read, so no change is missed and none is delivered twice. The recipes decide
+what to do with the result (cache.py, naming.py, mirror.py).
 
-Invariants: the revisions that `next` returns increase; a cancelled `next` loses nothing. Between a Snapshot and the
-result before it, the single changes are not known.
+Invariants: the revisions that `next` returns increase; a cancelled `next` loses nothing. Between a PrefixContents and
+the result before it, the individual changes are not known.
 """
 
 from __future__ import annotations
@@ -53,8 +53,8 @@ class TooLarge(Exception):
     def __init__(self, prefix: bytes, size_bytes: int, size_bytes_max: int) -> None:
         self.prefix, self.size_bytes, self.size_bytes_max = prefix, size_bytes, size_bytes_max
         super().__init__(
-            f"the keys under {prefix!r} have at least {size_bytes} bytes, and the limit is {size_bytes_max}: "
-            "use a smaller prefix, or a higher limit"
+            f"the keys under {prefix!r} take at least {size_bytes} bytes, over the limit of {size_bytes_max}: "
+            "use a smaller prefix or a higher limit"
         )
 
     def __reduce__(self) -> tuple[object, ...]:
@@ -65,8 +65,8 @@ def size_bytes(kv: KeyValue) -> int:
     return len(kv.key) + len(kv.value)
 
 
-class Following:
-    """`async with Following(client, prefix) as following:`, then call `await following.next()` repeatedly.
+class PrefixFeed:
+    """`async with PrefixFeed(client, prefix) as feed:`, then call `await feed.next()` repeatedly.
 
     Raises errors that end a watch permanently (node gone, permission revoked), and TooLarge above `size_bytes_max`.
     """
@@ -80,7 +80,7 @@ class Following:
         self._size_bytes_max = size_bytes_max
         self._watch: Watch | None = None
 
-    async def __aenter__(self) -> Following:
+    async def __aenter__(self) -> PrefixFeed:
         return self
 
     async def __aexit__(
@@ -97,7 +97,7 @@ class Following:
             except Compacted:
                 await self._unwatch()
                 continue
-            # A server that is catching up may name a revision whose events it has not all sent yet.
+            # A server that is catching up may report a revision whose events it has not all sent yet.
             return Changes(batch.events[-1].revision if batch.events else batch.revision, batch.events)
 
     async def request_progress(self) -> None:

@@ -1,4 +1,4 @@
-"""A queue with priorities: the value with the lowest number is taken first; of equal ones, the oldest.
+"""A queue with priorities: the value with the lowest number is taken first; ties go to the oldest.
 
 Compatible with Go's recipe.PriorityQueue: `{name}/{priority, 5 digits}/{sequence, 16 digits}`, and
 `__{name}/{priority}`, which every enqueue with that priority writes, so that two concurrent ones cannot use the same
@@ -31,7 +31,7 @@ class PriorityQueue:
     async def enqueue(self, value: bytes, priority: int) -> bytes:
         """Add a value; returns its key. If it is cancelled, the value may or may not be in the queue."""
         if not 0 <= priority <= PRIORITY_MAX:
-            raise ValueError(f"priority is {priority}; it must be from 0 to {PRIORITY_MAX}")
+            raise ValueError(f"priority must be between 0 and {PRIORITY_MAX}, got {priority}")
         prefix = self._prefix + b"%05d" % priority
         base = b"__" + prefix
         start, end = prefix_bounds(prefix + b"/")

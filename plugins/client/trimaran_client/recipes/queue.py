@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 import anyio
 
 from trimaran.api.errors import ApiError
-from trimaran_client.recipes.shielded import Unbroken
+from trimaran_client.recipes.shielded import ShieldedCall
 from trimaran_client.recipes.waiting import until_put_under
 from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, SortBy, encode_key, prefix_bounds
 from trimaran_client.values import KeyValue
@@ -24,8 +24,8 @@ from trimaran_client.values import KeyValue
 if TYPE_CHECKING:
     from trimaran_client.client import Client
 
-#: How long a cancelled call still waits for the answer, because without it a taken value may be lost.
-ANSWER_S_MAX = 10.0
+#: How long a cancelled call still waits for the response, because without it a taken value may be lost.
+RESPONSE_S_MAX = 10.0
 
 
 class QueueEmpty(Exception):
@@ -49,8 +49,8 @@ class Queue:
     async def dequeue(self, *, timeout_s: float | None = None) -> bytes:
         """Take the oldest value; waits for one if the queue is empty. A cancelled call takes none.
 
-        Raises QueueEmpty after `timeout_s`. Raises TimeoutError if the server did not answer whether a value was taken;
-        that value may be lost.
+        Raises QueueEmpty after `timeout_s`. Raises TimeoutError if the server did not confirm whether a value was
+        taken; that value may be lost.
         """
         return await take(self._client, self._prefix + b"/", by="mod_revision", timeout_s=timeout_s)
 
@@ -75,7 +75,7 @@ async def _take(client: Client, prefix: bytes, by: SortBy) -> bytes:
 
 async def _claimed(client: Client, kv: KeyValue) -> bool:
     compare = [Key(kv.key).mod_revision == kv.mod_revision]
-    claim = Unbroken(lambda: client.txn(compare=compare, success=[Delete(kv.key)]), within_s=ANSWER_S_MAX)
+    claim = ShieldedCall(lambda: client.txn(compare=compare, success=[Delete(kv.key)]), within_s=RESPONSE_S_MAX)
     try:
         return bool(await claim.run())
     except BaseException as error:
@@ -87,6 +87,6 @@ async def _claimed(client: Client, kv: KeyValue) -> bool:
 async def _put_back(client: Client, kv: KeyValue, error: BaseException) -> None:
     put = Put(kv.key, kv.value, kv.lease)
     try:
-        await Unbroken(lambda: client.txn(compare=[Key(kv.key).missing], success=[put])).run()
+        await ShieldedCall(lambda: client.txn(compare=[Key(kv.key).missing], success=[put])).run()
     except (ApiError, TimeoutError) as failed:
         error.add_note(f"{kv.key!r} was taken from the queue and could not be put back ({failed!r})")

@@ -1,4 +1,4 @@
-"""A lock for many readers or one writer, given in the order of the requests, so that no client waits forever.
+"""A lock for many readers or one writer, granted in request order, so that no client starves.
 
 Compatible with Go's recipe.RWMutex: the keys are `{name}/read/{unique}` and `{name}/write/{unique}`, in the order of
 their revisions. A reader waits for the earlier writers, a writer for all earlier clients.
@@ -51,7 +51,7 @@ class Hold:
 
     async def __aenter__(self) -> Claim:
         if self._claim is not None:
-            raise RuntimeError(f"a {self._kind} of a lock can be entered only once")
+            raise RuntimeError(f"a {self._kind} lock can be entered only once")
         what = f"{self._kind} lock {self._prefix[:-1].decode(errors='backslashreplace')}"
         async with within(self._timeout_s, f"{what} was not acquired", self._session.client, self._prefix):
             claim = await enter_unique(self._session, self._prefix + self._kind.encode(), LockLost, what)

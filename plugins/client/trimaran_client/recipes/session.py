@@ -1,7 +1,7 @@
 """A session: a lease that is renewed during a block, with the locks, leaderships and other keys that depend on it.
 
-Has the tasks that notice the loss of the lease and of claims (claim.py), and that end with the block. leasing.py renews
-the lease.
+Owns the tasks that detect the loss of the lease and of claims (claim.py), and that end with the block. leasing.py
+renews the lease.
 
 Invariants: an exception of the body is raised unchanged, never in a group. If the lease is lost, all claims of the
 session are lost permanently, even if the session restarts with a new lease. No two claims of one session have the same
@@ -32,15 +32,15 @@ if TYPE_CHECKING:
 
 #: etcd's default for a session.
 TTL_S = 60
-#: The time between requests to a cluster that does not answer, during `restart`.
-_ASK_AGAIN_S = 0.5
-_AWAY = (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED)
+#: The retry interval for an unresponsive cluster, during `restart`.
+_RETRY_S = 0.5
+_UNAVAILABLE = (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED)
 
 
 class SessionLost(LeaseLost):
     """The session's lease is gone or no longer renewed: all its locks, leaderships and keys must be considered lost.
 
-    Call `await session.restart()`, or open another session, to start again.
+    Call `await session.restart()`, or open another session, to start over.
     """
 
 
@@ -48,10 +48,10 @@ class Session:
     """`async with client.session(ttl_s=60) as session:`, then `session.lock(...)` or puts with `session.lease_id`.
 
     With `lease_id`, the session uses an existing lease, for example from the program's last run, with that lease's TTL.
-    Raises LeaseNotFound if it no longer exists. The end of the block revokes the lease, which deletes all its keys.
+    Raises LeaseNotFound if it no longer exists. Exiting the block revokes the lease, which deletes all its keys.
 
     If another client revokes the lease, the session notices at the next renewal, within a third of the TTL; its locks
-    and leaderships notice at once. A lost session stays lost, even when the cluster is available again: see `restart`.
+    and leaderships notice immediately. A lost session stays lost, even after the cluster recovers: see `restart`.
     """
 
     def __init__(self, client: Client, *, ttl_s: int = TTL_S, lease_id: int = 0) -> None:
@@ -113,17 +113,17 @@ class Session:
     async def orphan(self) -> None:
         """Stop renewing the lease, and keep it and its keys at the end of the block.
 
-        For a successor that uses `lease_id` before the TTL is over. The session then counts as lost. Its locks and
-        leaderships do not, as long as their keys exist, and the ends of their blocks keep the keys too.
+        For a successor that uses `lease_id` before the TTL expires. The session then counts as lost. Its locks and
+        leaderships do not, as long as their keys exist, and exiting their blocks keeps the keys too.
         """
         self.orphaned = True
         self._loss.report(f"session is orphaned: lease {self.lease_id:x} is no longer renewed here")
         await self._lease.orphan()
 
     async def restart(self) -> None:
-        """Start again after a loss, with a new lease of the same TTL. Does nothing if the lease exists and is renewed.
+        """Start over after a loss, with a new lease of the same TTL. Does nothing if the lease exists and is renewed.
 
-        Waits until the cluster answers. `lease_id` changes, and the new lease has no keys: acquire locks, campaign and
+        Waits until the cluster responds. `lease_id` changes, and the new lease has no keys: acquire locks, campaign and
         put keys again. Raises ApiError if no lease is granted, or if the result is unknown.
         """
         self._check_open()
@@ -149,9 +149,9 @@ class Session:
             try:
                 return (await self.client.lease_time_to_live(lease_id)).exists
             except ApiError as error:
-                if isinstance(error, Stopped) or error.code not in _AWAY:
+                if isinstance(error, Stopped) or error.code not in _UNAVAILABLE:
                     raise
-                await anyio.sleep(_ASK_AGAIN_S)
+                await anyio.sleep(_RETRY_S)
 
     # -- locks and elections
 
@@ -174,13 +174,13 @@ class Session:
         self._check_open()
         if key in self._claims:
             raise RuntimeError(
-                f"this session holds or waits for {key.decode(errors='backslashreplace')} and cannot do so twice: "
+                f"this session already holds or is waiting for {key.decode(errors='backslashreplace')}: "
                 "release it first, or use another session"
             )
         self._claims[key] = None
 
     def add(self, claim: Claim, watch: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Run `watch` until the block ends. If the session is lost, `claim` is told."""
+        """Run `watch` until the block ends. If the session is lost, `claim` is notified."""
         self._check_open()
         self._claims[claim.key] = claim
         self._tasks.start_soon(watch)
@@ -191,14 +191,14 @@ class Session:
         self._claims.pop(key, None)
 
     def lose(self) -> None:
-        """Called when a server's answer shows that the lease does not exist."""
+        """Called when a server's response shows that the lease does not exist."""
         self._lose(self._gone)
 
     @property
     def _gone(self) -> str:
         return (
             f"session is lost: lease {self.lease_id:x} was revoked, expired, or could not be renewed in time. "
-            "It stays lost: call session.restart() to start again"
+            "It stays lost: call session.restart() to start over"
         )
 
     def _lose(self, text: str) -> None:

@@ -13,13 +13,13 @@ import anyio
 
 T = TypeVar("T")
 
-#: The time limit for delaying a cancelled task. A working cluster answers sooner, even during an election; if it does
-#: not answer, waiting longer does not help.
+#: The longest that a cancelled task is delayed. A working cluster responds sooner, even during an election; if it does
+#: not, waiting longer does not help.
 WITHIN_S = 5.0
 
 
-class Unbroken(Generic[T]):
-    """`await Unbroken(call).run()`. `result` is None until the call has succeeded; it is set even if `run` raised."""
+class ShieldedCall(Generic[T]):
+    """`await ShieldedCall(call).run()`. `result` is None until the call succeeds; it is set even if `run` raised."""
 
     def __init__(self, call: Callable[[], Awaitable[T]], *, within_s: float = WITHIN_S) -> None:
         self.result: T | None = None

@@ -1,4 +1,4 @@
-"""A signal: wakes up all tasks that wait for it; they then check themselves what has changed."""
+"""A signal: wakes up all tasks that wait for it; each then checks what has changed."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import anyio
 
 
 class Notifier:
-    """Not stored: a task must check its condition, and then wait without a checkpoint in between."""
+    """Not latched: a task must check its condition, and then wait without a checkpoint in between."""
 
     def __init__(self) -> None:
         self._event = anyio.Event()

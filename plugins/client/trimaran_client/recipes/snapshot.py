@@ -44,7 +44,7 @@ class SnapshotProgress:
 class SavedSnapshot:
     """`sha256` is the state's hash in hex, also stored at the end of the file.
 
-    `version` is the server's (from 3.6 on).
+    `version` is the server's (3.6 and later).
     """
 
     path: Path
@@ -97,14 +97,14 @@ def _writing(part: _Part, data: bytearray) -> Callable[[], None]:
 
 
 async def _in_thread(work: Callable[[], T]) -> T:
-    """Waits for the thread even if cancelled. Only after asyncio's own `Task.cancel`, the thread continues alone."""
+    """Waits for the thread even if cancelled. Only asyncio's own `Task.cancel` abandons the thread."""
     return await anyio.to_thread.run_sync(work)
 
 
 class _Part:
-    """A partial snapshot, in a temporary file beside the target. Its methods block; call one at a time.
+    """A partial snapshot, in a temporary file next to the target. Its methods block; call one at a time.
 
-    After `discard` they do nothing, even if a thread that was left alone still calls them.
+    After `discard` they do nothing, even if an abandoned thread still calls them.
     """
 
     def __init__(self, target: str | Path) -> None:
@@ -131,8 +131,7 @@ class _Part:
             if self._file is not None:
                 self._file.write(data)
                 self.size += len(data)
-                # The last bytes of the stream are the hash, and are not hashed; where they start is known only at the
-                # end.
+                # The stream ends with the hash, which is not itself hashed; where it starts is known only at the end.
                 data = self._last + data
                 self._digest.update(data[:-HASH_BYTES])
                 self._last = data[-HASH_BYTES:]
@@ -161,7 +160,7 @@ class _Part:
         if self._digest.digest() != self._last:
             raise SnapshotIncomplete(
                 f"the snapshot for {self.target} has the SHA-256 {self._digest.hexdigest()}, but the member sent "
-                f"{self._last.hex()}: the data was changed in transit; save it again"
+                f"{self._last.hex()}: the data was corrupted in transit; save it again"
             )
 
     def discard(self) -> None:

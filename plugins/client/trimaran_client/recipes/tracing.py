@@ -1,7 +1,7 @@
 """Traces a program's own calls with OpenTelemetry: each call is a span, a child of the span that is current.
 
 Needs OpenTelemetry, which the extra `otel` installs. A remote member receives the trace with the request
-(`traceparent`). For a node in this process, the stages of the call inside the node become spans here.
+(`traceparent`). For an embedded node, the stages of the call inside the node become spans here.
 Source: W3C Trace Context; OpenTelemetry's semantic conventions for RPC.
 """
 
@@ -15,7 +15,7 @@ import anyio
 
 from trimaran.api.errors import ApiError
 from trimaran_client import wire
-from trimaran_client.backend import CALL_METADATA, AnswerStream, Backend, Stage, View, WatchStream
+from trimaran_client.backend import CALL_METADATA, Backend, ResponseStream, Stage, View, WatchStream
 from trimaran_client.requests import Get, Op, WatchFrom
 from trimaran_client.values import KeyValue, OpResult, WatchBatch
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from trimaran_client.client import Client
 
 T = TypeVar("T")
-Stream = TypeVar("Stream", bound=AnswerStream | WatchStream)
+Stream = TypeVar("Stream", bound=ResponseStream | WatchStream)
 
 
 def traced(client: Client, provider: TracerProvider | None = None) -> Client:
@@ -62,11 +62,11 @@ class TracedBackend(View):
         span = self._begin(path)
         stages: list[Stage] = []
         try:
-            answer = await _within(span, self.inner.staged(call, stages))
+            response = await _within(span, self.inner.staged(call, stages))
         finally:
             self._add_stages(span, stages)
         _end(span)
-        return answer
+        return response
 
     def _add_stages(self, span: Span, stages: list[Stage]) -> None:
         from opentelemetry.trace import set_span_in_context
@@ -83,9 +83,9 @@ class TracedBackend(View):
     async def do(self, op: Op, *, endpoint: str | None = None) -> OpResult:
         return await self._traced(wire.path(op), self.inner.do(op, endpoint=endpoint))
 
-    async def stream(self, path: str, request: bytes, *, endpoint: str | None = None) -> AnswerStream:
+    async def stream(self, path: str, request: bytes, *, endpoint: str | None = None) -> ResponseStream:
         span = self._begin(path)
-        return TracedAnswers(span, await _within(span, self.inner.stream(path, request, endpoint=endpoint)))
+        return TracedResponses(span, await _within(span, self.inner.stream(path, request, endpoint=endpoint)))
 
     async def watch(self, request: WatchFrom) -> WatchStream:
         span = self._begin("/etcdserverpb.Watch/Watch")
@@ -116,7 +116,7 @@ class _TracedStream(Generic[Stream]):
         await self._stream.close()
 
 
-class TracedAnswers(_TracedStream[AnswerStream]):
+class TracedResponses(_TracedStream[ResponseStream]):
     async def receive(self) -> bytes:
         return await self._received(self._stream.receive())
 

@@ -1,4 +1,4 @@
-"""Software transactional memory: runs a function over keys, and repeats it if its reads have changed at the commit.
+"""Software transactional memory: runs a function over keys, and retries it if its reads changed before the commit.
 
 Each attempt has a read set and a write set. Nothing is written before the commit, which is one transaction of the
 store. So the isolation levels differ only in what an attempt may read, and in what makes it run again.
@@ -27,10 +27,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: Attempts before TooManyConflicts. With the waits below they take some ten seconds; more conflicts are a design
-#: problem.
+#: Attempts before TooManyConflicts: about ten seconds with the backoff below. More conflicts are a design problem.
 ATTEMPTS_MAX = 64
-#: The wait before attempt n is random, below FIRST * 2^n and below LONGEST: from a round trip to what a user accepts.
+#: The wait before attempt n is random, below FIRST * 2^n and below LONGEST: from a round trip to what a user tolerates.
 FIRST_WAIT_S_MAX = 0.002
 LONGEST_WAIT_S_MAX = 0.25
 
@@ -73,7 +72,7 @@ class TooManyConflicts(Exception):
         self.keys = tuple(keys)
         shown = ", ".join(key.decode(errors="backslashreplace") for key in self.keys[:8])
         super().__init__(
-            f"the transaction conflicted in each of {attempts} attempts, over some of {shown}: read fewer keys that "
+            f"the transaction conflicted in all {attempts} attempts, on some of {shown}: read fewer keys that "
             "other clients write, or raise attempts_max"
         )
 
@@ -89,18 +88,18 @@ async def stm(
     prefetch: Iterable[KeyLike] = (),
     attempts_max: int = ATTEMPTS_MAX,
 ) -> T:
-    """Run `await function(txn)` and commit its puts and deletes; repeat this until there is no conflict.
+    """Run `await function(txn)` and commit its puts and deletes; retry until there is no conflict.
 
     Returns the function's result from the committed attempt. The function may run many times, so it must have no other
     effects. If it raises, the error is passed on and nothing is written. `prefetch` lists keys to read in one request
     before it starts.
 
     Raises TooManyConflicts after `attempts_max`, and TooManyOps if it reads or writes more keys than a transaction of
-    the store may have. If the commit raises an ApiError, `retry_safe` tells whether it certainly had no effect. If it
+    the store may have. If the commit raises an ApiError, `retry_safe` is true if it was definitely not applied. If it
     is cancelled during the commit, the commit may or may not take effect.
     """
     if attempts_max <= 0:
-        raise ValueError(f"attempts_max is {attempts_max}; it must be positive")
+        raise ValueError(f"attempts_max must be positive, got {attempts_max}")
     fetched = tuple(dict.fromkeys(map(encode_key, prefetch)))
     known = await _fetch(client, fetched) if fetched else None
     for attempt in range(attempts_max):
@@ -123,7 +122,7 @@ async def stm(
 
 def _wait_s(attempt: int) -> float:
     bound_s: float = min(LONGEST_WAIT_S_MAX, FIRST_WAIT_S_MAX * 2 ** min(attempt, 16))
-    return random.uniform(0, bound_s)  # noqa: S311  # only keeps apart those who compete
+    return random.uniform(0, bound_s)  # noqa: S311  # jitter, not security
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,7 +140,7 @@ class Transaction:
         self._client = client
         self._isolation = isolation
         self._known = known
-        # A read from one member alone needs no round trip between members. If it returns old data, the commit
+        # A read from one member alone needs no round trip between members. If it returns stale data, the commit
         # conflicts, and the next attempt reads current data.
         self._serializable = stale and not isolation.snapshot
         self._base = known.revision if known is not None else 0

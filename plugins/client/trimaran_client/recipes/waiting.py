@@ -33,7 +33,7 @@ async def until_deleted(client: Client, kv: KeyValue, revision: int) -> None:
 async def until_first(client: Client, prefix: bytes, revision: int, *, by: SortBy = "create_revision") -> None:
     """Wait until no key under `prefix` is older than `revision`: waits for the key just before it, then checks again.
 
-    Each deletion so wakes one waiter.
+    Each deletion therefore wakes one waiter.
     """
     start, end = prefix_bounds(prefix)
     request = Get(start, end, limit=1, sort_by=by, order="descend")

@@ -8,10 +8,10 @@ calls.py       running calls on a link, and their errors; failures.py has two of
 deadlines.py   the deadlines of running calls, watched by one task
 channel.py     one endpoint: calls and streams over a link, which is opened when needed
 balancer.py    chooses the endpoint: round-robin, without those that fail or lag
-retrying.py    decides which failed calls may be repeated (pure)
+retrying.py    decides which failed calls may be retried (pure)
 tokens.py      a user's token: requested, stored, renewed
 backend.py     implements trimaran_client.backend.Backend with these
 watches.py     all watches over one stream, resumed after a reconnect
-renewals.py    all held leases over one stream
+renewals.py    all kept-alive leases over one stream
 connecting.py  `connect`
 """

@@ -1,11 +1,11 @@
-"""The backend for a network (trimaran_client.backend.Backend): encodes values, sends them, and decodes results."""
+"""The backend for remote endpoints (trimaran_client.backend.Backend): encodes values, sends them, decodes results."""
 
 from __future__ import annotations
 
 import anyio
 
 from trimaran_client import wire
-from trimaran_client.backend import LEASE_KEEP_ALIVE, AnswerStream, Backend, CallOptions
+from trimaran_client.backend import LEASE_KEEP_ALIVE, Backend, CallOptions, ResponseStream
 from trimaran_client.remote.caller import RemoteCaller
 from trimaran_client.remote.channel import Channel, ChannelStream, Metadata
 from trimaran_client.remote.renewals import RemoteHold, Renewals, renew_once
@@ -35,15 +35,15 @@ class RemoteBackend(Backend):
             return await renew_once(self.caller, request, self._options, endpoint)
         return await self.caller.unary(path, request, self._options, endpoint=endpoint)
 
-    async def stream(self, path: str, request: bytes, *, endpoint: str | None = None) -> AnswerStream:
-        """Retried until the first response has arrived, but not later, because the caller has received a part."""
+    async def stream(self, path: str, request: bytes, *, endpoint: str | None = None) -> ResponseStream:
+        """Retried until the first response arrives. After that, the caller has received part of the stream."""
 
-        async def begin(channel: Channel, metadata: Metadata, timeout_s: float | None) -> RemoteAnswers:
+        async def begin(channel: Channel, metadata: Metadata, timeout_s: float | None) -> RemoteResponses:
             stream = await channel.open(path, metadata, timeout_s)
             try:
                 await stream.send(request)
                 stream.half_close()
-                return RemoteAnswers(stream, await _first(stream))
+                return RemoteResponses(stream, await _first(stream))
             except BaseException:
                 stream.close()
                 raise
@@ -51,24 +51,24 @@ class RemoteBackend(Backend):
         return await self.caller.attempt(path, begin, self._options, endpoint=endpoint)
 
     async def get(self, key: bytes) -> KeyValue | None:
-        answer = await self.caller.unary(wire.RANGE, wire.get_request(key), self._options)
-        return wire.first_key_value(answer)
+        response = await self.caller.unary(wire.RANGE, wire.get_request(key), self._options)
+        return wire.first_key_value(response)
 
     async def do(self, op: Op, *, endpoint: str | None = None) -> OpResult:
         path, body = wire.encode(op)
-        answer = await self.caller.unary(path, body, self._options, read_only=reads_only(op), endpoint=endpoint)
-        return wire.decode(op, answer)
+        response = await self.caller.unary(path, body, self._options, read_only=reads_only(op), endpoint=endpoint)
+        return wire.decode(op, response)
 
     async def watch(self, request: WatchFrom) -> RemoteWatch:
         return await self._watches.begin(request)
 
     async def lease_hold(self, grant: LeaseGrant) -> RemoteHold:
-        """Not a checkpoint, so that a newly granted lease is always held, even if the task is cancelled."""
+        """Not a checkpoint, so that a newly granted lease is always kept alive, even if the task is cancelled."""
         return self._renewals.hold(grant)
 
 
-class RemoteAnswers:
-    """The responses of one call (backend.AnswerStream). The first has already arrived; None if there is none."""
+class RemoteResponses:
+    """The responses of one call (backend.ResponseStream). The first has already arrived; None if there is none."""
 
     def __init__(self, stream: ChannelStream, first: bytes | None) -> None:
         self._stream = stream

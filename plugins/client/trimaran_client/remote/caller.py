@@ -1,7 +1,6 @@
-"""Makes calls to a cluster: tries endpoints in turn until one answers, never repeats a write, and keeps the timeout.
+"""Calls a cluster: tries endpoints in turn until one responds, never repeats a write, and enforces the timeout.
 
-Has the loop around a call: which endpoint is next, the token, what may be repeated (retrying.py), and the wait before
-that.
+Owns the retry loop: the next endpoint, the token, what may be retried (retrying.py), and the backoff.
 """
 
 from __future__ import annotations
@@ -17,19 +16,19 @@ from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
 from trimaran_client.backend import CALL_METADATA, CallOptions
 from trimaran_client.closed import ClientClosed, OwnLoop
-from trimaran_client.remote.balancer import Balancer, Seat
+from trimaran_client.remote.balancer import Balancer, Subchannel
 from trimaran_client.remote.channel import Channel, ChannelSettings, ChannelStream, Metadata
 from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
 from trimaran_client.remote.failures import NotSent
 from trimaran_client.remote.retrying import (
-    LASTING,
+    PERSISTENT_STREAMS,
     READ_ONLY,
     Backoff,
     Random,
     RetryVerdict,
-    heed_path,
+    adjust_retry_safe,
+    classify_error,
     is_final,
-    judge,
 )
 from trimaran_client.remote.tokens import ClientToken
 from trimaran_client.tasks import Starter
@@ -43,17 +42,17 @@ _AUTHENTICATE = "/etcdserverpb.Auth/Authenticate"
 _STATUS = "/etcdserverpb.Maintenance/Status"
 _STATUS_REQUEST = pb.StatusRequest().SerializeToString()
 _NO_OPTIONS = CallOptions()
-#: The time limit for a member's answer to a status request.
+#: The time limit for a member's response to a status request.
 _STATUS_TIMEOUT_S = 2.0
 #: The maximum number of new tokens requested for one call.
 _TOKENS_MAX = 4
 
 
 class Deadline(errors.DeadlineExceeded):
-    """The call took longer than `timeout_s`; the text has the last error. Whether it took effect is unknown."""
+    """The call took longer than `timeout_s`; the message includes the last error. A write may have been applied."""
 
 
-class _TimeIsOver(Exception):
+class _TimedOut(Exception):
     """A wait exceeded the call's timeout."""
 
 
@@ -85,7 +84,7 @@ class RemoteCaller:
         self.balancer.start_probing()
 
     def check(self) -> None:
-        """Raises ClientClosed after the end; RuntimeError in another event loop."""
+        """Raises ClientClosed once closed; RuntimeError in another event loop."""
         if self._closed:
             raise ClientClosed
         self._own_loop.check()
@@ -96,9 +95,9 @@ class RemoteCaller:
             channel.close()
         self.balancer.close()
 
-    def metadata(self, *, require_leader: bool, signs_in: bool = False) -> Metadata:
-        """`signs_in`: for the login itself, which is sent without the token."""
-        token = "" if signs_in else self.tokens.current
+    def metadata(self, *, require_leader: bool, is_login: bool = False) -> Metadata:
+        """`is_login`: for the login itself, which is sent without the token."""
+        token = "" if is_login else self.tokens.current
         found = self._metadata
         if token:
             found = (*found, ("token", token))
@@ -143,11 +142,11 @@ class RemoteCaller:
         raise attempts.timed_out()
 
     async def status(self, channel: Channel) -> pb.StatusResponse:
-        """The status of one member. Raises ApiError: DeadlineExceeded if it does not answer in time."""
+        """The status of one member. Raises ApiError: DeadlineExceeded if it does not respond in time."""
         with anyio.move_on_after(_STATUS_TIMEOUT_S):
             metadata = self.metadata(require_leader=False)
-            answer = await channel.unary(_STATUS, _STATUS_REQUEST, metadata, _STATUS_TIMEOUT_S)
-            return pb.StatusResponse.FromString(answer)
+            response = await channel.unary(_STATUS, _STATUS_REQUEST, metadata, _STATUS_TIMEOUT_S)
+            return pb.StatusResponse.FromString(response)
         raise errors.DeadlineExceeded(f"{channel.endpoint.url} did not send its status within {_STATUS_TIMEOUT_S:g} s")
 
     async def renew_token(self, refused: str) -> None:
@@ -160,20 +159,20 @@ class RemoteCaller:
         def send(channel: Channel, metadata: Metadata, timeout_s: float | None) -> Awaitable[bytes]:
             return channel.unary(_AUTHENTICATE, request, metadata, timeout_s)
 
-        attempts = _Attempts(self, _AUTHENTICATE, send, _NO_OPTIONS, True, signs_in=True)
+        attempts = _Attempts(self, _AUTHENTICATE, send, _NO_OPTIONS, True, is_login=True)
         return str(pb.AuthenticateResponse.FromString(await attempts.run(None)).token)
 
     # -- streams
 
-    async def open(self, path: str, *, require_leader: bool) -> tuple[Seat, ChannelStream]:
+    async def open(self, path: str, *, require_leader: bool) -> tuple[Subchannel, ChannelStream]:
         """Open a stream at the next connected endpoint; the caller handles its later errors. Raises ApiError."""
         if self.tokens.missing:
             await self.renew_token(self.tokens.current)
-        seat = await self.balancer.seat()
+        sub = await self.balancer.pick()
         try:
-            return seat, await seat.channel.open(path, self.metadata(require_leader=require_leader))
+            return sub, await sub.channel.open(path, self.metadata(require_leader=require_leader))
         except ApiError as error:
-            self.balancer.report(seat, error)
+            self.balancer.report(sub, error)
             raise
 
     def channel_to(self, url: str) -> Channel:
@@ -182,9 +181,9 @@ class RemoteCaller:
         Raises ValueError for an invalid URL.
         """
         endpoint = parse_endpoint(url)
-        seat = self.balancer.find(endpoint.url)
-        if seat is not None:
-            return seat.channel
+        sub = self.balancer.find(endpoint.url)
+        if sub is not None:
+            return sub.channel
         if endpoint.url not in self._visited:
             self._visited[endpoint.url] = self.balancer.channel(endpoint)
         return self._visited[endpoint.url]
@@ -197,14 +196,14 @@ class _Attempts(Generic[T]):
         "_backoff",
         "_caller",
         "_ends_at",
+        "_in_flight",
+        "_is_login",
         "_last",
         "_operation",
         "_options",
         "_path",
         "_read_only",
-        "_signs_in",
         "_tokens_refused",
-        "_under_way",
         "_unreachable_since",
     )
 
@@ -216,25 +215,25 @@ class _Attempts(Generic[T]):
         options: CallOptions,
         read_only: bool,
         *,
-        signs_in: bool = False,
+        is_login: bool = False,
     ) -> None:
         self._caller = caller
         self._path = path
         self._operation = operation
         self._options = options
         self._read_only = read_only
-        self._signs_in = signs_in
+        self._is_login = is_login
         timeout_s = options.timeout_s
         self._ends_at = None if timeout_s is None else monotonic() + timeout_s
         self._tokens_refused = 0
-        #: An attempt has started and not finished. If the call times out now, the request may have taken effect.
-        self._under_way = False
+        #: An attempt has started and not finished. If the call times out now, the request may have been applied.
+        self._in_flight = False
         self._last: ApiError | None = None
         self._backoff: Backoff | None = None
         self._unreachable_since: float | None = None
 
     def timed_out(self) -> ApiError:
-        if isinstance(self._last, NotSent) and not self._under_way:
+        if isinstance(self._last, NotSent) and not self._in_flight:
             return self._last
         last = f"; the last error was: {self._last}" if self._last is not None else ""
         return Deadline(f"{self._path} took longer than {self._options.timeout_s:g} s{last}")
@@ -243,24 +242,24 @@ class _Attempts(Generic[T]):
         """Call the next endpoint, or only `url`."""
         try:
             return await self._run(url)
-        except _TimeIsOver:
+        except _TimedOut:
             raise self.timed_out() from None
 
     async def _run(self, url: str | None) -> T:
         balancer = self._caller.balancer
         alone = None if url is None else self._caller.channel_to(url)
-        tried: set[Seat] = set()
+        tried: set[Subchannel] = set()
         while True:
             self._caller.check()
-            seat, channel = None, alone
+            sub, channel = None, alone
             try:
-                if self._caller.tokens.missing and not self._signs_in:
+                if self._caller.tokens.missing and not self._is_login:
                     await self._within(self._caller.renew_token(self._caller.tokens.current))
                 if channel is None:
-                    seat = balancer.seat_now(tried)
-                    if seat is None:
-                        seat = await self._within(balancer.seat(tried))
-                    channel = seat.channel
+                    sub = balancer.pick_now(tried)
+                    if sub is None:
+                        sub = await self._within(balancer.pick(tried))
+                    channel = sub.channel
             except NotSent as error:
                 await self._wait_for_anyone(error)
                 continue
@@ -268,41 +267,43 @@ class _Attempts(Generic[T]):
             try:
                 return await self._try(channel)
             except ApiError as error:
-                if seat is not None:
-                    balancer.report(seat, error)
-                await self._judge(error, token)
-                if isinstance(error, NotSent) and seat is None:
+                if sub is not None:
+                    balancer.report(sub, error)
+                await self._handle_error(error, token)
+                if isinstance(error, NotSent) and sub is None:
                     await self._wait_for_anyone(error)
                     continue
             self._unreachable_since = None
-            if seat is not None:
-                tried.add(seat)
-            if seat is None or balancer.all_tried(tried):
-                self._check_final(alone=seat is None)
+            if sub is not None:
+                tried.add(sub)
+            if sub is None or balancer.all_tried(tried):
+                self._check_final(alone=sub is None)
                 tried.clear()
                 await self._pause()
 
     async def _try(self, channel: Channel) -> T:
         require_leader = self._options.require_leader
-        metadata = self._caller.metadata(require_leader=require_leader, signs_in=self._signs_in)
+        metadata = self._caller.metadata(require_leader=require_leader, is_login=self._is_login)
         metadata = (*metadata, *CALL_METADATA.get())
         left_s = None if self._ends_at is None else max(self._ends_at - monotonic(), 0.001)
-        self._under_way = True
+        self._in_flight = True
         try:
-            answer = await self._operation(channel, metadata, left_s)
+            response = await self._operation(channel, metadata, left_s)
         except ApiError:
-            self._under_way = False
+            self._in_flight = False
             raise
-        return answer
+        return response
 
-    async def _judge(self, error: ApiError, token: str) -> None:
-        """Returns if the call is to be repeated; raises otherwise."""
-        heed_path(error, self._path)
-        has_user = self._caller.tokens.has_user and not self._signs_in
-        verdict = judge(error, read_only=self._read_only, has_user=has_user, lasts=self._path in LASTING)
+    async def _handle_error(self, error: ApiError, token: str) -> None:
+        """Returns if the call is to be retried; raises otherwise."""
+        adjust_retry_safe(error, self._path)
+        has_user = self._caller.tokens.has_user and not self._is_login
+        verdict = classify_error(
+            error, read_only=self._read_only, has_user=has_user, persistent=self._path in PERSISTENT_STREAMS
+        )
         if verdict is RetryVerdict.RAISE:
             if error.code is errors.StatusCode.DEADLINE_EXCEEDED and self._options.timeout_s is not None:
-                self._under_way = True  # the server may still be working on it
+                self._in_flight = True  # the server may still be working on it
                 raise self.timed_out() from error  # the server knows the time limit, and noticed it first
             raise error
         self._last = error
@@ -314,7 +315,7 @@ class _Attempts(Generic[T]):
             raise self._last
 
     async def _new_token(self, refused: str, error: ApiError) -> None:
-        """From the second new token on, waits first; finally gives up. So refused tokens cause no flood of requests."""
+        """Backs off from the second new token on and eventually gives up, so rejected tokens cause no request flood."""
         self._tokens_refused += 1
         if self._tokens_refused > _TOKENS_MAX:
             raise error
@@ -346,4 +347,4 @@ class _Attempts(Generic[T]):
             return await wait
         with anyio.move_on_after(self._ends_at - monotonic()):
             return await wait
-        raise _TimeIsOver
+        raise _TimedOut

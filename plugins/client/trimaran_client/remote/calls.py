@@ -51,7 +51,7 @@ class UnaryCall(ClientStream):
         if refused is not None:
             self._stop(refused)
         elif end:
-            self._conclude(head)
+            self._on_status(head)
         else:
             self.encoding = head.encoding
 
@@ -82,13 +82,13 @@ class UnaryCall(ClientStream):
         inbox.feed(payload)
         if inbox.messages:
             if self.message is not None or len(inbox.messages) > 1:
-                raise StatusError(StatusCode.INTERNAL, "server sent more than one message in answer to a unary request")
+                raise StatusError(StatusCode.INTERNAL, "server sent more than one message for a unary request")
             self.message, _ = inbox.take()
 
     def on_trailers(self, head: Head) -> None:
-        self._conclude(head)
+        self._on_status(head)
 
-    def _conclude(self, head: Head) -> None:
+    def _on_status(self, head: Head) -> None:
         error = status_error(head)
         if error is None and (self.message is None or (self._inbox is not None and self._inbox.incomplete)):
             error = StatusError(StatusCode.INTERNAL, "server sent the status OK without a complete message")
@@ -98,10 +98,10 @@ class UnaryCall(ClientStream):
         self._finish(lost_error(self.url, ending))
 
     def expire(self) -> None:
-        """The deadline has passed: tell the server and the waiting task."""
+        """The deadline has passed: notify the server and the waiting task."""
         if not self.done:
             self.link.cancel(self)
-            self._finish(errors.DeadlineExceeded(f"{self.url} has not answered in time"))
+            self._finish(errors.DeadlineExceeded(f"{self.url} did not respond in time"))
             self.link.wake()
 
     def _stop(self, error: ApiError) -> None:
@@ -121,7 +121,7 @@ class UnaryCall(ClientStream):
 class StreamCall(ClientStream):
     """Any number of messages both ways. After `ended` no more arrive; `error` is then the reason, None after an OK."""
 
-    __slots__ = ("arrival", "ended", "error", "inbox", "link", "room", "url")
+    __slots__ = ("arrival", "drained", "ended", "error", "inbox", "link", "url")
 
     def __init__(self, link: ServerLink, url: str, bytes_max: int) -> None:
         super().__init__()
@@ -131,7 +131,7 @@ class StreamCall(ClientStream):
         self.ended = False
         self.error: Exception | None = None
         self.arrival: anyio.Event | None = None
-        self.room: anyio.Event | None = None
+        self.drained: anyio.Event | None = None
 
     def on_headers(self, head: Head, end: bool) -> None:
         refused = refusal(head, self.url)
@@ -165,9 +165,9 @@ class StreamCall(ClientStream):
         self._finish(lost_error(self.url, ending))
 
     def on_drained(self) -> None:
-        if self.room is not None:
-            self.room.set()
-            self.room = None
+        if self.drained is not None:
+            self.drained.set()
+            self.drained = None
 
     def _stop(self, error: ApiError) -> None:
         if self.connection is not None:

@@ -19,11 +19,11 @@ def client_context(
 ) -> ssl.SSLContext:
     """A context for TLS 1.2 and newer.
 
-    Without `ca_file`, the system's authorities are trusted; `verify` False trusts any server. Raises ValueError with
+    Without `ca_file`, the system's CAs are trusted; `verify` False trusts any server. Raises ValueError with
     the name of a file that cannot be used.
     """
     if bool(cert_file) != bool(key_file):
-        raise ValueError(f"cert_file is {cert_file!r} and key_file {key_file!r}: a client certificate needs both")
+        raise ValueError(f"a client certificate needs both files: cert_file={cert_file!r} and key_file={key_file!r}")
     names = ("cert_file", "key_file", "ca_file")
     context = make_context(ssl.PROTOCOL_TLS_CLIENT, names, (cert_file, key_file, ca_file))
     if not verify:

@@ -1,6 +1,6 @@
 """One endpoint: calls and streams over one connection, which is opened when needed, and again after it was lost.
 
-Has the present link. Callers that need a connection at the same time share one dial. If the server closes a link
+Owns the current link. Callers that need a connection at the same time share one dial. If the server closes a link
 gracefully, its running calls finish, and new calls use a new link. Knows nothing of other endpoints, retries or tokens.
 """
 
@@ -32,7 +32,7 @@ __all__ = ["Channel", "ChannelSettings", "ChannelStream", "Metadata"]
 
 #: A stream's `send` waits while more than this is still unsent.
 OUTBOX_BYTES_MAX = 256 * 1024
-_PACKED = ("grpc-encoding", "gzip")
+_GZIP = ("grpc-encoding", "gzip")
 _UNKNOWN_ENCODING = "Decompressor is not installed"
 _CLOSED = "this client has closed the connection"
 #: The text in a server's GOAWAY to a client that sends PINGs more often than allowed.
@@ -43,7 +43,7 @@ _TOO_MANY_PINGS = "too_many_pings"
 class ChannelSettings:
     """Settings for the connection to an endpoint.
 
-    With `tls` None, an https endpoint is verified with the system's authorities; a given context is changed to offer
+    With `tls` None, an https endpoint is verified with the system's CAs; a given context is changed to offer
     h2. `gzip` compresses unary requests, but not streams, whose messages are short. The server decides about its
     responses. PINGs are sent only during calls. etcd's servers close a connection with more than one PING in 5 s. After
     that has happened, the next connection sends them half as often.
@@ -62,7 +62,7 @@ class ChannelSettings:
         names = ("dial_timeout_s", "keepalive_interval_s", "keepalive_timeout_s", "send_bytes_max", "receive_bytes_max")
         for name in names:
             if getattr(self, name) <= 0:
-                raise ValueError(f"{name} is {getattr(self, name)}; it must be above 0")
+                raise ValueError(f"{name} must be positive, got {getattr(self, name)}")
 
 
 class _Dialling:
@@ -91,7 +91,7 @@ class Channel:
         self._links: set[ServerLink] = set()
         self._dialling: _Dialling | None = None
         self._closed = False
-        self._packs = settings.gzip
+        self._compresses = settings.gzip
         self._keepalive_interval_s = settings.keepalive_interval_s
 
     @property
@@ -113,7 +113,7 @@ class Channel:
             await self._dialled()
 
     async def wait_lost(self) -> None:
-        """Wait until the present connection accepts no more calls: it is lost, or the server is closing it."""
+        """Wait until the current connection accepts no more calls: it is lost, or the server is closing it."""
         if self._link is None:
             await anyio.lowlevel.checkpoint()
         else:
@@ -125,11 +125,11 @@ class Channel:
         """One request, one response, both encoded; connects if needed. Raises ApiError.
 
         `timeout_s` includes connecting, and is sent to the server; raises DeadlineExceeded. If cancelled, the server is
-        told.
+        notified.
         """
         settings = self._settings
-        packs = self._packs and len(request) >= GZIP_BYTES_MIN
-        body = framed(request, settings.send_bytes_max, gzip=packs)
+        compresses = self._compresses and len(request) >= GZIP_BYTES_MIN
+        body = framed(request, settings.send_bytes_max, gzip=compresses)
         link = self._link
         if link is None or not link.connection.accepting:
             if timeout_s is None:
@@ -137,7 +137,7 @@ class Channel:
             else:
                 link, timeout_s = await self._dialled_within(timeout_s)
         call = UnaryCall(link, self.endpoint.url, settings.receive_bytes_max)
-        link.connection.open(call, path, (*metadata, _PACKED) if packs else metadata, timeout_s, body, end=True)
+        link.connection.open(call, path, (*metadata, _GZIP) if compresses else metadata, timeout_s, body, end=True)
         link.flush()
         if call.done:
             await anyio.lowlevel.checkpoint()
@@ -154,8 +154,8 @@ class Channel:
                 if timeout_s is not None:
                     link.deadlines.remove(call)
         if call.error is not None:
-            if packs and call.error.code is StatusCode.UNIMPLEMENTED and _UNKNOWN_ENCODING in call.error.text:
-                self._packs = False  # etcd before 3.5 does not support gzip, and refuses the request unread
+            if compresses and call.error.code is StatusCode.UNIMPLEMENTED and _UNKNOWN_ENCODING in call.error.text:
+                self._compresses = False  # etcd before 3.5 does not support gzip, and rejects the request unread
                 return await self.unary(path, request, metadata, timeout_s)
             raise call.error
         assert call.message is not None
@@ -177,7 +177,7 @@ class Channel:
     # ---- connecting
 
     async def _dialled(self) -> ServerLink:
-        """The present link, or a new one. All waiting callers share one task that dials."""
+        """The current link, or a new one. All waiting callers share one task that dials."""
         if self._closed:
             raise NotSent(self.endpoint.url, _CLOSED)
         dialling = self._dialling
@@ -292,10 +292,10 @@ class ChannelStream:
         body = framed(message, self._settings.send_bytes_max, gzip=False)
         call = self._call
         while call.outbox_bytes > OUTBOX_BYTES_MAX and not call.ended:
-            if call.room is None:
-                call.room = anyio.Event()
+            if call.drained is None:
+                call.drained = anyio.Event()
             call.waiting = True
-            await call.room.wait()
+            await call.drained.wait()
         if call.ended:
             raise call.error or anyio.EndOfStream
         if call.last_queued:

@@ -1,4 +1,4 @@
-"""`connect`: opens a client of a cluster across the network, for trio or asyncio."""
+"""`connect`: opens a client of a remote cluster, for trio or asyncio."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ from trimaran_client.remote.tokens import ClientToken
 from trimaran_client.remote.watches import Watches
 from trimaran_client.tasks import Tasks
 
-#: The oldest etcd with all the API that this client uses: learners, progress on request.
+#: The oldest etcd version with every API that this client uses: learners, progress on request.
 OLDEST_VERSION = (3, 4)
 _MIB = 1024 * 1024
 
 
 class OldCluster(ApiError):
-    """`reject_old_cluster` is set, and an endpoint runs an etcd before 3.4."""
+    """`reject_old_cluster` is set, and an endpoint runs an etcd version older than 3.4."""
 
     code = errors.StatusCode.FAILED_PRECONDITION
     retry_safe = True
@@ -46,12 +46,12 @@ class RemoteClient(Client):
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """The URLs that calls are sent to, in turn."""
+        """The URLs that calls are sent to, round-robin."""
         return self._caller.balancer.endpoints
 
     @property
     def passed_over(self) -> Mapping[str, str]:
-        """Endpoints that are not used at present, as {URL: reason}."""
+        """Endpoints that are currently skipped, as {URL: reason}."""
         return self._caller.balancer.passed_over
 
     def set_endpoints(self, endpoints: str | Iterable[str]) -> None:
@@ -59,7 +59,7 @@ class RemoteClient(Client):
         self._caller.balancer.set_endpoints(parse_endpoints(endpoints))
 
     async def sync(self) -> tuple[str, ...]:
-        """Use the cluster's present voting members as endpoints; returns their client URLs.
+        """Use the cluster's current voting members as endpoints; returns their client URLs.
 
         Learners are left out, and so are members without client URLs, which have not started. If no member remains, the
         endpoints do not change.
@@ -76,7 +76,7 @@ def parse_endpoints(endpoints: str | Iterable[str]) -> list[ServerEndpoint]:
     texts = [endpoints] if isinstance(endpoints, str) else list(endpoints)
     found = [parse_endpoint(text.strip()) for each in texts for text in each.split(",") if text.strip()]
     if not found:
-        raise ValueError(f"endpoints {endpoints!r} contain no server; use for example http://127.0.0.1:2379")
+        raise ValueError(f"no endpoint in {endpoints!r}; pass a URL such as http://127.0.0.1:2379")
     return found
 
 
@@ -86,27 +86,27 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
     It is open during the block. `client = await trimaran.connect()` opens a client until `await client.aclose()`.
 
     Entering the block does not wait for a server. If none can be reached, calls fail after `dial_timeout_s`. A failed
-    call raises the ApiError for etcd's error; its `retry_safe` tells whether the call certainly had no effect.
+    call raises the ApiError for etcd's error; its `retry_safe` is true if the call was definitely not applied.
 
     Args:
         endpoints: URLs ("http://host:2379", "https://...", "unix:///path"), or "host:2379" for http; several as a list
             or separated by commas. Each gets one connection, and calls are sent to them in turn.
-        user, password: the user to log in as. The token is requested when needed, and renewed when a server refuses it.
+        user, password: the user to log in as. The token is requested when needed, and renewed when a server rejects it.
         token: an existing token (for example a JWT), instead of user and password.
         ca_file, cert_file, key_file, verify: for https, see `client_context` in remote/certificates.py; or `tls`, a
             context.
         timeout_s: the time limit for one call with all its retries; None for no limit. Does not apply to watches and
-            held leases. `client.using(timeout_s=...)` returns the same client with another limit.
-        require_leader: calls fail with NoLeader if the member that answers has no leader.
+            kept-alive leases. `client.using(timeout_s=...)` returns the same client with another limit.
+        require_leader: calls fail with NoLeader if the responding member has no leader.
         dial_timeout_s: the time limit for opening a connection, and for calls while no endpoint can be reached.
         keepalive_interval_s, keepalive_timeout_s: a connection with running calls is pinged after the first time
-            without data, and closed if the answer takes longer than the second. etcd closes connections that are pinged
+            without data, and closed if the reply takes longer than the second. etcd closes connections that are pinged
             more often than every 5 s.
         probe_interval_s: the interval between status checks of the members, if there are several.
         auto_sync_interval_s: the interval between calls of `sync`; None for never.
         send_bytes_max, receive_bytes_max: the maximum size of one message.
         gzip: compress requests, if the server supports it. Compressed responses are always accepted.
-        reject_old_cluster: raise OldCluster on entering if an endpoint runs an etcd before 3.4.
+        reject_old_cluster: raise OldCluster on entering if an endpoint runs an etcd version older than 3.4.
         metadata: additional headers for every call.
 
     Raises ValueError for invalid arguments.
@@ -148,11 +148,11 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
             "auto_sync_interval_s": 1 if auto_sync_interval_s is None else auto_sync_interval_s,
         }.items():
             if not value > 0:
-                raise ValueError(f"{name} is {value}; it must be above 0")
+                raise ValueError(f"{name} must be positive, got {value}")
         if token and user:
-            raise ValueError(f"token and user {user!r} are both given: pass only one of them")
+            raise ValueError(f"token and user {user!r} are mutually exclusive: pass only one")
         if password and not user:
-            raise ValueError("password is given without user")
+            raise ValueError("password requires user")
         self._endpoints = parse_endpoints(endpoints)
         if tls is None and any(endpoint.secure for endpoint in self._endpoints):
             tls = client_context(ca_file, cert_file, key_file, verify=verify)
@@ -183,7 +183,7 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
             self._settings,
             self._tokens,
             self._tasks,
-            random.Random(),  # noqa: S311  # spreads retries; decides nothing
+            random.Random(),  # noqa: S311  # retry jitter, not security
             metadata=self._metadata,
             probe_interval_s=self._probe_interval_s,
             unreachable_after_s=self._settings.dial_timeout_s,
@@ -247,4 +247,4 @@ async def _sync(client: RemoteClient, interval_s: float) -> None:
         try:
             await client.sync()
         except ApiError:
-            continue  # no member answered: keep the present endpoints
+            continue  # no member responded: keep the current endpoints

@@ -1,8 +1,8 @@
 """The deadlines of running calls, watched by one task. A cancel scope for each call would cost as much as the call.
 
-Has the times and the task that waits for the nearest one; the call itself decides how it ends. Times are
+Owns the deadlines and the task that waits for the nearest one; the call itself decides how it ends. Times are
 `time.monotonic`'s.
-Invariant: the task never sleeps longer than to the nearest deadline. It may wake once for a call that has already
+Invariant: the task never sleeps past the nearest deadline. It may wake once for a call that has already
 ended.
 """
 
@@ -22,18 +22,18 @@ class ExpiringCall(Protocol):
 class Deadlines:
     """A call must be removed by the code that added it, also after `expire`."""
 
-    __slots__ = ("_nearest", "_sooner", "_times")
+    __slots__ = ("_nearest", "_rescheduled", "_times")
 
     def __init__(self) -> None:
         self._times: dict[ExpiringCall, float] = {}
         self._nearest = inf
-        self._sooner = anyio.Event()
+        self._rescheduled = anyio.Event()
 
     def add(self, call: ExpiringCall, at: float) -> None:
         self._times[call] = at
         if at < self._nearest:
             self._nearest = at
-            self._sooner.set()
+            self._rescheduled.set()
 
     def remove(self, call: ExpiringCall) -> None:
         del self._times[call]
@@ -41,10 +41,10 @@ class Deadlines:
     async def run(self) -> None:
         """Runs until it is cancelled."""
         while True:
-            sooner = self._sooner = anyio.Event()
+            rescheduled = self._rescheduled = anyio.Event()
             with anyio.move_on_after(self._nearest - monotonic()):
-                await sooner.wait()
-            if not sooner.is_set():
+                await rescheduled.wait()
+            if not rescheduled.is_set():
                 self._end_late(monotonic())
 
     def _end_late(self, now: float) -> None:

@@ -29,7 +29,7 @@ _Address = tuple[int, Any]
 
 
 class DialFailed(Exception):
-    """Connecting failed. The text has the reason, without the URL."""
+    """Connecting failed. The message gives the reason, without the URL."""
 
 
 async def dial(endpoint: ServerEndpoint, context: ssl.SSLContext | None) -> tuple[socket.socket, TlsPipe | None]:
@@ -42,10 +42,10 @@ async def dial(endpoint: ServerEndpoint, context: ssl.SSLContext | None) -> tupl
         if context is None:
             return sock, None
         tls = TlsPipe(context, endpoint.host)
-        await _shake_hands(sock, tls)
+        await _handshake(sock, tls)
     except OSError as error:
         sock.close()
-        raise DialFailed(f"TLS handshake: {words_of(error)}") from error
+        raise DialFailed(f"TLS handshake: {describe_error(error)}") from error
     except BaseException:
         sock.close()
         raise
@@ -64,7 +64,7 @@ async def _addresses(endpoint: ServerEndpoint) -> list[_Address]:
     try:
         found = await anyio.getaddrinfo(endpoint.host, endpoint.port, type=socket.SOCK_STREAM)
     except OSError as error:
-        raise DialFailed(f"cannot resolve {endpoint.host!r}: {words_of(error)}") from error
+        raise DialFailed(f"cannot resolve {endpoint.host!r}: {describe_error(error)}") from error
     return _alternating([(family, address) for family, _, _, _, address in found])
 
 
@@ -81,7 +81,7 @@ async def _connect_any(addresses: Sequence[_Address]) -> socket.socket:
         try:
             return await _connect(*addresses[0])
         except OSError as error:
-            raise DialFailed(words_of(error)) from error
+            raise DialFailed(describe_error(error)) from error
     return await _Race(addresses).run()
 
 
@@ -113,7 +113,7 @@ class _Race:
         try:
             sock = await _connect(*address)
         except OSError as error:
-            self._reasons.append(words_of(error))
+            self._reasons.append(describe_error(error))
             failed.set()
             return
         if self._winner is None:
@@ -141,21 +141,21 @@ async def _connect(family: int, address: Any) -> socket.socket:
     return sock
 
 
-async def _shake_hands(sock: socket.socket, tls: TlsPipe) -> None:
+async def _handshake(sock: socket.socket, tls: TlsPipe) -> None:
     """Raises DialFailed, OSError. `tls` keeps data that arrives together with the end of the handshake."""
     while True:
         tls.shake_hands()
         if tls.failure is not None:
             with suppress(OSError):  # send the TLS alert, if the socket accepts it
                 sock.send(tls.take_output())
-            raise DialFailed(words_of(tls.failure)) from tls.failure
+            raise DialFailed(describe_error(tls.failure)) from tls.failure
         await _send_all(sock, tls.take_output())
         if tls.ready:
             break
         tls.feed(await _receive(sock))
     if tls.protocol != "h2":
         raise DialFailed(
-            f"TLS: the server agreed to {tls.protocol or 'no protocol'} instead of h2 (ALPN): is it an etcd?"
+            f"TLS: the server negotiated {tls.protocol or 'no protocol'} instead of h2 (ALPN): is it an etcd server?"
         )
 
 
@@ -179,12 +179,12 @@ async def _send_all(sock: socket.socket, data: bytes) -> None:
             await anyio.wait_writable(sock)
 
 
-def words_of(error: OSError) -> str:
+def describe_error(error: OSError) -> str:
     """The system's error text without the number, or the TLS problem."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"TLS: the server's certificate is refused: {error.verify_message}"
+        return f"TLS: cannot verify the server's certificate: {error.verify_message}"
     if isinstance(error, ssl.SSLError):
         if error.reason in ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "PACKET_LENGTH_TOO_LONG"):
-            return f"TLS: {error.reason}: does the server speak TLS? Its URL says https"
+            return f"TLS: {error.reason}: the URL says https, but the server may not be using TLS"
         return f"TLS: {(error.reason or str(error)).replace('_', ' ').lower()}"
     return (error.strerror or str(error) or type(error).__name__).lower()

@@ -30,7 +30,7 @@ class ServerEndpoint:
 
 
 def parse_endpoint(text: str) -> ServerEndpoint:
-    """Raises ValueError with the text and the problem."""
+    """Raises ValueError that names the URL and the problem."""
     if any(char.isspace() or not char.isprintable() for char in text):
         raise ValueError(f"endpoint {text!r} contains a space or control character")
     scheme, colon, rest = text.partition(":")
@@ -40,7 +40,7 @@ def parse_endpoint(text: str) -> ServerEndpoint:
         return _network(text, "http", f"http://{text}")
     scheme = text.partition("://")[0].lower()
     if scheme not in ("http", "https"):
-        raise ValueError(f"endpoint {text!r} has the scheme {scheme!r}; use http, https, unix or unixs")
+        raise ValueError(f"endpoint {text!r} has the unsupported scheme {scheme!r}; use http, https, unix or unixs")
     return _network(text, scheme, text)
 
 
@@ -59,7 +59,7 @@ def _network(text: str, scheme: str, url: str) -> ServerEndpoint:
     except ValueError as error:
         raise ValueError(f"endpoint {text!r}: {error}") from None
     if parts.path not in ("", "/") or parts.query or parts.fragment:
-        raise ValueError(f"endpoint {text!r} has more than a host and a port; remove the rest")
+        raise ValueError(f"endpoint {text!r} must contain only a host and a port")
     if parts.username is not None:
         raise ValueError("an endpoint must not contain a user; pass user and password separately")
     if not host:

@@ -1,4 +1,4 @@
-"""Errors of calls that no server answered: the request was not sent, or the connection was lost during the call.
+"""Errors of calls that got no response: the request was not sent, or the connection was lost during the call.
 
 Both have the code UNAVAILABLE; `retry_safe` tells them apart.
 """
@@ -21,10 +21,10 @@ class _Unanswered(ApiError):
 
 
 class NotSent(_Unanswered):
-    """No server has processed the request: there was no connection, or the server refused it unread."""
+    """No server has processed the request: there was no connection, or the server rejected it unread."""
 
     retry_safe = True
 
 
 class ConnectionLost(_Unanswered):
-    """The connection was lost during the call: whether the request took effect is unknown."""
+    """The connection was lost during the call: the request may have been applied."""

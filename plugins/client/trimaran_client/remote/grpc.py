@@ -1,6 +1,6 @@
 """The client's side of gRPC over HTTP/2: encodes and decodes messages, and interprets response headers.
 
-Pure. Knows no stream and no socket. Error texts are those of grpc-go, which users of etcd know.
+Pure. Knows no stream and no socket. Error messages match grpc-go's, which etcd users know.
 Source: grpc/grpc doc/PROTOCOL-HTTP2.md, doc/http-grpc-status-mapping.md, doc/compression.md; grpc-go rpc_util.go
 (behaviour).
 """
@@ -90,9 +90,9 @@ def refusal(head: Head, url: str) -> ApiError | None:
         return None
     if head.http_status != 200:
         code = _HTTP_CODES.get(head.http_status, StatusCode.UNKNOWN)
-        return StatusError(code, f"{url} answered HTTP {head.http_status}; it is not an etcd")
+        return StatusError(code, f"{url} responded with HTTP {head.http_status}; it is not an etcd server")
     kind = f"the content-type {head.content_type!r}" if head.content_type else "no content-type"
-    return StatusError(StatusCode.UNKNOWN, f"{url} answered with {kind}; it is not an etcd")
+    return StatusError(StatusCode.UNKNOWN, f"{url} responded with {kind}; it is not an etcd server")
 
 
 def status_error(head: Head) -> ApiError | None:
@@ -112,8 +112,8 @@ def reset_error(code: int, text: str) -> ApiError:
 def framed(message: bytes, bytes_max: int, *, gzip: bool) -> bytes:
     """The message with its prefix. Raises a StatusError (RESOURCE_EXHAUSTED) if it is too long."""
     if gzip and len(message) >= GZIP_BYTES_MIN:
-        packer = zlib.compressobj(wbits=31)
-        packed = packer.compress(message) + packer.flush()
+        compressor = zlib.compressobj(wbits=31)
+        packed = compressor.compress(message) + compressor.flush()
         if len(packed) < len(message):
             _check_sent(packed, bytes_max)
             return PREFIX.pack(1, len(packed)) + packed
@@ -131,7 +131,7 @@ class MessageDecoder:
     """Splits the data of a response into messages.
 
     `messages` has the complete messages not taken yet, each with the number of bytes that must still be returned to the
-    flow-control window (see `ClientStream.consume`). The bytes of an incomplete message are returned at once if no
+    flow-control window (see `ClientStream.consume`). The bytes of an incomplete message are returned immediately if no
     other message waits, so that a message may be longer than the window. `feed` and `take` return these numbers.
     """
 
@@ -168,19 +168,19 @@ class MessageDecoder:
             if stop > len(partial):
                 break
             message = bytes(memoryview(partial)[at + PREFIX_BYTES : stop])
-            self.messages.append((self._unpacked(message) if flag else message, stop - at - self._early))
+            self.messages.append((self._decompressed(message) if flag else message, stop - at - self._early))
             self._early = 0
             at = stop
         if at:
             del partial[:at]
-        return self._give_early()
+        return self._release_window()
 
     def take(self) -> tuple[bytes, int]:
         """The next message, and the number of bytes to return to the window for it."""
         message, consumed = self.messages.popleft()
-        return message, consumed + self._give_early()
+        return message, consumed + self._release_window()
 
-    def _give_early(self) -> int:
+    def _release_window(self) -> int:
         if self.messages:
             return 0
         early, self._early = self._early, len(self._partial)
@@ -196,7 +196,7 @@ class MessageDecoder:
         if size > self._bytes_max:
             raise _unusable(message_too_large(size, self._bytes_max))
 
-    def _unpacked(self, message: bytes) -> bytes:
+    def _decompressed(self, message: bytes) -> bytes:
         try:
             return gunzip(message, self._bytes_max)
         except ApiError as error:
@@ -204,5 +204,5 @@ class MessageDecoder:
 
 
 def _unusable(error: ApiError) -> ApiError:
-    """The error of an invalid response. Its request may have taken effect."""
+    """The error of an invalid response. Its request may have been applied."""
     return StatusError(error.code, error.text)

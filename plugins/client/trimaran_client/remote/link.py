@@ -2,9 +2,9 @@
 
 The socket is non-blocking. A task that produces output also sends it; a writer task exists only while the socket is
 full. If received data completes several calls, the reader sends the next requests of their tasks together. If there is
-only one call at a time, its own task reads the socket (`wait`), and the reader is parked. That saves a change of tasks
-for each call. The attendant task makes sure that the reader is not parked for long without another reader, and that
-answers to PINGs are sent.
+only one call at a time, its own task reads the socket (`wait`), and the reader is parked. That saves a task switch
+for each call. A supervising task ensures that the reader is not parked for long without another reader, and that
+PING acknowledgements are sent.
 
 Invariants
 * Only one task waits for the socket to be readable: the reader, or a caller while the reader is parked (`_parked`,
@@ -28,7 +28,7 @@ import anyio.abc
 import anyio.lowlevel
 
 from trimaran_client.remote.deadlines import Deadlines
-from trimaran_client.remote.dialling import words_of
+from trimaran_client.remote.dialling import describe_error
 from trimaran_client.remote.grpc import Head
 from trimaran_h2.client import ClientConnection
 from trimaran_h2.client_stream import ClientStream
@@ -37,8 +37,8 @@ from trimaran_support.tls_files import TlsPipe
 READ_BYTES: Final = 64 * 1024
 #: The maximum number of writes in one flush; the writer task sends the rest.
 FLUSH_ROUNDS_MAX: Final = 4
-#: How long an answer to a PING may wait to be sent with other output, and a parked reader for the next caller.
-MOMENT_S: Final = 0.01
+#: How long a PING acknowledgement may wait to be sent with other output, and a parked reader for the next caller.
+DELAY_S: Final = 0.01
 
 
 class WaitingCall(Protocol):
@@ -66,7 +66,7 @@ class ServerLink:
         "_borrowed",
         "_broken",
         "_gathering",
-        "_heard",
+        "_has_received",
         "_keepalive_interval_s",
         "_keepalive_timeout_s",
         "_parked",
@@ -101,7 +101,7 @@ class ServerLink:
         self._borrowed = False
         self._armed = False
         self._attention = anyio.Event()
-        self._heard = False
+        self._has_received = False
         self._asked: anyio.Event | None = None
         self._broken = ""
         self._keepalive_interval_s = keepalive_interval_s
@@ -121,7 +121,7 @@ class ServerLink:
     def accepting(self) -> bool:
         return self.connection.accepting
 
-    # ---- life
+    # ---- lifecycle
 
     async def run(self) -> None:
         """Read until the connection ends, then clean up. Raises only if there is a bug, or if cancelled."""
@@ -138,7 +138,7 @@ class ServerLink:
             self._close_socket()
 
     def close(self, reason: str) -> None:
-        """Close it now. The server is told if the socket accepts the data. Not a checkpoint."""
+        """Close it now. The server is notified if the socket accepts the data. Not a checkpoint."""
         self.connection.close(reason)
         self._gathering = False
         self.flush()
@@ -244,10 +244,10 @@ class ServerLink:
         except BlockingIOError:
             return ""
         except OSError as error:
-            return f"the connection was lost: {words_of(error)}"
+            return f"the connection was lost: {describe_error(error)}"
         if not data:
             return "the server closed the connection"
-        self._heard = True
+        self._has_received = True
         if self._asked is not None:
             self._asked.set()
         if self._tls is not None:
@@ -263,7 +263,7 @@ class ServerLink:
         if plain := tls.read():
             self.connection.receive(plain, monotonic())
         if tls.failure is not None:
-            return words_of(tls.failure)
+            return describe_error(tls.failure)
         return "the server closed the connection" if tls.closed else ""
 
     def _after_chunk(self) -> str:
@@ -285,10 +285,10 @@ class ServerLink:
             self._attention.set()
 
     async def _attend(self) -> None:
-        """Runs shortly after `_arm`: sends delayed answers, and wakes the reader if no caller reads."""
+        """Runs shortly after `_arm`: sends delayed acknowledgements, and wakes the reader if no caller reads."""
         while True:
             await self._attention.wait()
-            await anyio.sleep(MOMENT_S)
+            await anyio.sleep(DELAY_S)
             self._attention = anyio.Event()
             self._armed = False
             if self.connection.late:
@@ -319,10 +319,10 @@ class ServerLink:
             except BlockingIOError:
                 taken = 0
             except ssl.SSLError as error:
-                self._break(words_of(error))
+                self._break(describe_error(error))
                 return
             except OSError as error:
-                self._break(f"the connection was lost: {words_of(error)}")
+                self._break(f"the connection was lost: {describe_error(error)}")
                 return
             if taken:
                 self.sent += size
@@ -352,7 +352,7 @@ class ServerLink:
                 continue
             except OSError as error:
                 self._unsent = None
-                self._break(f"the connection was lost: {words_of(error)}")
+                self._break(f"the connection was lost: {describe_error(error)}")
                 return
             self.sent += size
             size = 0
@@ -393,12 +393,12 @@ class ServerLink:
     async def _keep_alive(self) -> None:
         """Send a PING if calls are open and no data has arrived for an interval.
 
-        Close the link if there is no answer.
+        Close the link if there is no reply.
         """
         while True:
-            self._heard = False
+            self._has_received = False
             await anyio.sleep(self._keepalive_interval_s)
-            if self._heard or not self.connection.busy:
+            if self._has_received or not self.connection.busy:
                 continue
             self._asked = anyio.Event()
             self.connection.ping()
@@ -406,8 +406,8 @@ class ServerLink:
             with anyio.move_on_after(self._keepalive_timeout_s):
                 await self._asked.wait()
             self._asked = None
-            if not self._heard:
-                self._end(f"the server has not answered a PING within {self._keepalive_timeout_s:g} s")
+            if not self._has_received:
+                self._end(f"the server did not acknowledge a PING within {self._keepalive_timeout_s:g} s")
                 return
 
 

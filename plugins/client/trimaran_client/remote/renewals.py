@@ -1,8 +1,8 @@
-"""Renews all held leases of a client over one stream, also after lost connections and failed members.
+"""Renews all of a client's leases over one stream, across lost connections and member failures.
 
 Decides when each lease is renewed, and when it counts as lost: when a server says that it does not exist, or when its
-TTL has passed since the last answered renewal was *sent*. While there are leases there are two tasks: the stream's, and
-one that sleeps until the next renewal.
+TTL has passed since the last acknowledged renewal was *sent*. While there are leases there are two tasks: the stream's,
+and one that sleeps until the next renewal.
 
 Invariants: the holder considers a lease lost no later than the servers do, because their time starts when the renewal
 arrives, and ours when it is sent. After `stop`, a lease is not renewed.
@@ -19,18 +19,18 @@ from trimaran_client.backend import LEASE_KEEP_ALIVE, CallOptions
 from trimaran_client.remote.caller import RemoteCaller
 from trimaran_client.remote.channel import Channel, Metadata
 from trimaran_client.remote.failures import ConnectionLost
-from trimaran_client.remote.persistent_stream import LastingStream
+from trimaran_client.remote.persistent_stream import PersistentStream
 from trimaran_client.values import LeaseGrant
 
 _REVOKE = "/etcdserverpb.Lease/LeaseRevoke"
 #: A lease is renewed this many times during its TTL, as in etcd's clients.
 _RENEWALS_PER_TTL = 3
-#: If a member has not answered a renewal after this part of the TTL, or after this time, another member is used.
+#: A renewal that is unacknowledged after this fraction of the TTL, or after this long, goes to another member.
 _PATIENCE_PER_TTL = 6
 _PATIENCE_MAX_S = 5.0
 #: How long closing a client waits for running revocations.
 _FINISH_S = 1.0
-#: The minimum time between checks: with ten thousand leases, each check takes some milliseconds.
+#: The minimum time between checks: with ten thousand leases, each check takes a few milliseconds.
 _TICK_S = 0.05
 
 
@@ -40,7 +40,7 @@ async def renew_once(caller: RemoteCaller, request: bytes, options: CallOptions,
     async def ask(channel: Channel, metadata: Metadata, timeout_s: float | None) -> bytes:
         stream = await channel.open(LEASE_KEEP_ALIVE, metadata, timeout_s)
         try:
-            await stream.send(request)  # without closing our side, because etcd's proxy would then drop the answer
+            await stream.send(request)  # without closing our side, because etcd's proxy would then drop the response
             return await stream.receive()
         except anyio.EndOfStream:
             raise ConnectionLost(channel.endpoint.url, "the server ended the stream") from None
@@ -63,7 +63,7 @@ class RemoteHold:
 
     @property
     def lost(self) -> bool:
-        """Also checks the clock, so that a process that was paused for longer than the TTL knows it at once."""
+        """Also checks the clock, so that a process that was paused for longer than the TTL notices immediately."""
         return self._lost.is_set() or anyio.current_time() >= self.ends_at
 
     async def wait_lost(self) -> None:
@@ -82,7 +82,7 @@ class RemoteHold:
             self.asked_at = now
         self.due_at = now + min(self.grant.ttl_s / _PATIENCE_PER_TTL, _PATIENCE_MAX_S)
 
-    def answered(self, ttl_s: int, now: float) -> None:
+    def acknowledge(self, ttl_s: int, now: float) -> None:
         asked_at = now if self.asked_at is None else self.asked_at
         self.asked_at = None
         if ttl_s <= 0:
@@ -96,11 +96,11 @@ class RemoteHold:
 
 
 class Renewals:
-    """The held leases of one client."""
+    """The leases that one client keeps alive."""
 
     def __init__(self, caller: RemoteCaller) -> None:
         self._caller = caller
-        self._stream = LastingStream(caller, LEASE_KEEP_ALIVE, self, require_leader=False)
+        self._stream = PersistentStream(caller, LEASE_KEEP_ALIVE, self, require_leader=False)
         self._holds: dict[int, RemoteHold] = {}
         self._changed = anyio.Event()
         self._timing = False
@@ -156,17 +156,17 @@ class Renewals:
         return bool(self._holds)
 
     def on_open(self) -> None:
-        """Repeat the renewals that were not answered on the last stream."""
+        """Resend the renewals that were not acknowledged on the previous stream."""
         now = anyio.current_time()
         for hold in self._holds.values():
             if hold.asked_at is not None:
                 self._ask(hold, now)
 
     def on_message(self, message: bytes) -> None:
-        answer = pb.LeaseKeepAliveResponse.FromString(message)
-        hold = self._holds.get(answer.ID)
+        response = pb.LeaseKeepAliveResponse.FromString(message)
+        hold = self._holds.get(response.ID)
         if hold is not None:
-            hold.answered(answer.TTL, anyio.current_time())
+            hold.acknowledge(response.TTL, anyio.current_time())
             if hold.lost:
                 self.forget(hold)
 
@@ -181,16 +181,16 @@ class Renewals:
         try:
             while self._holds:
                 now = anyio.current_time()
-                unanswered = False
+                overdue = False
                 for hold in list(self._holds.values()):
                     if now >= hold.ends_at:
                         hold.lose()
                         self.forget(hold)
                     elif now >= hold.due_at:
-                        unanswered = unanswered or hold.asked_at is not None
+                        overdue = overdue or hold.asked_at is not None
                         self._ask(hold, now)
-                if unanswered:  # `on_open` repeats them on the next stream
-                    self._stream.leave(errors.Timeout("a renewal was not answered in time"))
+                if overdue:  # `on_open` resends them on the next stream
+                    self._stream.leave(errors.Timeout("a lease renewal timed out"))
                 await self._sleep(now)
         finally:
             self._timing = False
@@ -203,7 +203,7 @@ class Renewals:
             await self._changed.wait()
 
     def close(self) -> None:
-        """The client is closed: stop all renewals, and tell the holders."""
+        """The client is closed: stop all renewals, and notify the holders."""
         for hold in list(self._holds.values()):
             hold.lose()
             self.forget(hold)

@@ -1,12 +1,12 @@
-"""Decides which failed calls may be repeated, and after what wait. No write takes effect more than once.
+"""Decides which failed calls may be retried, and with what backoff. No write is applied more than once.
 
-Pure; randomness is passed in. A request that may have taken effect is never repeated. These are repeated:
-- any request that certainly had no effect: no server has seen it (NotSent), or the server says so and may accept it
+Pure; randomness is passed in. A request that may have been applied is never retried. These are retried:
+- any request that was definitely not applied: no server has seen it (NotSent), or the server says so and may accept it
   soon (`retry_safe`, and the error is temporary);
 - any request that only reads;
 - what resumes a long-lived stream: a watch from its last revision, a renewal of a lease.
 
-Source: etcd client/v3/retry.go, retry_interceptor.go (behaviour, which also repeats grants and revocations of leases);
+Source: etcd client/v3/retry.go, retry_interceptor.go (behaviour, which also retries grants and revocations of leases);
 client.go (isHaltErr: which errors end a watch).
 """
 
@@ -42,18 +42,18 @@ READ_ONLY = frozenset(
     }
 )
 #: Streams that are reopened after any failure of the connection, as in etcd's client.
-LASTING = frozenset({"/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"})
-#: Errors of a member that may accept the request later, or that another member does not have. Nothing was done.
-_PASSING = (
+PERSISTENT_STREAMS = frozenset({"/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"})
+#: Transient errors: this member may accept the request later, or another member may. The request was not applied.
+_TRANSIENT = (
     NotSent,
     errors.NoLeader,
     errors.NotLeader,
     errors.NotSupportedForLearner,
     errors.RequestTooManyRequests,
 )
-#: RPCs that a non-leading etcd or etcd's grpc-proxy forwards, and repeats if the answer is lost. The value is the error
-#: of the repeated request if the first one took effect.
-_SENT_ON: dict[str, type[ApiError]] = {
+#: RPCs that an etcd follower or etcd's grpc-proxy forwards, and resends if the response is lost. The value is the error
+#: of the resent request if the first one was applied.
+_FORWARDED: dict[str, type[ApiError]] = {
     "/etcdserverpb.Cluster/MemberPromote": errors.NoLeader,
     "/etcdserverpb.Lease/LeaseGrant": errors.LeaseExist,
     "/etcdserverpb.Lease/LeaseRevoke": errors.LeaseNotFound,
@@ -79,22 +79,22 @@ class RetryVerdict(Enum):
     NEW_TOKEN = "new token"  # noqa: S105  # the name of a verdict
 
 
-def heed_path(error: ApiError, path: str) -> None:
+def adjust_retry_safe(error: ApiError, path: str) -> None:
     """Clear the error's `retry_safe` if it does not hold for this RPC."""
-    told = _SENT_ON.get(path)
-    if told is not None and isinstance(error, told):
+    if_resent = _FORWARDED.get(path)
+    if if_resent is not None and isinstance(error, if_resent):
         error.retry_safe = False
 
 
-def judge(error: ApiError, *, read_only: bool, has_user: bool, lasts: bool = False) -> RetryVerdict:
-    """What to do about a call that failed with `error`. `lasts` is true for the streams in LASTING."""
+def classify_error(error: ApiError, *, read_only: bool, has_user: bool, persistent: bool = False) -> RetryVerdict:
+    """What to do about a call that failed with `error`. `persistent` is true for the streams in PERSISTENT_STREAMS."""
     if has_user and isinstance(error, STALE_TOKEN):
         return RetryVerdict.NEW_TOKEN
-    if isinstance(error, _PASSING) and error.retry_safe:
+    if isinstance(error, _TRANSIENT) and error.retry_safe:
         return RetryVerdict.AGAIN
     if read_only and error.code is StatusCode.UNAVAILABLE:
         return RetryVerdict.AGAIN
-    if lasts and error.code is StatusCode.INTERNAL:  # proxies end idle or broken streams with this code
+    if persistent and error.code is StatusCode.INTERNAL:  # proxies end idle or broken streams with this code
         return RetryVerdict.AGAIN
     return RetryVerdict.RAISE
 
@@ -102,7 +102,7 @@ def judge(error: ApiError, *, read_only: bool, has_user: bool, lasts: bool = Fal
 def is_final(error: ApiError, *, alone: bool, require_leader: bool) -> bool:
     """Whether a temporary error is raised after all members that may be asked have returned it.
 
-    `alone`: only one member may answer, and the error is about its role, or says that another member must be asked.
+    `alone`: only one member may be asked, and the error is about its role, or says that another member must be asked.
     """
     if isinstance(error, errors.NoLeader):
         return require_leader
@@ -119,7 +119,7 @@ class Random(Protocol):
 
 
 class Backoff:
-    """Waits that double from `first_s` to `longest_s`, randomly shortened by up to half, so that clients spread out."""
+    """Exponential backoff from `first_s` to `longest_s`, with jitter of up to half, so that clients spread out."""
 
     __slots__ = ("_first_s", "_longest_s", "_next_s", "_random")
 

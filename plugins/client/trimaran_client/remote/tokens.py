@@ -1,4 +1,4 @@
-"""A user's token: requested when first needed, shared by all calls, and renewed when a server refuses it.
+"""A user's token: requested when first needed, shared by all calls, and renewed when a server rejects it.
 
 Invariants: only one request for a token runs at a time; the password leaves this object only in that request.
 """

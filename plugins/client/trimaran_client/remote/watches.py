@@ -1,9 +1,9 @@
-"""All watches of a client over one stream. When the stream moves to another member, each watch continues where it was.
+"""All watches of a client over one stream. When the stream moves to another member, each resumes where it left off.
 
-Has the Watch stream and its task. A watch remembers its position (`next_revision`) and is created again from there on
+Owns the Watch stream and its task. A watch remembers its position (`next_revision`) and is created again from there on
 the next stream. So a lost connection, a dead member or a change of endpoints causes neither gaps nor duplicates. If a
-watch has a megabyte of unread events, it is cancelled on the server, and created again when there is room. So unread
-events stay in the store's history, and do not delay the other watches.
+watch has a megabyte of unread events, it is cancelled on the server, and created again when the reader catches up. So
+unread events stay in the store's history, and do not delay the other watches.
 
 Invariants: a watch has no id until the server's `created` response gives it one. Events arrive in order of revision,
 each revision once and complete. Every watch gets the error that ends it.
@@ -22,7 +22,7 @@ from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
 from trimaran_client import wire
 from trimaran_client.remote.caller import RemoteCaller
-from trimaran_client.remote.persistent_stream import LastingStream
+from trimaran_client.remote.persistent_stream import PersistentStream
 from trimaran_client.remote.retrying import STALE_TOKEN
 from trimaran_client.requests import WatchFrom
 from trimaran_client.values import Event, WatchBatch, WatchCompacted
@@ -32,17 +32,17 @@ _PATH = "/etcdserverpb.Watch/Watch"
 WAITING_BYTES_MAX = 1024 * 1024
 #: The id in a response that is for all watches: a progress notification.
 _ALL = -1
-#: Watches request ids from here on, to find out what answers: a member uses the requested id, etcd's grpc-proxy its own
-#: ids from 0. Each id is used once, and never 0: when etcd up to 3.5.5 refuses a watch, it forgets the existing watch
+#: Watches request ids from here on, to detect a proxy: a member uses the requested id, etcd's grpc-proxy its own
+#: ids from 0. Each id is used once, and never 0: when etcd up to 3.5.5 rejects a watch, it forgets the existing watch
 #: with the requested id.
 _FIRST_ID = 1 << 32
-#: If the token is newer than this, a refusal is not caused by an expired token.
+#: If the token is newer than this, a rejection is not caused by its expiry.
 _TOKEN_FRESH_S = 1.0
 _ASK_PROGRESS = pb.WatchRequest(progress_request=pb.WatchProgressRequest()).SerializeToString()
 
 
-class Beginning:
-    """A watch whose creation the server has not answered yet. `watch` is None if it was given up in the meantime."""
+class PendingCreation:
+    """A watch whose creation the server has not confirmed yet. `watch` is None if it was abandoned in the meantime."""
 
     __slots__ = ("asked_id", "early", "watch")
 
@@ -61,15 +61,15 @@ class RemoteWatch:
     def __init__(self, watches: Watches, request: WatchFrom) -> None:
         self.created_revision = 0
         self.id: int | None = None
-        self.beginning: Beginning | None = None
+        self.beginning: PendingCreation | None = None
         self.next_revision = request.start_revision
         self.wants_progress = False
         #: It waits for a revision that the store had not reached when the watch was created.
         self.ahead = False
         #: It was created one revision early, and drops that revision's events: see `Watches.ask_progress`.
         self.early = False
-        #: It was refused once, perhaps only because of the token: see `Watches._may_be_signed_out`.
-        self.doubted = False
+        #: It was rejected once, perhaps only because of the token: see `Watches._token_may_be_expired`.
+        self.rejected_once = False
         self._watches = watches
         self._request = wire.watch_request(request)  # here, where the caller gets the error for a wrong value
         self._request.create_request.fragment = True
@@ -77,7 +77,7 @@ class RemoteWatch:
         self._bytes = 0
         self._parts: list[Event] = []
         self._error: ApiError | None = None
-        self._news = anyio.Event()
+        self._changed = anyio.Event()
         self._reading = False
 
     # -- for its reader
@@ -93,10 +93,10 @@ class RemoteWatch:
                 raise self._error
             if self._reading:
                 raise anyio.BusyResourceError("receiving from this watch")
-            self._news = anyio.Event()
+            self._changed = anyio.Event()
             self._reading = True
             try:
-                await self._news.wait()
+                await self._changed.wait()
             finally:
                 self._reading = False
         batch, size = self._batches.popleft()
@@ -120,8 +120,8 @@ class RemoteWatch:
         while not self.created_revision:
             if self._error is not None:
                 raise self._error
-            self._news = anyio.Event()
-            await self._news.wait()
+            self._changed = anyio.Event()
+            await self._changed.wait()
 
     # -- for the stream
 
@@ -138,7 +138,7 @@ class RemoteWatch:
         return self._bytes > WAITING_BYTES_MAX
 
     def request_bytes(self, watch_id: int, *, early: bool) -> bytes:
-        """The request that creates the watch at its present position, with this id."""
+        """The request that creates the watch at its current position, with this id."""
         self.early = early and self.next_revision > 1
         self._request.create_request.start_revision = self.next_revision - self.early
         self._request.create_request.watch_id = watch_id
@@ -146,28 +146,28 @@ class RemoteWatch:
 
     def begun(self, revision: int) -> None:
         self._parts.clear()
-        self.doubted = False
+        self.rejected_once = False
         self.ahead = self.next_revision - self.early > revision
         if not self.next_revision:
             self.next_revision = revision + 1
         if not self.created_revision:
             self.created_revision = revision
-            self._news.set()
+            self._changed.set()
 
-    def take(self, answer: pb.WatchResponse, size: int) -> None:
-        """Add the new events of a response. A part of a revision waits for the rest."""
-        batch = wire.watch_batch(answer)
+    def take(self, response: pb.WatchResponse, size: int) -> None:
+        """Add the new events of a response. A partial revision waits for the rest."""
+        batch = wire.watch_batch(response)
         self._parts.extend(batch.events)
-        if answer.fragment:
+        if response.fragment:
             return
         events = tuple([event for event in self._parts if event.revision >= self.next_revision])
-        told = bool(self._parts)
+        has_partial = bool(self._parts)
         self.ahead = False
         self._parts.clear()
         if events:
             self.next_revision = events[-1].revision + 1
             self._put(WatchBatch(self.next_revision - 1, events), size)
-        elif not told:
+        elif not has_partial:
             self.progress(batch.revision)
             self.next_revision = max(self.next_revision, batch.revision + 1)
 
@@ -179,12 +179,12 @@ class RemoteWatch:
     def _put(self, batch: WatchBatch, size: int) -> None:
         self._batches.append((batch, size))
         self._bytes += size
-        self._news.set()
+        self._changed.set()
 
     def end(self, error: ApiError) -> None:
         if self._error is None:
             self._error = error
-            self._news.set()
+            self._changed.set()
 
 
 class Watches:
@@ -196,13 +196,13 @@ class Watches:
     def __init__(self, caller: RemoteCaller) -> None:
         self._caller = caller
         self._tokens = caller.tokens
-        self._stream = LastingStream(caller, _PATH, self, require_leader=True)
+        self._stream = PersistentStream(caller, _PATH, self, require_leader=True)
         self._all: dict[RemoteWatch, None] = {}
         self._by_id: dict[int, RemoteWatch] = {}
-        self._to_begin: deque[Beginning] = deque()
-        #: Requested and not answered yet, in order.
-        self._asked: deque[Beginning] = deque()
-        #: Whether the server answers in the order of the requests. A proxy does not, and uses its own ids: so with a
+        self._to_begin: deque[PendingCreation] = deque()
+        #: Requested and not confirmed yet, in order.
+        self._asked: deque[PendingCreation] = deque()
+        #: Whether the server responds in request order. A proxy does not, and uses its own ids: so with a
         #: proxy, only one watch is created at a time.
         self._in_turn = False
         self._next_id = _FIRST_ID
@@ -226,8 +226,8 @@ class Watches:
 
     def begin_on_stream(self, watch: RemoteWatch, *, early: bool = False) -> None:
         if watch not in self._all or not self._stream.open:
-            return  # `on_open` will
-        watch.beginning = Beginning(watch, early=early)
+            return  # `on_open` will create it
+        watch.beginning = PendingCreation(watch, early=early)
         self._to_begin.append(watch.beginning)
         self._begin_more()
 
@@ -251,7 +251,7 @@ class Watches:
     def ask_progress(self) -> None:
         """Ask the server for the progress of all watches.
 
-        The server does not answer while a watch waits for a future revision. That is the case for each watch that was
+        The server does not respond while a watch waits for a future revision. That is the case for each watch that was
         up to date when it was created again. Such a watch is created once more, one revision earlier.
         """
         for watch in [watch for watch in self._by_id.values() if watch.ahead]:
@@ -262,14 +262,14 @@ class Watches:
     def _take_off_stream(self, watch: RemoteWatch) -> None:
         if watch.id is not None:
             self._cancel(watch.id)
-        self._set_off(watch)
+        self._detach(watch)
 
     def _cancel(self, watch_id: int) -> None:
         cancel = pb.WatchRequest(cancel_request=pb.WatchCancelRequest(watch_id=watch_id))
         self._stream.send(cancel.SerializeToString())
 
-    def _set_off(self, watch: RemoteWatch) -> None:
-        """The watch is no longer on the stream, or will not be after the server's answer."""
+    def _detach(self, watch: RemoteWatch) -> None:
+        """The watch is no longer on the stream, or will not be after the server's response."""
         if watch.id is not None:
             self._by_id.pop(watch.id, None)
             watch.id = None
@@ -279,7 +279,7 @@ class Watches:
 
     def _end(self, watch: RemoteWatch, error: ApiError) -> None:
         self._all.pop(watch, None)
-        self._set_off(watch)
+        self._detach(watch)
         watch.end(error)
         self._stream.look()
 
@@ -294,7 +294,7 @@ class Watches:
         self._asked.clear()
         self._in_turn = False
         for watch in self._all:
-            self._set_off(watch)
+            self._detach(watch)
             if not watch.full:
                 self.begin_on_stream(watch)
 
@@ -303,64 +303,64 @@ class Watches:
             self._end(watch, error)
 
     def on_message(self, message: bytes) -> None:
-        answer = pb.WatchResponse.FromString(message)
-        if answer.created:
-            self._on_created(answer)
-        elif answer.canceled:
-            watch = self._by_id.get(answer.watch_id)
+        response = pb.WatchResponse.FromString(message)
+        if response.created:
+            self._on_created(response)
+        elif response.canceled:
+            watch = self._by_id.get(response.watch_id)
             if watch is not None:
-                self._on_canceled(watch, answer)
-        elif answer.watch_id == _ALL:
+                self._on_canceled(watch, response)
+        elif response.watch_id == _ALL:
             for watch in list(self._by_id.values()):
                 if watch.wants_progress:
-                    watch.progress(answer.header.revision)
+                    watch.progress(response.header.revision)
         else:
-            watch = self._by_id.get(answer.watch_id)
+            watch = self._by_id.get(response.watch_id)
             if watch is not None:
-                watch.take(answer, len(message))
+                watch.take(response, len(message))
                 if watch.full:
                     self._take_off_stream(watch)
 
-    def _on_created(self, answer: pb.WatchResponse) -> None:
-        """Handles the response for a new watch. If the watch was refused, the response has no id."""
+    def _on_created(self, response: pb.WatchResponse) -> None:
+        """Handles the response for a new watch. If the watch was rejected, the response has no id."""
         if not self._asked:
             return
         beginning = self._asked.popleft()
         watch = beginning.watch
-        self._in_turn = self._in_turn or answer.watch_id == beginning.asked_id
+        self._in_turn = self._in_turn or response.watch_id == beginning.asked_id
         if watch is not None:
             watch.beginning = None
-            if answer.canceled:
-                self._on_canceled(watch, answer)
+            if response.canceled:
+                self._on_canceled(watch, response)
             else:
-                watch.id = answer.watch_id
+                watch.id = response.watch_id
                 self._by_id[watch.id] = watch
-                watch.begun(answer.header.revision)
-        elif not answer.canceled:
-            self._cancel(answer.watch_id)  # given up in the meantime
+                watch.begun(response.header.revision)
+        elif not response.canceled:
+            self._cancel(response.watch_id)  # abandoned in the meantime
         self._begin_more()
 
-    def _on_canceled(self, watch: RemoteWatch, answer: pb.WatchResponse) -> None:
+    def _on_canceled(self, watch: RemoteWatch, response: pb.WatchResponse) -> None:
         if watch.id is not None:
             # After a compaction error, etcd's grpc-proxy keeps the watch, and lets later watches of the same keys wait
             # with it.
             self._cancel(watch.id)
-        error = wire.watch_error(answer)
+        error = wire.watch_error(response)
         if watch.early and isinstance(error, WatchCompacted) and error.compact_revision <= watch.next_revision:
-            self._set_off(watch)
+            self._detach(watch)
             if watch.wants_progress:
                 watch.progress(watch.next_revision - 1)
             self.begin_on_stream(watch)  # only the additional revision is compacted
             return
         if isinstance(error, STALE_TOKEN):
             raise error  # for the whole stream, which is opened again with a new token
-        if answer.created and isinstance(error, errors.PermissionDenied) and self._may_be_signed_out(watch):
-            watch.doubted = True
+        if response.created and isinstance(error, errors.PermissionDenied) and self._token_may_be_expired(watch):
+            watch.rejected_once = True
             raise errors.InvalidAuthToken from error
         self._end(watch, error)
 
-    def _may_be_signed_out(self, watch: RemoteWatch) -> bool:
+    def _token_may_be_expired(self, watch: RemoteWatch) -> bool:
         """With an expired token, some versions of etcd return PermissionDenied: 3.4.18 to 3.4.21, 3.5.0 to 3.5.5."""
         tokens = self._tokens
         is_fresh = tokens.current == self._stream.token and tokens.age_s < _TOKEN_FRESH_S
-        return tokens.has_user and not watch.doubted and not is_fresh
+        return tokens.has_user and not watch.rejected_once and not is_fresh

@@ -1,6 +1,6 @@
-// A peer of the tests of recipes: etcd's Go client, told what to do by lines of JSON, and answering with lines of JSON.
+// A peer for the recipe tests: etcd's Go client, which reads commands and writes responses as lines of JSON.
 //
-// Command: {"do": "get", "key": "k", "value": "v"}; answer: {"keys": [...], "values": [...], "revision": 5, "error": ""}.
+// Command: {"do": "get", "key": "k", "value": "v"}; response: {"keys": [...], "values": [...], "revision": 5, "error": ""}.
 package main
 
 import (
@@ -24,7 +24,7 @@ type command struct {
 	Value string
 }
 
-type answer struct {
+type response struct {
 	Keys     []string `json:"keys"`
 	Values   []string `json:"values"`
 	Revision int64    `json:"revision"`
@@ -34,7 +34,7 @@ type answer struct {
 type peer struct {
 	client *clientv3.Client
 	leased clientv3.KV
-	found  answer
+	found  response
 }
 
 func (p *peer) add(key, value string) {
