@@ -72,7 +72,7 @@ BEYOND_ETCD = {
 }
 
 
-def test_every_declaration_is_etcds_and_none_is_missing() -> None:
+def test_declarations_match_etcd_exactly() -> None:
     """etcd 3.7 api/*/*.proto, v3lock.proto, v3election.proto; grpc health/v1/health.proto."""
     golden = Path(__file__).with_name("etcd_3_7_wire.txt").read_text(encoding="utf-8").splitlines()
     declared = set(_declarations(descriptors.FILE_SET))
@@ -80,7 +80,7 @@ def test_every_declaration_is_etcds_and_none_is_missing() -> None:
     assert not set(golden[1:]) - declared
 
 
-def test_descriptor_set_is_what_protoc_makes_of_the_proto_text(tmp_path: Path) -> None:
+def test_descriptor_set_and_stub_match_the_proto_files(tmp_path: Path) -> None:
     pytest.importorskip("grpc_tools", reason="needs protoc (grpcio-tools)")
     pytest.importorskip("mypy_protobuf", reason="needs mypy-protobuf")
     from trimaran_tools import api_build as build
@@ -107,7 +107,7 @@ def test_protoc_failure_names_the_sources(tmp_path: Path, capfd: pytest.CaptureF
     assert "Missing" in capfd.readouterr().err
 
 
-def test_messages_live_in_a_pool_of_their_own() -> None:
+def test_messages_use_a_private_descriptor_pool() -> None:
     from google.protobuf.descriptor_pool import Default
 
     assert descriptors.POOL is not Default()

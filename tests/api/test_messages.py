@@ -30,7 +30,7 @@ from trimaran.api.messages import (
 )
 
 
-def test_put_request_has_the_bytes_every_client_sends() -> None:
+def test_put_request_has_the_standard_wire_encoding() -> None:
     """Protocol Buffers encoding, by hand: tag = number << 3 | wire type."""
     put = PutRequest(key=b"k", value=b"vv", lease=300, prev_kv=True)
     assert put.SerializeToString() == b"\x0a\x01k\x12\x02vv\x18\xac\x02\x20\x01"
@@ -41,7 +41,7 @@ def test_compare_range_end_has_number_64() -> None:
     assert Compare(range_end=b"z").SerializeToString() == b"\x82\x04\x01z"
 
 
-def test_txn_survives_the_wire() -> None:
+def test_txn_round_trips() -> None:
     txn = TxnRequest(
         compare=[Compare(key=b"k", result=Compare.GREATER, target=Compare.MOD, mod_revision=7)],
         success=[RequestOp(request_txn=TxnRequest(failure=[RequestOp(request_put=PutRequest(key=b"k"))]))],
@@ -64,13 +64,13 @@ def test_unknown_fields_and_enum_values_are_kept() -> None:
     [b"\x0a\x05k", b"\x0a\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01", b"\x0b", b"\x18" + b"\x80" * 10 + b"\x01"],
     ids=["length past the end", "length overflow", "open group", "eleven-byte varint"],
 )
-def test_broken_bytes_are_a_decode_error(wire: bytes) -> None:
-    """Like CVE-2021-3121: a decoder must refuse these bytes with a DecodeError, and nothing else."""
+def test_malformed_bytes_raise_decode_error(wire: bytes) -> None:
+    """Like CVE-2021-3121: a decoder must reject these bytes with a DecodeError, and nothing else."""
     with pytest.raises(DecodeError):
         PutRequest.FromString(wire)
 
 
-def test_nesting_has_a_bound() -> None:
+def test_nesting_depth_is_limited() -> None:
     """Txn in Txn (TxnRequest.success is field 2, RequestOp.request_txn field 4): protobuf stops at 100 messages."""
     assert TxnRequest.FromString(_nested_txn(40)).success[0].request_txn.success[0].HasField("request_txn")
     with pytest.raises(DecodeError):
@@ -92,7 +92,7 @@ def _field(number: int, body: bytes) -> bytes:
     return bytes(prefix) + bytes([length]) + body
 
 
-def test_stub_types_are_what_a_checker_sees() -> None:
+def test_stub_types_match_runtime_types() -> None:
     """mypy checks this code, and the test runs it: each attribute has the type from the stub."""
     response = RangeResponse(header=ResponseHeader(revision=3), kvs=[KeyValue(key=b"k", version=1)], more=True)
     assert_type(response.header.revision, int)
@@ -110,7 +110,7 @@ def test_stub_types_are_what_a_checker_sees() -> None:
     assert health.statuses[""].status == 1
 
 
-def test_enum_values_are_reached_by_class_and_by_enum() -> None:
+def test_enum_values_are_available_on_the_message_and_the_enum() -> None:
     assert (RangeRequest.ASCEND, RangeRequest.SortOrder.ASCEND, RangeRequest.SortOrder.Name(1)) == (1, 1, "ASCEND")
     assert (Event.PUT, Event.DELETE) == (0, 1)
     assert AlarmType.items() == [("NONE", 0), ("NOSPACE", 1), ("CORRUPT", 2)]

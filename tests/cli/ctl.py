@@ -53,7 +53,7 @@ def _text(data: bytes) -> str:
 
 @contextmanager
 def process(server: Server, *words: str, stdin: int = subprocess.DEVNULL) -> Iterator[subprocess.Popen[str]]:
-    """`trimaran` in its own process: for commands that end by a signal, or run other programs."""
+    """`trimaran` in its own process: for commands that exit on a signal, or run other programs."""
     started = subprocess.Popen(
         [sys.executable, "-m", "trimaran", "--endpoints", server.url, *words],
         env=_environment(),

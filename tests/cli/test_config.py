@@ -12,7 +12,7 @@ from click.testing import CliRunner, Result
 
 from trimaran.runtime.config import NodeConfig
 from trimaran_cli import main
-from trimaran_cli.etcd_settings import ALIASES, LACKING, SECURITY_BLOCKS, SECURITY_KEYS
+from trimaran_cli.etcd_settings import ALIASES, SECURITY_BLOCKS, SECURITY_KEYS, UNSUPPORTED
 from trimaran_cli.settings import SettingOption
 
 serve_module = importlib.import_module("trimaran_cli.serve")
@@ -97,14 +97,14 @@ def file(folder: Path, text: str, name: str = "trimaran.toml") -> Path:
     return path
 
 
-def test_a_variable_has_a_plugins_options_in_lines(served: list[NodeConfig]) -> None:
+def test_variable_lists_plugin_options_one_per_line(served: list[NodeConfig]) -> None:
     options = "dsn=host=db password='with spaces'\nschema=other\n"
     assert serve(TRIMARAN_ORDER="postgresql", TRIMARAN_ORDER_OPTION=options).exit_code == 0
     assert served[0].order_options == {"dsn": "host=db password='with spaces'", "schema": "other"}
 
 
 @pytest.mark.parametrize("name", ["trimaran.toml", "etcd.yaml"])
-def test_a_file_has_a_plugins_options_as_a_list(
+def test_file_lists_plugin_options_as_an_array(
     name: str, tmp_path: Path, served: list[NodeConfig], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     settings = {
@@ -121,12 +121,12 @@ def test_a_file_has_a_plugins_options_as_a_list(
     assert [each.name for each in tmp_path.iterdir()] == [name]  # no log file named after a list
 
 
-def test_options_without_the_plugin_are_refused() -> None:
+def test_options_without_their_plugin_are_rejected() -> None:
     result = serve("--order-option", "dsn=host=a")
     assert "did you forget --order postgresql?" in said(result)
 
 
-def test_each_setting_is_taken_from_the_first_that_has_it_and_the_place_is_told(tmp_path: Path) -> None:
+def test_settings_follow_precedence_and_report_their_source(tmp_path: Path) -> None:
     path = file(tmp_path, 'name = "file"\nmax-txn-ops = 1\nsnapshot-count = 2\nmax-learners = 3\n')
     variables = {
         "ETCD_NAME": "etcd",
@@ -144,7 +144,7 @@ def test_each_setting_is_taken_from_the_first_that_has_it_and_the_place_is_told(
     assert set(found) == SETTINGS
 
 
-def test_what_is_shown_is_what_is_served(served: list[NodeConfig], tmp_path: Path) -> None:
+def test_shown_settings_match_the_served_settings(served: list[NodeConfig], tmp_path: Path) -> None:
     path = file(tmp_path, 'name = "file"\nlisten-client-urls = ["http://127.0.0.1:1"]\npre-vote = false\n')
     assert serve(TRIMARAN_CONFIG_FILE=str(path), ETCD_ELECTION_TIMEOUT="2000").exit_code == 0
     assert (served[0].name, served[0].election_timeout_s, served[0].pre_vote) == ("file", 2.0, False)
@@ -156,7 +156,7 @@ def test_plugins_options_are_shown_with_their_file(tmp_path: Path) -> None:
     assert shown("--config-file", str(path))["[storage.sqlite] synchronous"] == ("full", str(path))
 
 
-def test_an_etcds_file_is_read_as_it_is(served: list[NodeConfig], tmp_path: Path) -> None:
+def test_etcd_config_file_is_read_unchanged(served: list[NodeConfig], tmp_path: Path) -> None:
     path = file(tmp_path, EXAMPLE, "etcd.conf.yml")
     result = serve("--config-file", str(path))
     assert result.exit_code == 0, result.output
@@ -166,18 +166,18 @@ def test_an_etcds_file_is_read_as_it_is(served: list[NodeConfig], tmp_path: Path
     assert config.peer_tls.allowed_cn == "members"
     assert not config.strict_reconfig_check
     assert (config.auto_compaction_retention, config.corrupt_check_time_s) == (3600, 60)
-    for lacking in ("max-wals", "discovery-fallback", "enable-pprof"):
-        assert f"{path}:{line_of(lacking)}: trimaran has no {lacking}" in result.stderr
+    for unsupported in ("max-wals", "discovery-fallback", "enable-pprof"):
+        assert f"{path}:{line_of(unsupported)}: trimaran does not support {unsupported}" in result.stderr
     assert "socket-reuse-port" not in result.stderr  # false in the file, as always in trimaran
 
 
 @pytest.mark.parametrize("name", ["etcd.conf.yml", "etcd.yaml", "etcd.conf"])
-def test_an_etcds_file_is_known_by_its_name_or_because_it_is_no_toml(tmp_path: Path, name: str) -> None:
+def test_etcd_config_file_is_detected_by_suffix_or_invalid_toml(tmp_path: Path, name: str) -> None:
     path = file(tmp_path, EXAMPLE, name)
     assert shown("--config-file", str(path))["peer-cert-allowed-cn"] == ("members", f"{path}:{line_of('allowed-cn')}")
 
 
-def test_beside_an_etcds_file_its_variables_are_ignored_and_ours_win(tmp_path: Path) -> None:
+def test_etcd_config_file_disables_etcd_variables_but_not_trimaran_variables(tmp_path: Path) -> None:
     """With a file, etcd ignores its variables and flags; docs/configuration.md says why trimaran uses its own."""
     path = file(tmp_path, "name: file\nmax-txn-ops: 5\n", "etcd.yml")
     variables = {"ETCD_NAME": "variable", "ETCD_DATA_DIR": "elsewhere", "TRIMARAN_MAX_TXN_OPS": "7"}
@@ -187,11 +187,11 @@ def test_beside_an_etcds_file_its_variables_are_ignored_and_ours_win(tmp_path: P
     assert found["max-txn-ops"] == ("7", "TRIMARAN_MAX_TXN_OPS")
     assert found["snapshot-count"] == ("9", "--snapshot-count")
     result = CliRunner().invoke(main, ["config", "show", "--config-file", str(path)], env=variables)
-    assert "ETCD_NAME: ignored beside an etcd's configuration file" in result.stderr
+    assert "ETCD_NAME: has no effect with an etcd configuration file" in result.stderr
 
 
 @pytest.mark.parametrize("etcds", sorted(ALIASES))
-def test_what_was_experimental_is_known_by_that_name(etcds: str, tmp_path: Path) -> None:
+def test_experimental_flag_names_are_accepted(etcds: str, tmp_path: Path) -> None:
     values = {
         "initial-corrupt-check": "false",
         "max-learners": "2",
@@ -208,22 +208,22 @@ def test_what_was_experimental_is_known_by_that_name(etcds: str, tmp_path: Path)
 @pytest.mark.parametrize(
     ("text", "name", "line", "told"),
     [
-        ('\nnmae = "x"\n', "t.toml", 2, "nmae is no setting that `trimaran serve` has. Did you mean name?"),
-        ("name: x\ndata_dirs: y\n", "e.yml", 2, "data_dirs is no setting that `trimaran serve` has. Did you mean data-dir?"),
-        ('a = 1\n', "t.toml", 1, "a is no setting that `trimaran serve` has"),
+        ('\nnmae = "x"\n', "t.toml", 2, 'unknown setting "nmae". Did you mean name?'),
+        ("name: x\ndata_dirs: y\n", "e.yml", 2, 'unknown setting "data_dirs". Did you mean data-dir?'),
+        ('a = 1\n', "t.toml", 1, 'unknown setting "a"'),
         ('name = "x"\ninitial-cluster-state = "nwe"\n', "t.toml", 2, "Did you mean 'new'?"),
         ('max-txn-ops = "many"\n', "t.toml", 1, "'many' is not a valid integer"),
-        ('watch-progress-notify-interval = "often"\n', "t.toml", 1, "'often' is not a duration"),
+        ('watch-progress-notify-interval = "often"\n', "t.toml", 1, "'often' is not a valid duration"),
         ("heartbeat-interval: quick\n", "e.yml", 1, "'quick' is not a valid integer"),
         ("initial-cluster-state: existent\n", "e.yml", 1, "Did you mean 'existing'?"),
         ("pre-vote: perhaps\n", "e.yml", 1, "'perhaps' is not a valid boolean"),
-        ("listen-client-urls: localhost:2379\n", "e.yml", 1, "'localhost:2379' is not a URL"),
+        ("listen-client-urls: localhost:2379\n", "e.yml", 1, "'localhost:2379' is not a valid URL"),
         ('\n\nelection-timeout = 100\n', "t.toml", 3, "less than five heartbeats"),
         ("max-request-bytes: -1\n", "e.yml", 1, "it must be positive"),
         ("max-txn-ops: true\n", "e.yml", 1, "is not a valid integer"),
     ],
 )  # fmt: skip
-def test_what_is_wrong_in_a_file_is_refused_with_its_line(
+def test_invalid_setting_in_a_file_is_reported_with_its_line(
     served: list[NodeConfig], tmp_path: Path, text: str, name: str, line: int, told: str
 ) -> None:
     path = file(tmp_path, text, name)
@@ -246,7 +246,7 @@ def test_what_is_wrong_in_a_file_is_refused_with_its_line(
         (["--election-timeout", "100"], {}, "--election-timeout is 100 ms", "five heartbeats"),
     ],
 )
-def test_what_is_wrong_elsewhere_is_refused_with_its_place(
+def test_invalid_flag_or_variable_is_reported_with_its_source(
     served: list[NodeConfig], arguments: list[str], environment: dict[str, str], place: str, told: str
 ) -> None:
     result = serve(*arguments, **environment)
@@ -255,7 +255,7 @@ def test_what_is_wrong_elsewhere_is_refused_with_its_place(
     assert not served
 
 
-def test_flags_may_be_given_their_value_as_etcd_takes_them(served: list[NodeConfig]) -> None:
+def test_flags_accept_etcd_syntax(served: list[NodeConfig]) -> None:
     flags = (
         "--pre-vote=false",
         "--strict-reconfig-check=true",
@@ -293,48 +293,48 @@ KUBEADM = """
 """
 
 
-def test_the_flags_that_kubeadm_gives_its_etcd_are_taken(served: list[NodeConfig]) -> None:
+def test_kubeadm_etcd_flags_are_accepted(served: list[NodeConfig]) -> None:
     result = serve(*KUBEADM.split())
     assert result.exit_code == 0
     (config,) = served
     assert config.client_tls.client_cert_auth
     assert config.peer_tls.client_cert_auth
     assert config.watch_progress_notify_interval_s == 5
-    assert config.initial_corrupt_check, "what its feature gate asks for is on by default"
-    assert result.stderr.count("not followed") <= 1
+    assert config.initial_corrupt_check, "the gated feature is on by default"
+    assert result.stderr.count("ignored: ") <= 1
 
 
-def test_a_file_that_is_none_is_refused(tmp_path: Path) -> None:
+def test_unreadable_config_file_is_rejected(tmp_path: Path) -> None:
     for text, name, told in (
-        ("name = ", "t.toml", "cannot be read as TOML"),
-        ("name: [", "e.yml", "cannot be read as YAML"),
-        ("name: !!python/object:os.system x\n", "e.yml", "cannot be read as YAML"),
+        ("name = ", "t.toml", "is not valid TOML"),
+        ("name: [", "e.yml", "is not valid YAML"),
+        ("name: !!python/object:os.system x\n", "e.yml", "is not valid YAML"),
         ("- a\n- b\n", "e.yml", ":1 must be a mapping of settings"),
         ("[storage]\nsqlite = 1\n", "t.toml", "[storage.sqlite] must be a table"),
     ):
         assert told in said(serve("--config-file", str(file(tmp_path, text, name))))
 
 
-def test_variables_that_are_nearly_one_and_etcds_we_lack_are_told(served: list[NodeConfig]) -> None:
+def test_misspelled_and_unsupported_variables_are_reported(served: list[NodeConfig]) -> None:
     result = serve(
         TRIMARAN_NAMES="x", ETCD_DATADIR="x", ETCD_MAX_WALS="5", TRIMARAN_FUZZ_EXAMPLES="7", ETCD_WATCH_KEY="k"
     )
     assert result.exit_code == 0
-    assert "TRIMARAN_NAMES is not a setting. Did you mean TRIMARAN_NAME?" in result.stderr
-    assert "ETCD_DATADIR is not a setting. Did you mean ETCD_DATA_DIR?" in result.stderr
-    assert "ETCD_MAX_WALS: trimaran has no max-wals" in result.stderr
+    assert "unknown variable TRIMARAN_NAMES. Did you mean TRIMARAN_NAME?" in result.stderr
+    assert "unknown variable ETCD_DATADIR. Did you mean ETCD_DATA_DIR?" in result.stderr
+    assert "ETCD_MAX_WALS: trimaran does not support max-wals" in result.stderr
     assert "FUZZ" not in result.stderr
     assert "WATCH_KEY" not in result.stderr
 
 
-def test_variables_from_a_file_with_windows_line_ends(served: list[NodeConfig]) -> None:
+def test_variables_with_windows_line_endings_are_accepted(served: list[NodeConfig]) -> None:
     assert serve(ETCD_NAME="one\r", TRIMARAN_DATA_DIR="data\r").exit_code == 0
     [config] = served
     assert (config.name, config.data_dir) == ("one", Path("data"))
 
 
-def test_what_is_said_to_be_lacking_is_lacking() -> None:
-    assert not LACKING & SETTINGS
+def test_settings_listed_as_unsupported_do_not_exist() -> None:
+    assert not UNSUPPORTED & SETTINGS
     assert set(ALIASES.values()) <= SETTINGS
     for block in SECURITY_BLOCKS.values():
         for key in ("cert-file", "key-file", "client-cert-auth", "trusted-ca-file"):
@@ -369,16 +369,14 @@ def test_passwords_are_not_shown() -> None:
     assert shown("--discovery-user", "me:secret")["discovery-user"] == ("***", "--discovery-user")
 
 
-def test_the_plain_form_is_in_columns() -> None:
+def test_plain_output_is_aligned_in_columns() -> None:
     lines = CliRunner().invoke(main, ["config", "show", "--name", "me"]).stdout.splitlines()
     assert lines[0].split() == ["name", "me", "--name"]
     assert len(lines) == len(SETTINGS)
 
 
-def test_a_setting_that_decides_much_and_cannot_be_followed_refuses_the_start(
-    served: list[NodeConfig], tmp_path: Path
-) -> None:
-    told = "trimaran has no discovery. Without it"
+def test_unsupported_critical_setting_prevents_startup(served: list[NodeConfig], tmp_path: Path) -> None:
+    told = "trimaran does not support discovery. Ignoring it"
     assert f"ETCD_DISCOVERY: {told}" in said(serve(ETCD_DISCOVERY="http://a.example/x"))
     assert f"--discovery: {told}" in said(serve("--discovery=http://a.example/x"))
     path = file(tmp_path, "name: x\ndiscovery: http://a.example/x\n", "etcd.yml")
@@ -386,7 +384,7 @@ def test_a_setting_that_decides_much_and_cannot_be_followed_refuses_the_start(
     assert served == []
 
 
-def test_etcds_flags_without_effect_are_passed_over_and_told(served: list[NodeConfig]) -> None:
+def test_etcd_flags_without_effect_are_ignored_and_reported(served: list[NodeConfig]) -> None:
     flags = [
         "--max-wals",
         "5",
@@ -400,12 +398,12 @@ def test_etcds_flags_without_effect_are_passed_over_and_told(served: list[NodeCo
     result = serve(*flags)
     assert result.exit_code == 0, result.output
     assert (served[0].name, str(served[0].data_dir)) == ("one", "d")
-    for lacking in ("max-wals", "logger", "enable-pprof"):
-        assert f"--{lacking}: trimaran has no {lacking}" in result.stderr
+    for unsupported in ("max-wals", "logger", "enable-pprof"):
+        assert f"--{unsupported}: trimaran does not support {unsupported}" in result.stderr
     assert "mlock" not in result.stderr
 
 
-def test_flags_of_tls_and_keepalive_reach_the_frontend(served: list[NodeConfig]) -> None:
+def test_tls_and_keepalive_flags_reach_the_frontend(served: list[NodeConfig]) -> None:
     given = {
         "client-crl-file": "crl.pem",
         "client-cert-allowed-hostname": "a.example,b.example",
@@ -432,7 +430,9 @@ def test_flags_of_tls_and_keepalive_reach_the_frontend(served: list[NodeConfig])
         ("own.toml", 'name = "größe"\nquota-backend-bytes = 8_000_000_000\nmax-txn-ops = 7\n'),
     ],
 )
-def test_a_file_is_read_as_people_save_it(name: str, text: str, encoding: str, newline: str, tmp_path: Path) -> None:
+def test_config_file_is_read_as_editors_save_it(
+    name: str, text: str, encoding: str, newline: str, tmp_path: Path
+) -> None:
     path = tmp_path / name
     path.write_bytes(text.replace("\n", newline).encode(encoding))
     found = shown("--config-file", str(path), LC_ALL="C")
@@ -441,7 +441,7 @@ def test_a_file_is_read_as_people_save_it(name: str, text: str, encoding: str, n
     assert found["max-txn-ops"] == ("7", f"{path}:3")
 
 
-def test_a_file_in_another_encoding_is_told_with_its_line(tmp_path: Path) -> None:
+def test_invalid_encoding_is_reported_with_its_line(tmp_path: Path) -> None:
     path = tmp_path / "etcd.yml"
     path.write_bytes("max-txn-ops: 7\nname: größe\n".encode("latin-1"))
     assert f"{path}:2 is not UTF-8: save the file as UTF-8" in said(serve("--config-file", str(path)))
@@ -456,11 +456,11 @@ def test_a_file_in_another_encoding_is_told_with_its_line(tmp_path: Path) -> Non
         "--initial-advertise-peer-urls=http://:2380",
     ],
 )
-def test_an_address_that_leads_nowhere_is_refused(flag: str) -> None:
+def test_unusable_address_is_rejected(flag: str) -> None:
     setting, _, url = flag.partition("=")
     assert f"{setting} has {url!r}, which cannot be reached" in said(serve(flag))
 
 
-def test_a_comma_too_many_in_the_list_of_members_is_passed_over(served: list[NodeConfig]) -> None:
+def test_extra_comma_in_the_member_list_is_ignored(served: list[NodeConfig]) -> None:
     assert serve("--name=a", "--initial-cluster=a=http://localhost:2380,,").exit_code == 0
     assert served[0].initial_peer_urls() == {"a": ["http://localhost:2380"]}

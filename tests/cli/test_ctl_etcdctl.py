@@ -1,6 +1,6 @@
-"""`trimaran X` has the same output and exit code as `etcdctl X`, with an etcd and with a trimaran server.
+"""`trimaran X` has the same output and exit code as `etcdctl X`, against etcd and trimaran servers.
 
-Debian's etcdctl is 3.4. Where newer ones differ, trimaran follows the newer, and the case has `differs`. Each
+Debian's etcdctl is 3.4. If newer ones differ, trimaran follows the newer, and the case has `differs`. Each
 side has its own server, and both start in the same state: so revisions, ids and hashes can be compared directly.
 """
 
@@ -50,12 +50,12 @@ NO_REVISION = (
     "3.6: a header without a revision has no line of it",
     _out(lambda text: text.replace('"Revision" : 0\n', "")),
 )
-UNION = ("3.5: a transaction's answers are named by their fields", _out(_union_by_field_name))
+UNION = ("3.5: a transaction's responses are named by their fields", _out(_union_by_field_name))
 HEX_FIELDS = ("3.6: with --hex, ids are hex in fields, too", _out(_hex_fields))
 HEX_JSON = ("3.6: with --hex, members' ids are hex in JSON, too", _out(_hex_json))
 LEARNER = ("3.5: says that it is a learner", _out(lambda text: text.replace("added to", "added as learner to")))
 TOOK = ("3.6: says how long it took", _out(lambda text: text.replace("]\n", "]. took 1s\n")))
-HEALTHY = ("3.5: health is told on standard output", lambda told: Outcome(told.code, told.err, ""))
+HEALTHY = ("3.5: health is reported on standard output", lambda told: Outcome(told.code, told.err, ""))
 OPEN_ENDED = "\t[, <open ended>\n"
 ROOT = (
     "3.5: root's role is shown with what it may do",
@@ -275,12 +275,12 @@ def _words(text: str) -> list[str]:
 
 def _seen(outcome: Outcome, server: Server) -> tuple[int, str, str]:
     err = plain(outcome.err, server)
-    # For an invalid command line only the refusal must be the same, not its text.
+    # For an invalid command line only the failure must match, not its message.
     refused = outcome.code == 1 and ("Usage:" in outcome.err or "USAGE:" in outcome.out or "unknown command" in err)
     return (outcome.code, "", "refused") if refused else (outcome.code, plain(outcome.out, server), err)
 
 
-def test_a_session_prints_and_ends_the_same(pair: tuple[Server, Server]) -> None:
+def test_output_and_exit_codes_match_etcdctl(pair: tuple[Server, Server]) -> None:
     theirs, ours = pair
     different = []
     for case in CASES:

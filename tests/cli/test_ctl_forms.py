@@ -57,7 +57,7 @@ def test_status_has_the_columns_of_etcdctl_3_6(server: Server) -> None:
     assert fields.endswith('"DowngradeEnabled" : false\n\n')
 
 
-def test_hashes_tell_of_which_revision_they_are(server: Server) -> None:
+def test_hashkv_reports_its_revision(server: Server) -> None:
     """etcd printer.go, makeEndpointHashKVTable of 3.6; an etcd 3.4 server does not send the hash revision."""
     (told,) = json.loads(trimaran(server, "endpoint", "hashkv", "-w", "json").out)
     revision = told["HashKV"].get("hash_revision", 0)
@@ -65,14 +65,14 @@ def test_hashes_tell_of_which_revision_they_are(server: Server) -> None:
     assert f'"HashRevision" : {revision}\n' in trimaran(server, "endpoint", "hashkv", "-w", "fields").out
 
 
-def test_all_endpoints_of_a_cluster_are_looked_at(server: Server) -> None:
+def test_cluster_flag_queries_all_endpoints(server: Server) -> None:
     assert trimaran(server, "endpoint", "status", "--cluster").out.startswith(server.url)
     assert trimaran(server, "defrag", "--cluster").out.startswith(
         f"Finished defragmenting etcd member[{server.url}]. took"
     )
 
 
-def test_an_endpoint_that_is_down_is_told_beside_one_that_is_up(server: Server) -> None:
+def test_unreachable_endpoint_is_reported_with_the_healthy_one(server: Server) -> None:
     down = "http://127.0.0.1:1"
     words = ("--endpoints", f"{server.url},{down}", "--dial-timeout", "200ms")
     health = trimaran(server, "endpoint", "health", *words)
@@ -101,14 +101,14 @@ def test_an_endpoint_that_is_down_is_told_beside_one_that_is_up(server: Server) 
         ("endpoint hashkv", "HASH_REVISION"),
     ],
 )
-def test_what_is_a_list_has_a_table(server: Server, words: str, heading: str) -> None:
+def test_list_commands_support_table_output(server: Server, words: str, heading: str) -> None:
     lines = trimaran(server, *words.split(), "-w", "table").out.splitlines()
     assert heading in lines[1]
     assert {len(line) for line in lines} == {len(lines[0])}
 
 
 @pytest.mark.parametrize("words", ["put a b", "del a", "user get nobody -w fields", "watch a", "lease grant 5"])
-def test_a_form_there_is_none_of_is_refused_as_by_etcdctl(server: Server, words: str) -> None:
+def test_unknown_output_format_is_rejected_as_by_etcdctl(server: Server, words: str) -> None:
     outcome = trimaran(server, "-w", "table", *words.split())
     assert outcome.code in (1, 4)
     assert outcome.err.startswith("Error: ")
@@ -116,17 +116,17 @@ def test_a_form_there_is_none_of_is_refused_as_by_etcdctl(server: Server, words:
         assert outcome.err == "Error: table not supported as output format\n"
 
 
-def test_protobuf_is_the_message(server: Server) -> None:
+def test_protobuf_output_is_the_encoded_response(server: Server) -> None:
     result = CliRunner().invoke(main, ["--endpoints", server.url, "get", "hello", "-w", "protobuf"])
     assert pb.RangeResponse.FromString(result.stdout_bytes).kvs[0].value == b"world"
 
 
 def test_alarms_print_as_go_prints_them() -> None:
-    """etcdctl up to 3.6 prints the message's text, with the space at its end."""
+    """etcdctl up to 3.6 prints the message's text, with its trailing space."""
     assert alarm_lines([pb.AlarmMember(memberID=5, alarm=1)]) == ["memberID:5 alarm:NOSPACE "]
 
 
-def test_flags_stand_before_or_behind_the_command(server: Server) -> None:
+def test_flags_may_precede_or_follow_the_command(server: Server) -> None:
     for words in (
         ("get", "hello"),
         ("get", "--write-out=simple", "hello"),
@@ -138,13 +138,13 @@ def test_flags_stand_before_or_behind_the_command(server: Server) -> None:
     assert trimaran(server, "get", "hello", "--prefix=maybe").code == 1
 
 
-def test_names_are_cut_short_where_one_alone_begins_so(server: Server) -> None:
+def test_commands_accept_an_unambiguous_prefix(server: Server) -> None:
     assert trimaran(server, "mem", "li").code == 0
     assert trimaran(server, "compact").err == "Error: compaction command needs 1 argument\n"
     assert trimaran(server, "e", "status").code == 1
 
 
-def test_variables_are_etcdctls_and_flags_win(server: Server) -> None:
+def test_etcdctl_variables_apply_and_flags_override_them(server: Server) -> None:
     runner = CliRunner()
     environment = {"ETCDCTL_ENDPOINTS": server.url, "ETCDCTL_WRITE_OUT": "json", "ETCDCTL_HEX": "true"}
     assert runner.invoke(main, ["get", "hello"], env=environment).stdout.startswith('{"header"')
@@ -161,14 +161,14 @@ def test_variables_are_etcdctls_and_flags_win(server: Server) -> None:
     assert "ETCDCTL_COMMAND_TIMEOUT" in bad.stderr
 
 
-def test_a_watch_takes_its_key_from_the_environment(server: Server) -> None:
+def test_watch_takes_its_key_from_the_environment(server: Server) -> None:
     environment = {"ETCDCTL_WATCH_KEY": "", "ETCDCTL_WATCH_RANGE_END": "z"}
     assert trimaran(server, "watch", **environment).err.startswith("Error: ETCDCTL_WATCH_KEY is empty")
     conflict = trimaran(server, "watch", "k", ETCDCTL_WATCH_KEY="k")
     assert (conflict.code, "conflicting environment key" in conflict.err) == (128, True)
 
 
-def test_passwords_are_asked_for_and_never_shown(tmp_path: Path) -> None:
+def test_passwords_are_prompted_for_and_never_echoed(tmp_path: Path) -> None:
     with running(trimaran_server(tmp_path / "server")) as server:
         added = trimaran(server, "user", "add", "root", stdin="secret\nsecret\n")
         assert (added.code, added.out) == (0, "User root created\n")
@@ -193,7 +193,7 @@ def test_passwords_are_asked_for_and_never_shown(tmp_path: Path) -> None:
         assert wrong.code == 2
 
 
-def test_tls_is_spoken_where_certificates_are_named(tmp_path: Path) -> None:
+def test_certificate_flags_enable_tls(tmp_path: Path) -> None:
     authority = trustme.CA()
     issued, own = authority.issue_cert("127.0.0.1", "localhost"), authority.issue_cert("client@example.org")
     authority.cert_pem.write_to_path(tmp_path / "ca")
@@ -213,7 +213,7 @@ def test_tls_is_spoken_where_certificates_are_named(tmp_path: Path) -> None:
     assert (missing.code, "nowhere" in missing.err) == (128, True)
 
 
-def test_bytes_that_are_no_text_go_in_and_out_as_they_are(server: Server) -> None:
+def test_binary_keys_and_values_round_trip(server: Server) -> None:
     key = os.fsdecode(b"raw\xff")
     assert trimaran(server, "put", key, stdin="value").code == 0
     result = CliRunner().invoke(main, ["--endpoints", server.url, "get", key])
@@ -223,7 +223,7 @@ def test_bytes_that_are_no_text_go_in_and_out_as_they_are(server: Server) -> Non
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_standard_input_may_be_as_windows_writes_it(server: Server, encoding: str) -> None:
+def test_stdin_accepts_windows_encodings(server: Server, encoding: str) -> None:
     lines = 'value("größe") = "1"\r\n\r\nput größe 2\r\n\r\nput größe 1\r\n\r\n'
     for said in ("FAILURE", "SUCCESS"):
         assert trimaran(server, "txn", stdin=lines.encode(encoding)).out == f"{said}\n\nOK\n"
@@ -231,20 +231,20 @@ def test_standard_input_may_be_as_windows_writes_it(server: Server, encoding: st
     assert trimaran(server, "del", "größe").code == 0
 
 
-def test_standard_input_that_is_cut_is_refused(server: Server) -> None:
+def test_truncated_stdin_is_rejected(server: Server) -> None:
     cut = trimaran(server, "txn", stdin="\n\n\n".encode("utf-16")[:-1])
     assert (cut.code, cut.err) == (
         3,
-        "Error: standard input, line 3 is UTF-16 that is cut or mixed: save the file as UTF-8\n",
+        "Error: standard input, line 3 is truncated or malformed UTF-16: save the file as UTF-8\n",
     )
 
 
-def test_a_name_that_is_no_text_is_refused(server: Server) -> None:
+def test_name_that_is_not_utf8_is_rejected(server: Server) -> None:
     outcome = trimaran(server, "user", "get", os.fsdecode(b"raw\xff"))
     assert (outcome.code, "must be UTF-8" in outcome.err) == (128, True)
 
 
-def test_a_snapshot_is_saved_with_etcdctls_global_flags(server: Server, tmp_path: Path) -> None:
+def test_snapshot_save_accepts_etcdctl_global_flags(server: Server, tmp_path: Path) -> None:
     saved = trimaran(server, "--dial-timeout", "1s", "snapshot", "save", str(tmp_path / "saved"))
     assert saved.code == 0, saved.err
     assert (tmp_path / "saved").stat().st_size > 0
@@ -260,7 +260,7 @@ def test_check_takes_a_directory_or_perf(tmp_path: Path) -> None:
     assert "Usage: main check DATA_DIR" in CliRunner().invoke(main, ["check", str(tmp_path), "--help"]).output
 
 
-def test_a_shell_completes_commands_and_flags() -> None:
+def test_shell_completes_commands_and_flags() -> None:
     complete = ShellComplete(main, {}, "trimaran", "_TRIMARAN_COMPLETE")
     assert [item.value for item in complete.get_completions([], "me")] == ["member"]
     assert {item.value for item in complete.get_completions(["member"], "")} >= {"add", "list", "promote"}
@@ -281,7 +281,7 @@ def _commands(group: click.Group, path: tuple[str, ...] = ()) -> Iterator[tuple[
 
 
 @pytest.mark.parametrize("path", list(_commands(main)), ids=" ".join)
-def test_every_command_explains_itself(path: tuple[str, ...]) -> None:
+def test_every_command_has_help(path: tuple[str, ...]) -> None:
     result = CliRunner().invoke(main, [*path, "--help"])
     assert result.exit_code == 0, result.output
     assert len(result.output.splitlines()) > 4
@@ -291,12 +291,12 @@ def test_every_command_explains_itself(path: tuple[str, ...]) -> None:
     ("seconds", "text"),
     [(0, "0s"), (1e-9, "1ns"), (1.5e-6, "1.5µs"), (0.0012, "1.2ms"), (1, "1s"), (90.25, "1m30.25s"), (3600, "1h0m0s")],
 )
-def test_durations_are_written_as_go_writes_them(seconds: float, text: str) -> None:
+def test_durations_are_formatted_as_in_go(seconds: float, text: str) -> None:
     assert gotext.duration(seconds) == text
 
 
 @pytest.mark.parametrize("text", [b"plain", b'"\\', b"\x00\x07\x1f\x7f\n\t", "ü\u2028😀\u200b".encode(), b"\xff\xc3("])
-def test_quoted_text_is_read_back(text: bytes) -> None:
+def test_quoted_text_round_trips(text: bytes) -> None:
     assert gotext.unquote(gotext.quote(text)) == text
 
 
@@ -304,17 +304,17 @@ def test_quoted_text_is_read_back(text: bytes) -> None:
     ("size_bytes", "text"),
     [(0, "0 B"), (999, "999 B"), (1000, "1.0 kB"), (20480, "20 kB"), (1_550_000, "1.6 MB"), (2_147_483_648, "2.1 GB")],
 )
-def test_sizes_are_written_as_etcdctl_writes_them(size_bytes: int, text: str) -> None:
+def test_sizes_are_formatted_as_in_etcdctl(size_bytes: int, text: str) -> None:
     assert gotext.size(size_bytes) == text
 
 
-def test_a_comparison_may_hold_any_text() -> None:
+def test_comparison_may_hold_any_text() -> None:
     compare = parse_compare('value("a) = \\"b") != `c\\d`')
     assert (compare.key, compare.value, compare.result) == (b'a) = "b', b"c\\d", pb.Compare.NOT_EQUAL)
 
 
 @pytest.mark.parametrize("kind", [etcd, trimaran_server], ids=["etcd", "trimaran"])
-def test_alarms_are_told_and_ended_as_by_etcdctl(kind: Callable[..., Server], tmp_path: Path) -> None:
+def test_alarms_are_listed_and_disarmed_as_by_etcdctl(kind: Callable[..., Server], tmp_path: Path) -> None:
     with running(kind(tmp_path / "full", "--quota-backend-bytes", "400000")) as server:
         outcome = trimaran(server, "put", "k", stdin="v" * 100_000)
         for n in range(20):
@@ -322,7 +322,7 @@ def test_alarms_are_told_and_ended_as_by_etcdctl(kind: Callable[..., Server], tm
                 break
             outcome = trimaran(server, "put", f"k{n}", stdin="v" * 100_000)
         assert outcome.code == 1
-        assert outcome.err.startswith("Error: etcdserver: mvcc: database space exceeded\nNext: make room: ")
+        assert outcome.err.startswith("Error: etcdserver: mvcc: database space exceeded\nNext: free up space: ")
         deadline = time.monotonic() + 30
         while not etcdctl(server, "alarm", "list").out:  # the client gets its error a moment before the alarm is raised
             assert time.monotonic() < deadline, "no alarm was raised"

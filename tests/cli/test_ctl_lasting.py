@@ -59,7 +59,7 @@ def etcdctl_lines(server: Server, count: int, *words: str) -> list[str]:
     ("form", "count"),
     [((), 9), (("--prev-kv",), 13), (("-w", "fields"), 25), (("-w", "json", "--prev-kv"), 1), (("--hex",), 9)],
 )
-def test_a_watch_of_history_prints_what_etcdctl_prints(server: Server, form: tuple[str, ...], count: int) -> None:
+def test_watch_of_history_prints_what_etcdctl_prints(server: Server, form: tuple[str, ...], count: int) -> None:
     name = "watched" + "".join(form)
     revision = history(server, name)
     words = ("watch", name, f"--rev={revision}", *form)
@@ -71,7 +71,7 @@ def test_a_watch_of_history_prints_what_etcdctl_prints(server: Server, form: tup
     assert found == expected
 
 
-def test_a_watch_ends_in_order_at_ctrl_c(server: Server) -> None:
+def test_watch_exits_cleanly_on_ctrl_c(server: Server) -> None:
     do(server, "put", "c", "1")
     revision = json.loads(do(server, "get", "c", "-w", "json"))["kvs"][0]["mod_revision"]
     with process(server, "watch", "c", "--rev", str(revision)) as started:
@@ -80,7 +80,7 @@ def test_a_watch_ends_in_order_at_ctrl_c(server: Server) -> None:
         assert ended(started) == (130, "")
 
 
-def test_a_watch_nobody_reads_any_more_ends(server: Server) -> None:
+def test_watch_exits_when_its_output_pipe_closes(server: Server) -> None:
     revision = history(server, "piped")
     with process(server, "watch", "piped", "--rev", str(revision)) as started:
         lines(started, 9)
@@ -92,7 +92,7 @@ def test_a_watch_nobody_reads_any_more_ends(server: Server) -> None:
         assert started.stderr.read() == ""
 
 
-def test_a_get_nobody_reads_ends_so_too(server: Server) -> None:
+def test_get_exits_when_its_output_pipe_closes(server: Server) -> None:
     do(server, "put", "large", "v" * 300_000)
     with process(server, "get", "large") as started:
         assert started.stdout is not None
@@ -100,7 +100,7 @@ def test_a_get_nobody_reads_ends_so_too(server: Server) -> None:
         assert started.wait(WITHIN_S) == 141
 
 
-def test_a_watch_runs_a_program_for_each_event(server: Server) -> None:
+def test_watch_runs_a_program_for_each_event(server: Server) -> None:
     revision = history(server, "ran")
     told = 'echo "$ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE"'
     with process(server, "watch", "ran", "--rev", str(revision), "--", "sh", "-c", told) as started:
@@ -108,7 +108,7 @@ def test_a_watch_runs_a_program_for_each_event(server: Server) -> None:
     assert found == ['"PUT" "ran" "1"', '"PUT" "ran" "2"', '"DELETE" "ran" ""']
 
 
-def test_a_watch_of_what_is_compacted_says_so_and_ends(server: Server) -> None:
+def test_watch_of_a_compacted_revision_reports_it_and_exits(server: Server) -> None:
     revision = history(server, "old")
     do(server, "compaction", str(revision + 2))
     outcome = trimaran(server, "watch", "old", "--rev", str(revision))
@@ -117,7 +117,7 @@ def test_a_watch_of_what_is_compacted_says_so_and_ends(server: Server) -> None:
     assert outcome.code == 5
 
 
-def test_an_interactive_watch_takes_lines(server: Server) -> None:
+def test_interactive_watch_reads_commands_from_stdin(server: Server) -> None:
     revision = history(server, "typed")
     with process(server, "watch", "-i", stdin=PIPE) as started:
         assert started.stdin is not None
@@ -137,7 +137,7 @@ def test_an_interactive_watch_takes_lines(server: Server) -> None:
     assert started.returncode == 3
 
 
-def test_a_lock_is_held_until_ctrl_c_and_then_gone(server: Server) -> None:
+def test_lock_is_held_until_ctrl_c_and_then_released(server: Server) -> None:
     with process(server, "lock", "held") as started:
         key = lines(started, 2)[0]
         assert key.startswith("held/")
@@ -152,7 +152,7 @@ def test_a_lock_is_held_until_ctrl_c_and_then_gone(server: Server) -> None:
     assert do(server, "lease", "list") == "found 0 leases\n"
 
 
-def test_a_lock_waited_for_in_vain_leaves_nothing(server: Server) -> None:
+def test_interrupted_wait_for_a_lock_leaves_no_key(server: Server) -> None:
     with process(server, "lock", "busy") as holder:
         mine = lines(holder, 2)[0]
         with process(server, "lock", "busy") as waiting:
@@ -163,7 +163,7 @@ def test_a_lock_waited_for_in_vain_leaves_nothing(server: Server) -> None:
         assert do(server, "get", "--prefix", "busy/", "--keys-only").split() == [mine]
 
 
-def test_a_lock_runs_a_program_and_ends_as_it(server: Server) -> None:
+def test_lock_runs_a_program_and_returns_its_exit_code(server: Server) -> None:
     script = 'test -n "$ETCD_LOCK_REV" && echo "$ETCD_LOCK_KEY" | cut -d/ -f1; exit 3'
     with process(server, "lock", "ran", "--", "sh", "-c", script) as started:
         assert lines(started, 1) == ["ran"]
@@ -174,14 +174,14 @@ def test_a_lock_runs_a_program_and_ends_as_it(server: Server) -> None:
         assert (code, "nowhere" in err) == (1, True)
 
 
-def test_a_lock_whose_key_is_deleted_is_lost(server: Server) -> None:
+def test_lock_whose_key_is_deleted_is_lost(server: Server) -> None:
     with process(server, "lock", "lost") as started:
         key = lines(started, 2)[0]
         do(server, "del", key)
         assert ended(started) == (1, "Error: session expired\n")
 
 
-def test_an_election_is_won_followed_and_resigned(server: Server) -> None:
+def test_election_is_won_observed_and_resigned(server: Server) -> None:
     with process(server, "elect", "seat", "me") as leader:
         key, value = lines(leader, 2)
         assert value == "me"
@@ -199,7 +199,7 @@ def test_an_election_is_won_followed_and_resigned(server: Server) -> None:
     assert do(server, "get", "--prefix", "seat/") == ""
 
 
-def test_a_lease_is_kept_alive_until_it_is_revoked(server: Server) -> None:
+def test_lease_is_kept_alive_until_it_is_revoked(server: Server) -> None:
     # The TTL is long enough to start a process on a busy machine; the next renewal, a third of it later, sees the end.
     lease = do(server, "lease", "grant", "15").split()[1]
     with process(server, "lease", "keep-alive", lease) as started:
@@ -209,7 +209,10 @@ def test_a_lease_is_kept_alive_until_it_is_revoked(server: Server) -> None:
         assert ended(started) == (0, "")
 
 
-def test_a_lease_is_shown_in_each_form(server: Server) -> None:
+def test_lease_is_shown_in_each_output_format(server: Server) -> None:
+    # A lease left by an earlier test could expire between two compared commands, and change the revision.
+    for left in do(server, "lease", "list").splitlines()[1:]:
+        trimaran(server, "lease", "revoke", left)
     lease = do(server, "lease", "grant", "100").split()[1]
     do(server, "put", "leased", "v", f"--lease={lease}")
     told = do(server, "lease", "timetolive", lease, "--keys")
@@ -223,7 +226,7 @@ def test_a_lease_is_shown_in_each_form(server: Server) -> None:
     assert do(server, "get", "leased") == ""
 
 
-def test_a_mirror_copies_and_keeps_up(server: Server, tmp_path: Path) -> None:
+def test_mirror_copies_keys_and_later_changes(server: Server, tmp_path: Path) -> None:
     do(server, "put", "m/before", "1")
     with running(trimaran_server(tmp_path / "target")) as target:
         words = ("make-mirror", "--prefix", "m/", "--dest-prefix", "copy/", target.url)
@@ -235,7 +238,7 @@ def test_a_mirror_copies_and_keeps_up(server: Server, tmp_path: Path) -> None:
             assert ended(mirror) == (130, "")
 
 
-def test_a_short_trial_of_speed_judges_and_cleans_up(server: Server) -> None:
+def test_short_perf_check_prints_a_verdict_and_cleans_up(server: Server) -> None:
     outcome = trimaran(server, "check", "perf", "--duration", "2s", "--auto-compact", "--auto-defrag")
     # The result depends on the machine's speed; the test only checks that there is one.
     assert outcome.code in (0, 1)
@@ -246,7 +249,7 @@ def test_a_short_trial_of_speed_judges_and_cleans_up(server: Server) -> None:
     assert do(server, "get", "--prefix", "/etcdctl-check-perf/") == ""
 
 
-def test_a_trial_does_not_touch_keys_that_are_there(server: Server) -> None:
+def test_perf_check_does_not_touch_existing_keys(server: Server) -> None:
     do(server, "put", "mine/k", "v")
     outcome = trimaran(server, "check", "perf", "--prefix", "mine/")
     assert outcome.code == 3

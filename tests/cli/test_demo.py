@@ -13,7 +13,7 @@ from trimaran_cli import main
 
 
 def free_ports(count: int) -> int:
-    """The first port of a row of ports that were free a moment ago."""
+    """The first port of a range of ports that were free a moment ago."""
     while True:
         first = free_port()
         try:
@@ -25,7 +25,7 @@ def free_ports(count: int) -> int:
         return first
 
 
-def test_the_demo_elects_a_leader_and_shows_it() -> None:
+def test_demo_elects_a_leader_and_shows_it() -> None:
     result = CliRunner().invoke(main, ["cluster", "demo", "--port", str(free_ports(6)), "--for", "5s"])
     assert result.exit_code == 0, result.output
     table = result.output[result.output.rindex("member") :]
@@ -34,7 +34,7 @@ def test_the_demo_elects_a_leader_and_shows_it() -> None:
     assert "ETCDCTL_ENDPOINTS=http://127.0.0.1:" in result.output
 
 
-def test_a_port_that_is_taken_is_named() -> None:
+def test_port_in_use_is_reported() -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -44,12 +44,12 @@ def test_a_port_that_is_taken_is_named() -> None:
     assert f"127.0.0.1:{port}" in result.output
 
 
-def test_stopping_the_leader_needs_a_store_that_remembers() -> None:
+def test_stopping_the_leader_requires_durable_storage() -> None:
     result = CliRunner().invoke(main, ["cluster", "demo", "--stop-leader-every", "5s"])
     assert result.exit_code == 2
     assert "add --storage sqlite" in " ".join(result.output.split())
 
 
 @pytest.mark.parametrize("command", [["cluster", "--help"], ["cluster", "demo", "--help"]])
-def test_it_explains_itself(command: list[str], tmp_path: Path) -> None:
+def test_demo_has_help(command: list[str], tmp_path: Path) -> None:
     assert CliRunner().invoke(main, command).exit_code == 0

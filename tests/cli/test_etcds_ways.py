@@ -1,4 +1,4 @@
-"""Settings from etcd that need a running server: own certificates, a log on its own disk, hosts, outputs, discovery."""
+"""etcd settings that need a running server: auto-TLS, a separate log disk, hosts, log outputs, discovery."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def get(url: str, key: str, **tls: str) -> bytes | None:
     return trio.run(main)
 
 
-def test_a_member_signs_a_certificate_for_itself_and_keeps_it(tmp_path: Path) -> None:
+def test_auto_tls_generates_a_certificate_and_reuses_it(tmp_path: Path) -> None:
     member = trimaran(tmp_path, "--auto-tls", tls=unverified())
     cert = tmp_path / "data" / "fixtures" / "client" / "cert.pem"
     with running(member):
@@ -59,7 +59,7 @@ def test_a_member_signs_a_certificate_for_itself_and_keeps_it(tmp_path: Path) ->
         assert cert.read_bytes() != first
 
 
-def test_members_encrypt_with_certificates_of_their_own(tmp_path: Path) -> None:
+def test_peer_auto_tls_encrypts_with_self_signed_certificates(tmp_path: Path) -> None:
     urls = {name: f"https://127.0.0.1:{free_port()}" for name in ("a", "b", "c")}
 
     async def serve(name: str, done: trio.Event, ready: dict[str, trio.Event]) -> None:
@@ -89,7 +89,7 @@ def test_members_encrypt_with_certificates_of_their_own(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_the_log_may_be_on_a_disk_of_its_own(tmp_path: Path) -> None:
+def test_log_can_use_a_separate_directory(tmp_path: Path) -> None:
     data, disk, other = tmp_path / "data", tmp_path / "disk", tmp_path / "other"
 
     async def put_and_count(wal_dir: Path | None) -> int:
@@ -116,7 +116,7 @@ def test_the_log_may_be_on_a_disk_of_its_own(tmp_path: Path) -> None:
     assert not disk.exists()
 
 
-def test_a_directory_for_the_log_is_refused_where_it_holds_another_or_the_member_has_one(tmp_path: Path) -> None:
+def test_wal_dir_is_rejected_if_it_holds_another_log_or_the_member_has_one(tmp_path: Path) -> None:
     async def start(data_dir: str, wal_dir: str = "") -> None:
         settings = {"wal_dir": tmp_path / wal_dir} if wal_dir else {}
         async with open_node(data_dir=tmp_path / data_dir, **settings):  # type: ignore[arg-type]
@@ -138,7 +138,7 @@ def test_a_directory_for_the_log_is_refused_where_it_holds_another_or_the_member
     trio.run(start, "nested", "nested/wal")
 
 
-def test_http_without_tls_answers_only_to_its_hosts(tmp_path: Path) -> None:
+def test_plain_http_accepts_only_whitelisted_hosts(tmp_path: Path) -> None:
     def ask(member: Server, host: str) -> tuple[int, str]:
         connection = http.client.HTTPConnection("127.0.0.1", member.port, timeout=10)
         connection.request("GET", "/version", headers={"Host": host})
@@ -152,7 +152,7 @@ def test_http_without_tls_answers_only_to_its_hosts(tmp_path: Path) -> None:
         assert get(member.url, "gRPC has no such rule") is None
 
 
-def test_logs_go_where_they_are_sent(tmp_path: Path) -> None:
+def test_logs_go_to_the_configured_outputs(tmp_path: Path) -> None:
     file = tmp_path / "member.log"
     flags = (f"--log-outputs=stdout,{file}", "--log-format=json", "--storage=memory")
     with running(trimaran(tmp_path / "member", *flags)) as member:
@@ -162,7 +162,7 @@ def test_logs_go_where_they_are_sent(tmp_path: Path) -> None:
     assert [json.loads(line)["event"] for line in file.read_text().splitlines()][-1] == "stopped"
 
 
-def test_three_members_find_each_other_in_another_cluster(tmp_path: Path) -> None:
+def test_three_members_discover_each_other_through_another_cluster(tmp_path: Path) -> None:
     def member(name: str, endpoint: str) -> Server:
         peer = f"http://127.0.0.1:{free_port()}"
         found = trimaran(
@@ -194,7 +194,7 @@ def test_three_members_find_each_other_in_another_cluster(tmp_path: Path) -> Non
             with contextlib.closing(connection), connection.getresponse() as answer:
                 assert {each["name"] for each in json.loads(answer.read())["members"]} == {"a", "b", "c"}
             late = subprocess.run(lost.command, env=child_environment(), capture_output=True, text=True, check=False)
-            assert "already has its 3 members" in late.stderr
+            assert "already has all 3 members" in late.stderr
         finally:
             for each in three:
                 each.kill()
@@ -202,12 +202,12 @@ def test_three_members_find_each_other_in_another_cluster(tmp_path: Path) -> Non
 
 @pytest.fixture
 def records(monkeypatch: pytest.MonkeyPatch) -> Iterator[dict[str, list[int]]]:
-    """Fill in {name: ports on localhost}; a name server then answers with SRV records for them."""
+    """Fill in {name: ports on localhost}; a name server then responds with SRV records for them."""
     known: dict[str, list[int]] = {}
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as server:
         server.bind(("127.0.0.1", 0))
 
-        def answer() -> None:
+        def serve_dns() -> None:
             while (request := server.recvfrom(4096))[0] != b"end":
                 question = dns.message.from_wire(request[0])
                 response = dns.message.make_response(question)
@@ -220,7 +220,7 @@ def records(monkeypatch: pytest.MonkeyPatch) -> Iterator[dict[str, list[int]]]:
                     response.answer.append(dns.rrset.from_text(name, 1, "IN", "SRV", *records))
                 server.sendto(response.to_wire(), request[1])
 
-        thread = threading.Thread(target=answer)
+        thread = threading.Thread(target=serve_dns)
         thread.start()
         resolver = dns.resolver.Resolver(configure=False)
         resolver.nameservers, resolver.port = ["127.0.0.1"], server.getsockname()[1]
@@ -230,7 +230,7 @@ def records(monkeypatch: pytest.MonkeyPatch) -> Iterator[dict[str, list[int]]]:
         thread.join()
 
 
-def test_members_find_each_other_in_dns(records: dict[str, list[int]]) -> None:
+def test_members_discover_each_other_through_dns(records: dict[str, list[int]]) -> None:
     ports = sorted(free_port() for _ in range(3))
     configs = [
         NodeConfig(name=f"m{n}", initial_advertise_peer_urls=(f"http://127.0.0.1:{port}",))

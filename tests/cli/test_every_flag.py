@@ -76,7 +76,7 @@ def unverified() -> ssl.SSLContext:
 
 
 def certificate_flags(directory: Path, prefix: str = "") -> tuple[list[str], ssl.SSLContext]:
-    """The flags for a certificate of a new authority, and a client context that presents the same certificate."""
+    """The flags for a certificate of a new CA, and a client context that presents the same certificate."""
     files = member_files(directory / "certificates", trustme.CA(), "127.0.0.1", "localhost")
     context = ssl.create_default_context(cafile=files.trusted_ca_file)
     context.load_cert_chain(files.cert_file, files.key_file)
@@ -207,15 +207,15 @@ SCENARIOS: dict[str, Callable[[Path, str], None]] = {
 
 
 @pytest.mark.parametrize("flag", OTHERS)
-def test_the_server_works_with_a_value_other_than_the_default(flag: str, tmp_path: Path) -> None:
+def test_server_works_with_a_value_other_than_the_default(flag: str, tmp_path: Path) -> None:
     SCENARIOS.get(OTHERS[flag], alone)(tmp_path, flag)
 
 
-def test_the_server_works_with_all_defaults_spelled_out(tmp_path: Path) -> None:
+def test_server_works_with_all_defaults_spelled_out(tmp_path: Path) -> None:
     in_a_pair(tmp_path, *DEFAULTS)
 
 
-def test_the_server_works_with_other_numbers(tmp_path: Path) -> None:
+def test_server_works_with_other_numbers(tmp_path: Path) -> None:
     """Compiled code checks types at run time: a float where an int is declared fails only there."""
     in_a_pair(tmp_path, *other_numbers())
 

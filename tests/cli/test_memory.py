@@ -44,13 +44,13 @@ def _kept_bytes(*, keep: bool, **variables: str) -> int:
 
 
 @_ON_GLIBC
-def test_freed_memory_is_kept_for_the_next_answers() -> None:
+def test_freed_memory_is_reused_for_later_responses() -> None:
     assert _kept_bytes(keep=False) < _HELD_BYTES // 2
     assert _kept_bytes(keep=True) >= _HELD_BYTES
 
 
 @_ON_GLIBC
-def test_the_environment_has_the_last_word() -> None:
+def test_environment_overrides_the_malloc_settings() -> None:
     assert _kept_bytes(keep=True, MALLOC_TRIM_THRESHOLD_="131072") < _HELD_BYTES // 2
 
 

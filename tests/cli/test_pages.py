@@ -52,9 +52,9 @@ def environment(**variables: str) -> dict[str, str]:
 
 def printed(command: str, folder: Path, variables: dict[str, str], count: int) -> list[str]:
     """stdout and stderr together; for a command that does not end, the first `count` lines."""
-    goes_on = command.endswith(" &")
+    background = command.endswith(" &")
     process = subprocess.Popen(
-        ["/bin/bash", "-c", f"exec {command[:-2]}" if goes_on else command],
+        ["/bin/bash", "-c", f"exec {command[:-2]}" if background else command],
         env=environment(**variables),
         cwd=folder,
         stdout=subprocess.PIPE,
@@ -63,7 +63,7 @@ def printed(command: str, folder: Path, variables: dict[str, str], count: int) -
         text=True,
     )
     try:
-        if not goes_on:
+        if not background:
             return process.communicate(timeout=WITHIN_S)[0].splitlines()
         assert process.stdout is not None
         return [process.stdout.readline().rstrip("\n") for _ in range(count)]
@@ -73,14 +73,14 @@ def printed(command: str, folder: Path, variables: dict[str, str], count: int) -
 
 
 @pytest.mark.parametrize("kind", [etcd, trimaran_server], ids=["etcd", "trimaran"])
-def test_the_page_of_the_command_line_shows_what_happens(kind: Callable[[Path], Server], tmp_path: Path) -> None:
+def test_cli_page_examples_produce_the_documented_output(kind: Callable[[Path], Server], tmp_path: Path) -> None:
     with running(kind(tmp_path / "server")) as server:
         for command, output in blocks("cli.md"):
             found = printed(command, tmp_path, {"ETCDCTL_ENDPOINTS": server.url}, len(output))
             assert found == output, command
 
 
-def test_the_page_of_the_configuration_shows_what_happens(tmp_path: Path) -> None:
+def test_configuration_page_examples_produce_the_documented_output(tmp_path: Path) -> None:
     variables: dict[str, str] = {}
     for command, output in blocks("configuration.md"):
         if command.startswith("export "):
@@ -90,7 +90,7 @@ def test_the_page_of_the_configuration_shows_what_happens(tmp_path: Path) -> Non
         assert sorted(printed(command, tmp_path, variables, len(output))) == sorted(output), command
 
 
-def test_the_page_of_the_command_line_names_every_command() -> None:
+def test_cli_page_lists_every_command() -> None:
     page = (REPOSITORY / "docs" / "cli.md").read_text()
     ctl = [name for name in main.list_commands(click.Context(main)) if f"`{name}" in page]
     spoken_of_elsewhere = {"serve", "plugins", "plugin", "keygen", "key", "cluster", "config", "migrate", "sim"}

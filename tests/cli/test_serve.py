@@ -36,12 +36,12 @@ def invoke(*arguments: str, **environment: str) -> Result:
     return CliRunner().invoke(main, list(arguments), env=dict(environment))
 
 
-def test_the_defaults_are_etcds(served: list[NodeConfig]) -> None:
+def test_defaults_match_etcd(served: list[NodeConfig]) -> None:
     assert invoke("serve").exit_code == 0
     assert served == [NodeConfig(listen_peer_urls=(DEFAULT_PEER_URL,))]
 
 
-def test_a_flag_wins_over_a_variable_and_a_variable_over_the_file(served: list[NodeConfig], tmp_path: Path) -> None:
+def test_flag_overrides_variable_and_variable_overrides_file(served: list[NodeConfig], tmp_path: Path) -> None:
     file = tmp_path / "trimaran.toml"
     file.write_text('name = "file"\nmax-txn-ops = 7\nheartbeat-interval = 50\n[storage.sqlite]\na = 1\n')
     result = invoke(
@@ -54,7 +54,7 @@ def test_a_flag_wins_over_a_variable_and_a_variable_over_the_file(served: list[N
     assert config.plugin_options == {"storage.sqlite": {"a": 1}}
 
 
-def test_urls_may_be_several(served: list[NodeConfig]) -> None:
+def test_url_flags_accept_several_urls(served: list[NodeConfig]) -> None:
     assert invoke("serve", "--listen-client-urls", "http://127.0.0.1:1,http://[::1]:1").exit_code == 0
     assert list(served[0].listen_client_urls) == ["http://127.0.0.1:1", "http://[::1]:1"]
 
@@ -62,33 +62,31 @@ def test_urls_may_be_several(served: list[NodeConfig]) -> None:
 @pytest.mark.parametrize(
     ("arguments", "told"),
     [
-        (["--listen-client-urls", "localhost:2379"], "is not a URL"),
+        (["--listen-client-urls", "localhost:2379"], "is not a valid URL"),
         (["--election-timeout", "100"], "less than five heartbeats"),
-        (["--auto-compaction-retention", "soon"], "--auto-compaction-retention: 'soon' is not a duration"),
+        (["--auto-compaction-retention", "soon"], "--auto-compaction-retention: 'soon' is not a valid duration"),
         (["--auto-compaction-mode", "revision", "--auto-compaction-retention", "1h"], "is not a number of revisions"),
-        (["--watch-progress-notify-interval", "often"], "is not a duration"),
+        (["--watch-progress-notify-interval", "often"], "is not a valid duration"),
     ],
 )
-def test_a_wrong_setting_is_a_usage_error_that_says_so(
-    served: list[NodeConfig], arguments: list[str], told: str
-) -> None:
+def test_invalid_setting_is_a_usage_error(served: list[NodeConfig], arguments: list[str], told: str) -> None:
     result = invoke("serve", *arguments)
     assert result.exit_code == 2
     assert told in " ".join(result.output.split())
     assert not served
 
 
-def test_a_file_with_unknown_settings_is_refused(served: list[NodeConfig], tmp_path: Path) -> None:
+def test_file_with_unknown_settings_is_rejected(served: list[NodeConfig], tmp_path: Path) -> None:
     file = tmp_path / "trimaran.toml"
     file.write_text('nmae = "x"\n')
     result = invoke("serve", "--config-file", str(file))
     assert result.exit_code == 2
     assert "nmae" in result.output
     file.write_text("name = ")
-    assert "cannot be read as TOML" in " ".join(invoke("serve", "--config-file", str(file)).output.split())
+    assert "is not valid TOML" in " ".join(invoke("serve", "--config-file", str(file)).output.split())
 
 
-def test_a_data_directory_that_cannot_be_used_is_an_error_without_a_traceback(tmp_path: Path) -> None:
+def test_data_directory_that_cannot_be_used_is_an_error_without_a_traceback(tmp_path: Path) -> None:
     foreign = tmp_path / "data"
     foreign.mkdir()
     (foreign / "somebody.txt").write_text("hello")
@@ -99,25 +97,25 @@ def test_a_data_directory_that_cannot_be_used_is_an_error_without_a_traceback(tm
     assert [path.name for path in foreign.iterdir()] == ["somebody.txt"]
 
 
-def test_durations_are_gos() -> None:
+def test_durations_use_go_syntax() -> None:
     assert parse_duration("1h30m") == 5400
     assert parse_duration("100ms") == pytest.approx(0.1)
     assert parse_duration("0") == 0
     for wrong in ("", "5", "1x", "m", "-1s"):
-        with pytest.raises(ValueError, match="is not a duration"):
+        with pytest.raises(ValueError, match="is not a valid duration"):
             parse_duration(wrong)
     assert parse_retention("2", revisions=False) == 7200
     assert parse_retention("1000", revisions=True) == 1000
 
 
-def test_every_flag_is_explained() -> None:
+def test_every_flag_has_help() -> None:
     result = invoke("serve", "--help")
     assert result.exit_code == 0
     for option in serve_module.serve.params:
         assert getattr(option, "help", ""), f"{option.name} has no help"
 
 
-def test_plugins_lists_what_is_installed_and_what_it_is() -> None:
+def test_plugins_lists_installed_plugins_with_summaries() -> None:
     result = invoke("plugins")
     assert result.exit_code == 0
     names = [line.split()[1] for line in result.output.splitlines()[1:]]
@@ -130,6 +128,8 @@ def test_serving_imports_no_other_command() -> None:
     code = "import sys, trimaran_cli.serve; print(sorted(name for name in sys.modules if name.startswith('trimaran_cli.')))"
     found = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     names = (
+        "builtin",
+        "catalog",
         "discovery",
         "etcd_settings",
         "logs",
@@ -144,7 +144,7 @@ def test_serving_imports_no_other_command() -> None:
     assert found.stdout == f"{[f'trimaran_cli.{name}' for name in names]}\n"
 
 
-def test_every_command_is_there_under_its_own_name() -> None:
+def test_every_command_is_registered_under_its_own_name() -> None:
     listed = invoke("--help").output
     context = click.Context(main)
     helps = {item.value: item.help for item in main.shell_complete(context, "")}
@@ -157,14 +157,14 @@ def test_every_command_is_there_under_its_own_name() -> None:
 
 
 def test_help_and_completion_load_no_command() -> None:
-    """All of them take a second."""
+    """Loading them all takes a second."""
     code = "import sys, trimaran_cli; trimaran_cli.main(standalone_mode=False); print('trio' in sys.modules)"
     helped = subprocess.run([sys.executable, "-c", code, "--help"], capture_output=True, text=True, check=True)
     assert helped.stdout.endswith("\nFalse\n")
     assert [item.value for item in main.shell_complete(click.Context(main), "me")] == ["member"]
 
 
-def test_rich_is_not_held_by_a_member_and_there_for_who_wants_it() -> None:
+def test_server_does_not_load_rich_but_leaves_it_importable() -> None:
     code = "import sys, trimaran_cli.serve; print('rich' in sys.modules); import rich; print(rich.__name__)"
     found = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert found.stdout == "False\nrich\n"

@@ -1,4 +1,4 @@
-"""`trimaran snapshot save`: a running member's state in a file, by etcdctl's flags. tests/durability has status and restore."""
+"""`trimaran snapshot save`, with etcdctl's flags. tests/durability covers status and restore."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def server(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Server]:
         yield started
 
 
-def test_a_member_is_saved_and_the_file_is_whole(server: Server, tmp_path: Path) -> None:
+def test_saved_snapshot_is_complete(server: Server, tmp_path: Path) -> None:
     file = tmp_path / "saved"
     result = save(file, "--endpoints", server.url)
     assert result.exit_code == 0, result.output
@@ -47,7 +47,7 @@ def test_a_member_is_saved_and_the_file_is_whole(server: Server, tmp_path: Path)
         assert status(file) == etcdctl_status(file)
 
 
-def test_what_is_saved_is_restored(server: Server, tmp_path: Path) -> None:
+def test_saved_snapshot_can_be_restored(server: Server, tmp_path: Path) -> None:
     assert save(tmp_path / "saved", "--endpoints", server.url).exit_code == 0
     (tmp_path / "new").mkdir()
     result = CliRunner().invoke(
@@ -58,7 +58,7 @@ def test_what_is_saved_is_restored(server: Server, tmp_path: Path) -> None:
         assert etcdctl(restored.url, "get", "hello").splitlines() == ["hello", "world"]
 
 
-def test_users_sign_in_by_flag_or_are_asked(server: Server, tmp_path: Path) -> None:
+def test_password_comes_from_a_flag_or_a_prompt(server: Server, tmp_path: Path) -> None:
     for words in ("user add root:secret", "user grant-role root root", "auth enable"):
         etcdctl(server.url, *words.split())
     refused = save(tmp_path / "saved", "--endpoints", server.url)
@@ -66,7 +66,7 @@ def test_users_sign_in_by_flag_or_are_asked(server: Server, tmp_path: Path) -> N
     assert refused.output.startswith("Error: ")
     assert not (tmp_path / "saved").exists()
     wrong = save(tmp_path / "saved", "--endpoints", server.url, "--user", "root:wrong")
-    assert wrong.exit_code == 2  # etcdctl's exit code for a refused sign-in
+    assert wrong.exit_code == 2  # etcdctl's exit code for a rejected login
     assert "wrong" not in wrong.output
     for flags, given in (
         (ROOT, ""),
@@ -78,7 +78,7 @@ def test_users_sign_in_by_flag_or_are_asked(server: Server, tmp_path: Path) -> N
         assert "secret" not in result.output
 
 
-def test_a_member_behind_tls_is_saved_by_who_can_show_a_certificate(tmp_path: Path) -> None:
+def test_saving_over_tls_requires_a_client_certificate(tmp_path: Path) -> None:
     authority = trustme.CA()
     issued, own = authority.issue_cert("127.0.0.1", "localhost"), authority.issue_cert("client@example.org")
     files = {
@@ -96,8 +96,8 @@ def test_a_member_behind_tls_is_saved_by_who_can_show_a_certificate(tmp_path: Pa
         ours = [f"--cacert={tmp_path}/ca", f"--cert={tmp_path}/own", f"--key={tmp_path}/own"]
         result = save(tmp_path / "saved", "--endpoints", server.url, *ours)
         assert result.exit_code == 0, result.output
-        for lacking in ([], ours[:1]):
-            refused = save(tmp_path / "refused", "--endpoints", server.url, *lacking)
+        for unsupported in ([], ours[:1]):
+            refused = save(tmp_path / "refused", "--endpoints", server.url, *unsupported)
             assert refused.exit_code == 1, refused.output
             assert not (tmp_path / "refused").exists()
 
@@ -105,19 +105,19 @@ def test_a_member_behind_tls_is_saved_by_who_can_show_a_certificate(tmp_path: Pa
 @pytest.mark.parametrize(
     ("flags", "said"),
     [
-        (("--endpoints", "http://127.0.0.1:1,http://127.0.0.1:2"), "use one endpoint"),
+        (("--endpoints", "http://127.0.0.1:1,http://127.0.0.1:2"), "pass one endpoint"),
         (("--endpoints", "ftp://127.0.0.1:1"), "ftp"),
         (("--endpoints", "https://127.0.0.1:1", "--cert", "/dev/null"), "key_file"),
     ],
 )
-def test_flags_that_cannot_be_are_usage_errors(flags: tuple[str, ...], said: str, tmp_path: Path) -> None:
+def test_invalid_flags_are_usage_errors(flags: tuple[str, ...], said: str, tmp_path: Path) -> None:
     result = save(tmp_path / "saved", *flags)
     assert result.exit_code == 128, result.output
     assert said in result.output
     assert not (tmp_path / "saved").exists()
 
 
-def test_a_member_that_is_not_there_is_an_error(tmp_path: Path) -> None:
+def test_unreachable_member_is_an_error(tmp_path: Path) -> None:
     result = save(tmp_path / "saved", "--endpoints", "http://127.0.0.1:1")
     assert result.exit_code == 1
     assert "Next: check --endpoints" in result.output

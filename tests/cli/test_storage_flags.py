@@ -1,4 +1,4 @@
-"""Commands that open a member's data find its storage, and the options of it, in the member's configuration file."""
+"""Commands that open a member's data find its storage backend and options in the member's configuration file."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def run(*words: object, **environment: str) -> Result:
     return CliRunner().invoke(main, [str(word) for word in words], env=environment)
 
 
-def test_every_command_opens_the_storage_that_the_member_has(tmp_path: Path) -> None:
+def test_every_command_opens_the_configured_storage_backend(tmp_path: Path) -> None:
     file = tmp_path / "trimaran.toml"
     file.write_text(SETTINGS)
     with running(trimaran(tmp_path / "server", "--config-file", str(file))) as server:

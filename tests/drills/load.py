@@ -54,13 +54,13 @@ class Load:
         wait_for(f"{count} more writes", lambda: len(self.acknowledged) >= until)
 
 
-def judge(world: World, acknowledged: dict[bytes, bytes]) -> None:
-    """Check that every acknowledged write is there on every member, and that all members store the same."""
+def verify(world: World, acknowledged: dict[bytes, bytes]) -> None:
+    """Check that every acknowledged write exists on every member, and that all members store the same."""
     revision = 0
     for host in HOSTS[:3]:
-        answer = world.client(host).range(b"\0", b"\0", timeout_s=30)
-        revision = revision or answer.header.revision
-        found = {kv.key: kv.value for kv in answer.kvs}
+        response = world.client(host).range(b"\0", b"\0", timeout_s=30)
+        revision = revision or response.header.revision
+        found = {kv.key: kv.value for kv in response.kvs}
         lost = {key: value for key, value in acknowledged.items() if found.get(key) != value}
         assert not lost, f"{host} has lost {sorted(lost)[:3]}"
     assert len({world.client(host).hash_kv(revision) for host in HOSTS[:3]}) == 1

@@ -1,8 +1,8 @@
-"""`systemctl start|stop|restart|kill|is-active trimaran` on one host of a drill: runs the unit files without a systemd.
+"""`systemctl start|stop|restart|kill|is-active trimaran` on one host of a drill: runs the unit files without systemd.
 
 Run as `systemctl.py ROOT COMMAND...`: ROOT is the host's file system. As with systemd, `start` of a unit with
-Type=notify returns once the service has sent READY=1, and with --no-block at once. If the service exits before, that is
-an error.
+Type=notify returns once the service has sent READY=1, and with --no-block immediately. If the service exits before,
+that is an error.
 """
 
 from __future__ import annotations

@@ -40,7 +40,7 @@ def run(world: World, drill: str) -> str:
 
 
 def put(world: World, key: bytes, value: bytes = b"v") -> None:
-    """Put through any member that answers; a member that has just lost its leader may not."""
+    """Put through any member that responds; a member that has just lost its leader may not."""
 
     def done() -> bool:
         for host in THREE:
@@ -55,8 +55,8 @@ def put(world: World, key: bytes, value: bytes = b"v") -> None:
 
 
 def keys(world: World, host: str) -> dict[bytes, bytes]:
-    answer = wait_for(f"{host} answers", lambda: world.client(host).range(b"\0", b"\0", timeout_s=10))
-    return {kv.key: kv.value for kv in answer.kvs}
+    response = wait_for(f"{host} responds", lambda: world.client(host).range(b"\0", b"\0", timeout_s=10))
+    return {kv.key: kv.value for kv in response.kvs}
 
 
 def same_everywhere(world: World) -> None:
@@ -74,12 +74,12 @@ def backed_up(world: World) -> str:
     return said
 
 
-def test_a_backup_is_saved_proved_and_kept(world: World, backed_up: str) -> None:
+def test_backup_is_saved_verified_and_kept(world: World, backed_up: str) -> None:
     (name,) = re.findall(r"^trimaran-\d{8}T\d{6}Z\.db$", backed_up, re.MULTILINE)
     assert (world.directory / "m1/var/backups/trimaran" / name).stat().st_size > 0
 
 
-def test_a_backup_that_cannot_be_proved_is_not_kept(world: World) -> None:
+def test_backup_that_fails_verification_is_not_kept(world: World) -> None:
     """The backup of a member that does not run fails; the earlier backup stays."""
     before = sorted((world.directory / "m1/var/backups/trimaran").iterdir())
     world.shell("ssh m4 systemctl start trimaran-backup", fails=True)
@@ -87,14 +87,14 @@ def test_a_backup_that_cannot_be_proved_is_not_kept(world: World) -> None:
     assert sorted((world.directory / "m1/var/backups/trimaran").iterdir()) == before
 
 
-def test_a_member_that_is_lost_is_replaced(world: World) -> None:
+def test_lost_member_is_replaced(world: World) -> None:
     world.shell("ssh m3 systemctl kill -s KILL trimaran; ssh m3 rm -rf /var/lib/trimaran/data")
     put(world, b"written by two")
     run(world, "lost-member")
     same_everywhere(world)
 
 
-def test_a_full_store_is_compacted_and_takes_writes_again(world: World) -> None:
+def test_full_store_is_compacted_and_accepts_writes_again(world: World) -> None:
     value = b"x" * 256 * 1024
     with pytest.raises(grpc.RpcError, match="database space exceeded"):
         _overwrite(world, value, 1_000)
@@ -109,7 +109,7 @@ def _overwrite(world: World, value: bytes, times: int) -> None:
         world.client("m1").put(b"overwritten", value, timeout_s=10)
 
 
-def test_a_member_that_differs_is_replaced(world: World) -> None:
+def test_diverged_member_is_replaced(world: World) -> None:
     """One byte of a value is changed on m2's disk. The check at its start is off, as if the change had come later."""
     put(world, b"before it differs", b"right")
     world.shell("ssh m2 systemctl stop trimaran")
@@ -138,13 +138,13 @@ def _change_a_value(path: Path, old: bytes, new: bytes) -> None:
 
 
 def _replace(world: World, host: str) -> None:
-    """Run the page's steps for m3 on this host, from `member add` on."""
+    """Run the page's steps for m3 on this host, starting at `member add`."""
     blocks = re.findall(r"<!-- drill lost-member -->\n```sh\n(.*?)```", (REPOSITORY / PAGE).read_text(), re.DOTALL)
     text = "".join(blocks).replace("m3", host).replace("10.0.0.3", f"10.0.0.{HOSTS.index(host) + 1}")
     world.shell(text[text.index("until trimaran member add") :])
 
 
-def test_one_goes_on_alone_when_the_quorum_is_lost(world: World) -> None:
+def test_one_member_continues_alone_after_quorum_loss(world: World) -> None:
     put(world, b"acknowledged by a quorum")
     wait_for("it at m1", lambda: world.client("m1").range(b"acknowledged by a quorum", serializable=True).kvs)
     world.shell("ssh m2 systemctl kill -s KILL trimaran; ssh m3 systemctl kill -s KILL trimaran")
@@ -156,7 +156,7 @@ def test_one_goes_on_alone_when_the_quorum_is_lost(world: World) -> None:
     assert keys(world, "m3").keys() >= {b"acknowledged by a quorum", b"after the quorum was lost"}
 
 
-def test_a_snapshot_is_restored_to_new_members(world: World, backed_up: str) -> None:
+def test_snapshot_is_restored_to_new_members(world: World, backed_up: str) -> None:
     run(world, "restore")
     same_everywhere(world)
     assert b"before the backup" in keys(world, "m2")
@@ -165,5 +165,5 @@ def test_a_snapshot_is_restored_to_new_members(world: World, backed_up: str) -> 
     same_everywhere(world)
 
 
-def test_every_drill_of_the_page_is_run() -> None:
+def test_every_documented_drill_is_run() -> None:
     assert drills(PAGE) == re.findall(r'run\(world, "([a-z-]+)"\)', Path(__file__).read_text())

@@ -59,7 +59,7 @@ def started(server: Server, **environment: str) -> Iterator[Server]:
         server.kill()
 
 
-def test_a_service_manager_hears_that_it_answers_that_it_lives_and_that_it_stops(tmp_path: Path) -> None:
+def test_service_manager_is_notified_of_ready_watchdog_and_stopping(tmp_path: Path) -> None:
     """sd_notify(3). "Ready" is sent when clients get responses, and not before."""
     address = str(tmp_path / "notify")
     with listening(address) as listener:
@@ -67,7 +67,7 @@ def test_a_service_manager_hears_that_it_answers_that_it_lives_and_that_it_stops
         with started(server, NOTIFY_SOCKET=address, WATCHDOG_USEC="100000"):
             ready = hear(listener, "READY=1")
             assert server.healthy()
-            assert ready == f"READY=1\nSTATUS=answers clients on {server.url}"
+            assert ready == f"READY=1\nSTATUS=serving clients on {server.url}"
             assert hear(listener, "WATCHDOG=1") == hear(listener, "WATCHDOG=1") == "WATCHDOG=1"
             assert server.process is not None
             server.process.send_signal(signal.SIGTERM)
@@ -85,7 +85,7 @@ def test_without_a_terminal_every_line_is_json(tmp_path: Path) -> None:
     assert ready["build"].startswith(("compiled", "pure Python"))
 
 
-def test_the_watchdog_is_of_the_process_it_names(tmp_path: Path) -> None:
+def test_watchdog_applies_only_to_the_named_process(tmp_path: Path) -> None:
     given = {"NOTIFY_SOCKET": "@nobody", "WATCHDOG_USEC": "3000000"}
     assert Supervisor(given, QUIET).watchdog_s == 3.0
     assert Supervisor(given | {"WATCHDOG_PID": str(os.getpid())}, QUIET).watchdog_s == 3.0
@@ -95,7 +95,7 @@ def test_the_watchdog_is_of_the_process_it_names(tmp_path: Path) -> None:
     assert Supervisor({"WATCHDOG_USEC": "3000000"}, QUIET).watchdog_s is None
 
 
-def test_a_sign_of_life_comes_twice_within_the_time() -> None:
+def test_watchdog_is_pinged_twice_per_interval() -> None:
     address = f"\0trimaran-test-{os.getpid()}"
 
     async def main() -> float:
@@ -113,7 +113,7 @@ def test_a_sign_of_life_comes_twice_within_the_time() -> None:
             listener.recv(100)
 
 
-def test_a_supervisor_that_is_gone_harms_nobody() -> None:
+def test_missing_supervisor_is_harmless() -> None:
     with structlog.testing.capture_logs() as logs:
         log = structlog.get_logger()
         Supervisor({"NOTIFY_SOCKET": "/nowhere/at/all"}, log).stopping()
@@ -125,7 +125,7 @@ def test_a_supervisor_that_is_gone_harms_nobody() -> None:
 
 
 @pytest.mark.parametrize("name", ["trimaran.service", "trimaran-backup.service", "trimaran-backup.timer"])
-def test_systemd_has_nothing_to_say_about_a_unit(name: str, tmp_path: Path) -> None:
+def test_systemd_accepts_the_unit_files_without_warnings(name: str, tmp_path: Path) -> None:
     """The units name programs where the page installs them; the test replaces these paths by ones that exist here."""
     analyze = shutil.which("systemd-analyze")
     if analyze is None:
@@ -155,7 +155,7 @@ def instructions() -> list[tuple[str, str]]:
     return [(word, rest.strip()) for word, _, rest in (line.partition(" ") for line in lines)]
 
 
-def test_the_containers_member_runs_answers_its_health_check_and_stops(tmp_path: Path) -> None:
+def test_container_member_runs_passes_its_health_check_and_stops(tmp_path: Path) -> None:
     """Runs the container's variables, entry point, health check and stop signal without the image."""
     found = dict(instructions())
     port = free_port()
@@ -189,8 +189,10 @@ def test_the_containers_member_runs_answers_its_health_check_and_stops(tmp_path:
     assert (tmp_path / "data").is_dir()
 
 
-@pytest.mark.skipif(not os.environ.get("TRIMARAN_CONTAINER"), reason="installs everything anew: TRIMARAN_CONTAINER=1")
-def test_the_containers_steps_install_what_runs(tmp_path: Path) -> None:
+@pytest.mark.skipif(
+    not os.environ.get("TRIMARAN_CONTAINER"), reason="installs everything from scratch: TRIMARAN_CONTAINER=1"
+)
+def test_container_build_steps_install_a_working_server(tmp_path: Path) -> None:
     """With a container engine if there is one; otherwise its commands run in a virtual environment."""
     engine = next((name for name in ("podman", "docker") if shutil.which(name) and not _asked(name, "info")), None)
     if engine is not None:
@@ -214,7 +216,7 @@ def _asked(*command: str) -> int:
 # The page of settings.
 
 
-def test_the_page_of_tuning_names_settings_that_there_are() -> None:
+def test_tuning_page_names_only_existing_settings() -> None:
     text = (REPOSITORY / "docs" / "tuning.md").read_text()
     settings = {option.removeprefix("--") for parameter in serve.params for option in parameter.opts}
     named = set(re.findall(r"^\| `([a-z-]+)[` ]", text, re.MULTILINE)) - {"sqlite", "memory"}
@@ -222,7 +224,7 @@ def test_the_page_of_tuning_names_settings_that_there_are() -> None:
     assert len(named) >= 8
 
 
-def test_the_page_of_operating_shows_settings_that_are_taken(tmp_path: Path) -> None:
+def test_operating_page_shows_only_accepted_settings(tmp_path: Path) -> None:
     text = (REPOSITORY / "docs" / "operating.md").read_text()
     (block,) = re.findall(r"```toml\n(.*?)```", text, re.DOTALL)
     (tmp_path / "trimaran.toml").write_text(block)
@@ -238,5 +240,5 @@ def test_the_page_of_operating_shows_settings_that_are_taken(tmp_path: Path) -> 
     assert len(re.findall(r"trimaran\.toml:\d+$", done.stdout, re.MULTILINE)) == len(block.splitlines())
 
 
-def test_the_backup_script_is_a_shells() -> None:
+def test_backup_script_is_valid_shell() -> None:
     subprocess.run([require_tool("sh"), "-n", str(RUNNING / "trimaran-backup")], check=True)

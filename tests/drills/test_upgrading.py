@@ -11,7 +11,7 @@ import pytest
 
 from tests.cluster.harness import real_disk, wait_for
 from tests.cluster.history import eventually
-from tests.drills.load import Load, judge
+from tests.drills.load import Load, verify
 from tests.drills.released_build import released_build
 from tests.drills.world import HOSTS, World
 
@@ -33,9 +33,9 @@ def world(tmp_path: Path) -> Iterator[World]:
 
 
 def told(world: World, host: str) -> dict[str, str]:
-    """The member's answer at /version."""
-    with urllib.request.urlopen(f"http://127.0.0.1:{world.ports[host][0]}/version", timeout=30) as answer:
-        page: dict[str, str] = json.load(answer)
+    """The member's response at /version."""
+    with urllib.request.urlopen(f"http://127.0.0.1:{world.ports[host][0]}/version", timeout=30) as response:
+        page: dict[str, str] = json.load(response)
         return page
 
 
@@ -51,7 +51,7 @@ def a_lease_expires(world: World) -> None:
         wait_for(f"the expiry at {host}", lambda host=host: not world.client(host).range(b"leased").kvs)
 
 
-def test_three_members_go_up_and_down_again_under_load_and_nothing_is_lost(world: World) -> None:
+def test_three_members_upgrade_and_downgrade_under_load_without_data_loss(world: World) -> None:
     world.start()
     with Load(world) as load:
         load.progress()
@@ -73,8 +73,8 @@ def test_three_members_go_up_and_down_again_under_load_and_nothing_is_lost(world
         wait_for("the end of the downgrade", lambda: not world.client("m1").status().downgradeInfo.enabled)
         load.progress()
         a_lease_expires(world)
-    judge(world, load.acknowledged)
-    world.shell("trimaran snapshot save after.db --endpoints http://10.0.0.1:2379")  # it refuses unknown state
+    verify(world, load.acknowledged)
+    world.shell("trimaran snapshot save after.db --endpoints http://10.0.0.1:2379")  # it rejects unknown state
     # The log of m1 still has entries of the newer build, but the older build knows that they are already applied.
     world.shell("ssh m1 systemctl stop trimaran; ssh m1 trimaran check /var/lib/trimaran/data")
     assert "Traceback" not in world.journals()
@@ -109,7 +109,7 @@ def _the_older_build_is_refused(world: World) -> None:
 
 def _the_older_build_does_not_join(world: World) -> None:
     peer = f"http://127.0.0.1:{world.ports['m4'][1]}"
-    # The answer is "unhealthy cluster" until a member that has just come back has been up for 5 seconds.
+    # The response is "unhealthy cluster" until a member that has just come back has been up for 5 seconds.
     world.shell(f"until trimaran member add m4 --learner --peer-urls {peer}; do :; done")
     cluster = ",".join(f"{host}=http://127.0.0.1:{world.ports[host][1]}" for host in HOSTS)
     own = ['name = "m4"', 'data-dir = "/var/lib/trimaran/data"', f'listen-peer-urls = "{peer}"']

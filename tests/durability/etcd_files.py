@@ -1,4 +1,4 @@
-"""A real etcd with data of every kind, its database in files, and what a client sees of it."""
+"""A real etcd server with data of every kind, its database in files, and what a client sees of it."""
 
 from __future__ import annotations
 
@@ -57,10 +57,10 @@ def observe(url: str) -> dict[str, Any]:
     """What a client can see, and what must be the same after a snapshot and a restore."""
 
     def ask(*arguments: str, user: tuple[str, str] = ROOT) -> Any:
-        answer = json.loads(etcdctl(url, *user, *arguments, "-w", "json"))
+        response = json.loads(etcdctl(url, *user, *arguments, "-w", "json"))
         for noise in ("cluster_id", "member_id", "raft_term"):
-            (answer[0]["HashKV"] if isinstance(answer, list) else answer).get("header", {}).pop(noise, None)
-        return answer
+            (response[0]["HashKV"] if isinstance(response, list) else response).get("header", {}).pop(noise, None)
+        return response
 
     now = ask("get", "", "--prefix")
     revision = now["header"]["revision"]

@@ -1,4 +1,4 @@
-"""A node in this process, calls to it that a task can wait for, and a digest of every file in a directory."""
+"""An embedded node, calls to it that a task can wait for, and a digest of every file in a directory."""
 
 from __future__ import annotations
 

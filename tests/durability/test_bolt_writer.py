@@ -1,6 +1,6 @@
 """The files that our bbolt writer writes can be read by our reader, and bbolt's own check finds no fault.
 
-state/bolt_writer.py.
+Covers trimaran_snapshot/bolt_writer.py.
 """
 
 from __future__ import annotations
@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -16,32 +15,11 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from tests.durability.bolt_files import Buckets, assembled, pieces
 from trimaran_snapshot.bolt import BRANCH_KIND, PAGE_HEADER, BoltError, BoltFile
-from trimaran_snapshot.bolt_writer import KEY_BYTES_MAX, PAGE_BYTES, BoltWriter, Piece
+from trimaran_snapshot.bolt_writer import KEY_BYTES_MAX, PAGE_BYTES, BoltWriter
 
 EXAMPLES = int(os.environ.get("TRIMARAN_FUZZ_EXAMPLES", "150"))
-Buckets = dict[bytes, dict[bytes, bytes]]
-
-
-def pieces(buckets: Buckets) -> Iterator[Piece]:
-    writer = BoltWriter()
-    for name, pairs in buckets.items():
-        yield from writer.bucket(name, sorted(pairs.items()))
-    yield from writer.finish()
-
-
-def assembled(written: Iterator[Piece]) -> bytes:
-    """Assemble the file in the only order that the writer guarantees: the pages in order, then the file's start."""
-    out = bytearray(2 * PAGE_BYTES)
-    *pages, metas = written
-    for piece in pages:
-        assert piece.place == len(out)
-        assert len(piece.data) % PAGE_BYTES == 0
-        out += piece.data
-    assert metas.place == 0
-    assert len(metas.data) == 2 * PAGE_BYTES
-    out[: len(metas.data)] = metas.data
-    return bytes(out)
 
 
 def opened(data: bytes) -> BoltFile:
@@ -87,11 +65,11 @@ SHAPES: dict[str, Buckets] = {
 
 
 @pytest.mark.parametrize("shape", SHAPES)
-def test_every_shape_is_read_back(shape: str) -> None:
+def test_every_tree_shape_round_trips(shape: str) -> None:
     assert held(assembled(pieces(SHAPES[shape]))) == SHAPES[shape]
 
 
-def test_the_shapes_are_what_they_are_called() -> None:
+def test_fixtures_have_the_shapes_they_are_named_after() -> None:
     """Otherwise the tests above would check less than their names say."""
     data = {shape: assembled(pieces(buckets)) for shape, buckets in SHAPES.items()}
     assert opened(data["the largest inline"])._roots[b"a"][0] == 0
@@ -104,7 +82,7 @@ def test_the_shapes_are_what_they_are_called() -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("count", [*range(99, 110), *range(12_350, 12_380)])
-def test_a_branch_never_has_a_single_child(count: int) -> None:
+def test_branch_never_has_a_single_child(count: int) -> None:
     """Counts near those that fill a level: bbolt treats a branch with one child as a tree that needs a repair."""
     data = assembled(pieces({b"key": many(count, bytes(3900))}))
     for page in range(2, len(data) // PAGE_BYTES):
@@ -115,7 +93,7 @@ def test_a_branch_never_has_a_single_child(count: int) -> None:
 
 
 @pytest.mark.parametrize("shape", SHAPES)
-def test_bbolt_itself_finds_nothing_wrong(shape: str, tmp_path: Path) -> None:
+def test_bbolt_check_passes(shape: str, tmp_path: Path) -> None:
     """`go install go.etcd.io/bbolt/cmd/bbolt@latest`. `etcdctl snapshot status` checks snapshots like this."""
     bbolt = os.environ.get("TRIMARAN_BBOLT") or shutil.which("bbolt")
     if bbolt is None:
@@ -134,13 +112,13 @@ values = st.one_of(st.binary(max_size=60), st.integers(0, 20_000).map(bytes))
 @pytest.mark.long
 @settings(max_examples=EXAMPLES, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(buckets=st.dictionaries(keys, st.dictionaries(keys, values, max_size=60), max_size=12))
-def test_whatever_is_written_is_read_back(buckets: Buckets) -> None:
+def test_arbitrary_buckets_round_trip(buckets: Buckets) -> None:
     assert held(assembled(pieces(buckets))) == buckets
 
 
 @settings(max_examples=EXAMPLES // 5, deadline=None)
 @given(sizes=st.lists(st.tuples(st.integers(8, 2_000), st.integers(0, 6_000)), max_size=400))
-def test_pairs_of_any_size_are_read_back(sizes: list[tuple[int, int]]) -> None:
+def test_pairs_of_any_size_round_trip(sizes: list[tuple[int, int]]) -> None:
     pairs = {n.to_bytes(8, "big") + bytes(key - 8): bytes(value) for n, (key, value) in enumerate(sizes)}
     assert held(assembled(pieces({b"b": pairs}))) == {b"b": pairs}
 
@@ -154,19 +132,19 @@ def test_pairs_of_any_size_are_read_back(sizes: list[tuple[int, int]]) -> None:
         [(bytes(KEY_BYTES_MAX + 1), b"")],
     ],
 )
-def test_pairs_that_no_bbolt_would_hold_are_an_error(pairs: list[Any]) -> None:
+def test_pairs_that_bbolt_cannot_store_are_an_error(pairs: list[Any]) -> None:
     with pytest.raises(BoltError, match="keys ascend"):
         list(BoltWriter().bucket(b"a", pairs))
 
 
-def test_a_bucket_is_written_once() -> None:
+def test_bucket_is_written_once() -> None:
     writer = BoltWriter()
     list(writer.bucket(b"a", ()))
     with pytest.raises(BoltError, match="is empty or used twice"):
         list(writer.bucket(b"a", ()))
 
 
-def test_what_is_held_does_not_grow_with_the_file() -> None:
+def test_memory_does_not_grow_with_the_file() -> None:
     """At most one page of each level is in memory: here two of branches and one of leaves."""
     from trimaran_snapshot.bolt_writer import _Tree
 

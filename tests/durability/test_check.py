@@ -1,4 +1,4 @@
-"""`trimaran check`: it reports nothing on a sound directory, and names the place of each kind of damage."""
+"""`trimaran check`: it reports nothing on a valid directory, and names the location of each kind of damage."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ import pytest
 import trio
 from click.testing import CliRunner, Result
 
+from tests.durability.damage import flip, segment
 from tests.durability.nodes import digests, filled
-from tests.durability.test_refusals import flip, segment
 from trimaran.api.wire import encode_kv, encode_tombstone
 from trimaran.disk.datadir import open_data_dir
 from trimaran.hooks.storage import LogContents
@@ -39,7 +39,7 @@ def gone(main_: int, key: bytes, *, sub: int = 0) -> Revision:
     return Revision(main_, sub, key, 0, 0, 0, True, encode_tombstone(key))
 
 
-def judged(*records: Revision, compacted: int = -1, finished: int = -1) -> list[str]:
+def problems_in(*records: Revision, compacted: int = -1, finished: int = -1) -> list[str]:
     """The kind and place of each problem found."""
     problems = Problems()
     history = HistoryCheck(problems, compacted, finished)
@@ -49,18 +49,18 @@ def judged(*records: Revision, compacted: int = -1, finished: int = -1) -> list[
     return [f"{problem.kind} {problem.place}" for problem in problems.found.values()]
 
 
-def test_a_history_that_holds_has_no_problems() -> None:
+def test_valid_history_has_no_problems() -> None:
     records = [put(2, b"a", 2, 1), put(3, b"a", 2, 2), put(3, b"b", 3, 1, sub=1), gone(4, b"a"), put(5, b"a", 5, 1)]
-    assert judged(*records) == []
-    assert judged(*records[1:], compacted=3) == []
-    assert judged(records[2], records[4], compacted=5, finished=5) == []
+    assert problems_in(*records) == []
+    assert problems_in(*records[1:], compacted=3) == []
+    assert problems_in(records[2], records[4], compacted=5, finished=5) == []
 
 
-def test_a_tombstone_that_etcd_has_dropped_at_its_compaction_is_no_gap() -> None:
-    """etcd 3.4: put a at 2 and b at 3, delete b at 4, compact at 4. trimaran goes on with 5."""
-    assert judged(put(2, b"a", 2, 1), compacted=4, finished=4) == []
-    assert judged(put(2, b"a", 2, 1), put(5, b"b", 5, 1), compacted=4, finished=4) == []
-    assert judged(put(2, b"a", 2, 1), put(6, b"b", 6, 1), compacted=4, finished=4) == ["gap revision 6.0"]
+def test_tombstone_dropped_by_etcd_compaction_is_not_a_gap() -> None:
+    """etcd 3.4: put a at 2 and b at 3, delete b at 4, compact at 4. trimaran continues at 5."""
+    assert problems_in(put(2, b"a", 2, 1), compacted=4, finished=4) == []
+    assert problems_in(put(2, b"a", 2, 1), put(5, b"b", 5, 1), compacted=4, finished=4) == []
+    assert problems_in(put(2, b"a", 2, 1), put(6, b"b", 6, 1), compacted=4, finished=4) == ["gap revision 6.0"]
 
 
 @pytest.mark.parametrize(
@@ -82,17 +82,17 @@ def test_a_tombstone_that_etcd_has_dropped_at_its_compaction_is_no_gap() -> None
         ([but(put(2, b"a", 2, 1), wire=encode_kv(b"a", 2, 3, 1, b"v", 0))], ["record revision 2.0"]),
     ],
 )
-def test_a_history_that_does_not_hold_is_told_by_its_place(records: list[Revision], found: list[str]) -> None:
-    assert judged(*records) == found
+def test_invalid_history_is_reported_with_its_location(records: list[Revision], found: list[str]) -> None:
+    assert problems_in(*records) == found
 
 
-def test_what_a_finished_compaction_left_behind_is_told() -> None:
-    assert judged(put(2, b"a", 2, 1), put(3, b"a", 2, 2), compacted=3, finished=3) == ["compaction revision 2"]
-    assert judged(gone(3, b"a"), put(4, b"b", 4, 1), compacted=4, finished=4) == ["compaction revision 3"]
-    assert judged(put(2, b"a", 2, 1), compacted=9, finished=2) == ["compaction meta"]
+def test_records_left_by_a_finished_compaction_are_reported() -> None:
+    assert problems_in(put(2, b"a", 2, 1), put(3, b"a", 2, 2), compacted=3, finished=3) == ["compaction revision 2"]
+    assert problems_in(gone(3, b"a"), put(4, b"b", 4, 1), compacted=4, finished=4) == ["compaction revision 3"]
+    assert problems_in(put(2, b"a", 2, 1), compacted=9, finished=2) == ["compaction meta"]
 
 
-def test_each_kind_is_told_once_with_the_number_of_the_others() -> None:
+def test_each_kind_of_problem_is_reported_once_with_a_count() -> None:
     problems = Problems()
     history = HistoryCheck(problems)
     for main_ in (2, 4, 6, 8):
@@ -117,7 +117,7 @@ def entry(index: int, term: int, data: bytes = b"") -> Entry:
         ([entry(5, 2, b"\x09what")], HardState(2, 1, 5), ["log entry entry 5"]),
     ],
 )
-def test_a_log_is_judged_by_its_indices_terms_and_payloads(
+def test_log_indices_terms_and_payloads_are_validated(
     entries: list[Entry], hard_state: HardState, found: list[str]
 ) -> None:
     problems = Problems()
@@ -125,7 +125,7 @@ def test_a_log_is_judged_by_its_indices_terms_and_payloads(
     assert [f"{problem.kind} {problem.place}" for problem in problems.found.values()] == found
 
 
-def test_what_a_newer_build_has_logged_is_a_problem_only_where_it_is_yet_to_be_applied() -> None:
+def test_entry_from_a_newer_build_is_a_problem_only_if_unapplied() -> None:
     """After a downgrade the log still holds entries of the newer build: docs/upgrading.md."""
     newer = encode_entry(Kind.PUT, 1, b"")[:1] + b"\x3f" + encode_entry(Kind.PUT, 1, b"")[2:]
     contents = LogContents(HardState(2, 1, 6), 4, 2, [entry(5, 2, newer), entry(6, 2, newer), entry(7, 2, b"\x09what")])
@@ -145,11 +145,11 @@ def run(data_dir: Path, *flags: str) -> Result:
     return CliRunner().invoke(main, ["check", str(data_dir), *flags])
 
 
-def test_a_directory_that_holds_is_summed_up_and_not_changed(data_dir: Path) -> None:
+def test_valid_directory_is_summarized_and_not_changed(data_dir: Path) -> None:
     before = digests(data_dir)
     result = run(data_dir)
     assert result.exit_code == 0, result.output
-    assert "everything holds" in result.output
+    assert "no problems found" in result.output
     assert "revision 84, compacted at 40" in result.output
     assert "leases: 1" in result.output
     assert digests(data_dir) == before
@@ -168,8 +168,8 @@ def test_progress_reaches_the_end(data_dir: Path) -> None:
 
 #: Damage to state.db that the member did not cause, and the report of each.
 DAMAGE = {
-    "DELETE FROM revisions WHERE main = 70": "gap: revision 71.0: the records before it end with revision 69",
-    "UPDATE revisions SET version = 99 WHERE main = 75": "record: revision 75.0: its KeyValue says",
+    "DELETE FROM revisions WHERE main = 70": "gap: revision 71.0: the preceding records end at revision 69",
+    "UPDATE revisions SET version = 99 WHERE main = 75": "record: revision 75.0: its KeyValue has",
     "DELETE FROM pairs WHERE bucket = 'leases'": "lease: revision",
     "DELETE FROM pairs WHERE bucket = 'members'": "membership: meta: members are none",
     "UPDATE pairs SET value = x'00' WHERE key = CAST('applied' AS BLOB)": "meta: membership: cannot be decoded",
@@ -177,16 +177,16 @@ DAMAGE = {
         "meta: scheduledCompactRev"
     ),
     "UPDATE pairs SET value = x'00000000000f00000000000000000002' WHERE key = CAST('applied' AS BLOB)": (
-        "fit: entry 983040: the state has applied entry 983040, the log holds 1 to"
+        "fit: entry 983040: the state has applied entry 983040, but the log holds 1 to"
     ),
     "UPDATE pairs SET value = x'00000000000000050000000000000009' WHERE key = CAST('applied' AS BLOB)": (
-        "fit: entry 5: has term 1 in the log, the state applied it with term 9"
+        "fit: entry 5: has term 1 in the log, but was applied with term 9"
     ),
 }
 
 
 @pytest.mark.parametrize("statement", DAMAGE)
-def test_damage_to_the_state_is_told_by_its_place(statement: str, data_dir: Path) -> None:
+def test_state_corruption_is_reported_with_its_location(statement: str, data_dir: Path) -> None:
     connection = sqlite3.connect(data_dir / "state.db")
     changed = connection.execute(statement).rowcount
     connection.commit()
@@ -199,7 +199,7 @@ def test_damage_to_the_state_is_told_by_its_place(statement: str, data_dir: Path
     assert digests(data_dir) == before
 
 
-def test_damage_to_the_log_is_told_by_file_and_offset_and_the_state_is_read_all_the_same(data_dir: Path) -> None:
+def test_log_corruption_is_reported_by_file_and_offset_and_the_state_is_still_checked(data_dir: Path) -> None:
     flip(segment(data_dir), HEADER_BYTES + 24)
     before = digests(data_dir)
     result = run(data_dir)
@@ -210,7 +210,7 @@ def test_damage_to_the_log_is_told_by_file_and_offset_and_the_state_is_read_all_
 
 
 @pytest.mark.parametrize("missing", ["state.db", "log"])
-def test_a_part_that_is_missing_is_told_and_not_made(missing: str, data_dir: Path) -> None:
+def test_missing_store_is_reported_and_not_created(missing: str, data_dir: Path) -> None:
     (data_dir / missing).rename(data_dir.parent / missing)
     before = digests(data_dir)
     result = run(data_dir)
@@ -219,33 +219,33 @@ def test_a_part_that_is_missing_is_told_and_not_made(missing: str, data_dir: Pat
     assert digests(data_dir) == before
 
 
-def test_a_directory_without_log_and_state_does_not_pass(data_dir: Path) -> None:
+def test_directory_without_log_and_state_does_not_pass(data_dir: Path) -> None:
     for missing in [data_dir / "log", *data_dir.glob("state.db*")]:
         missing.rename(data_dir.parent / missing.name)
     before = digests(data_dir)
     result = run(data_dir)
     assert result.exit_code == 1
     assert "PROBLEM fit: log and state: both are missing or empty" in result.output
-    assert "everything holds" not in result.output
+    assert "no problems found" not in result.output
     assert digests(data_dir) == before
 
 
-def test_a_directory_that_no_member_has_started_in_does_not_pass(tmp_path: Path) -> None:
+def test_directory_that_no_member_has_started_in_does_not_pass(tmp_path: Path) -> None:
     open_data_dir(tmp_path).close()
     result = run(tmp_path)
     assert result.exit_code == 1
     assert "no member has written anything here yet" in result.output
 
 
-def test_the_directory_of_an_etcd_is_called_that(tmp_path: Path) -> None:
+def test_etcd_data_directory_is_identified(tmp_path: Path) -> None:
     (tmp_path / "member" / "snap").mkdir(parents=True)
     result = run(tmp_path)
     assert result.exit_code == 1
-    assert "is the data directory of an etcd" in result.output
+    assert "is an etcd data directory" in result.output
     assert "trimaran migrate" in result.output
 
 
-def test_a_directory_in_use_or_of_something_else_is_refused(data_dir: Path, disk: Path) -> None:
+def test_locked_or_foreign_directory_is_rejected(data_dir: Path, disk: Path) -> None:
     with open_data_dir(data_dir):
         result = run(data_dir)
         assert result.exit_code == 1

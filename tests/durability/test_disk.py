@@ -72,7 +72,7 @@ def lasting(error: int, after: int) -> list[OSError | None]:
 
 
 @pytest.mark.parametrize("after", [0, 1, 7, 40])
-def test_a_failed_fsync_stops_the_member_and_is_not_tried_again(disk: Path, after: int) -> None:
+def test_failed_fsync_stops_the_member_and_is_not_retried(disk: Path, after: int) -> None:
     """Rebello et al., USENIX ATC 2020: the kernel marks the pages clean; a second fsync succeeds but writes nothing."""
     files = FaultyFiles()
     acknowledged = write_until_it_stops(disk / "data", files, {"fdatasync": lasting(errno.EIO, after)})
@@ -83,7 +83,7 @@ def test_a_failed_fsync_stops_the_member_and_is_not_tried_again(disk: Path, afte
 
 
 @pytest.mark.parametrize("after", [0, 3, 20])
-def test_a_full_disk_stops_the_member_in_the_middle_of_a_write(disk: Path, after: int) -> None:
+def test_full_disk_stops_the_member_in_the_middle_of_a_write(disk: Path, after: int) -> None:
     """A short write, then no space: half a record is left, and the next start drops it.
 
     In the last case the record is complete, but its block is not filled up.
@@ -109,7 +109,7 @@ def test_a_full_disk_stops_the_member_in_the_middle_of_a_write(disk: Path, after
     assert len(found) - len(acknowledged) == (after == 20)
 
 
-def test_short_writes_are_written_on(disk: Path) -> None:
+def test_short_writes_are_continued(disk: Path) -> None:
     files = FaultyFiles()
     config = settings(disk / "data", log_storage=segments(files))
     expected = {b"k%d" % n: b"v" * 300 for n in range(20)}
@@ -124,7 +124,7 @@ def test_short_writes_are_written_on(disk: Path) -> None:
     assert read_back(settings(disk / "data")) == expected
 
 
-def test_no_room_for_the_next_segment_stops_the_member(disk: Path) -> None:
+def test_no_disk_space_for_the_next_segment_stops_the_member(disk: Path) -> None:
     """A failure to create the segment in advance does not stop the member; a failure when it is needed does."""
     files = FaultyFiles()
     acknowledged = write_until_it_stops(disk / "data", files, {"create": 2 * lasting(errno.ENOSPC, 0)})
@@ -132,7 +132,7 @@ def test_no_room_for_the_next_segment_stops_the_member(disk: Path) -> None:
     assert read_back(settings(disk / "data")) == acknowledged
 
 
-def test_a_state_store_that_fails_stops_the_member_and_the_log_has_it_all(disk: Path) -> None:
+def test_state_store_failure_stops_the_member_and_the_log_keeps_everything(disk: Path) -> None:
     sqlite = Plugins().storage("sqlite")
     assert sqlite.open_state is not None
     open_state = sqlite.open_state
@@ -195,8 +195,8 @@ def tears(size: int, chance: Random) -> Iterator[list[tuple[int, int]]]:
         yield [sector for sector in sectors if chance.random() < 0.5]
 
 
-def test_a_torn_last_record_is_dropped_and_nothing_before_it(disk: Path) -> None:
-    """A torn last record is cut off. In this test it was never acknowledged."""
+def test_torn_last_record_is_dropped_and_nothing_before_it(disk: Path) -> None:
+    """A torn last record is truncated. In this test it was never acknowledged."""
     config = settings(disk / "data")
     expected = {b"k%d" % n: b"v" for n in range(10)}
 
@@ -231,14 +231,14 @@ def test_a_torn_last_record_is_dropped_and_nothing_before_it(disk: Path) -> None
 
 
 def ended(server: Server, within_s: float = 30.0) -> int:
-    """Wait until the process exits by itself; returns its exit code."""
+    """Wait until the process exits on its own; returns its exit code."""
     assert server.process is not None
     code = server.process.wait(within_s)
     server.kill()
     return code
 
 
-def test_a_process_that_may_write_no_further_exits_with_a_message(disk: Path) -> None:
+def test_file_size_limit_exits_the_process_with_a_message(disk: Path) -> None:
     """Limit the size of files while the process runs: this gives a real short write and a real error, without root."""
     server = trimaran(disk)
     ledgers = [Ledger(writer) for writer in range(2)]
@@ -272,12 +272,12 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
         ["mount", "-t", "tmpfs", "-o", "size=48m", "tmpfs", str(directory)], capture_output=True, text=True, check=False
     )
     if done.returncode:
-        pytest.skip(f"mounting needs rights that this user has not: {done.stderr.strip()}")
+        pytest.skip(f"this user is not allowed to mount: {done.stderr.strip()}")
     yield directory
     subprocess.run(["umount", str(directory)], check=True)
 
 
-def test_a_disk_that_is_really_full_loses_nothing(small_disk: Path) -> None:
+def test_real_full_disk_loses_nothing(small_disk: Path) -> None:
     """No acknowledged write is lost. The server exits, and starts again once there is space."""
     server = trimaran(small_disk)
     ledgers = [Ledger(writer) for writer in range(2)]

@@ -1,6 +1,6 @@
-"""A real etcd's snapshot: it is read as etcdctl reads it, and a trimaran restored from it looks the same to clients.
+"""A real etcd snapshot is read as etcdctl reads it, and a member restored from it looks the same to clients.
 
-state/bolt.py and state/etcd_database.py: any bytes are either read or give a declared error.
+Covers bolt.py and etcd_database.py in trimaran_snapshot: any input is either read or raises a declared error.
 """
 
 from __future__ import annotations
@@ -61,14 +61,14 @@ def opened(data: bytes) -> BoltFile:
 
 
 @pytest.mark.parametrize("which", ["snapshot", "database"])
-def test_status_of_an_etcds_file_is_what_etcdctl_says(which: str, files: EtcdFiles) -> None:
+def test_status_of_an_etcd_snapshot_matches_etcdctl(which: str, files: EtcdFiles) -> None:
     file: Path = getattr(files, which)
     result = run("status", file, "-w", "json")
     assert result.exit_code == 0, result.output
     assert json.loads(result.output) == etcdctl_status(file)
 
 
-def test_status_of_an_empty_etcd_is_what_etcdctl_says(tmp_path: Path) -> None:
+def test_status_of_an_empty_etcd_snapshot_matches_etcdctl(tmp_path: Path) -> None:
     """Its buckets are stored inline in the page that names them, and are almost empty."""
     require_tool("etcd")
     with running(etcd(tmp_path)):
@@ -77,7 +77,7 @@ def test_status_of_an_empty_etcd_is_what_etcdctl_says(tmp_path: Path) -> None:
     assert json.loads(run("status", file, "-w", "json").output) == etcdctl_status(file)
 
 
-def test_a_member_restored_from_an_etcds_snapshot_shows_what_etcd_did(files: EtcdFiles, disk: Path) -> None:
+def test_member_restored_from_an_etcd_snapshot_has_the_same_state(files: EtcdFiles, disk: Path) -> None:
     """The same keys at every revision, the same hash, leases with their keys, users, roles and passwords."""
     result = run("restore", files.snapshot, "--data-dir", disk / "data")
     assert result.exit_code == 0, result.output
@@ -88,7 +88,7 @@ def test_a_member_restored_from_an_etcds_snapshot_shows_what_etcd_did(files: Etc
         assert observe(server.url) == files.seen
 
 
-def test_a_snapshot_compacted_at_a_delete_is_sound_and_keeps_its_revision(disk: Path) -> None:
+def test_snapshot_compacted_at_a_delete_is_valid_and_keeps_its_revision(disk: Path) -> None:
     """Only the compaction is left of the newest revision."""
     with running(etcd(disk / "etcd")) as server:
         for command in (("put", "a", "1"), ("put", "b", "1"), ("del", "b"), ("compact", "4", "--physical")):
@@ -101,7 +101,7 @@ def test_a_snapshot_compacted_at_a_delete_is_sound_and_keeps_its_revision(disk: 
     assert checked.exit_code == 0, checked.output
 
 
-def test_an_alarm_comes_along_and_is_disarmed_as_ever(disk: Path) -> None:
+def test_alarm_is_restored_and_can_be_disarmed(disk: Path) -> None:
     """As after etcd's own restore, the alarm keeps the id of the member that raised it."""
     raise_it = pb.AlarmRequest(action=pb.AlarmRequest.ACTIVATE, alarm=pb.AlarmType.NOSPACE, memberID=4711)
     with running(etcd(disk / "etcd")) as server:
@@ -121,7 +121,7 @@ def test_an_alarm_comes_along_and_is_disarmed_as_ever(disk: Path) -> None:
         client.put("k", b"w")
 
 
-def test_a_database_out_of_a_data_directory_is_restored_only_when_told(files: EtcdFiles, disk: Path) -> None:
+def test_database_from_a_data_directory_needs_skip_hash_check(files: EtcdFiles, disk: Path) -> None:
     refused = run("restore", files.database, "--data-dir", disk / "new")
     assert refused.exit_code == 1
     assert "--skip-hash-check" in refused.output
@@ -130,7 +130,7 @@ def test_a_database_out_of_a_data_directory_is_restored_only_when_told(files: Et
     assert CliRunner().invoke(main, ["check", str(disk / "new")]).exit_code == 0
 
 
-def test_a_damaged_snapshot_of_an_etcd_is_refused_and_leaves_nothing(files: EtcdFiles, disk: Path) -> None:
+def test_corrupt_etcd_snapshot_is_rejected_and_leaves_nothing(files: EtcdFiles, disk: Path) -> None:
     data = files.snapshot.read_bytes()
     for wrong in (data[:700], data[:-1], data[:-1] + bytes([data[-1] ^ 1]), data[:9000] + b"?" + data[9001:]):
         (disk / "wrong.db").write_bytes(wrong)
@@ -173,40 +173,40 @@ def everything(data: bytes) -> list[tuple[bytes, bytes, bytes]]:
     return [(bucket, *pair) for bucket in database.buckets for pair in database.pairs(bucket)]
 
 
-def test_the_file_under_test_has_every_kind_of_page(content: bytes) -> None:
+def test_file_under_test_has_every_kind_of_page(content: bytes) -> None:
     """Otherwise the tests below would check less than their names say."""
     leaves = list(pages(content, LEAF))
     assert root_of_keys(content)
-    assert any(PAGE.unpack_from(content, page * PAGE_BYTES)[3] for page in leaves), "a page that goes on in others"
+    assert any(PAGE.unpack_from(content, page * PAGE_BYTES)[3] for page in leaves), "a page with overflow pages"
     assert len(opened(content).buckets) == 10, "more buckets than pages for them: most are inline"
 
 
-def test_a_page_that_leads_back_to_itself_is_an_error(content: bytes) -> None:
+def test_page_cycle_is_an_error(content: bytes) -> None:
     branch = root_of_keys(content)
     first_child = branch * PAGE_BYTES + PAGE.size + 8
     with pytest.raises(BoltError, match="referenced twice"):
         everything(changed(content, first_child, branch.to_bytes(8, "little")))
 
 
-def test_a_branch_to_nowhere_is_an_error(content: bytes) -> None:
+def test_dangling_branch_is_an_error(content: bytes) -> None:
     branch = root_of_keys(content)
     for nowhere in (0, 1, 2**63, len(content) // PAGE_BYTES):
         with pytest.raises(BoltError, match=f"page {nowhere} is referenced"):
             everything(changed(content, branch * PAGE_BYTES + PAGE.size + 8, nowhere.to_bytes(8, "little")))
 
 
-def test_elements_that_lie_in_one_another_are_an_error() -> None:
+def test_overlapping_elements_are_an_error() -> None:
     """Otherwise a small file could fill the memory when it is read."""
     element = Struct("<IIII")  # flags, offset from this element, key bytes, value bytes
     keys, data = element.pack(0, 32, 1, 5) + element.pack(0, 18, 1, 1), b"azzzzzb!"
     page = PAGE.pack(0, LEAF, 2, 0) + keys + data
-    with pytest.raises(BoltError, match="element 1 has flags 0x0 and lies at 50 to 52"):
+    with pytest.raises(BoltError, match="element 1 has flags 0x0 and spans 50 to 52"):
         list(bolt._leaf_elements(0, page))
     apart = PAGE.pack(0, LEAF, 2, 0) + element.pack(0, 32, 1, 5) + element.pack(0, 22, 1, 1) + data
     assert list(bolt._leaf_elements(0, apart)) == [(b"a", b"zzzzz", False), (b"b", b"!", False)]
 
 
-def test_the_older_meta_is_read_where_the_newer_is_torn(content: bytes) -> None:
+def test_older_meta_page_is_used_if_the_newer_is_torn(content: bytes) -> None:
     """In a snapshot both meta pages have the same state; bbolt uses the undamaged one."""
     whole = everything(content)
     for meta in (0, 1):
@@ -216,7 +216,7 @@ def test_the_older_meta_is_read_where_the_newer_is_torn(content: bytes) -> None:
         opened(both)
 
 
-def test_a_newer_version_and_another_kind_of_file_are_named(content: bytes) -> None:
+def test_newer_version_and_foreign_file_are_identified(content: bytes) -> None:
     with pytest.raises(BoltError, match="not a bbolt file"):
         opened(bytes(len(content)))
     with pytest.raises(BoltError, match="version 3"):
@@ -238,7 +238,7 @@ def mutated(data: bytes, mutation: tuple[int, int, bytes]) -> bytes:
 
 
 def with_checksums(data: bytes) -> bytes:
-    """Correct the checksums of the meta pages, so that the reader goes on to the pages after them."""
+    """Correct the checksums of the meta pages, so that the reader continues to the pages after them."""
     for meta in (16, PAGE_BYTES + 16):
         data = changed(data, meta + 56, bolt.fnv_1a(data[meta : meta + 56]).to_bytes(8, "little"))
     return data
@@ -246,7 +246,7 @@ def with_checksums(data: bytes) -> bytes:
 
 @fuzz
 @given(mutations=st.lists(mutations(), min_size=1, max_size=4), cut=st.one_of(st.none(), st.integers(0, 1 << 20)))
-def test_any_bytes_are_read_or_are_a_declared_error(
+def test_arbitrary_bytes_are_read_or_raise_a_declared_error(
     mutations: list[tuple[int, int, bytes]], cut: int | None, content: bytes
 ) -> None:
     data = content
@@ -263,7 +263,7 @@ def read_in_full(data: bytes) -> None:
             keys = [key for key, _ in database.pairs(bucket)]
             assert keys == sorted(set(keys))
             size = sum(len(key) + len(value) for key, value in database.pairs(bucket))
-            assert size <= len(data), "more came out than is in there"
+            assert size <= len(data), "more bytes were read than the file has"
     except BoltError as error:
         assert str(error)
         return
@@ -278,7 +278,7 @@ def read_in_full(data: bytes) -> None:
 
 @fuzz
 @given(data=st.binary(max_size=600))
-def test_any_few_bytes_are_a_declared_error(data: bytes) -> None:
+def test_short_input_raises_a_declared_error(data: bytes) -> None:
     with pytest.raises(BoltError):
         opened(data)
 
@@ -311,7 +311,7 @@ def read(**buckets: dict[bytes, bytes]) -> tuple[dict[str, Any], list[Any]]:
     return pairs, list(records)
 
 
-def test_sound_buckets_are_read() -> None:
+def test_valid_buckets_are_read() -> None:
     deleted = {revision(3, 0, b"t"): b"\x0a\x01k"}
     pairs, records = read(key={revision(2): LEASED, **deleted}, lease=LEASE_7, test={b"anything": b""})
     assert [(record.main, record.key, record.lease, record.tombstone) for record in records] == [
@@ -349,7 +349,7 @@ def test_sound_buckets_are_read() -> None:
         ({"of_tomorrow": {b"k": b"v"}}, "bucket b'of_tomorrow'"),
     ],
 )
-def test_what_cannot_be_carried_over_is_named(buckets: dict[str, dict[bytes, bytes]], said: str) -> None:
+def test_unconvertible_data_is_reported(buckets: dict[str, dict[bytes, bytes]], said: str) -> None:
     with pytest.raises(DumpError, match=said):
         read(**buckets)
 
@@ -371,7 +371,7 @@ def buckets_of_bytes() -> st.SearchStrategy[dict[str, dict[bytes, bytes]]]:
 
 @fuzz
 @given(buckets=buckets_of_bytes())
-def test_any_buckets_are_a_state_that_a_member_starts_from_or_a_declared_error(
+def test_arbitrary_buckets_give_a_startable_state_or_a_declared_error(
     buckets: dict[str, dict[bytes, bytes]],
 ) -> None:
     try:

@@ -92,7 +92,7 @@ def kill_under_load(
     [(), ("--log-storage", "sqlite"), ("--storage", "lmdb", "--log-storage", "lmdb")],
     ids=["segments", "sqlite", "lmdb"],
 )
-def test_whatever_was_acknowledged_is_there_after_kill_9(disk: Path, flags: tuple[str, ...]) -> None:
+def test_acknowledged_writes_survive_kill_9(disk: Path, flags: tuple[str, ...]) -> None:
     """See etcd issues 13766 (apply skipped), 14370 (acknowledged before durable), 17780 (revision fell)."""
     chance = Random(SEED)
     # A small count, so that the log is also truncated between kills.
@@ -139,7 +139,7 @@ def examine(
         client.close()
 
 
-def test_sigterm_under_load_ends_in_time_with_everything_there(disk: Path) -> None:
+def test_sigterm_under_load_exits_in_time_without_data_loss(disk: Path) -> None:
     server = trimaran(disk)
     ledgers = [Ledger(writer) for writer in range(WRITERS)]
     try:

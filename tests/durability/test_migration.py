@@ -1,6 +1,7 @@
 """`trimaran migrate`: a running store is moved into a directory while clients write: completely or not at all.
 
-Also for how long writes stop. client/migration.py, runtime/following.py, cli/migrate.py.
+Also checks how long writes stop. Covers trimaran_cli/migrate.py, its `migration` package and
+trimaran_tools/catch_up.py.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ from trimaran_cli.migration.directory import migrate
 from trimaran_cli.migration.fence import MigrationFailed
 from trimaran_client import AlarmKind, BlockingClient, connect_blocking, errors
 from trimaran_client.requests import Delete, Put
-from trimaran_tools.catch_up import Change, FollowedDirectory, FollowingError
+from trimaran_tools.catch_up import CatchUpDirectory, CatchUpError, Change
 from trimaran_tools.new_directory import NewDirectory
 from trimaran_tools.snapshot_file import RestoreError
 
@@ -42,7 +43,7 @@ SOURCES: dict[str, Callable[[Path], Server]] = {"etcd": etcd, "trimaran": trimar
 
 
 class Writers:
-    """Threads that write data of every kind, until they are stopped or the store refuses writes."""
+    """Threads that write data of every kind, until they are stopped or the store rejects writes."""
 
     def __init__(self, url: str, count: int = 2, **options: Any) -> None:
         self._url = url
@@ -62,7 +63,7 @@ class Writers:
         self.stop()
 
     def stop(self) -> None:
-        """Stop the threads; returns when no write is under way any more."""
+        """Stop the threads; returns when no write is in flight."""
         self._stop.set()
         for thread in self._threads:
             thread.join(30)
@@ -98,7 +99,7 @@ class Writers:
             client.put(f"w{number}/leased", value, lease=lease)
             held[f"w{number}/leased"] = value
             if chance.random() < 0.7:
-                held[f"w{number}/leased"] = None  # set before the response: the revocation may be done without one
+                held[f"w{number}/leased"] = None  # set before the response: the revocation may be applied without one
                 client.lease_revoke(lease)
 
 
@@ -112,14 +113,14 @@ def hashes(url: str, revisions: list[int], **options: Any) -> dict[int, tuple[in
     return {revision: (each.hash, each.compact_revision) for revision, each in found.items()}
 
 
-def fill_anew(client: BlockingClient) -> None:
+def refill(client: BlockingClient) -> None:
     for n in range(50):
         client.put(f"old/{n}", b"v" * 100)
 
 
 @pytest.mark.parametrize("kind", SOURCES)
-def test_a_store_is_moved_under_writes_with_all_its_revisions(kind: str, disk: Path) -> None:
-    """No acknowledged write is missing, every revision has the same hash, and the source refuses writes."""
+def test_store_is_migrated_under_writes_with_all_its_revisions(kind: str, disk: Path) -> None:
+    """No acknowledged write is missing, every revision has the same hash, and the source rejects writes."""
     user: dict[str, Any] = {"user": "root", "password": "secret"}
     with running(SOURCES[kind](disk / "source")) as source:
         fill(source.url)
@@ -137,7 +138,7 @@ def test_a_store_is_moved_under_writes_with_all_its_revisions(kind: str, disk: P
     told = re.search(r"revision (\d+), (\d+) keys, (\d+) leases; (\d+) revisions after", result.output)
     assert told, result.output
     assert int(told[1]) == revision
-    assert int(told[4]) > 0, "nothing was written while it was moved, so this shows little"
+    assert int(told[4]) > 0, "nothing was written during the migration, so this proves little"
     assert re.search(r"writes stopped for \d+\.\d\d s", result.output)
     assert CliRunner().invoke(main, ["check", str(disk / "new" / "data")]).exit_code == 0
     with running(trimaran(disk / "new")) as server:
@@ -152,17 +153,17 @@ def test_a_store_is_moved_under_writes_with_all_its_revisions(kind: str, disk: P
     assert [path.name for path in (disk / "new").iterdir() if path.name.startswith(".")] == []
 
 
-def test_writes_are_stopped_by_a_command_and_the_source_goes_on(disk: Path) -> None:
+def test_stop_command_stops_writes_and_the_source_stays_writable(disk: Path) -> None:
     """--stop-command: the source is not fenced; everything written until the command ends is moved."""
     with running(etcd(disk / "source")) as source:
         with connect_blocking(source.url) as client:
-            fill_anew(client)
+            refill(client)
         last = f"ETCDCTL_API=3 {require_tool('etcdctl')} --endpoints {source.url} put last word"
         result = run("--endpoints", source.url, "--data-dir", disk / "new" / "data", "--stop-command", last)
         assert result.exit_code == 0, result.output
         with connect_blocking(source.url) as client:
             assert client.maintenance.alarms() == ()
-            client.put("k", b"goes on")
+            client.put("k", b"still writable")
     with library.open_node_blocking(data_dir=disk / "new" / "data") as moved:
         held = moved.get("last")
         assert held is not None
@@ -170,13 +171,13 @@ def test_writes_are_stopped_by_a_command_and_the_source_goes_on(disk: Path) -> N
         assert moved.get("k") is None
 
 
-def test_a_directory_that_exists_is_filled_and_not_replaced(disk: Path) -> None:
+def test_existing_directory_is_filled_and_not_replaced(disk: Path) -> None:
     """The mount point of a new volume cannot be replaced."""
     (disk / "volume").mkdir()
     before = (disk / "volume").stat().st_ino
     with running(trimaran(disk / "source")) as source:
         with connect_blocking(source.url) as client:
-            fill_anew(client)
+            refill(client)
         result = run("--endpoints", source.url, "--data-dir", disk / "volume", "--fence")
     assert result.exit_code == 0, result.output
     assert (disk / "volume").stat().st_ino == before
@@ -184,7 +185,7 @@ def test_a_directory_that_exists_is_filled_and_not_replaced(disk: Path) -> None:
     assert CliRunner().invoke(main, ["check", str(disk / "volume")]).exit_code == 0
 
 
-def test_a_quiet_source_is_moved_without_anybody_asked(disk: Path) -> None:
+def test_quiet_source_is_migrated_without_a_prompt(disk: Path) -> None:
     with running(etcd(disk / "source")) as source, Writers(source.url) as writers:
         ending = threading.Timer(1.0, writers.stop)
         ending.start()
@@ -202,19 +203,19 @@ def nothing_moved(disk: Path) -> bool:
     return sorted(path.name for path in disk.iterdir()) == ["source"]
 
 
-def test_a_stop_command_that_fails_moves_nothing(disk: Path) -> None:
+def test_failing_stop_command_aborts_the_migration(disk: Path) -> None:
     with running(etcd(disk / "source")) as source:
         result = run("--endpoints", source.url, "--data-dir", disk / "new", "--stop-command", "exit 7")
     assert result.exit_code == 1
-    assert "ended with code 7" in result.output
+    assert "exited with code 7" in result.output
     assert nothing_moved(disk)
 
 
-def test_writes_that_do_not_stop_move_nothing(disk: Path) -> None:
+def test_continuing_writes_abort_the_migration(disk: Path) -> None:
     with running(etcd(disk / "source")) as source, Writers(source.url, 3) as writers:
         result = run("--endpoints", source.url, "--data-dir", disk / "new", "--stop-command", "true")
         assert result.exit_code == 1, result.output
-        assert "still gets writes" in result.output
+        assert "still receives writes" in result.output
         assert writers.failed == []
     assert nothing_moved(disk)
 
@@ -222,21 +223,21 @@ def test_writes_that_do_not_stop_move_nothing(disk: Path) -> None:
 @pytest.mark.parametrize(
     ("flags", "said"),
     [
-        ((), "no terminal to ask you"),
-        (("--fence", "--dest-endpoints", "http://127.0.0.1:2"), "use one of --data-dir"),
+        ((), "without a terminal"),
+        (("--fence", "--dest-endpoints", "http://127.0.0.1:2"), "choose one destination"),
         (("--fence", "--quiet", "1s"), "choose one"),
         (("--fence", "more"), "takes no arguments"),
         (("--fence", "--initial-cluster", "other=http://127.0.0.1:1"), "default"),
     ],
 )
-def test_flags_that_cannot_be_are_told(flags: tuple[str, ...], said: str, disk: Path) -> None:
+def test_invalid_flags_are_reported(flags: tuple[str, ...], said: str, disk: Path) -> None:
     result = run("--endpoints", "http://127.0.0.1:1", "--data-dir", disk / "new", *flags)
     assert result.exit_code == 128, result.output
     assert said in result.output
     assert list(disk.iterdir()) == []
 
 
-def test_a_source_that_is_not_there_is_an_error(disk: Path) -> None:
+def test_unreachable_source_is_an_error(disk: Path) -> None:
     result = run("--endpoints", "http://127.0.0.1:1", "--data-dir", disk / "new", "--fence", "--command-timeout", "2s")
     assert result.exit_code == 1
     assert result.output.startswith("Error: ")
@@ -246,14 +247,14 @@ def test_a_source_that_is_not_there_is_an_error(disk: Path) -> None:
 # -- into a running cluster
 
 
-def test_a_store_is_copied_into_one_that_runs_under_writes(disk: Path) -> None:
+def test_store_is_copied_into_a_running_cluster_under_writes(disk: Path) -> None:
     with (
         running(etcd(disk / "source")) as source,
         running(trimaran(disk / "there")) as there,
         connect_blocking(source.url) as old,
         connect_blocking(there.url) as new,
     ):
-        fill_anew(old)
+        refill(old)
         with Writers(source.url) as writers:
             result = run("--endpoints", source.url, "--dest-endpoints", there.url, "--fence")
         assert result.exit_code == 0, result.output
@@ -269,7 +270,7 @@ def test_a_store_is_copied_into_one_that_runs_under_writes(disk: Path) -> None:
         assert "already has keys" in again.output
 
 
-def test_a_destination_that_somebody_else_writes_to_is_found_out(source: Server, disk: Path) -> None:
+def test_foreign_write_to_the_destination_is_detected(source: Server, disk: Path) -> None:
     with running(trimaran(disk / "there")) as there:
         put = f"ETCDCTL_API=3 {require_tool('etcdctl')} --endpoints {there.url} put old/7x stray"
         result = run("--endpoints", source.url, "--dest-endpoints", there.url, "--stop-command", put)
@@ -286,7 +287,7 @@ def test_a_destination_that_somebody_else_writes_to_is_found_out(source: Server,
 def source(disk: Path) -> Iterator[Server]:
     with running(trimaran(disk / "source")) as server:
         with connect_blocking(server.url) as client:
-            fill_anew(client)
+            refill(client)
         yield server
 
 
@@ -305,7 +306,7 @@ def moving(source: Server, disk: Path, name: str = "new", **options: Any) -> Non
     trio.run(go)
 
 
-def test_a_directory_that_is_there_is_refused_before_anything_else(source: Server, disk: Path) -> None:
+def test_non_empty_directory_is_rejected_first(source: Server, disk: Path) -> None:
     (disk / "new").mkdir()
     (disk / "new" / "file").touch()
     with pytest.raises(RestoreError, match="is not empty"):
@@ -315,18 +316,14 @@ def test_a_directory_that_is_there_is_refused_before_anything_else(source: Serve
     untouched(source, disk)
 
 
-def test_a_difference_that_the_hash_shows_moves_nothing(
-    source: Server, disk: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(FollowedDirectory, "settle", lambda *_: KeyValueHash(1, -1, 2))
+def test_hash_mismatch_aborts_the_migration(source: Server, disk: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(CatchUpDirectory, "settle", lambda *_: KeyValueHash(1, -1, 2))
     with pytest.raises(MigrationFailed, match="the source's hash is"):
         moving(source, disk)
     untouched(source, disk)
 
 
-def test_a_directory_that_cannot_be_put_in_place_moves_nothing(
-    source: Server, disk: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failed_final_rename_aborts_the_migration(source: Server, disk: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     put_in_place = NewDirectory.put_in_place
 
     def fail(new: NewDirectory, made: Path) -> None:
@@ -340,7 +337,7 @@ def test_a_directory_that_cannot_be_put_in_place_moves_nothing(
     untouched(source, disk)
 
 
-def test_a_fence_is_taken_down_at_another_member_where_its_own_has_gone(disk: Path) -> None:
+def test_fence_is_removed_through_another_member_if_its_own_is_down(disk: Path) -> None:
     """The member that gave the snapshot and the hash dies during the fence: two of three can still remove the fence."""
     (disk / "source").mkdir()
     with cluster_of(3) as cluster:
@@ -374,7 +371,7 @@ class Killing(MigrationProgress):
             self._work()
 
 
-def test_users_that_change_on_the_way_move_nothing(source: Server, disk: Path) -> None:
+def test_user_changes_abort_the_migration(source: Server, disk: Path) -> None:
     async def change() -> None:
         async with library.connect(source.url) as client:
             await client.auth.user_add("ann", "secret")
@@ -384,7 +381,7 @@ def test_users_that_change_on_the_way_move_nothing(source: Server, disk: Path) -
     untouched(source, disk)
 
 
-def test_users_of_an_etcd_without_a_count_of_changes_are_compared(disk: Path) -> None:
+def test_users_are_compared_if_etcd_has_no_auth_revision(disk: Path) -> None:
     """etcd 3.4 has no AuthStatus."""
     with running(etcd(disk / "source")) as server:
 
@@ -397,13 +394,13 @@ def test_users_of_an_etcd_without_a_count_of_changes_are_compared(disk: Path) ->
         untouched(server, disk)
 
 
-def test_an_alarm_that_is_raised_already_is_looked_at_first(source: Server, disk: Path) -> None:
+def test_existing_alarm_is_checked_first(source: Server, disk: Path) -> None:
     moving(source, disk)
-    with pytest.raises(MigrationFailed, match="has the alarm CORRUPT"):
+    with pytest.raises(MigrationFailed, match="has a CORRUPT alarm"):
         moving(source, disk, "another")
 
 
-def test_a_compaction_on_the_way_is_followed(source: Server, disk: Path) -> None:
+def test_compaction_during_the_migration_is_replicated(source: Server, disk: Path) -> None:
     async def compact() -> None:
         async with library.connect(source.url) as client:
             for n in range(20):
@@ -420,7 +417,7 @@ def test_a_compaction_on_the_way_is_followed(source: Server, disk: Path) -> None
         assert held.value == b"8"
 
 
-def test_leases_are_those_of_the_source_at_the_end(source: Server, disk: Path) -> None:
+def test_leases_match_the_source_at_the_end(source: Server, disk: Path) -> None:
     """Leases granted before and after the snapshot, and revoked after it; a long one keeps its remaining time."""
     with connect_blocking(source.url) as client:
         client.lease_grant(100, lease_id=1)
@@ -440,7 +437,7 @@ def test_leases_are_those_of_the_source_at_the_end(source: Server, disk: Path) -
         assert moved.lease_time_to_live(4, keys=True).keys == (b"held",)
         assert moved.lease_time_to_live(3).granted_ttl_s == 5000
         remaining = {lease: found.remaining for lease in (1, 3, 4) if (found := lessor_of(moved).get(lease))}
-        assert remaining[1] == remaining[4] == 0, "all of it, as after an election in etcd"
+        assert remaining[1] == remaining[4] == 0, "the full TTL, as after an election in etcd"
         assert 0 < remaining[3] <= 5000
         assert moved.get("gone") is None
 
@@ -452,7 +449,7 @@ def lessor_of(moved: Any) -> Lessor:
 
 @pytest.mark.parametrize("stage", ["snapshot", "restore", "follow", "close", "stopped", "verify"])
 @pytest.mark.parametrize("backend", ["trio", "asyncio"])
-def test_cancelled_anywhere_it_leaves_nothing(stage: str, backend: str, source: Server, disk: Path) -> None:
+def test_cancellation_at_any_point_leaves_nothing(stage: str, backend: str, source: Server, disk: Path) -> None:
     """Also while writes are fenced: the fence is removed."""
 
     class Cancelling(MigrationProgress):
@@ -479,12 +476,12 @@ def test_cancelled_anywhere_it_leaves_nothing(stage: str, backend: str, source: 
 
 
 @pytest.fixture
-def followed(source: Server, disk: Path) -> Iterator[FollowedDirectory]:
+def followed(source: Server, disk: Path) -> Iterator[CatchUpDirectory]:
     """A directory restored from the source, at revision 51."""
     with connect_blocking(source.url) as client:
         library.recipes.save_snapshot_blocking(client, disk / "snapshot")
     library.recipes.restore_snapshot(disk / "snapshot", data_dir=disk / "new")
-    directory = FollowedDirectory(NodeConfig(data_dir=disk / "new", listen_client_urls=()), Plugins())
+    directory = CatchUpDirectory(NodeConfig(data_dir=disk / "new", listen_client_urls=()), Plugins())
     assert directory.revision == 51
     yield directory
     directory.close()
@@ -496,29 +493,29 @@ def followed(source: Server, disk: Path) -> Iterator[FollowedDirectory]:
         ([Change(53, b"k", b"v", 53, 1)], "revision 53 does not follow 51", 51),
         ([Change(51, b"k", b"v", 51, 1)], "revision 51 does not follow 51", 51),
         ([Change(52, b"k", b"v", 52, 1), Change(54, b"k", b"v", 52, 2)], "54 does not follow 52", 52),
-        ([Change(52, b"k", b"v", 40, 2)], "version 2 since 40, and it is version 1 since 52", 51),
+        ([Change(52, b"k", b"v", 40, 2)], "version 2, created at 40, but the copy has 1, created at 52", 51),
         ([Change(52, b"k", None)], "deletes b'k', which does not exist", 51),
         ([Change(52, b"k", b"v", 52, 1), Change(52, b"l", None)], "deletes b'l'", 51),
     ],
 )
-def test_what_does_not_follow_on_is_refused(
-    changes: list[Change], said: str, kept: int, followed: FollowedDirectory
+def test_inconsistent_change_is_rejected(
+    changes: list[Change], said: str, kept: int, followed: CatchUpDirectory
 ) -> None:
-    with pytest.raises(FollowingError, match=re.escape(said)):
+    with pytest.raises(CatchUpError, match=re.escape(said)):
         followed.append(changes)
     assert followed.revision == kept
     followed.append([Change(kept + 1, b"after", b"v", kept + 1, 1)])
 
 
-def test_a_key_on_a_lease_that_is_not_there_is_refused(followed: FollowedDirectory) -> None:
+def test_key_with_a_missing_lease_is_rejected(followed: CatchUpDirectory) -> None:
     followed.append([Change(52, b"k", b"v", 52, 1, 7)])
-    with pytest.raises(FollowingError, match="has lease 7"):
+    with pytest.raises(CatchUpError, match="has lease 7"):
         followed.settle({}, -1)
     followed.settle({7: (60, 0)}, -1)
     followed.append([Change(53, b"k", b"v", 52, 2)])
     followed.settle({}, -1)
 
 
-def test_a_key_deleted_and_put_again_in_one_revision_is_two_records(followed: FollowedDirectory) -> None:
+def test_key_deleted_and_put_again_in_one_revision_is_two_records(followed: CatchUpDirectory) -> None:
     followed.append([Change(52, b"old/1", None), Change(52, b"old/1", b"v", 52, 1)])
     assert (followed.revision, followed.keys) == (52, 50)

@@ -16,6 +16,7 @@ import pytest
 import trio
 from click.testing import CliRunner, Result
 
+from tests.durability.damage import flip, segment
 from tests.durability.nodes import QUIET, digests, filled, read_back, save_snapshot, settings
 from trimaran.disk.datadir import open_data_dir
 from trimaran.runtime.node import open_node
@@ -44,18 +45,6 @@ def serve(data_dir: Path, *flags: str) -> Result:
     finally:
         giving_up.cancel()
         giving_up.join()
-
-
-def segment(data_dir: Path) -> Path:
-    return min((data_dir / "log").glob("*.seg"))
-
-
-def flip(path: Path, offset: int) -> None:
-    with path.open("r+b") as file:
-        file.seek(offset)
-        byte = file.read(1)[0]
-        file.seek(offset)
-        file.write(bytes([byte ^ 0x10]))
 
 
 def newer_format(data_dir: Path) -> None:
@@ -96,19 +85,19 @@ def newer_segment(data_dir: Path) -> None:
 
 
 CASES: dict[str, tuple[Callable[[Path], None], list[str]]] = {
-    "newer format": (newer_format, ["has format 99", "use the newer release"]),
+    "newer format": (newer_format, ["has format 99", "use a newer release"]),
     "newer schema": (newer_schema, ["state.db has schema version 99", "use the newer release"]),
     "not our database": (foreign_state, ["state.db is not a trimaran state file"]),
     "newer segment": (newer_segment, [".seg: format version 99", "use the newer release"]),
     "segment header": (
         lambda data_dir: flip(segment(data_dir), 20),
-        [".seg offset 0: the header has a wrong checksum"],
+        [".seg offset 0: header checksum mismatch"],
     ),
     "first record": (
         lambda data_dir: flip(segment(data_dir), HEADER_BYTES + 24),
         [f".seg offset {HEADER_BYTES}: bad record before a valid one at"],
     ),
-    "shorter segment": (shorter_segment, [".seg offset 0: segment 1 of"]),
+    "shorter segment": (shorter_segment, [".seg offset 0: segment 1 should have"]),
     "log of another": (
         lambda data_dir: (data_dir / "log" / "notes.txt").touch(),
         ["notes.txt does not belong to a segment log"],
@@ -117,7 +106,7 @@ CASES: dict[str, tuple[Callable[[Path], None], list[str]]] = {
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_a_damaged_or_newer_directory_is_refused_and_left_as_it_was(case: str, data_dir: Path) -> None:
+def test_corrupt_or_newer_directory_is_rejected_and_unchanged(case: str, data_dir: Path) -> None:
     """A bad checksum before valid records is corruption: refuse to start, never truncate."""
     damage, told = CASES[case]
     damage(data_dir)
@@ -130,7 +119,7 @@ def test_a_damaged_or_newer_directory_is_refused_and_left_as_it_was(case: str, d
     assert digests(data_dir) == before
 
 
-def test_a_database_page_that_rotted_is_refused_with_its_file(data_dir: Path) -> None:
+def test_corrupt_database_page_is_reported_with_its_file(data_dir: Path) -> None:
     path = data_dir / "state.db"
     with path.open("r+b") as file:
         file.seek(4096)
@@ -143,7 +132,7 @@ def test_a_database_page_that_rotted_is_refused_with_its_file(data_dir: Path) ->
     assert digests(data_dir) == before
 
 
-def test_a_directory_in_use_is_refused_with_the_process_that_has_it(data_dir: Path) -> None:
+def test_locked_directory_is_reported_with_the_owning_process(data_dir: Path) -> None:
     with open_data_dir(data_dir):
         before = digests(data_dir)
         result = serve(data_dir)
@@ -152,7 +141,7 @@ def test_a_directory_in_use_is_refused_with_the_process_that_has_it(data_dir: Pa
         assert digests(data_dir) == before
 
 
-def test_a_directory_of_something_else_is_refused(disk: Path) -> None:
+def test_foreign_directory_is_rejected(disk: Path) -> None:
     (disk / "notes").mkdir()
     (disk / "notes" / "todo.txt").write_text("mine")
     before = digests(disk)
@@ -166,7 +155,7 @@ MISSING = [("log", "do not belong together"), ("state.db", "state store is empty
 
 
 @pytest.mark.parametrize(("missing", "told"), MISSING)
-def test_a_part_without_the_other_is_refused_and_not_made(missing: str, told: str, data_dir: Path) -> None:
+def test_missing_log_or_state_is_rejected_and_not_created(missing: str, told: str, data_dir: Path) -> None:
     (data_dir / missing).rename(data_dir.parent / missing)
     before = digests(data_dir)
     result = serve(data_dir)
@@ -178,7 +167,7 @@ def test_a_part_without_the_other_is_refused_and_not_made(missing: str, told: st
 
 
 @pytest.mark.parametrize("origin", ["founded", "restored", "restored by an earlier release"])
-def test_a_member_whose_state_and_log_are_gone_does_not_start_empty(origin: str, data_dir: Path) -> None:
+def test_member_whose_state_and_log_are_gone_does_not_start_empty(origin: str, data_dir: Path) -> None:
     if origin != "founded":
         saved = data_dir.parent / "snapshot.db"
 
@@ -197,7 +186,7 @@ def test_a_member_whose_state_and_log_are_gone_does_not_start_empty(origin: str,
         part.unlink()
     result = serve(data_dir)
     assert result.exit_code == 1
-    assert "whose data is not there" in result.output
+    assert "but its data is missing" in result.output
 
 
 @pytest.mark.parametrize(
@@ -205,15 +194,15 @@ def test_a_member_whose_state_and_log_are_gone_does_not_start_empty(origin: str,
     [
         (
             ["--log-storage", "sqlite"],
-            "holds a log written by storage 'segments', not 'sqlite': choose 'segments' again",
+            "has a log written by storage 'segments', not 'sqlite': select 'segments'",
         ),
         (
             ["--storage", "memory", "--log-storage", "segments"],
-            "holds a state written by storage 'sqlite', not 'memory'",
+            "has a state written by storage 'sqlite', not 'memory'",
         ),
     ],
 )
-def test_another_storage_than_before_is_refused_by_name(flags: list[str], told: str, data_dir: Path) -> None:
+def test_changed_storage_backend_is_rejected_by_name(flags: list[str], told: str, data_dir: Path) -> None:
     before = digests(data_dir)
     for result in (serve(data_dir, *flags), CliRunner().invoke(main, ["check", str(data_dir), *flags])):
         assert result.exit_code == 1
@@ -237,7 +226,7 @@ def digests_but_lock(data_dir: Path) -> dict[str, str]:
 
 @pytest.mark.long
 @pytest.mark.parametrize("case", CASES)
-def test_a_member_that_was_killed_and_then_damaged_is_left_as_it_was(case: str, killed: Path) -> None:
+def test_killed_and_corrupted_member_is_left_unchanged(case: str, killed: Path) -> None:
     damage, told = CASES[case]
     damage(killed)
     before = digests_but_lock(killed)
@@ -249,7 +238,7 @@ def test_a_member_that_was_killed_and_then_damaged_is_left_as_it_was(case: str, 
 
 
 @pytest.mark.parametrize("missing", ["log", "state.db", "state.db*"])
-def test_a_member_that_was_killed_and_then_lost_a_part_is_left_as_it_was(missing: str, killed: Path) -> None:
+def test_killed_member_with_a_missing_store_is_left_unchanged(missing: str, killed: Path) -> None:
     if missing == "log":
         shutil.rmtree(killed / "log")
     else:
@@ -262,18 +251,18 @@ def test_a_member_that_was_killed_and_then_lost_a_part_is_left_as_it_was(missing
     assert digests_but_lock(killed) == before
 
 
-def test_a_member_that_was_killed_is_checked_and_left_as_it_was_and_then_starts(killed: Path) -> None:
+def test_killed_member_is_checked_without_changes_and_then_starts(killed: Path) -> None:
     assert (killed / "state.db-wal").stat().st_size > 0, "the kill left no journal"
     before = digests_but_lock(killed)
     result = CliRunner().invoke(main, ["check", str(killed)])
     assert result.exit_code == 0, result.output
-    assert "everything holds" in result.output
+    assert "no problems found" in result.output
     assert digests_but_lock(killed) == before
     assert len([key for key in read_back(settings(killed)) if key.startswith(b"log/")]) == 50
     assert not (killed / "state.db-wal").exists()
 
 
-def test_another_members_state_is_refused_and_nothing_is_changed(killed: Path) -> None:
+def test_state_of_another_member_is_rejected_and_nothing_is_changed(killed: Path) -> None:
     (killed / "member").write_text("member 7\ncluster 9\n")
     before = digests_but_lock(killed)
     result = serve(killed)

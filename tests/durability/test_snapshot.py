@@ -110,7 +110,7 @@ def run(*arguments: str | Path) -> Result:
     ],
     ids=["segments", "sqlite", "dump"],
 )
-def test_a_restored_member_shows_what_the_old_one_did(
+def test_restored_member_has_the_same_state(
     kind: str, flags: tuple[str, ...], stores: dict[str, str], disk: Path
 ) -> None:
     file, expected = save(disk, kind)
@@ -140,7 +140,7 @@ BUMP = ("--bump-revision", "1000000", "--mark-compacted")
 
 
 @pytest.mark.parametrize("kind", ["database", "dump"])
-def test_a_raised_revision_tells_watches_from_before_that_they_missed_something(kind: str, disk: Path) -> None:
+def test_bumped_revision_makes_older_watches_fail_as_compacted(kind: str, disk: Path) -> None:
     """etcdutl 3.6: the revision goes up by the number, and all up to there is compacted. Keys stay as they are."""
     file, expected = save(disk, kind)
     result = run("restore", file, "--data-dir", disk / "new", *BUMP)
@@ -171,31 +171,29 @@ def test_a_raised_revision_tells_watches_from_before_that_they_missed_something(
     assert CliRunner().invoke(main, ["check", str(disk / "new")]).exit_code == 0
 
 
-def test_a_raised_revision_that_no_client_could_count_is_refused(saved: Saved, disk: Path) -> None:
+def test_bump_beyond_the_maximum_revision_is_rejected(saved: Saved, disk: Path) -> None:
     result = run("restore", saved[0], "--data-dir", disk / "new", "--mark-compacted", "--bump-revision", str(1 << 62))
     assert result.exit_code == 1
-    assert f"revision {saved[1]['revision']} cannot be raised by {1 << 62}" in result.output
+    assert f"cannot bump revision {saved[1]['revision']} by {1 << 62}" in result.output
     assert not (disk / "new").exists()
 
 
 @pytest.mark.parametrize(
     ("flags", "told"),
     [
-        (BUMP[:2], "--bump-revision 1000000 needs --mark-compacted"),
-        (BUMP[2:], "--mark-compacted needs --bump-revision"),
+        (BUMP[:2], "--bump-revision 1000000 requires --mark-compacted"),
+        (BUMP[2:], "--mark-compacted requires a positive --bump-revision"),
         (("--bump-revision", "-1", "--mark-compacted"), "-1 is not in the range"),
     ],
 )
-def test_a_revision_is_raised_and_compacted_together_or_not_at_all(
-    flags: tuple[str, ...], told: str, disk: Path
-) -> None:
+def test_bump_revision_and_mark_compacted_require_each_other(flags: tuple[str, ...], told: str, disk: Path) -> None:
     (disk / "any").touch()
     result = run("restore", disk / "any", "--data-dir", disk / "new", *flags)
     assert result.exit_code == 2
     assert told in result.output
 
 
-def test_a_restored_member_has_the_identity_that_the_flags_give(saved: Saved, disk: Path) -> None:
+def test_restored_member_takes_its_identity_from_the_flags(saved: Saved, disk: Path) -> None:
     """etcd: ids are hashes of the peer URLs and the token; nothing of the old cluster's membership is left."""
     file, _ = saved
     url = "http://elsewhere:2380"
@@ -217,7 +215,7 @@ def test_a_restored_member_has_the_identity_that_the_flags_give(saved: Saved, di
     trio.run(look)
 
 
-def test_a_directory_that_holds_anything_is_refused(saved: Saved, disk: Path) -> None:
+def test_non_empty_directory_is_rejected(saved: Saved, disk: Path) -> None:
     file, _ = saved
     (disk / "new").mkdir()
     assert run("restore", file, "--data-dir", disk / "new").exit_code == 0, "an empty one is fine"
@@ -228,7 +226,7 @@ def test_a_directory_that_holds_anything_is_refused(saved: Saved, disk: Path) ->
     assert sorted(path.name for path in (disk / "new").iterdir()) == held
 
 
-def test_a_directory_that_exists_is_filled_and_not_replaced(
+def test_existing_directory_is_filled_and_not_replaced(
     saved: Saved, disk: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It may be a mount point, the target of a link, or the current directory of the shell that starts the member."""
@@ -255,7 +253,7 @@ def test_a_directory_that_exists_is_filled_and_not_replaced(
     assert not [path for path in disk.iterdir() if "restore-" in path.name]
 
 
-def test_a_link_to_nothing_has_the_directory_made_where_it_leads(saved: Saved, disk: Path) -> None:
+def test_dangling_symlink_has_its_target_directory_created(saved: Saved, disk: Path) -> None:
     (disk / "link").symlink_to(disk / "far" / "new")
     result = run("restore", saved[0], "--data-dir", disk / "link")
     assert result.exit_code == 0, result.output
@@ -263,7 +261,7 @@ def test_a_link_to_nothing_has_the_directory_made_where_it_leads(saved: Saved, d
     assert (disk / "far" / "new" / "format").exists()
 
 
-def test_a_damaged_snapshot_leaves_a_directory_that_exists_unused(saved: Saved, disk: Path) -> None:
+def test_corrupt_snapshot_leaves_an_existing_directory_unused(saved: Saved, disk: Path) -> None:
     file, _ = saved
     (disk / "damaged.db").write_bytes(file.read_bytes()[:8192] + b"?" * (file.stat().st_size - 8192))
     (disk / "new").mkdir()
@@ -277,7 +275,7 @@ def nothing_new(disk: Path) -> bool:
     return sorted(path.name for path in disk.iterdir()) == ["damaged.db", "old", "snapshot.db"]
 
 
-def test_a_damaged_snapshot_is_refused_and_leaves_nothing(dumped: Saved, disk: Path) -> None:
+def test_corrupt_snapshot_is_rejected_and_leaves_nothing(dumped: Saved, disk: Path) -> None:
     """tests/durability/test_etcd_snapshot.py has the same test for etcd's format."""
     file, _ = dumped
     content, damaged = file.read_bytes(), disk / "damaged.db"
@@ -302,7 +300,7 @@ def test_a_damaged_snapshot_is_refused_and_leaves_nothing(dumped: Saved, disk: P
         assert nothing_new(disk)
 
 
-def test_a_snapshot_without_its_hash_is_taken_only_when_told(saved: Saved, disk: Path) -> None:
+def test_snapshot_without_a_hash_needs_skip_hash_check(saved: Saved, disk: Path) -> None:
     file, expected = saved
     bare = disk / "bare.db"
     bare.write_bytes(file.read_bytes()[:-32])
@@ -315,7 +313,7 @@ def test_a_snapshot_without_its_hash_is_taken_only_when_told(saved: Saved, disk:
 
 
 @pytest.mark.parametrize("call_failing", ["rename", "fsync_dir"])
-def test_a_restore_that_fails_at_the_end_says_so(
+def test_failure_in_the_last_step_of_a_restore_is_reported(
     call_failing: str, saved: Saved, disk: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file, _ = saved
@@ -340,7 +338,7 @@ async def _no_fill(*_: Any) -> None:
     """Replaces the step that fills the directory, because that step renames files, too."""
 
 
-def test_a_restore_that_is_killed_leaves_a_directory_that_exists_whole_or_refused(saved: Saved, disk: Path) -> None:
+def test_killed_restore_leaves_an_existing_directory_complete_or_rejected(saved: Saved, disk: Path) -> None:
     file, expected = saved
     chance = Random(12)
     for number in range(8):
@@ -371,7 +369,7 @@ def kill_in_restore(file: Path, target: Path, chance: Random) -> None:
             process.kill()
 
 
-def test_a_restore_that_is_killed_leaves_a_whole_directory_or_none(saved: Saved, disk: Path) -> None:
+def test_killed_restore_leaves_a_complete_directory_or_none(saved: Saved, disk: Path) -> None:
     file, expected = saved
     chance = Random(11)
     left = {"whole": 0, "none": 0}
@@ -391,8 +389,8 @@ def test_a_restore_that_is_killed_leaves_a_whole_directory_or_none(saved: Saved,
 
 
 @pytest.mark.parametrize("kind", ["database", "dump"])
-def test_status_says_what_a_snapshot_holds(kind: str, disk: Path) -> None:
-    """etcdctl snapshot status: the same four figures, in its three forms."""
+def test_status_describes_the_snapshot(kind: str, disk: Path) -> None:
+    """etcdctl snapshot status: the same four values, in its three formats."""
     file, expected = save(disk, kind)
     found = json.loads(run("status", file, "-w", "json").output)
     if kind == "dump":
@@ -410,7 +408,7 @@ def test_status_says_what_a_snapshot_holds(kind: str, disk: Path) -> None:
     assert [cell.strip() for cell in table[3].strip("|").split("|")] == simple
 
 
-def test_status_of_what_is_no_snapshot_is_an_error(saved: Saved, disk: Path) -> None:
+def test_status_of_a_file_that_is_not_a_snapshot_is_an_error(saved: Saved, disk: Path) -> None:
     file, _ = saved
     content = file.read_bytes()
     for wrong in (
@@ -426,7 +424,7 @@ def test_status_of_what_is_no_snapshot_is_an_error(saved: Saved, disk: Path) -> 
         assert result.output.startswith("Error: ")
 
 
-def test_a_hash_in_status_follows_the_content(saved: Saved, disk: Path) -> None:
+def test_status_hash_depends_on_the_content(saved: Saved, disk: Path) -> None:
     file, _ = saved
     other = filled(disk / "other")
 
@@ -441,7 +439,7 @@ def test_a_hash_in_status_follows_the_content(saved: Saved, disk: Path) -> None:
     assert hashlib.sha256(file.read_bytes()[:-32]).digest() == file.read_bytes()[-32:]
 
 
-def test_a_snapshot_in_progress_has_no_name_that_a_crash_would_leave(disk: Path) -> None:
+def test_snapshot_in_progress_leaves_no_file_after_a_crash(disk: Path) -> None:
     """runtime/stores.py, SpooledSnapshot: after a crash no file is left."""
     config = filled(disk / "data")
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from tests.durability.test_bolt_writer import assembled, pieces
+from tests.durability.bolt_files import assembled, pieces
 from trimaran_cli import main
 
 DATABASE = assembled(pieces({b"key": {}, b"meta": {b"%04d" % n: bytes(100) for n in range(200)}}))
@@ -23,7 +23,7 @@ def run(*arguments: str | Path) -> Result:
     return CliRunner().invoke(main, ["snapshot", *map(str, arguments)])
 
 
-def test_the_file_under_test_is_whole(tmp_path: Path) -> None:
+def test_fixture_is_a_complete_snapshot(tmp_path: Path) -> None:
     """Otherwise the tests below would check less than their names say."""
     (tmp_path / "file").write_bytes(SMALL)
     result = run("status", tmp_path / "file")
@@ -45,9 +45,9 @@ PAGE = b"<!DOCTYPE html>\n<html><title>404 Not Found</title></html>\n"
         (lambda _: b'{"code":5,"message":"Not Found"}', "is not a snapshot but JSON"),
         (lambda _: b"SQLite format 3\x00".ljust(4096), "an SQLite database"),
         (lambda _: b"snapshot.db".ljust(257, b"\0") + b"ustar\x0000".ljust(1791), "a tar archive"),
-        (lambda _: b"hello", "not a snapshot of trimaran or etcd"),
-        (lambda content: content[: len(content) // 2], "is cut short"),
-        (lambda content: content[: len(content) // 2 // 4096 * 4096], "is cut short"),
+        (lambda _: b"hello", "not a trimaran or etcd snapshot"),
+        (lambda content: content[: len(content) // 2], "is truncated"),
+        (lambda content: content[: len(content) // 2 // 4096 * 4096], "is truncated"),
     ],
     ids=[
         "gzip",
@@ -60,11 +60,11 @@ PAGE = b"<!DOCTYPE html>\n<html><title>404 Not Found</title></html>\n"
         "sqlite",
         "tar",
         "other",
-        "cut",
-        "cut page",
+        "truncated",
+        "truncated page",
     ],
 )
-def test_a_file_that_is_no_whole_snapshot_is_called_what_it_is(
+def test_invalid_snapshot_file_is_identified_by_type(
     change: Callable[[bytes], bytes], told: str, tmp_path: Path
 ) -> None:
     (tmp_path / "file").write_bytes(change(SMALL))
@@ -76,8 +76,8 @@ def test_a_file_that_is_no_whole_snapshot_is_called_what_it_is(
         assert not (tmp_path / "new").exists()
 
 
-def test_a_snapshot_that_has_lost_the_end_of_its_hash_is_called_cut_short(tmp_path: Path) -> None:
+def test_snapshot_with_a_partial_hash_is_reported_as_truncated(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(SMALL[:-1])
     result = run("restore", tmp_path / "file", "--data-dir", tmp_path / "new")
     assert result.exit_code == 1
-    assert "is cut short, or something was added to it" in result.output
+    assert "is truncated or has trailing data" in result.output

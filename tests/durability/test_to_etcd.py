@@ -1,6 +1,7 @@
-"""A trimaran's snapshot used with etcd: its tools accept the file, and a restored etcd looks the same to clients.
+"""A trimaran snapshot used with etcd: its tools accept the file, and a restored server looks the same to clients.
 
-state/etcd_dump.py. etcd: server/storage/schema (layout), etcdctl/snapshot (what status and restore require of a file).
+Covers trimaran_snapshot/etcd_dump.py. etcd: server/storage/schema (layout), etcdctl/snapshot (what status and restore
+require of a file).
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ from trimaran_tools.snapshot_file import read_snapshot
 pytestmark = pytest.mark.long
 
 EXAMPLES = int(os.environ.get("TRIMARAN_FUZZ_EXAMPLES", "150"))
-#: Password hashes that etcd can check, for users who sign in there later.
+#: Password hashes that etcd can check, for users who log in there later.
 BCRYPT = '[auth.argon2]\nnew_hashes = "bcrypt"\nbcrypt_cost = 4\n'
 #: Another etcd and its tool, newer than Debian's: their snapshot commands have other requirements for the file.
 OTHER_ETCD, OTHER_ETCDUTL = (os.environ.get(f"TRIMARAN_{name}") for name in ("REFERENCE_ETCD", "REFERENCE_ETCDUTL"))
@@ -120,7 +121,7 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> EtcdFiles:
 # -- a complete restore
 
 
-def test_etcdctl_says_the_same_of_a_snapshot_as_trimaran_does(filled: Filled) -> None:
+def test_etcdctl_and_trimaran_report_the_same_snapshot_status(filled: Filled) -> None:
     """etcdctl runs bbolt's own check of the file first."""
     said = etcdctl_status(filled.snapshot)
     assert json.loads(run("status", filled.snapshot, "-w", "json").output) == said
@@ -128,17 +129,17 @@ def test_etcdctl_says_the_same_of_a_snapshot_as_trimaran_does(filled: Filled) ->
     assert said["totalSize"] == filled.snapshot.stat().st_size - 32
 
 
-def test_an_etcd_restored_from_a_trimarans_snapshot_is_the_same_to_its_clients(filled: Filled, tmp_path: Path) -> None:
+def test_etcd_restored_from_a_trimaran_snapshot_has_the_same_state(filled: Filled, tmp_path: Path) -> None:
     """The same revisions, hashes and events; leases with their keys; users, roles and their passwords."""
     etcd_restore(filled.snapshot, tmp_path / "data")
     with running(etcd(tmp_path)) as server:
         shows_the_same(server, filled)
 
 
-def test_a_newer_etcd_restores_it_as_well(filled: Filled, tmp_path: Path) -> None:
+def test_newer_etcd_restores_a_trimaran_snapshot(filled: Filled, tmp_path: Path) -> None:
     """etcd 3.5 and later read members, term and storage version from the database; 3.4 does not."""
     if not (OTHER_ETCD and OTHER_ETCDUTL):
-        pytest.skip("TRIMARAN_REFERENCE_ETCD and TRIMARAN_REFERENCE_ETCDUTL name no newer etcd and its tool")
+        pytest.skip("TRIMARAN_REFERENCE_ETCD and TRIMARAN_REFERENCE_ETCDUTL are not set")
     said = subprocess.run(
         [OTHER_ETCDUTL, "snapshot", "status", str(filled.snapshot), "-w", "json"], capture_output=True
     )
@@ -150,7 +151,7 @@ def test_a_newer_etcd_restores_it_as_well(filled: Filled, tmp_path: Path) -> Non
         shows_the_same(server, filled)
 
 
-def test_a_trimaran_restored_from_its_own_is_the_same(filled: Filled, tmp_path: Path) -> None:
+def test_trimaran_restored_from_its_own_snapshot_has_the_same_state(filled: Filled, tmp_path: Path) -> None:
     assert run("restore", filled.snapshot, "--data-dir", tmp_path / "data").exit_code == 0
     checked = CliRunner().invoke(main, ["check", str(tmp_path / "data")])
     assert checked.exit_code == 0, checked.output
@@ -158,7 +159,7 @@ def test_a_trimaran_restored_from_its_own_is_the_same(filled: Filled, tmp_path: 
         shows_the_same(server, filled)
 
 
-def test_an_etcds_state_goes_to_trimaran_and_back(files: EtcdFiles, tmp_path: Path) -> None:
+def test_etcd_state_round_trips_through_trimaran(files: EtcdFiles, tmp_path: Path) -> None:
     """etcd's bcrypt hashes are kept unchanged, whichever hash trimaran uses for new passwords."""
     assert run("restore", files.snapshot, "--data-dir", tmp_path / "there" / "data").exit_code == 0
     with running(trimaran(tmp_path / "there")) as server:
@@ -169,7 +170,7 @@ def test_an_etcds_state_goes_to_trimaran_and_back(files: EtcdFiles, tmp_path: Pa
         shows_the_same(server, there)
 
 
-def test_a_state_without_users_and_with_an_alarm_goes_along(tmp_path: Path) -> None:
+def test_state_with_an_alarm_and_no_users_is_exported(tmp_path: Path) -> None:
     raise_it = pb.AlarmRequest(action=pb.AlarmRequest.ACTIVATE, alarm=pb.AlarmType.NOSPACE, memberID=4711)
     with running(trimaran(tmp_path / "old")) as server:
         etcdctl(server.url, "put", "k", "v")
@@ -196,7 +197,7 @@ def test_a_state_without_users_and_with_an_alarm_goes_along(tmp_path: Path) -> N
         server.stop()
 
 
-def test_an_empty_member_goes_along(tmp_path: Path) -> None:
+def test_empty_member_is_exported(tmp_path: Path) -> None:
     with running(trimaran(tmp_path / "old")) as server:
         etcdctl(server.url, "snapshot", "save", str(tmp_path / "snapshot"))
     assert etcdctl_status(tmp_path / "snapshot")["revision"] == 0
@@ -229,7 +230,7 @@ def written(store: MemoryState, path: Path) -> Path:
     return path
 
 
-def test_what_a_restore_needs_is_read_back_as_it_was(tmp_path: Path) -> None:
+def test_restore_metadata_round_trips(tmp_path: Path) -> None:
     """etcd and trimaran use one format: all but the members and the position in the log is restored byte for byte."""
     kept = {
         leases.BUCKET: {
@@ -285,7 +286,7 @@ def histories(draw: st.DrawFn) -> list[Revision]:
 
 @settings(max_examples=EXAMPLES, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(records=histories(), granted=st.dictionaries(st.integers(1, 2**64 - 1), st.integers(1, 9_000_000_000)))
-def test_any_state_is_read_back(records: list[Revision], granted: dict[int, int]) -> None:
+def test_arbitrary_state_round_trips(records: list[Revision], granted: dict[int, int]) -> None:
     times = {lease: ttl.to_bytes(8, "big") + bytes(8) for lease, ttl in {7: 60, 2**64 - 1: 60, **granted}.items()}
     kept = {lease.to_bytes(8, "big"): value for lease, value in times.items()}
     store = MemoryState()
@@ -302,7 +303,7 @@ def test_any_state_is_read_back(records: list[Revision], granted: dict[int, int]
     snapshot.close()
 
 
-def test_the_place_in_the_log_is_told_in_etcds_words(tmp_path: Path) -> None:
+def test_log_position_is_stored_in_etcd_format(tmp_path: Path) -> None:
     from trimaran.raft import ConfState
     from trimaran_snapshot.bolt import BoltFile
 
@@ -323,7 +324,7 @@ def test_the_place_in_the_log_is_told_in_etcds_words(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("buckets", [{"of_tomorrow": {b"k": b"v"}}, {meta.BUCKET: {b"of_tomorrow": b""}}])
-def test_what_has_no_place_in_etcd_is_not_left_out_in_silence(
+def test_data_that_etcd_cannot_store_is_not_dropped_silently(
     buckets: dict[str, dict[bytes, bytes]], tmp_path: Path
 ) -> None:
     with pytest.raises(DumpError, match="of_tomorrow"):

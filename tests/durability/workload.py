@@ -1,7 +1,7 @@
 """Writers whose acknowledged writes can all be recognised later, and the check that looks for them.
 
 Each transaction of a writer writes its number under two keys, deletes or creates a third, and creates one key that is
-never changed again (`log/<writer>/<number>`). So the keys under log/ show which transactions were done, and at which
+never changed again (`log/<writer>/<number>`). So the keys under log/ show which transactions were applied, and at which
 revision. They show all revisions, because nothing else writes. If a writer got no response, its transaction may be
 there or not, but never in part.
 """
@@ -30,9 +30,9 @@ class Client:
     def __init__(self, address: str) -> None:
         self._channel = grpc.insecure_channel(address, options=[("grpc.use_local_subchannel_pool", 1)])
 
-    def call(self, path: str, request: Any, answer: Any) -> Any:
+    def call(self, path: str, request: Any, response: Any) -> Any:
         made = self._channel.unary_unary(f"/etcdserverpb.{path}")
-        return answer.FromString(made(request.SerializeToString(), timeout=DEADLINE_S))
+        return response.FromString(made(request.SerializeToString(), timeout=DEADLINE_S))
 
     def range(self, key: bytes, end: bytes = b"", revision: int = 0) -> Any:
         request = pb.RangeRequest(key=key, range_end=end, revision=revision)
@@ -63,8 +63,8 @@ class Ledger:
             lease = grant.ID
             self.leases[lease] = self.log_key(number)
         self.attempted = number
-        answer = client.call("KV/Txn", pb.TxnRequest(success=self._operations(number, lease)), pb.TxnResponse)
-        self.acknowledged[number] = answer.header.revision
+        response = client.call("KV/Txn", pb.TxnRequest(success=self._operations(number, lease)), pb.TxnResponse)
+        self.acknowledged[number] = response.header.revision
 
     def _operations(self, number: int, lease: int) -> list[Any]:
         text = b"%d" % number
@@ -177,12 +177,12 @@ def _check_leases(client: Client, ledger: Ledger, at: dict[bytes, int], chance: 
 
 def hash_kv(client: Client, revision: int) -> tuple[int, int, int]:
     """(revision, compaction revision, hash): if the first two are equal, the hash must always be equal."""
-    answer = client.call("Maintenance/HashKV", pb.HashKVRequest(revision=revision), pb.HashKVResponse)
-    return revision, answer.compact_revision, answer.hash
+    response = client.call("Maintenance/HashKV", pb.HashKVRequest(revision=revision), pb.HashKVResponse)
+    return revision, response.compact_revision, response.hash
 
 
 def unless_gone(ask: Callable[[], Any]) -> Any:
-    """The result of the call, or None if the server could not answer."""
+    """The result of the call, or None if the server could not respond."""
     try:
         return ask()
     except grpc.RpcError:

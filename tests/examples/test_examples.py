@@ -60,7 +60,7 @@ def test_every_block_that_is_a_program_is_run() -> None:
 
 
 @pytest.mark.parametrize("block", range(len(BLOCKS)))
-def test_a_block_of_the_page_prints_what_is_shown_below_it(block: int, tmp_path: Path) -> None:
+def test_code_block_prints_the_documented_output(block: int, tmp_path: Path) -> None:
     code, output = BLOCKS[block]
     assert run(["-W", "error", "-c", code], tmp_path) == output
 
@@ -71,12 +71,12 @@ def test_every_example_is_run() -> None:
 
 
 @pytest.mark.parametrize("name", sorted(EXAMPLES))
-def test_an_example_runs_and_prints_what_it_promises(name: str, tmp_path: Path) -> None:
+def test_example_runs_and_prints_the_documented_output(name: str, tmp_path: Path) -> None:
     printed = run(["-W", "error", str(DOCS / "examples" / name)], tmp_path)
     assert printed.splitlines() == EXAMPLES[name]
 
 
-def test_the_example_project_passes_its_own_tests(tmp_path: Path) -> None:
+def test_example_project_passes_its_own_tests(tmp_path: Path) -> None:
     project = DOCS / "examples" / "testing_project"
     # Hypothesis may be installed here but is not the project's, and it warns of trio's use of it.
     flags = ["-q", "-p", "no:cacheprovider", "-p", "no:hypothesispytest"]

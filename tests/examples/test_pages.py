@@ -1,4 +1,4 @@
-"""The code on the client's pages runs, with a trimaran and with an etcd.
+"""The code on the client's pages runs, against trimaran and etcd servers.
 
 All lines after `>>>` of a page are one session. A `python` block is a program, and must print what the block below it
 shows. Its address is replaced by that of a test server; https://127.0.0.1:2379 stands for a server that requires
@@ -38,7 +38,7 @@ DESCRIBE: dict[str, Callable[[Path], Server]] = {"trimaran": trimaran, "etcd": e
 
 @pytest.mark.parametrize("kind", ["trimaran", "etcd"])
 @pytest.mark.parametrize("page", PAGES)
-def test_a_pages_session_gives_what_it_shows(page: str, kind: str, tmp_path: Path) -> None:
+def test_page_session_produces_the_documented_output(page: str, kind: str, tmp_path: Path) -> None:
     if kind == "etcd":
         require_tool("etcd")
     with running(DESCRIBE[kind](tmp_path / "server")) as server:
@@ -47,7 +47,7 @@ def test_a_pages_session_gives_what_it_shows(page: str, kind: str, tmp_path: Pat
 
 
 @pytest.mark.parametrize("program", range(len(PROGRAMS)))
-def test_a_program_prints_what_is_shown_below_it(program: int, tmp_path: Path) -> None:
+def test_program_prints_the_documented_output(program: int, tmp_path: Path) -> None:
     code, output = PROGRAMS[program]
     server = _secured(tmp_path) if f"https://{ADDRESS}" in code else trimaran(tmp_path / "server")
     with running(server):
@@ -60,7 +60,7 @@ def _anchors(page: Path) -> set[str]:
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
-def test_links_to_headings_lead_to_one() -> None:
+def test_heading_links_resolve() -> None:
     for page in sorted((REPOSITORY / "docs").rglob("*.md")):
         for target, anchor in re.findall(r"\]\((?!https?:)([^)#]*)#([^)]+)\)", page.read_text()):
             assert anchor in _anchors(page.parent / target if target else page), (
@@ -68,7 +68,7 @@ def test_links_to_headings_lead_to_one() -> None:
             )
 
 
-#: The rows of etcd's client feature matrix, and features that its Go client has got since.
+#: The rows of etcd's client feature matrix, and features that its Go client has gained since.
 FEATURES = """
 Automatic retry|Retry backoff|Automatic failover|Load balancer|WithRequireLeader|TLS|SetEndpoints|Sync|AutoSyncInterval|KeepAlive
 MaxCallSendMsgSize|MaxCallRecvMsgSize|RejectOldCluster|Put|Get|Delete|Compact|Do(Op)|Txn|GetStream|Grant|Revoke|TimeToLive|Leases
@@ -81,7 +81,7 @@ Serializable|RepeatableReads|ReadCommitted|Rev|Del|leasing.NewKV|SyncBase|SyncUp
 FACES = {"client": RemoteClient, "cluster": Cluster, "maintenance": Maintenance, "auth": Auth}
 
 
-def test_the_feature_matrix_has_every_row_of_etcds() -> None:
+def test_feature_matrix_has_every_row_of_the_etcd_matrix() -> None:
     matrix = (REPOSITORY / "docs" / "client-reference.md").read_text().partition("## What is not there")[0]
     rows = [line.split(" | ")[0] for line in matrix.splitlines() if line.startswith("| ")]
     named = {name for row in rows for name in re.findall(r"`([^`]+)`", row)} | {row.removeprefix("| ") for row in rows}
@@ -89,7 +89,7 @@ def test_the_feature_matrix_has_every_row_of_etcds() -> None:
         assert {feature, f"{feature} ping", f"`{feature}` endpoints"} & named, feature
 
 
-def test_every_method_that_is_named_is_there() -> None:
+def test_every_documented_method_exists() -> None:
     text = (REPOSITORY / "docs" / "client-reference.md").read_text()
     named = re.findall(r"\bclient(?:\.(cluster|maintenance|auth))?\.([a-z_]+)\(", text)
     assert len(named) > 20

@@ -1,4 +1,4 @@
-"""Debian's etcdctl 3.4 with trimaran and with a real etcd: the same commands print the same."""
+"""Debian's etcdctl 3.4 against trimaran and a real etcd server: the same commands print the same output."""
 
 from __future__ import annotations
 
@@ -10,27 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.interop.etcdctl import etcdctl
 from tests.servers import Server, etcd, require_tool, running, trimaran
 
 pytestmark = pytest.mark.long
-
-#: A command that takes longer than this hangs.
-WITHIN_S = 90
-
-
-def etcdctl(server: Server, *arguments: str, stdin: str = "", folder: Path | None = None) -> tuple[int, str, str]:
-    """Run etcdctl; returns its exit code, standard output and standard error."""
-    done = subprocess.run(
-        [require_tool("etcdctl"), "--endpoints", server.url, *arguments],
-        env={"ETCDCTL_API": "3", "PATH": "/usr/local/bin:/usr/bin:/bin"},
-        input=stdin,
-        capture_output=True,
-        text=True,
-        timeout=WITHIN_S,
-        check=False,
-        cwd=folder,
-    )
-    return done.returncode, done.stdout, done.stderr
 
 
 def printed(server: Server, *arguments: str, stdin: str = "") -> str:
@@ -110,13 +93,13 @@ def _plain(text: str, server: Server) -> str:
     return "\n".join(line for line in text.splitlines() if not line.startswith('{"level"'))
 
 
-def test_a_session_prints_the_same_on_both(pair: tuple[Server, Server]) -> None:
+def test_session_output_matches_etcd(pair: tuple[Server, Server]) -> None:
     for arguments, stdin in SESSION:
-        answers = []
+        responses = []
         for server in pair:
             code, out, problems = etcdctl(server, *arguments, stdin=stdin)
-            answers.append((code, _plain(out, server), _plain(problems, server)))
-        assert answers[1] == answers[0], f"etcdctl {' '.join(arguments)}"
+            responses.append((code, _plain(out, server), _plain(problems, server)))
+        assert responses[1] == responses[0], f"etcdctl {' '.join(arguments)}"
 
 
 def test_watch_shows_history_and_previous_values(pair: tuple[Server, Server]) -> None:
@@ -143,7 +126,7 @@ def test_watch_shows_history_and_previous_values(pair: tuple[Server, Server]) ->
     assert seen[1] == seen[0]
 
 
-def test_an_interactive_watch_hears_of_several_ranges(ours: Server) -> None:
+def test_interactive_watch_covers_several_ranges(ours: Server) -> None:
     process = subprocess.Popen(
         [require_tool("etcdctl"), "--endpoints", ours.url, "watch", "-i"],
         env={"ETCDCTL_API": "3"},
@@ -167,7 +150,7 @@ def test_an_interactive_watch_hears_of_several_ranges(ours: Server) -> None:
     assert second == ["PUT\n", "bar\n", "2\n"]
 
 
-def test_leases_live_and_die(ours: Server) -> None:
+def test_lease_lifecycle(ours: Server) -> None:
     granted = printed(ours, "lease", "grant", "100")
     lease = granted.split()[1]
     assert granted == f"lease {lease} granted with TTL(100s)\n"
@@ -180,7 +163,7 @@ def test_leases_live_and_die(ours: Server) -> None:
     assert printed(ours, "get", "k") == ""
 
 
-def test_an_election_is_won_and_observed(ours: Server) -> None:
+def test_election_is_won_and_observed(ours: Server) -> None:
     process = subprocess.Popen(
         [require_tool("etcdctl"), "--endpoints", ours.url, "elect", "seat", "me"],
         env={"ETCDCTL_API": "3"},
@@ -197,7 +180,7 @@ def test_an_election_is_won_and_observed(ours: Server) -> None:
         process.communicate()
 
 
-def test_endpoints_are_healthy_and_tell_their_status(ours: Server) -> None:
+def test_endpoints_are_healthy_and_report_their_status(ours: Server) -> None:
     code, out, problems = etcdctl(ours, "endpoint", "health")
     assert code == 0
     assert "is healthy: successfully committed proposal" in out + problems
@@ -208,7 +191,7 @@ def test_endpoints_are_healthy_and_tell_their_status(ours: Server) -> None:
     assert found["raftIndex"] == found["raftAppliedIndex"]
 
 
-def test_a_snapshot_is_saved_with_its_checksum(ours: Server, tmp_path: Path) -> None:
+def test_snapshot_is_saved_with_its_checksum(ours: Server, tmp_path: Path) -> None:
     for n in range(50):
         printed(ours, "put", f"k{n}", "v" * 500)
     code, out, problems = etcdctl(ours, "snapshot", "save", str(tmp_path / "backup"), folder=tmp_path)
@@ -219,7 +202,7 @@ def test_a_snapshot_is_saved_with_its_checksum(ours: Server, tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("towards", ["trimaran", "etcd"])
-def test_a_mirror_is_made(towards: str, tmp_path: Path) -> None:
+def test_mirror_is_made(towards: str, tmp_path: Path) -> None:
     with running(etcd(tmp_path / "etcd")) as reference, running(trimaran(tmp_path / "trimaran")) as member:
         source, target = (reference, member) if towards == "trimaran" else (member, reference)
         printed(source, "put", "m/before", "1")

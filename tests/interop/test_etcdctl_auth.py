@@ -1,4 +1,4 @@
-"""Debian's etcdctl 3.4 manages users and roles, and signs in as them: the output is the same with trimaran and etcd."""
+"""Debian's etcdctl 3.4 manages users and roles, and logs in as them: the output is the same with trimaran and etcd."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 import trustme
 from click.testing import CliRunner
 
-from tests.interop.test_etcdctl import etcdctl
+from tests.interop.etcdctl import etcdctl
 from tests.servers import Server, etcd, require_tool, running, trimaran
 from trimaran_cli import main
 
@@ -107,20 +107,20 @@ def _plain(text: str, url: str) -> str:
     return "\n".join(line for line in text.splitlines() if not line.startswith('{"level"'))
 
 
-def test_the_whole_life_of_users_and_roles_prints_the_same_on_both(tmp_path: Path) -> None:
+def test_user_and_role_lifecycle_output_matches_etcd(tmp_path: Path) -> None:
     require_tool("etcdctl")
     with running(etcd(tmp_path / "etcd", "--bcrypt-cost=4")) as reference, running(trimaran(tmp_path / "ours")) as ours:
         for arguments in SESSION:
-            answers = []
+            responses = []
             for server in (reference, ours):
                 # `passwd` without a terminal reads the new password from standard input.
                 code, out, problems = etcdctl(server, *arguments, stdin="secret\n")
-                answers.append((code, _plain(out, server.url), _plain(problems, server.url)))
-            assert answers[1] == answers[0], f"etcdctl {' '.join(arguments)}"
+                responses.append((code, _plain(out, server.url), _plain(problems, server.url)))
+            assert responses[1] == responses[0], f"etcdctl {' '.join(arguments)}"
 
 
 @pytest.mark.parametrize("token", ["simple", "jwt"])
-def test_a_watch_of_etcdctl_ends_when_its_permission_does(token: str, tmp_path: Path) -> None:
+def test_etcdctl_watch_ends_when_its_permission_is_revoked(token: str, tmp_path: Path) -> None:
     """With simple tokens, and with signed tokens, which become invalid when the permission changes."""
     flags = []
     if token == "jwt":
@@ -155,8 +155,8 @@ def _set_up(server: Server) -> None:
         assert code == 0, problems
 
 
-def test_a_token_that_has_run_out_is_renewed_by_etcds_client(tmp_path: Path) -> None:
-    """The token has expired when the lock is released: the client gets an error, signs in again, and goes on."""
+def test_etcd_client_renews_an_expired_token(tmp_path: Path) -> None:
+    """The token has expired when the lock is released: the client gets an error, logs in again, and continues."""
     with running(trimaran(tmp_path / "ours", "--auth-token-ttl=1")) as ours:
         _set_up(ours)
         code, out, problems = etcdctl(ours, U, "lock", "dir/lock", "--", "sh", "-c", "echo held; sleep 2.5")
@@ -165,7 +165,7 @@ def test_a_token_that_has_run_out_is_renewed_by_etcds_client(tmp_path: Path) -> 
         assert (code, out.strip()) == (0, ""), problems
 
 
-def test_users_come_along_with_a_snapshot_and_are_checked(tmp_path: Path) -> None:
+def test_users_are_restored_from_a_snapshot_and_enforced(tmp_path: Path) -> None:
     with running(trimaran(tmp_path / "ours")) as ours:
         _set_up(ours)
         code, _, problems = etcdctl(ours, R, "snapshot", "save", str(tmp_path / "backup"))
@@ -183,7 +183,7 @@ def test_users_come_along_with_a_snapshot_and_are_checked(tmp_path: Path) -> Non
         assert "permission denied" in etcdctl(restored, U, "put", "k", "v")[2]
 
 
-def test_a_certificates_common_name_is_a_user(tmp_path: Path) -> None:
+def test_certificate_common_name_is_the_user(tmp_path: Path) -> None:
     authority = trustme.CA()
     server, client = authority.issue_cert("localhost", "127.0.0.1"), authority.issue_cert("u@x", common_name="u")
     files = {

@@ -31,8 +31,8 @@ def test_no_password_and_no_token_is_written_anywhere(tokens: str, tmp_path: Pat
 
         def ask(path: str, request: Message, token: str = "") -> bytes:
             metadata = [("token", token)] if token else []
-            answer: bytes = channel.unary_unary(path)(request.SerializeToString(), timeout=30, metadata=metadata)
-            return answer
+            response: bytes = channel.unary_unary(path)(request.SerializeToString(), timeout=30, metadata=metadata)
+            return response
 
         def refused(path: str, request: Message, token: str = "") -> None:
             with pytest.raises(grpc.RpcError) as failure:
@@ -40,8 +40,8 @@ def test_no_password_and_no_token_is_written_anywhere(tokens: str, tmp_path: Pat
             said.append(str(failure.value.details()))
 
         def sign_in(password: str) -> str:
-            answer = ask(AUTH + "Authenticate", pb.AuthenticateRequest(name="root", password=password))
-            return pb.AuthenticateResponse.FromString(answer).token
+            response = ask(AUTH + "Authenticate", pb.AuthenticateRequest(name="root", password=password))
+            return pb.AuthenticateResponse.FromString(response).token
 
         ask(AUTH + "UserAdd", pb.AuthUserAddRequest(name="root", password=PASSWORD))
         ask(AUTH + "RoleAdd", pb.AuthRoleAddRequest(name="root"))
@@ -64,4 +64,4 @@ def test_no_password_and_no_token_is_written_anywhere(tokens: str, tmp_path: Pat
     assert any(name.endswith(".seg") for name in written)
     for secret in (PASSWORD, CHANGED, WRONG, first, second):
         for name, content in written.items():
-            assert secret.encode() not in content, f"{secret[:8]}... stands in {name}"
+            assert secret.encode() not in content, f"{secret[:8]}... appears in {name}"

@@ -17,9 +17,9 @@ from pathlib import Path
 import pytest
 
 from tests.build import REPOSITORY
-from trimaran.moved import MOVED
+from trimaran.moved import current_name
 
-#: Aliases that are the documented path. All other entries of MOVED exist only for compatibility.
+#: Aliases that are the documented path. All others exist only for compatibility.
 DOCUMENTED_ALIASES = {"trimaran.client", "trimaran.errors", "trimaran.recipes"}
 _LINE_START = r"^\s*(?:>>> |\.\.\. )?"
 _FROM = re.compile(rf"{_LINE_START}from (trimaran[\w.]*) import (\([^)]*\)|[^#\n]+)", re.MULTILINE)
@@ -67,8 +67,8 @@ def test_no_name_is_documented_under_two_paths() -> None:
 
 
 def test_no_import_uses_a_compatibility_alias_or_an_internal_package() -> None:
-    undocumented = (*(f"{old}." for old in MOVED), "trimaran_client.")
-    assert not [module for module in documented_modules() - DOCUMENTED_ALIASES if f"{module}.".startswith(undocumented)]
+    modules = documented_modules() - DOCUMENTED_ALIASES
+    assert not [module for module in modules if current_name(module) != module or module.startswith("trimaran_client")]
 
 
 @pytest.fixture(scope="module")

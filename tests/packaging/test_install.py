@@ -65,7 +65,7 @@ def serves(command: Path, folder: Path) -> str:
     return run(command, "--version", within=folder)
 
 
-def test_a_git_url_installs_the_compiled_build(source: Path, tmp_path: Path) -> None:
+def test_git_url_installs_the_compiled_build(source: Path, tmp_path: Path) -> None:
     if shutil.which("gcc") is None and shutil.which("cc") is None:
         pytest.skip("no C compiler is installed on this machine")
     command = install(sys.executable, os.environ.get(WHEEL) or f"git+file://{source}", tmp_path)
@@ -75,7 +75,7 @@ def test_a_git_url_installs_the_compiled_build(source: Path, tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("python", PYTHONS)
-def test_the_sdist_installs_and_serves(python: str, source: Path, tmp_path: Path) -> None:
+def test_sdist_installs_and_serves(python: str, source: Path, tmp_path: Path) -> None:
     found = shutil.which(python)
     if found is None or subprocess.run([found, "-c", ""], capture_output=True, check=False).returncode:
         pytest.skip(f"{python} is not installed on this machine")

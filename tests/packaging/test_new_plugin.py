@@ -65,9 +65,7 @@ def python(packages: dict[str, Path], tmp_path_factory: pytest.TempPathFactory) 
 
 @pytest.mark.long
 @pytest.mark.parametrize("kind", NAMES)
-def test_a_new_package_passes_its_tests_where_it_is_installed(
-    kind: str, packages: dict[str, Path], python: Path
-) -> None:
+def test_generated_package_passes_its_tests_when_installed(kind: str, packages: dict[str, Path], python: Path) -> None:
     printed = run(
         python, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "no:hypothesispytest", "--rootdir", packages[kind],
         "-c", packages[kind] / "pyproject.toml", packages[kind] / "tests",
@@ -85,8 +83,8 @@ def test_installed_plugins_are_listed_and_come_from_their_distributions(python: 
 
 
 @pytest.mark.long
-def test_the_kernels_suite_runs_over_an_installed_storage_by_option(python: Path, tmp_path: Path) -> None:
-    """For a user who has installed trimaran and a storage, and has no tests of their own."""
+def test_kernel_suite_runs_on_an_installed_storage_backend(python: Path, tmp_path: Path) -> None:
+    """For a user who has installed trimaran and a storage backend, and has no tests of their own."""
     printed = run(
         python, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "no:hypothesispytest", "--rootdir", tmp_path,
         "-p", "trimaran_testing.backends", "--trimaran-storage", "journal", "--pyargs", "trimaran_testing.test_kernel",
@@ -96,7 +94,7 @@ def test_the_kernels_suite_runs_over_an_installed_storage_by_option(python: Path
 
 
 @pytest.mark.parametrize("page", sorted(path.name for path in (REPOSITORY / "docs" / "plugins").iterdir()))
-def test_links_of_the_pages_lead_somewhere(page: str) -> None:
+def test_plugin_page_links_resolve(page: str) -> None:
     path = REPOSITORY / "docs" / "plugins" / page
     for target in re.findall(r"\]\((?!https?:)([^)#]+)", path.read_text()):
         assert (path.parent / target).exists(), target
@@ -104,7 +102,7 @@ def test_links_of_the_pages_lead_somewhere(page: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("kind", NAMES)
-def test_what_is_written_is_clean(kind: str, packages: dict[str, Path]) -> None:
+def test_generated_code_passes_the_linters(kind: str, packages: dict[str, Path]) -> None:
     for command in (["format", "--check"], ["check", "--select", "E,F,W,I,UP,B,PT,RUF"]):
         run(sys.executable, "-m", "ruff", *command, "--isolated", "--line-length", "120", within=packages[kind])
 
@@ -113,7 +111,7 @@ def test_every_kind_with_a_contract_has_a_scaffold() -> None:
     assert set(SCAFFOLDS) == set(NAMES)
 
 
-# --- names and places
+# --- names and locations
 
 
 @pytest.mark.parametrize(
@@ -122,27 +120,27 @@ def test_every_kind_with_a_contract_has_a_scaffold() -> None:
         (
             "storage",
             "My-Store",
-            "'My-Store' cannot be the name of a storage plugin: it is part of a Python module's name",
+            "'My-Store' is not a valid storage plugin name: it is part of a Python module's name",
         ),
         ("storage", "_store", "use a to z, digits and single underscores between them, like my_store"),
-        ("storage", "1st", "cannot be the name"),
-        ("storage", "", "'' cannot be the name"),
-        ("storage", "../store", "cannot be the name"),
+        ("storage", "1st", "is not a valid"),
+        ("storage", "", "'' is not a valid"),
+        ("storage", "../store", "is not a valid"),
         ("storage", "a" * 41, "has 41 characters; the maximum is 40"),
-        ("auth", "lambda", "'lambda' is a keyword of Python"),
+        ("auth", "lambda", "'lambda' is a Python keyword"),
         ("transport", "my_wire", "it is the scheme of peer URLs; use a to z and digits, like mywire"),
         ("storage", "sqlite", "a storage plugin called 'sqlite' is already installed, from trimaran: use another name"),
         ("frontend", "etcd", "is already installed"),
     ],
 )
-def test_a_name_that_cannot_be_is_refused(kind: str, name: str, said: str, tmp_path: Path) -> None:
+def test_invalid_name_is_rejected(kind: str, name: str, said: str, tmp_path: Path) -> None:
     done = new(kind, name, "--into", str(tmp_path / "new"))
     assert done.exit_code == 2
     assert said in " ".join(done.output.split())
     assert not (tmp_path / "new").exists()
 
 
-def test_a_kind_that_is_none_is_refused_with_those_there_are() -> None:
+def test_unknown_kind_is_rejected_with_the_valid_choices() -> None:
     done = new("pages", "mine")
     assert done.exit_code == 2
     assert "'storage', 'transport', 'auth', 'order', 'frontend'" in done.output
@@ -154,21 +152,19 @@ def test_nothing_is_overwritten(tmp_path: Path) -> None:
     for into in (tmp_path / "mine", tmp_path / "mine" / "notes"):
         done = new("storage", "mine", "--into", str(into))
         assert done.exit_code == 1
-        assert "already exists, and is not overwritten: use another --into" in " ".join(done.output.split())
+        assert "already exists and will not be overwritten: use another --into" in " ".join(done.output.split())
     assert [path.name for path in (tmp_path / "mine").iterdir()] == ["notes"]
 
 
-def test_a_place_that_cannot_be_written_is_an_error_in_words(tmp_path: Path) -> None:
+def test_unwritable_target_is_a_readable_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     done = new("storage", "mine", "--into", str(tmp_path / "file" / "below"))
     assert done.exit_code == 1
-    assert "cannot be written: Not a directory" in " ".join(done.output.split())
+    assert ": Not a directory" in " ".join(done.output.split())
     assert "Traceback" not in done.output
 
 
-def test_a_package_is_called_after_its_name_where_no_place_is_given(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_default_directory_is_named_after_the_plugin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     done = new("storage", "my_store")
     assert done.exit_code == 0

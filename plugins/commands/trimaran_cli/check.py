@@ -1,4 +1,4 @@
-"""`trimaran check`: verifies all data of a data directory.
+"""`trimaran check`: verifies everything in a data directory.
 
 `trimaran check perf` is a separate command (ctl/check_perf.py). For a directory called perf, write `./perf`.
 """
@@ -47,7 +47,7 @@ class _CheckGroup(CtlGroup):
 def check() -> None:
     """Verify all data in DATA_DIR, whose member must not be running: `trimaran check DATA_DIR`.
 
-    Or measure how fast a running cluster is: `trimaran check perf`.
+    Or measure the performance of a running cluster: `trimaran check perf`.
     """
 
 
@@ -69,8 +69,8 @@ def data_directory(data_dir: Path, storage: str, log_storage: str, plugin_option
     for problem in report.problems:
         click.echo(f"PROBLEM {problem}", err=True)
     if report.problems:
-        raise click.ClickException(f"{data_dir} has problems of {len(report.problems)} kinds; see docs/operating.md")
-    click.echo("everything holds")
+        raise click.ClickException(f"{data_dir} has {len(report.problems)} kind(s) of problem; see docs/operating.md")
+    click.echo("no problems found")
 
 
 def _run(config: NodeConfig) -> CheckReport:

@@ -28,7 +28,7 @@ from trimaran_testing.local import LocalNet
 #: The interval between updates of the table.
 REFRESH_S = 0.25
 #: How long a stopped member stays down.
-AWAY_S = 3.0
+DOWNTIME_S = 3.0
 #: The width of the table in a file or a pipe.
 _WIDTH = 110
 
@@ -45,7 +45,7 @@ def cluster() -> None:
     type=click.IntRange(1, 65_000),
     default=2379,
     show_default=True,
-    help="Client port of the first member; its peer port is the next, and so on.",
+    help="Client port of the first member; peer ports and other members use the ports after it.",
 )
 @click.option(
     "--storage", default="memory", show_default=True, help="Storage plugin; the data is deleted when the demo ends."
@@ -54,16 +54,16 @@ def cluster() -> None:
     "--stop-leader-every",
     type=Duration(),
     default=None,
-    help="Interval at which to stop the leader and restart it, to watch elections. Needs --storage sqlite.",
+    help="Interval at which to stop the leader and restart it, to watch elections. Requires --storage sqlite.",
 )
-@click.option("--for", "duration_s", type=Duration(), default=None, help="End by itself.  [default: at Ctrl-C]")
+@click.option("--for", "duration_s", type=Duration(), default=None, help="Run time.  [default: until Ctrl-C]")
 def demo(members: int, port: int, storage: str, stop_leader_every: float | None, duration_s: float | None) -> None:
     """Run a cluster in this process, and show its leader, terms, indices and lag.
 
-    Any etcd client can use it. The data is deleted at the end.
+    Any etcd client can use it. The data is deleted on exit.
     """
     if stop_leader_every is not None and storage == "memory":
-        raise click.UsageError("--stop-leader-every needs a storage that survives a restart: add --storage sqlite")
+        raise click.UsageError("--stop-leader-every requires storage that survives a restart: add --storage sqlite")
     with TemporaryDirectory(prefix="trimaran-demo-") as folder:
         demonstration = Demo(members, port, storage, Path(folder), stop_leader_every, duration_s)
         try:
@@ -109,14 +109,14 @@ class Demo:
                     cluster.launch(config)
                 nursery.start_soon(self._show, cluster)
                 if self.stop_leader_every_s is not None:
-                    nursery.start_soon(self._trouble, cluster, self.stop_leader_every_s)
+                    nursery.start_soon(self._restart_leaders, cluster, self.stop_leader_every_s)
                 with trio.move_on_after(self.duration_s if self.duration_s is not None else float("inf")):
                     await anext(signals)
                 nursery.cancel_scope.cancel()
 
     async def _show(self, cluster: LocalCluster) -> None:
         endpoints = ",".join(config.listen_client_urls[0] for config in cluster.configs.values())
-        click.echo("Try, in another terminal:")
+        click.echo("Try this in another terminal:")
         click.echo(f"  export ETCDCTL_ENDPOINTS={endpoints}")
         click.echo("  etcdctl put hello world")
         click.echo("  etcdctl endpoint status -w table\n")
@@ -135,26 +135,26 @@ class Demo:
                 console.print(table(cluster))
             await trio.sleep(REFRESH_S)
 
-    async def _trouble(self, cluster: LocalCluster, every_s: float) -> None:
+    async def _restart_leaders(self, cluster: LocalCluster, every_s: float) -> None:
         while True:
             await trio.sleep(every_s)
             leader = cluster.leader
             if leader is not None and len(cluster.nodes) == self.members:
                 name = leader.config.name
                 await cluster.stop(name)
-                await trio.sleep(AWAY_S)
+                await trio.sleep(DOWNTIME_S)
                 await cluster.start(name)
 
 
 def table(cluster: LocalCluster) -> Table:
     """The state of each member. The lag is the number of committed entries that the member has not applied."""
     made = Table(box=SIMPLE, pad_edge=False)
-    for heading in ("member", "id", "role", "term", "commit", "applied", "lag", "revision", "keys", "clients at"):
+    for heading in ("member", "id", "role", "term", "commit", "applied", "lag", "revision", "keys", "endpoint"):
         made.add_column(heading, no_wrap=True)
     commit = max((node.member.order.commit for node in cluster.nodes.values()), default=0)
     for name in cluster.configs:
         node = cluster.nodes.get(name)
-        made.add_row(name, *(_cells(node, commit) if node is not None else ["", "[red]not there"]), style=_style(node))
+        made.add_row(name, *(_cells(node, commit) if node is not None else ["", "[red]stopped"]), style=_style(node))
     return made
 
 
@@ -164,7 +164,7 @@ def _cells(node: Node, commit: int) -> Iterable[str]:
     if member.is_learner:
         mode = member.learner_mode
         role = f"learner ({mode.name.lower().replace('_', '-')})" if mode else "learner"
-    figures = (
+    numbers = (
         member.order.term,
         member.order.commit,
         member.machine.applied_index,
@@ -173,7 +173,7 @@ def _cells(node: Node, commit: int) -> Iterable[str]:
         len(member.store.index.live),
     )
     urls = [url.partition("://")[2] for frontend in node.frontends for url in frontend.urls]
-    return [f"{member.id:x}", role, *map(str, figures), ", ".join(urls)]
+    return [f"{member.id:x}", role, *map(str, numbers), ", ".join(urls)]
 
 
 def _style(node: Node | None) -> str:

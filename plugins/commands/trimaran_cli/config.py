@@ -12,7 +12,7 @@ from trimaran.hooks.frontend import SECRET_OPTIONS, SECRET_SETTINGS
 from trimaran.runtime.config import ConfigError
 from trimaran_cli.ctl.gotext import boolean
 from trimaran_cli.serve import node_config, serve
-from trimaran_cli.settings import SettingOption, SettingsCommand, not_followed, place_of, with_places
+from trimaran_cli.settings import SettingOption, SettingsCommand, not_followed, source_of, with_places
 
 _DEFAULT = "default"
 
@@ -34,7 +34,7 @@ def _show(plugin_options: Mapping[str, Mapping[str, Any]], form: str, **flags: A
     except ConfigError as error:
         raise click.UsageError(with_places(ctx, str(error))) from error
     rows = [
-        (param.setting, _shown(param.setting, flags[param.name or ""]), place_of(ctx, param) or _DEFAULT)
+        (param.setting, _shown(param.setting, flags[param.name or ""]), source_of(ctx, param) or _DEFAULT)
         for param in ctx.command.params
         if isinstance(param, SettingOption)
     ]
@@ -50,7 +50,7 @@ def _show(plugin_options: Mapping[str, Mapping[str, Any]], form: str, **flags: A
         for name, value, place in rows:
             click.echo(f"{name:<{widths[0]}}  {value:<{widths[1]}}  {place}")
     for line in not_followed(ctx):
-        click.echo(f"not followed: {line}", err=True)
+        click.echo(f"ignored: {line}", err=True)
 
 
 def _shown(setting: str, value: Any) -> str:

@@ -14,37 +14,37 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from trimaran_cli.etcd_settings import LACKING, OFF, SECURITY_BLOCKS, SECURITY_KEYS, own_name, refusal
+from trimaran_cli.etcd_settings import OFF, SECURITY_BLOCKS, SECURITY_KEYS, UNSUPPORTED, own_name, refusal
 from trimaran_support.text import NotTextError, text_of
 
-#: Tables with options of plugins: [storage.sqlite], [frontend.etcd], [auth.jwt].
+#: Tables of plugin options: [storage.sqlite], [frontend.etcd], [auth.jwt].
 PLUGIN_TABLES = ("storage", "frontend", "transport", "auth", "pages", "order")
 #: The beginning of the line above a plugin's options. If a setting has the plugin's name, these tables go to _APART.
 _PLUGIN_HEADER = re.compile(rf"^([ \t]*\[)[ \t]*((?:{'|'.join(PLUGIN_TABLES)})[ \t]*\.)", re.MULTILINE)
 _APART = "options of plugins"
 _YAML_SUFFIXES = (".yaml", ".yml")
 #: The text before such tabs: it has no open quote.
-_TAB_BEHIND_VALUE = re.compile(r"""^((?:[^"'#]|"[^"]*"|'[^']*')*?)[ \t]*\t[ \t]*(?=#|$)""")
+_TAB_AFTER_VALUE = re.compile(r"""^((?:[^"'#]|"[^"]*"|'[^']*')*?)[ \t]*\t[ \t]*(?=#|$)""")
 _KEY = re.compile(r"""\s*["']?([A-Za-z0-9_-]+)["']?\s*=""")
 
 
 class ConfigFileError(ValueError):
-    """A file that cannot be read, or has an invalid setting. The text starts with the file and line."""
+    """A file that cannot be read, or has an invalid setting. The message starts with the file and line."""
 
 
 @dataclass
 class ConfigFile:
-    """`values` and `lines` have the flags' names as keys. `lacking` has etcd's settings that trimaran does not have."""
+    """`values` and `lines` are keyed by flag name. `unsupported` lists the etcd settings that trimaran lacks."""
 
     path: Path
     is_etcds: bool = False
     values: dict[str, Any] = field(default_factory=dict)
     lines: dict[str, int] = field(default_factory=dict)
     plugin_options: dict[str, dict[str, Any]] = field(default_factory=dict)
-    lacking: dict[str, int] = field(default_factory=dict)
+    unsupported: dict[str, int] = field(default_factory=dict)
 
     def place(self, setting: str) -> str:
-        line = self.lines.get(setting) or self.lacking.get(setting)
+        line = self.lines.get(setting) or self.unsupported.get(setting)
         return f"{self.path}:{line}" if line else str(self.path)
 
 
@@ -58,14 +58,14 @@ def read_config_file(path: Path) -> ConfigFile:
     except tomllib.TOMLDecodeError as error:
         if path.suffix != ".toml" and ":" in text:
             return _from_yaml(path, text)
-        raise ConfigFileError(f"{path} cannot be read as TOML: {error}") from error
+        raise ConfigFileError(f"{path} is not valid TOML: {error}") from error
 
 
 def _text(path: Path) -> str:
     try:
         return text_of(path.read_bytes()).replace("\r\n", "\n")
     except OSError as error:
-        raise ConfigFileError(f"{path} cannot be read: {error.strerror or error}") from error
+        raise ConfigFileError(f"cannot read {path}: {error.strerror or error}") from error
     except NotTextError as error:
         raise ConfigFileError(f"{path}:{error.line} {error}") from error
 
@@ -91,7 +91,7 @@ def _from_toml(path: Path, text: str) -> ConfigFile:
 
 
 def _parsed(text: str) -> dict[str, Any]:
-    """Allows `storage = "lmdb"` beside `[storage.lmdb]`, which TOML does not."""
+    """Allows `storage = "lmdb"` alongside `[storage.lmdb]`, which TOML does not."""
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
@@ -123,7 +123,7 @@ def _from_yaml(path: Path, text: str) -> ConfigFile:
     try:
         root = yaml.compose(_without_tabs(text), yaml.SafeLoader)
     except yaml.YAMLError as error:
-        raise ConfigFileError(f"{path} cannot be read as YAML: {error}") from error
+        raise ConfigFileError(f"{path} is not valid YAML: {error}") from error
     found = ConfigFile(path, is_etcds=True)
     if root is None:
         return found
@@ -132,13 +132,13 @@ def _from_yaml(path: Path, text: str) -> ConfigFile:
     try:
         _take_all(found, root, yaml)
     except yaml.YAMLError as error:
-        raise ConfigFileError(f"{path} cannot be read as YAML: {error}") from error
+        raise ConfigFileError(f"{path} is not valid YAML: {error}") from error
     return found
 
 
 def _without_tabs(text: str) -> str:
     """Replaces tabs before a comment or a line's end. YAML allows them, PyYAML does not."""
-    return "\n".join(_TAB_BEHIND_VALUE.sub(r"\1 ", line) if "\t" in line else line for line in text.split("\n"))
+    return "\n".join(_TAB_AFTER_VALUE.sub(r"\1 ", line) if "\t" in line else line for line in text.split("\n"))
 
 
 def _take_all(found: ConfigFile, root: Any, yaml: Any) -> None:
@@ -155,13 +155,13 @@ def _take_all(found: ConfigFile, root: Any, yaml: Any) -> None:
 def _take(found: ConfigFile, key: str, value: Any, line: int) -> None:
     if value is None or value == "":
         return  # named without a value, as in etcd's own example
-    name = own_name(str(key).lower())  # etcd ignores upper and lower case here
-    if name not in LACKING:
+    name = own_name(str(key).lower())  # etcd is case-insensitive here
+    if name not in UNSUPPORTED:
         found.values[name] = value
         found.lines[name] = line
         return
     if str(value) in OFF:
         return
-    found.lacking[name] = line
+    found.unsupported[name] = line
     if reason := refusal(found.place(name), name, value):
         raise ConfigFileError(reason)

@@ -1,4 +1,4 @@
-"""Finds the members of a new cluster without --initial-cluster: in another etcd or trimaran, or in DNS.
+"""Finds the members of a new cluster without --initial-cluster: in another etcd or trimaran cluster, or in DNS.
 
 Used only at a member's first start; later the data directory has the members.
 Source: etcd server/etcdserver/api/v3discovery (keys), client/pkg/srv and server/embed/config.go (records), behaviour.
@@ -27,20 +27,20 @@ if TYPE_CHECKING:
     from trimaran_client.remote.connecting import connect
 
 _REGISTRY = "/_etcd/registry"
-_AGAIN_S = 2.0
-_AGAIN_S_MAX = 60.0
+_RETRY_S = 2.0
+_RETRY_S_MAX = 60.0
 _FLAG = "discovery_"
 
 DISCOVERY_FLAGS = (
     setting(
         "--discovery-endpoints",
         default="",
-        help="Find the members of a new cluster in the etcd or trimaran at these endpoints, separated by commas.",
+        help="Comma-separated endpoints of the etcd or trimaran cluster to use as the discovery service.",
     ),
     setting(
         "--discovery-token",
         default="",
-        help="Token of the new cluster there. The key /_etcd/registry/TOKEN/_config/size there must hold the number of members.",
+        help="Discovery token of the new cluster. The key /_etcd/registry/TOKEN/_config/size must hold its size.",
     ),
     setting(
         "--discovery-dial-timeout",
@@ -48,37 +48,37 @@ DISCOVERY_FLAGS = (
         default="2s",
         help="Timeout for connecting to --discovery-endpoints.",
     ),
-    setting("--discovery-request-timeout", type=Duration(), default="5s", help="Timeout for a request to them."),
+    setting("--discovery-request-timeout", type=Duration(), default="5s", help="Timeout for a discovery request."),
     setting(
         "--discovery-keepalive-time",
         type=Duration(),
         default="2s",
-        help="Idle time after which that connection is checked with a ping.",
+        help="Idle time after which the discovery connection is checked with a ping.",
     ),
     setting(
         "--discovery-keepalive-timeout",
         type=Duration(),
         default="6s",
-        help="How long to wait for the answer to that ping.",
+        help="How long to wait for a reply to a discovery keepalive ping.",
     ),
     setting(
         "--discovery-insecure-transport/--no-discovery-insecure-transport",
         default=True,
-        help="Use no TLS for endpoints without a scheme.",
+        help="Disable TLS for discovery endpoints without a scheme.",
     ),
     setting(
         "--discovery-insecure-skip-tls-verify/--no-discovery-insecure-skip-tls-verify",
         default=False,
-        help="Skip the check of their certificate. For tests only.",
+        help="Skip verification of the discovery service's certificate. For tests only.",
     ),
     setting(
-        "--discovery-cacert", default="", show_default=False, help="PEM file with the CA certificates to trust there."
+        "--discovery-cacert", default="", show_default=False, help="PEM file with the CA certificates for discovery."
     ),
     setting(
-        "--discovery-cert", default="", show_default=False, help="PEM file with the client certificate to show there."
+        "--discovery-cert", default="", show_default=False, help="PEM file with the client certificate for discovery."
     ),
-    setting("--discovery-key", default="", show_default=False, help="PEM file with its private key."),
-    setting("--discovery-user", default="", show_default=False, help="User to sign in as there: NAME[:PASSWORD]."),
+    setting("--discovery-key", default="", show_default=False, help="PEM file with the key of --discovery-cert."),
+    setting("--discovery-user", default="", show_default=False, help="User for discovery: NAME[:PASSWORD]."),
     setting(
         "--discovery-password",
         default="",
@@ -88,14 +88,14 @@ DISCOVERY_FLAGS = (
     setting(
         "--discovery-srv",
         default="",
-        help="Find the members of a new cluster in the SRV records of this DNS domain: _etcd-server-ssl._tcp, _etcd-server._tcp.",
+        help="DNS domain whose SRV records list a new cluster's members: _etcd-server-ssl._tcp, _etcd-server._tcp.",
     ),
     setting("--discovery-srv-name", default="", help="Suffix of the service names: _etcd-server-NAME._tcp."),
 )
 
 
 class Discovery(NamedTuple):
-    """The values of the flags, with their names without `discovery-`."""
+    """The flag values, keyed by name without `discovery-`."""
 
     flags: Mapping[str, Any]
 
@@ -110,9 +110,9 @@ class Discovery(NamedTuple):
         }
         given = [flag for flag, value in ways.items() if value]
         if len(given) > 1:
-            raise ConfigError(f"{' and '.join(given)} all set the members: use only one of them")
+            raise ConfigError(f"{' and '.join(given)} each set the initial members: use only one of them")
         if bool(found["endpoints"]) != bool(found["token"]):
-            raise ConfigError("--discovery-endpoints and --discovery-token go together; only one of them is set")
+            raise ConfigError("--discovery-endpoints and --discovery-token must be set together")
         return Discovery(found)
 
     async def settled(self, config: NodeConfig, log: Logger) -> NodeConfig:
@@ -135,7 +135,7 @@ class Discovery(NamedTuple):
     async def _register(self, config: NodeConfig, log: Logger) -> Sequence[str]:
         from trimaran.api.errors import ApiError
 
-        wait_s = _AGAIN_S
+        wait_s = _RETRY_S
         async with self._client() as client:
             while True:
                 try:
@@ -143,7 +143,7 @@ class Discovery(NamedTuple):
                 except ApiError as error:
                     log.warning("discovery_failed", error=error.text, again_in_s=wait_s)
                 await trio.sleep(wait_s)
-                wait_s = min(2 * wait_s, _AGAIN_S_MAX)
+                wait_s = min(2 * wait_s, _RETRY_S_MAX)
 
     def _client(self) -> connect:
         from trimaran_client import connect
@@ -167,7 +167,7 @@ class Discovery(NamedTuple):
                 keepalive_timeout_s=flags["keepalive_timeout"],
             )
         except (ValueError, OSError) as error:
-            raise ConfigError(f"--discovery-endpoints cannot be used: {error}") from error
+            raise ConfigError(f"cannot use --discovery-endpoints: {error}") from error
 
 
 async def register(client: Client, config: NodeConfig, token: str) -> Sequence[str]:
@@ -176,8 +176,8 @@ async def register(client: Client, config: NodeConfig, token: str) -> Sequence[s
     size = await client.get(f"{prefix}/_config/size")
     if size is None or not size.value.isdigit() or not int(size.value):
         raise ConfigError(
-            f"--discovery-endpoints does not have the number of members for --discovery-token {token}: "
-            f"put it there first, `etcdctl put {prefix}/_config/size 3` for three"
+            f"the discovery service has no cluster size for --discovery-token {token}: "
+            f"set it first, for example with `etcdctl put {prefix}/_config/size 3`"
         )
     urls = list(config.initial_advertise_peer_urls)
     own_key = f"{prefix}/members/{initial_members({config.name: urls}, token)[0].id:x}".encode()
@@ -185,12 +185,12 @@ async def register(client: Client, config: NodeConfig, token: str) -> Sequence[s
     async with client.watch_prefix(f"{prefix}/members/") as changes:
         before = await _listed(client, prefix, int(size.value))
         if own_key not in before and len(before) >= int(size.value):
-            raise ConfigError(f"the cluster of --discovery-token {token} already has its {size.value.decode()} members")
+            raise ConfigError(f"cluster for --discovery-token {token} already has all {size.value.decode()} members")
         await client.put(own_key, own.encode())
         while len(members := await _listed(client, prefix, int(size.value))) < int(size.value):
             await anext(changes)
     if own_key not in members:
-        raise ConfigError(f"the cluster of --discovery-token {token} already has its {size.value.decode()} members")
+        raise ConfigError(f"cluster for --discovery-token {token} already has all {size.value.decode()} members")
     return list(members.values())
 
 
@@ -226,7 +226,7 @@ def _records(name: str) -> Iterator[tuple[str, int]]:
     except dns.resolver.NXDOMAIN:
         return
     except dns.exception.DNSException as error:
-        raise ConfigError(f"--discovery-srv: {name} cannot be looked up: {error}") from error
+        raise ConfigError(f"--discovery-srv: cannot look up {name}: {error}") from error
 
 
 def _addresses(host: str | None, port: int | None) -> set[Any]:

@@ -34,13 +34,13 @@ SECURITY_KEYS = {
     },
 }
 
-#: These settings decide about access, the place of data, or the cluster. A start with one of them is refused.
-DECIDING = frozenset({"discovery", "discovery-config"})
+#: These settings affect access, data location or cluster identity, so the member refuses to start with any of them.
+CRITICAL = frozenset({"discovery", "discovery-config"})
 #: With these values, a setting that trimaran does not have changes nothing.
 OFF = frozenset({"", "0", "f", "F", "false", "False", "FALSE", "*", "zap", "InitialCorruptCheck=true"})
 
-#: Settings that etcd has and trimaran lacks; named at the start, and without effect.
-LACKING = DECIDING | frozenset(
+#: Settings that etcd has and trimaran lacks; reported at startup and ignored.
+UNSUPPORTED = CRITICAL | frozenset(
     """
     backend-batch-interval backend-batch-limit backend-bbolt-freelist-type bootstrap-defrag-threshold-megabytes
     client-cert-file client-key-file compact-hash-check-enabled compact-hash-check-time compaction-batch-limit
@@ -64,18 +64,18 @@ SWITCHES = frozenset(
 
 
 def refusal(place: str, setting: str, value: object) -> str:
-    """Why a start with this setting is refused; empty if the setting can be ignored."""
-    if setting not in DECIDING or str(value) in OFF:
+    """Why the member cannot start with this setting; empty if the setting can be ignored."""
+    if setting not in CRITICAL or str(value) in OFF:
         return ""
     return (
-        f"{place}: trimaran has no {setting}. Without it, this member could accept the wrong clients, write "
-        "to another place or join the wrong cluster: remove it, and see docs/configuration.md for what to use instead"
+        f"{place}: trimaran does not support {setting}. Ignoring it could make this member accept the wrong clients, "
+        "write to the wrong location or join the wrong cluster: remove it; docs/configuration.md has alternatives"
     )
 
 
 def own_name(setting: str) -> str:
-    """The name for etcd's setting here, even if trimaran does not have it."""
+    """The name that trimaran uses for an etcd setting, even an unsupported one."""
     if setting in ALIASES:
         return ALIASES[setting]
     plain = setting.removeprefix("experimental-")
-    return plain if plain in LACKING else setting
+    return plain if plain in UNSUPPORTED else setting

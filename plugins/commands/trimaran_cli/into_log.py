@@ -1,4 +1,4 @@
-"""For commands that create a new cluster: into a data directory, or into a shared log such as a PostgreSQL."""
+"""For commands that create a new cluster: into a data directory, or into a shared log such as PostgreSQL."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from trimaran_tools.fill_log import fill_log, open_new_log
 
 
 @contextmanager
-def new_place(flags: Mapping[str, Any]) -> Iterator[Path | None]:
-    """The directory that the command must fill; with a shared log a temporary one, whose state goes there at the end.
+def target_directory(flags: Mapping[str, Any]) -> Iterator[Path | None]:
+    """The directory to fill. With a shared log it is temporary, and its state is moved to the log at the end.
 
     None: the user has given --data-dir, or wants its default. Raises ConfigError, SharedLogError, AwayError, PluginError.
     """
@@ -25,7 +25,7 @@ def new_place(flags: Mapping[str, Any]) -> Iterator[Path | None]:
         yield None
         return
     if flags["data_dir"]:
-        raise ConfigError(f"--order {flags['order']} keeps everything there: remove --data-dir")
+        raise ConfigError(f"--order {flags['order']} does not use a data directory: remove --data-dir")
     options = merged(flags["plugin_options"] or {}, f"order.{flags['order']}", dict(flags["order_option"]))
     with tempfile.TemporaryDirectory(prefix="trimaran-") as folder:
         made = Path(folder) / "data"

@@ -13,7 +13,7 @@ from trimaran.runtime.config import NodeConfig
 from trimaran_support.sockets import DEFAULT_PORT, address_of
 
 _transport = click.option(
-    "--transport", default="nacl", show_default=True, help="Transport plugin, named by the scheme of its peer URLs."
+    "--transport", default="nacl", show_default=True, help="Transport plugin, named after the scheme of its peer URLs."
 )
 _file = click.argument("file", required=False, type=click.Path(dir_okay=False, path_type=Path))
 
@@ -34,12 +34,12 @@ def keygen(file: Path | None, transport: str) -> None:
         raise click.ClickException(str(error)) from error
     click.echo(public)
     click.echo(f"The secret key is in {path}: use it for one member, and only on its machine.", err=True)
-    click.echo(f"The member's peer URL, for the settings of all members: {_example(keys, public)}", err=True)
+    click.echo(f"The member's peer URL, for every member's configuration: {_example(keys, public)}", err=True)
 
 
 @click.group()
 def key() -> None:
-    """Show the keys that members identify each other by."""
+    """Show the keys that members use to identify each other."""
 
 
 @key.command()

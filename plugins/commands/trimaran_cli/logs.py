@@ -1,4 +1,4 @@
-"""Logs of the command: readable lines on a terminal, JSON otherwise, on standard error by default.
+"""The command's logging: readable lines on a terminal, JSON otherwise, on standard error by default.
 
 A logger is created and passed on. structlog's global configuration is not changed, because embedding programs may use
 it.
@@ -94,7 +94,7 @@ class _Outputs:
 def make_logger(
     level: str, outputs: str = "", log_format: str | None = None, **bound: Any
 ) -> structlog.typing.FilteringBoundLogger:
-    """`outputs` has the form of etcd's `--log-outputs`. By default they decide the `log_format`. Raises OSError."""
+    """`outputs` has the form of etcd's `--log-outputs`. They determine the default `log_format`. Raises OSError."""
     file = _Outputs(outputs)
     terminal = file.is_terminal
     readable = terminal if log_format is None else log_format == CONSOLE

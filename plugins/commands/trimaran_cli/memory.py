@@ -6,8 +6,7 @@ import ctypes
 import os
 from typing import Final
 
-#: Freed memory at the end of the heap above this size is returned; a single block needs this size to be mapped
-#: separately.
+#: Free memory above this size at the top of the heap is returned; only blocks this large are mapped separately.
 KEPT_BYTES: Final = 16 * 1024 * 1024
 _MAPPED_BYTES: Final = 4 * 1024 * 1024
 # mallopt(3): M_TRIM_THRESHOLD, M_MMAP_THRESHOLD. Setting one stops glibc from adapting the other, so both are set.

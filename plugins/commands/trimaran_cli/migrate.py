@@ -1,4 +1,4 @@
-"""`trimaran migrate`: moves a running etcd into a new data directory, or copies it into a running cluster.
+"""`trimaran migrate`: moves a running etcd cluster into a new data directory, or copies it into a running cluster.
 
 The flags for the source are etcdctl's, those for a destination cluster are make-mirror's.
 
@@ -20,7 +20,7 @@ import trio
 
 from trimaran.runtime.config import DEFAULT_NAME
 from trimaran_cli.ctl.exits import EXIT_BAD_ARGS, Failed, bad_args
-from trimaran_cli.ctl.flags import Settings, command, signed_in
+from trimaran_cli.ctl.flags import Settings, command, credentials
 from trimaran_cli.ctl.grammar import flag
 from trimaran_cli.ctl.session import connected, run_trio
 from trimaran_cli.new_member import new_member_flags
@@ -33,10 +33,10 @@ if TYPE_CHECKING:
 
 Stop = Callable[[], Awaitable[object]]
 
-#: etcdctl's timeout of five seconds is for short commands; here, waiting longer is better than starting again.
+#: etcdctl's timeout of five seconds is for short commands; here, waiting longer is better than starting over.
 _TIMEOUT_S = 30.0
-#: The interval between checks of the progress.
-_LOOK_S = 0.1
+#: The interval between progress checks.
+_POLL_S = 0.1
 
 
 @command("migrate", context_settings={"show_default": True})
@@ -51,7 +51,7 @@ _LOOK_S = 0.1
 @click.option("--dest-cert", default="", help="PEM file with the client certificate for the destination.")
 @click.option("--dest-key", default="", help="PEM file with the private key.")
 @click.option("--dest-cacert", default="", help="PEM file with the CA certificates to trust at the destination.")
-@click.option("--dest-user", default="", help="User to sign in as at the destination: NAME[:PASSWORD].")
+@click.option("--dest-user", default="", help="User to log in as at the destination: NAME[:PASSWORD].")
 @click.option("--dest-password", default="", help="Password, if --dest-user does not contain it.")
 @flag(
     "--fence",
@@ -64,27 +64,27 @@ _LOOK_S = 0.1
 @click.option("--name", default=DEFAULT_NAME, help="Name of the member.")
 @new_member_flags
 def migrate(settings: Settings, words: tuple[str, ...], **flags: Any) -> None:
-    """Move a running etcd into a new data directory. Writes have to stop only for the last part.
+    """Move a running etcd cluster into a new data directory. Writes stop only for the final step.
 
     Moves all revisions that are not compacted, leases, users, roles and alarms, and then compares the hash of both
     sides. With a running cluster as the destination (--dest-endpoints), only keys and values are copied and compared.
-    Without --fence, --stop-command or --quiet, you are asked to stop the writers when it is time.
+    Without --fence, --stop-command or --quiet, you are prompted to stop the writers when it is time.
     """
     if words:
         bad_args(f"migrate takes no arguments, but got {words[0]!r}")
-    Migrating(settings, flags).run()
+    MigrateCommand(settings, flags).run()
 
 
-class Migrating:
+class MigrateCommand:
     def __init__(self, settings: Settings, flags: dict[str, Any]) -> None:
         from trimaran_cli.migration.cutover import MigrationProgress
 
         ways = ("fence", "stop_command", "quiet")
         chosen = [way for way in ways if flags[way]]
         if len(chosen) > 1:
-            bad_args("--fence, --stop-command and --quiet are three ways to stop the writes: choose one")
+            bad_args("--fence, --stop-command and --quiet are mutually exclusive: choose one way to stop the writes")
         if not chosen and not sys.stdin.isatty():
-            bad_args("no terminal to ask you to stop the writers: choose --fence, --stop-command or --quiet")
+            bad_args("cannot prompt you to stop the writers without a terminal: use --fence, --stop-command or --quiet")
         self._flags = flags
         self._progress = MigrationProgress()
         timeout_s = settings.command_timeout if settings.command_timeout_given else _TIMEOUT_S
@@ -100,18 +100,18 @@ class Migrating:
         from trimaran.hooks.order import AwayError, SharedLogError
         from trimaran.hooks.storage import StorageError
         from trimaran.runtime.config import ConfigError
-        from trimaran_cli.into_log import new_place
+        from trimaran_cli.into_log import target_directory
         from trimaran_cli.migration.fence import MigrationFailed
         from trimaran_client.recipes.snapshot import SnapshotIncomplete
         from trimaran_tools.snapshot_file import RestoreError
 
         try:
-            with new_place(self._flags) as made:
+            with target_directory(self._flags) as made:
                 into = made or self._flags["data_dir"]
                 if bool(into) == bool(self._flags["dest_endpoints"]):
                     bad_args(
-                        "use one of --data-dir, for a new directory, --order postgresql, for a new cluster there, and "
-                        "--dest-endpoints, for a running one"
+                        "choose one destination: --data-dir (a new directory), --order postgresql (a new cluster) "
+                        "or --dest-endpoints (a running cluster)"
                     )
                 work: Callable[[], Awaitable[Migrated | Copied]] = partial(self._move, into) if into else self._copy
                 moved = run_trio(work)
@@ -142,7 +142,7 @@ class Migrating:
             )
         }
         async with self._connection as source, trio.open_nursery() as nursery:
-            nursery.start_soon(_tell, self._progress)
+            nursery.start_soon(_report_stages, self._progress)
             moved = await migrate(
                 source, stop_writes=self._stop(), progress=self._progress, data_dir=data_dir, **settings
             )
@@ -153,7 +153,7 @@ class Migrating:
         from trimaran_cli.migration.copy import migrate_into
 
         async with self._connection as source, self._destination as destination, trio.open_nursery() as nursery:
-            nursery.start_soon(_tell, self._progress)
+            nursery.start_soon(_report_stages, self._progress)
             copied = await migrate_into(source, destination, stop_writes=self._stop(), progress=self._progress)
             nursery.cancel_scope.cancel()
         return copied
@@ -168,14 +168,14 @@ class Migrating:
         return _ask
 
     def _report(self, moved: Migrated | Copied, into: object) -> None:
-        for line in _told(moved, into):
+        for line in _summary(moved, into):
             click.echo(line)
         click.echo(f"writes stopped for {moved.writes_stopped_s:.2f} s")
         if self._flags["fence"]:
-            click.echo("the source refuses writes; to allow them again: etcdctl alarm disarm", err=True)
+            click.echo("the source now rejects writes; to allow them again: etcdctl alarm disarm", err=True)
 
 
-def _told(moved: Migrated | Copied, into: object) -> Iterator[str]:
+def _summary(moved: Migrated | Copied, into: object) -> Iterator[str]:
     from trimaran_cli.migration.directory import Migrated
 
     if isinstance(moved, Migrated):
@@ -183,15 +183,15 @@ def _told(moved: Migrated | Copied, into: object) -> Iterator[str]:
             f"moved to {into}: revision {moved.revision}, {moved.keys} keys, {moved.leases} leases; "
             f"{moved.followed_revisions} revisions after the snapshot"
         )
-        yield f"hash {moved.hash:x} (compacted at {moved.compact_revision}), the same on both sides"
+        yield f"hash {moved.hash:x} (compacted at {moved.compact_revision}), identical on both sides"
         return
-    yield f"copied: {moved.keys} keys at revision {moved.revision} of the source, compared"
+    yield f"copied: {moved.keys} keys at revision {moved.revision} of the source, verified"
     if moved.leased_keys:
         yield f"{moved.leased_keys} keys had a lease at the source and have none now: they stay until they are deleted"
 
 
 def _destination(settings: Settings, flags: dict[str, Any]) -> Settings:
-    user, password = signed_in(flags["dest_user"], flags["dest_password"], "Destination Password")
+    user, password = credentials(flags["dest_user"], flags["dest_password"], "Destination Password")
     return replace(
         settings.at(*(each.strip() for each in flags["dest_endpoints"].split(",") if each.strip())),
         user=user,
@@ -208,13 +208,13 @@ async def _run(shell_command: str) -> None:
     # Run by a shell, as its help says. This adds no risk: the user could run the same command directly.
     done = await trio.run_process(shell_command, shell=True, check=False, stdin=subprocess.DEVNULL)  # noqa: S604
     if done.returncode:
-        raise Failed(f"nothing was moved: --stop-command {shell_command!r} ended with code {done.returncode}")
+        raise Failed(f"nothing was moved: --stop-command {shell_command!r} exited with code {done.returncode}")
 
 
 async def _wait_quiet(progress: MigrationProgress, quiet_s: float) -> None:
     last, since = progress.revision, trio.current_time()
     while trio.current_time() - since < quiet_s:
-        await trio.sleep(min(_LOOK_S, quiet_s))
+        await trio.sleep(min(_POLL_S, quiet_s))
         if progress.revision != last:
             last, since = progress.revision, trio.current_time()
 
@@ -226,17 +226,17 @@ async def _ask() -> None:
         raise Failed("nothing was moved: the terminal was closed before you confirmed that writes have stopped")
 
 
-async def _tell(progress: MigrationProgress) -> None:
+async def _report_stages(progress: MigrationProgress) -> None:
     """Print a line for each stage."""
-    told = ""
+    stage = ""
     while True:
-        if progress.stage != told:
-            told = progress.stage
-            click.echo(f"{told}: {_far(progress)}", err=True)
-        await trio.sleep(_LOOK_S)
+        if progress.stage != stage:
+            stage = progress.stage
+            click.echo(f"{stage}: {_position(progress)}", err=True)
+        await trio.sleep(_POLL_S)
 
 
-def _far(progress: MigrationProgress) -> str:
+def _position(progress: MigrationProgress) -> str:
     if progress.stage in ("snapshot", "restore"):
         return f"{progress.snapshot.bytes_done} bytes"
     return f"revision {progress.revision} of {progress.source_revision}"

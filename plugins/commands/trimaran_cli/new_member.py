@@ -18,14 +18,14 @@ _FLAGS = (
     ),
     click.option("--initial-cluster", default="", show_default="this member", help="Members: name=peer-url,..."),
     click.option(
-        "--initial-cluster-token", default=DEFAULT_TOKEN, help="Token that tells the new cluster from the old one."
+        "--initial-cluster-token", default=DEFAULT_TOKEN, help="Token that distinguishes the new cluster from the old."
     ),
     click.option(
         "--order",
         default="raft",
-        help="Plugin that orders the entries. With postgresql, the new cluster is there, and needs no directory.",
+        help="Replication backend. With postgresql, the new cluster is created in the database, not in a directory.",
     ),
-    click.option("--order-option", type=PluginOption(), multiple=True, help="An option of that plugin: NAME=VALUE."),
+    click.option("--order-option", type=PluginOption(), multiple=True, help="Replication backend option: NAME=VALUE."),
 )
 
 

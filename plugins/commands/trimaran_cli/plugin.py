@@ -8,7 +8,7 @@ import click
 
 from trimaran import __version__
 from trimaran.hooks.loader import KINDS, installed
-from trimaran_cli.scaffold import SCAFFOLDS, NameRefusedError, check_name, distribution_of, render
+from trimaran_cli.scaffold import SCAFFOLDS, InvalidNameError, check_name, distribution_of, render
 
 
 @click.group()
@@ -26,13 +26,13 @@ def plugin() -> None:
     help="Directory to write the package to. It must not exist, or must be empty.",
 )
 def new(kind: str, name: str, into: Path | None) -> None:
-    """Write a complete small package for a plugin of KIND called NAME, whose tests pass without changes.
+    """Generate a small, complete package for a KIND plugin called NAME. Its tests pass as generated.
 
-    It has a working example plugin to change, its entry point, and the contract tests for its kind. See docs/plugins.
+    It contains a working example to adapt, its entry point, and the contract tests for its kind. See docs/plugins.
     """
     try:
         check_name(kind, name)
-    except NameRefusedError as error:
+    except InvalidNameError as error:
         raise click.BadParameter(str(error), param_hint="NAME") from error
     _check_free(kind, name)
     target = into if into is not None else Path(distribution_of(name))
@@ -40,7 +40,7 @@ def new(kind: str, name: str, into: Path | None) -> None:
     try:
         _write(target, rendered)
     except OSError as error:
-        raise click.ClickException(f"{target} cannot be written: {error.strerror or error}") from error
+        raise click.ClickException(f"cannot write {target}: {error.strerror or error}") from error
     for path in rendered:
         click.echo(target / path)
     click.echo(
@@ -62,7 +62,7 @@ def _check_free(kind: str, name: str) -> None:
 
 def _write(target: Path, rendered: dict[str, str]) -> None:
     if target.exists() and (not target.is_dir() or any(target.iterdir())):
-        raise click.ClickException(f"{target} already exists, and is not overwritten: use another --into")
+        raise click.ClickException(f"{target} already exists and will not be overwritten: use another --into")
     for path, text in rendered.items():
         file = target / path
         file.parent.mkdir(parents=True, exist_ok=True)

@@ -50,21 +50,21 @@ SCAFFOLDS: Final[Mapping[str, Scaffold]] = {
 }
 
 
-class NameRefusedError(ValueError):
-    """A name that a plugin cannot have. The text has the reason, and a valid example."""
+class InvalidNameError(ValueError):
+    """An invalid plugin name. The message gives the reason and a valid example."""
 
 
 def check_name(kind: str, name: str) -> None:
-    """Raises NameRefusedError."""
+    """Raises InvalidNameError."""
     pattern, example = (_SCHEME, "mywire") if kind == "transport" else (_NAME, "my_store")
     if not pattern.fullmatch(name):
         why = "it is the scheme of peer URLs" if kind == "transport" else "it is part of a Python module's name"
         allowed = "a to z and digits" if kind == "transport" else "a to z, digits and single underscores between them"
-        raise NameRefusedError(f"{name!r} cannot be the name of a {kind} plugin: {why}; use {allowed}, like {example}")
+        raise InvalidNameError(f"{name!r} is not a valid {kind} plugin name: {why}; use {allowed}, like {example}")
     if len(name) > _NAME_CHARACTERS_MAX:
-        raise NameRefusedError(f"{name!r} has {len(name)} characters; the maximum is {_NAME_CHARACTERS_MAX}")
+        raise InvalidNameError(f"{name!r} has {len(name)} characters; the maximum is {_NAME_CHARACTERS_MAX}")
     if keyword.iskeyword(name) or keyword.issoftkeyword(name):
-        raise NameRefusedError(f"{name!r} is a keyword of Python; use another, like {example}")
+        raise InvalidNameError(f"{name!r} is a Python keyword; use another, like {example}")
 
 
 def distribution_of(name: str) -> str:

@@ -45,7 +45,7 @@ _FLAGS = (
         is_eager=True,
         expose_value=True,
         show_default=False,
-        help="Configuration file: TOML with these flags as keys and a table for each plugin's options, or an etcd's file in YAML.",
+        help="Configuration file: TOML with these flags as keys and a table for each plugin's options, or etcd's YAML.",
     ),
     setting("--name", default=DEFAULT_NAME, help="Human-readable name of this member."),
     setting(
@@ -58,14 +58,14 @@ _FLAGS = (
         "--wal-dir",
         type=click.Path(file_okay=False, path_type=Path),
         show_default="in --data-dir",
-        help="Directory for the Raft log, on a disk of its own for instance. Chosen at the first start.",
+        help="Directory for the Raft log, for example on a dedicated disk. Fixed at the first start.",
     ),
-    setting("--order", default="raft", help="Plugin that orders the entries: raft, or postgresql."),
+    setting("--order", default="raft", help="Replication backend: raft or postgresql."),
     setting(
         "--order-option",
         type=PluginOption(),
         multiple=True,
-        help="An option of that plugin, such as dsn=postgresql://user@host/database. Can be repeated.",
+        help="Replication backend option, such as dsn=postgresql://user@host/database. Can be repeated.",
     ),
     *STORAGE_SETTINGS,
     setting("--frontend", default="etcd", help="Plugin that serves clients."),
@@ -73,14 +73,14 @@ _FLAGS = (
         "--pages",
         default=None,
         show_default=PAGES,
-        help="Plugins that serve web pages on the client port, separated by commas; '' for none.",
+        help="Comma-separated plugins that serve web pages on the client port; '' for none.",
     ),
     setting("--listen-client-urls", type=Urls(), default=DEFAULT_CLIENT_URL, help="URLs to listen on for clients."),
     setting(
         "--advertise-client-urls",
         type=Urls(),
-        show_default="where it listens",
-        help="URLs of this member that clients are told.",
+        show_default="the listen URLs",
+        help="URLs of this member to advertise to clients.",
     ),
     setting(
         "--listen-peer-urls",
@@ -92,7 +92,7 @@ _FLAGS = (
         "--initial-advertise-peer-urls",
         type=Urls(),
         default=DEFAULT_PEER_URL,
-        help="Peer URLs of this member that the other members are told. The member and cluster IDs are derived from them.",
+        help="Peer URLs of this member to advertise to other members. The member and cluster IDs derive from them.",
     ),
     setting(
         "--initial-cluster", default="", show_default="this member", help="Members of a new cluster: name=peer-url,..."
@@ -106,7 +106,7 @@ _FLAGS = (
     setting(
         "--initial-cluster-token",
         default=DEFAULT_TOKEN,
-        help="Token of the cluster; tells clusters with the same URLs apart.",
+        help="Cluster token; distinguishes clusters that have the same URLs.",
     ),
     *DISCOVERY_FLAGS,
     setting("--heartbeat-interval", type=int, default=100, help="Time between a leader's heartbeats, in milliseconds."),
@@ -117,14 +117,14 @@ _FLAGS = (
         "--snapshot-count",
         type=int,
         default=SNAPSHOT_COUNT,
-        help="Number of log entries after which old ones are removed from the log.",
+        help="Number of log entries after which the log is truncated.",
     ),
     setting(
         "--quota-backend-bytes",
         type=int,
         default=0,
         show_default=f"{QUOTA_BYTES}, 2 GiB",
-        help="Maximum size of the state, in bytes. Beyond it, writes are refused with the NOSPACE alarm. Negative for no limit.",
+        help="Maximum size of the state, in bytes. Above it, a NOSPACE alarm blocks writes. Negative for no limit.",
     ),
     setting("--max-request-bytes", type=int, default=MAX_REQUEST_BYTES, help="Maximum size of a request, in bytes."),
     setting("--max-txn-ops", type=int, default=MAX_TXN_OPS, help="Maximum number of operations in a transaction."),
@@ -148,7 +148,7 @@ _FLAGS = (
     setting(
         "--pre-vote/--no-pre-vote",
         default=True,
-        help="Ask the other members before starting an election, so that a returning member does not disturb the leader.",
+        help="Poll the other members before an election, so that a rejoining member does not disrupt the leader.",
     ),
     setting(
         "--initial-election-tick-advance/--no-initial-election-tick-advance",
@@ -158,20 +158,20 @@ _FLAGS = (
     setting(
         "--strict-reconfig-check/--no-strict-reconfig-check",
         default=True,
-        help="Refuse membership changes that would risk the quorum.",
+        help="Reject membership changes that could cause quorum loss.",
     ),
     setting(
         "--force-new-cluster/--no-force-new-cluster",
         default=False,
-        help="Start a new one-member cluster with this member's data. Only for when most members are permanently lost.",
+        help="Start a new one-member cluster with this member's data. Use only if most members are permanently lost.",
     ),
     setting("--max-learners", type=int, default=LEARNERS_MAX, help="Maximum number of learners."),
     setting(
         "--learner-mode",
         type=click.Choice([mode.name.lower().replace("_", "-") for mode in LearnerMode]),
         default="manual",
-        help="When this member is promoted while it is a learner: manual; auto-promote, once it keeps up; standby, once a "
-        "voter is gone; read-only, never.",
+        help="When to promote this member if it is a learner: manual; auto-promote (once caught up); standby (once a "
+        "voter is down); read-only (never).",
     ),
     setting(
         "--learner-promote-lag",
@@ -183,13 +183,13 @@ _FLAGS = (
         "--learner-promote-wait",
         type=Duration(),
         default="10s",
-        help="How long a learner must have kept up before it is promoted; for a standby, how long a voter must have been gone.",
+        help="How long a learner must stay caught up before promotion; for a standby, how long a voter must be down.",
     ),
     setting(
         "--corrupt-check-time",
         type=Duration(),
         default="1h",
-        help="How often the leader checks that all members hold the same data; 0s for never.",
+        help="How often the leader checks that all members hold the same data; 0s disables the check.",
     ),
     setting(
         "--initial-corrupt-check/--no-initial-corrupt-check",
@@ -220,19 +220,19 @@ _FLAGS = (
         "--client-crl-file",
         default=None,
         show_default=False,
-        help="List of revoked client certificates, in PEM or DER.",
+        help="Revocation list for client certificates, in PEM or DER.",
     ),
     setting(
         "--client-cert-allowed-hostname",
         default=None,
         show_default=False,
-        help="Host names, separated by commas. A client's certificate must be for one of them.",
+        help="Comma-separated host names. A client's certificate must be valid for one of them.",
     ),
     setting(
         "--client-cert-allowed-cn",
         default=None,
         show_default=False,
-        help="Common names, separated by commas. A client's certificate must have one of them.",
+        help="Comma-separated common names. A client's certificate must have one of them.",
     ),
     setting(
         "--tls-min-version",
@@ -245,7 +245,7 @@ _FLAGS = (
         "--cipher-suites",
         default=None,
         show_default="OpenSSL's",
-        help="TLS 1.2 cipher suites for clients, separated by commas, by their Go names.",
+        help="Comma-separated TLS 1.2 cipher suites for clients, by their Go names.",
     ),
     setting(
         "--peer-cert-file",
@@ -264,7 +264,7 @@ _FLAGS = (
         "--peer-client-cert-file",
         default="",
         show_default="--peer-cert-file",
-        help="PEM file with the certificate that this member shows when it connects to others.",
+        help="PEM file with the certificate that this member presents when it connects to others.",
     ),
     setting(
         "--peer-client-key-file", default="", show_default="--peer-key-file", help="PEM file with its private key."
@@ -272,8 +272,8 @@ _FLAGS = (
     setting(
         "--peer-auto-tls/--no-peer-auto-tls",
         default=False,
-        help="Use a self-signed certificate between members if --peer-cert-file is not set: traffic is encrypted, members are "
-        "not checked.",
+        help="Use a self-signed certificate between members if --peer-cert-file is not set: traffic is encrypted, "
+        "but members are not authenticated.",
     ),
     setting("--self-signed-cert-validity", type=int, default=1, help="Validity of self-signed certificates, in years."),
     setting(
@@ -285,21 +285,21 @@ _FLAGS = (
         "--peer-cert-allowed-cn",
         default="",
         show_default=False,
-        help="Common names, separated by commas. A member's certificate must have one of them.",
+        help="Comma-separated common names. A member's certificate must have one of them.",
     ),
     setting(
         "--peer-cert-allowed-hostname",
         default="",
         show_default=False,
-        help="DNS names, separated by commas. A member's certificate must be for one of them.",
+        help="Comma-separated DNS names. A member's certificate must be valid for one of them.",
     ),
     setting(
         "--peer-skip-client-san-verification/--no-peer-skip-client-san-verification",
         default=False,
-        help="Accept a member's trusted certificate from any address, even if it is for other hosts.",
+        help="Accept a member's trusted certificate from any address, even if it names other hosts.",
     ),
     setting(
-        "--peer-crl-file", default="", show_default=False, help="List of revoked member certificates, in PEM or DER."
+        "--peer-crl-file", default="", show_default=False, help="Revocation list for peer certificates (PEM or DER)."
     ),
     setting(
         "--auth-token",
@@ -311,7 +311,7 @@ _FLAGS = (
         "--auth-token-ttl",
         type=Seconds(),
         default="5m",
-        help="Lifetime of an authentication token; for simple tokens, since the last use. A number without a unit is in seconds.",
+        help="Lifetime of an authentication token (since last use, for simple tokens). A bare number means seconds.",
     ),
     setting(
         "--auth-passwords", default="", show_default=AUTH_PASSWORDS, help="Plugin that hashes and checks passwords."
@@ -320,7 +320,7 @@ _FLAGS = (
         "--auth-callers",
         default=None,
         show_default="certificate with --client-cert-auth",
-        help="Plugins that identify users by their connection, separated by commas.",
+        help="Comma-separated plugins that identify users by their connection.",
     ),
     setting(
         "--bcrypt-cost",
@@ -340,33 +340,33 @@ _FLAGS = (
         type=Duration(),
         default=None,
         show_default="5s",
-        help="Shortest time between a client's pings; a client that pings more often is disconnected.",
+        help="Minimum time between a client's pings; a client that pings more often is disconnected.",
     ),
     setting(
         "--grpc-keepalive-interval",
         type=Duration(),
         default=None,
         show_default="2h",
-        help="How often to ping a silent client; 0s for never.",
+        help="How often to ping an idle client; 0s disables pings.",
     ),
     setting(
         "--grpc-keepalive-timeout",
         type=Duration(),
         default=None,
         show_default="20s",
-        help="How long a client may take to answer a ping before it is disconnected.",
+        help="How long a client may take to reply to a ping before it is disconnected.",
     ),
     setting(
         "--cors",
         default=None,
         show_default="*",
-        help="Origins allowed by CORS, separated by commas; * for any.",
+        help="Comma-separated origins allowed by CORS; * for any.",
     ),
     setting(
         "--host-whitelist",
         default=None,
         show_default="*",
-        help="Host names, separated by commas, by which HTTP requests without TLS may address this member; * for any.",
+        help="Comma-separated host names that HTTP requests without TLS may use for this member; * for any.",
     ),
     setting(
         "--enable-grpc-gateway/--no-enable-grpc-gateway",
@@ -386,14 +386,14 @@ _FLAGS = (
         type=Urls(),
         default=None,
         show_default=False,
-        help="Further URLs that serve only /metrics, /health, /livez and /readyz: http, or https as on the client port.",
+        help="Extra URLs that serve only /metrics, /health, /livez and /readyz: http, or https like the client port.",
     ),
     setting(
         "--metrics",
         type=click.Choice(["basic", "extensive"]),
         default=None,
         show_default="basic",
-        help="Detail of /metrics: extensive adds histograms of call durations.",
+        help="Level of detail in /metrics: extensive adds histograms of call durations.",
     ),
     setting(
         "--enable-distributed-tracing/--no-enable-distributed-tracing",
@@ -414,7 +414,7 @@ _FLAGS = (
         "--distributed-tracing-instance-id",
         default=None,
         show_default=False,
-        help="Instance ID in the traces; different for each member.",
+        help="Instance ID in the traces; must be unique per member.",
     ),
     setting(
         "--distributed-tracing-sampling-rate",
@@ -433,13 +433,13 @@ _FLAGS = (
         "--log-outputs",
         default="",
         show_default="stderr",
-        help="Where to log, separated by commas: stderr, stdout, or files. A file that was moved away is created again.",
+        help="Comma-separated log destinations: stderr, stdout or files. A rotated file is recreated.",
     ),
     setting(
         "--log-format",
         type=click.Choice(FORMATS),
         show_default="console on a terminal, json otherwise",
-        help="Form of the logs.",
+        help="Log format.",
     ),
 )
 

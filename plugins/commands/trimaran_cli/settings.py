@@ -1,7 +1,7 @@
 """The sources of settings: flags, variables, a file, and defaults, in this order.
 
-Also tells where each value comes from. Has the click classes for commands with settings, and the errors for wrong
-values, which name the place and the most similar correct spelling. The order is: a flag, TRIMARAN_X, ETCD_X, the file,
+Also tracks where each value comes from. Owns the click classes for commands with settings, and the errors for invalid
+values, which name the source and the closest valid spelling. The order is: a flag, TRIMARAN_X, ETCD_X, the file,
 the default. If etcd has a configuration file, it ignores flags and variables; here flags and TRIMARAN_X override etcd's
 file too, and ETCD_X is ignored if there is one.
 """
@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 from click.core import ParameterSource
 
-from trimaran_cli.etcd_settings import ALIASES, LACKING, OFF, SWITCHES, own_name, refusal
+from trimaran_cli.etcd_settings import ALIASES, OFF, SWITCHES, UNSUPPORTED, own_name, refusal
 from trimaran_cli.values import FALSE, TRUE
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ OWN_PREFIX = "TRIMARAN_"
 ETCD_PREFIX = "ETCD_"
 _FILE = "trimaran.config_file"
 _VARIABLES = "trimaran.variables"
-_LACKING = "trimaran.lacking"
+_UNSUPPORTED = "trimaran.lacking"
 _CONFIG_FILE = "config-file"
 #: The minimum similarity of a misspelled name to a correct one.
 _NEAR = 0.8
@@ -79,31 +79,31 @@ class SettingsCommand(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         params = self.get_params(ctx)
         names = {name for param in params for name in param.opts}
-        known = _without_lacking(ctx, names, [_two_dashes(names, word) for word in args])
-        return super().parse_args(ctx, [_as_click_has_it(params, _as_called_here(word)) for word in known])
+        known = _without_unsupported(ctx, names, [_two_dashes(names, word) for word in args])
+        return super().parse_args(ctx, [_to_click_syntax(params, _translate_name(word)) for word in known])
 
     def make_context(self, *args: Any, **kwargs: Any) -> click.Context:
         try:
             return super().make_context(*args, **kwargs)
         except click.BadParameter as error:
-            raise _with_place(error) from error
+            raise _with_source(error) from error
 
 
 def _two_dashes(names: set[str], word: str) -> str:
     """Accepts flags with one dash, like Go."""
     name = f"-{word.partition('=')[0]}"
-    is_flag = name in names or name.removeprefix("--") in ALIASES or own_name(name.removeprefix("--")) in LACKING
+    is_flag = name in names or name.removeprefix("--") in ALIASES or own_name(name.removeprefix("--")) in UNSUPPORTED
     return f"-{word}" if len(name) > 3 and is_flag else word
 
 
-def _without_lacking(ctx: click.Context, names: set[str], words: list[str]) -> list[str]:
-    """Remove etcd's flags that trimaran does not have, and remember them. Raises for one that cannot be ignored."""
+def _without_unsupported(ctx: click.Context, names: set[str], words: list[str]) -> list[str]:
+    """Remove etcd's flags that trimaran does not support, and record them. Raises for one that cannot be ignored."""
     kept: list[str] = []
     left = iter(words)
     for word in left:
         flag, equals, value = word.partition("=")
         setting = own_name(flag.removeprefix("--"))
-        if not flag.startswith("--") or flag in names or setting not in LACKING:
+        if not flag.startswith("--") or flag in names or setting not in UNSUPPORTED:
             kept.append(word)
             continue
         if not equals:
@@ -111,17 +111,17 @@ def _without_lacking(ctx: click.Context, names: set[str], words: list[str]) -> l
         if reason := refusal(flag, setting, value):
             raise click.UsageError(reason, ctx)
         if value not in OFF:
-            ctx.meta.setdefault(_LACKING, []).append(f"{flag}: trimaran has no {setting}")
+            ctx.meta.setdefault(_UNSUPPORTED, []).append(f"{flag}: trimaran does not support {setting}")
     return kept
 
 
-def _as_called_here(word: str) -> str:
+def _translate_name(word: str) -> str:
     """Translate the name of a flag that is, or was, experimental in etcd."""
     name, equals, value = word.removeprefix("--").partition("=")
     return f"--{ALIASES[name]}{equals}{value}" if word.startswith("--") and name in ALIASES else word
 
 
-def _as_click_has_it(params: list[click.Parameter], word: str) -> str:
+def _to_click_syntax(params: list[click.Parameter], word: str) -> str:
     name, equals, value = word.partition("=")
     for param in params if equals else ():
         if isinstance(param, click.Option) and param.is_flag and name in param.opts:
@@ -132,10 +132,10 @@ def _as_click_has_it(params: list[click.Parameter], word: str) -> str:
     return word
 
 
-def _with_place(error: click.BadParameter) -> click.BadParameter:
+def _with_source(error: click.BadParameter) -> click.BadParameter:
     param, ctx, hint, text = error.param, error.ctx, error.param_hint, error.message
     if isinstance(param, SettingOption) and ctx is not None:
-        place = place_of(ctx, param)
+        place = source_of(ctx, param)
         if place and not place.startswith("--"):
             hint = f"{place} (--{param.setting})"
     if param is not None and isinstance(param.type, click.Choice):
@@ -146,7 +146,7 @@ def _with_place(error: click.BadParameter) -> click.BadParameter:
     return click.BadParameter(text, ctx, param, hint)
 
 
-def place_of(ctx: click.Context, param: click.Parameter) -> str:
+def source_of(ctx: click.Context, param: click.Parameter) -> str:
     """The source of a parameter's value: a flag, a variable, a file and its line, or empty for the default."""
     source = ctx.get_parameter_source(param.name or "")
     setting = param.setting if isinstance(param, SettingOption) else ""
@@ -161,12 +161,12 @@ def place_of(ctx: click.Context, param: click.Parameter) -> str:
 
 
 def with_places(ctx: click.Context, text: str) -> str:
-    """Add the places of the settings that an error's text names, if they are not on the command line."""
+    """Add the sources of the settings that an error message names, if they are not on the command line."""
     params = {param.setting: param for param in ctx.command.params if isinstance(param, SettingOption)}
     places = [
         f"--{name} is set in {place}"
         for name in dict.fromkeys(_FLAG_IN_TEXT.findall(text))
-        if name in params and (place := place_of(ctx, params[name])) and not place.startswith("--")
+        if name in params and (place := source_of(ctx, params[name])) and not place.startswith("--")
     ]
     return f"{text} ({', '.join(places)})" if places else text
 
@@ -199,10 +199,10 @@ def take_file(
 
 def _unknown(file: ConfigFile, setting: str, known: list[str]) -> str:
     near = get_close_matches(setting, known, 1)
-    text = f"{file.place(setting)}: {setting} is no setting that `trimaran serve` has"
+    text = f'{file.place(setting)}: unknown setting "{setting}"'
     if near:
         return f"{text}. Did you mean {near[0]}?"
-    return f"{text}; it is a setting of etcd that trimaran does not have" if setting in LACKING else text
+    return f"{text}; trimaran does not support this etcd setting" if setting in UNSUPPORTED else text
 
 
 def _as_flag(file: ConfigFile, option: SettingOption, value: Any) -> Any:
@@ -218,7 +218,7 @@ def _as_flag(file: ConfigFile, option: SettingOption, value: Any) -> Any:
     if file.is_etcds and option.type.name == "duration" and isinstance(value, int):
         return value / 1e9
     if option.type.name == "integer" and isinstance(value, (str, float)):
-        return _whole(value)  # 8.0e9 is a number in newer YAML, but a text in PyYAML
+        return _whole(value)  # 8.0e9 is a number in newer YAML, but a string in PyYAML
     if option.type.name in ("text", "choice") and not isinstance(value, str):
         return str(value)
     return value
@@ -238,7 +238,7 @@ def _hint(file: ConfigFile, option: SettingOption) -> str:
 
 
 def refuse_variables(ctx: click.Context) -> None:
-    """Raise for an ETCD_ variable that cannot be ignored, and that trimaran does not have."""
+    """Raise for an ETCD_ variable that trimaran neither supports nor can ignore."""
     file: ConfigFile | None = ctx.meta.get(_FILE)
     if file is not None and file.is_etcds:
         return  # etcd ignores variables if it has a file
@@ -250,29 +250,29 @@ def refuse_variables(ctx: click.Context) -> None:
 
 
 def not_followed(ctx: click.Context) -> list[str]:
-    """Settings without effect, one line each: etcd's that trimaran does not have, and unknown variables."""
+    """Ignored settings, one line each: unsupported etcd settings and unknown variables."""
     file: ConfigFile | None = ctx.meta.get(_FILE)
-    said = [f"{file.place(name)}: trimaran has no {name}" for name in file.lacking] if file is not None else []
-    said += ctx.meta.get(_LACKING, [])
+    warnings = [f"{file.place(name)}: trimaran does not support {name}" for name in file.unsupported] if file else []
+    warnings += ctx.meta.get(_UNSUPPORTED, [])
     known = {param.setting for param in ctx.command.params if isinstance(param, SettingOption)} | {_CONFIG_FILE}
     for name in sorted(os.environ):
-        said.extend(_said_of_variable(name, known, beside_etcds=file is not None and file.is_etcds))
-    return said
+        warnings.extend(_variable_warnings(name, known, has_etcd_file=file is not None and file.is_etcds))
+    return warnings
 
 
-def _said_of_variable(name: str, known: set[str], *, beside_etcds: bool) -> list[str]:
+def _variable_warnings(name: str, known: set[str], *, has_etcd_file: bool) -> list[str]:
     prefix = next((prefix for prefix in (OWN_PREFIX, ETCD_PREFIX) if name.startswith(prefix)), None)
     if prefix is None:
         return []
     setting = name.removeprefix(prefix).lower().replace("_", "-")
     if prefix == ETCD_PREFIX:
         setting = ALIASES.get(setting, setting)
-        if own_name(setting) in LACKING:
-            return [] if os.environ[name] in OFF else [f"{name}: trimaran has no {setting}"]
-        if beside_etcds:
-            told = setting in known and setting != _CONFIG_FILE
-            return [f"{name}: ignored beside an etcd's configuration file, as etcd does"] if told else []
+        if own_name(setting) in UNSUPPORTED:
+            return [] if os.environ[name] in OFF else [f"{name}: trimaran does not support {setting}"]
+        if has_etcd_file:
+            is_set = setting in known and setting != _CONFIG_FILE
+            return [f"{name}: has no effect with an etcd configuration file, as in etcd"] if is_set else []
     near = get_close_matches(setting, known, 1, _NEAR)
     if setting not in known and near:
-        return [f"{name} is not a setting. Did you mean {variable(prefix, near[0])}?"]
+        return [f"unknown variable {name}. Did you mean {variable(prefix, near[0])}?"]
     return []

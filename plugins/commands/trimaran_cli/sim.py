@@ -42,7 +42,7 @@ class Result(NamedTuple):
 @click.option("--seeds", default=100, type=click.IntRange(1), help="Number of runs.")
 @click.option("--first-seed", default=0, type=click.IntRange(0), help="Seed of the first run.")
 @click.option(
-    "--seed", type=click.IntRange(0), default=None, help="Repeat the run with this seed and print its events."
+    "--seed", type=click.IntRange(0), default=None, help="Replay the run with this seed and print its events."
 )
 @click.option("--members", default=5, type=click.IntRange(1, 9), help="Number of members in the cluster.")
 @click.option("--seconds", default=SECONDS, type=click.IntRange(30), help="Length of a run, in simulated seconds.")
@@ -50,7 +50,7 @@ class Result(NamedTuple):
 @click.option(
     "--order",
     default="raft",
-    help="How entries are ordered: a plugin with which members agree, or shared-log.",
+    help="Replication backend: a consensus plugin, or shared-log.",
 )
 @click.option("--jobs", default=1, type=click.IntRange(1), help="Number of processes to run in parallel.")
 @click.option(
@@ -58,7 +58,7 @@ class Result(NamedTuple):
     "kept",
     default="all",
     metavar="TEXT",
-    help="Only these parts of the run with --seed, as printed by a failed run.",
+    help="Replay only these parts of the run with --seed, as printed by a failed run.",
 )
 @click.option(
     "--trace",
@@ -71,7 +71,7 @@ class Result(NamedTuple):
     "runs_max",
     default=RUNS_MAX,
     type=click.IntRange(0),
-    help="Maximum number of runs to shorten a failure with.",
+    help="Maximum number of runs to spend on shrinking a failure.",
 )
 def sim(
     seeds: int,
@@ -87,19 +87,19 @@ def sim(
     digest: bool,
     runs_max: int,
 ) -> None:
-    """Run clusters of the real member code with simulated faults, and check every promise.
+    """Run clusters of the real member code with simulated faults, and check every invariant.
 
-    Each seed is one run, which is the same on every machine. At the first broken promise, it prints the seed, the
-    promise, the shortest trace that it found, and the command to repeat this run. The exit code is then 1.
+    Each seed is one run, identical on every machine. At the first violation, it prints the seed, the
+    invariant, the shortest trace found, and the command to replay the run. The exit code is then 1.
     """
     settings = RunSettings(members, seconds, storage, order)
     try:
         if seed is not None:
-            broken = _tell(seed, settings, Kept.parse(kept), trace, digest)
+            broken = _report(seed, settings, Kept.parse(kept), trace, digest)
         else:
             if kept != "all" or trace is not None:
                 raise click.UsageError("--replay and --trace need a single run: add its --seed")
-            broken = _hunt(range(first_seed, first_seed + seeds), settings, jobs, digest, runs_max)
+            broken = _run_seeds(range(first_seed, first_seed + seeds), settings, jobs, digest, runs_max)
     except (PluginError, ValueError) as error:
         raise click.ClickException(str(error)) from error
     if broken:
@@ -109,8 +109,8 @@ def sim(
 # Many runs.
 
 
-def _hunt(seeds: range, settings: RunSettings, jobs: int, digest: bool, runs_max: int) -> bool:
-    """Returns whether a run has broken a promise."""
+def _run_seeds(seeds: range, settings: RunSettings, jobs: int, digest: bool, runs_max: int) -> bool:
+    """Returns whether a run violated an invariant."""
     began, simulated_s, cpu_s, operations, done, unsure = time.monotonic(), 0.0, 0.0, 0, 0, 0
     with click.progressbar(
         length=len(seeds), label=f"{settings.members} members", file=sys.stderr, show_pos=True
@@ -132,12 +132,12 @@ def _hunt(seeds: range, settings: RunSettings, jobs: int, digest: bool, runs_max
         return True
     if unsure:
         click.echo(
-            f"{unsure} runs could not be fully checked, because they have too many unknown results",
+            f"{unsure} runs could not be fully checked, because they have too many unknown outcomes",
             err=True,
         )
     rate = simulated_s / cpu_s * 60 if cpu_s else 0
     click.echo(
-        f"{done} runs: no promise was broken in {simulated_s:,.0f} simulated seconds and {operations:,} operations "
+        f"{done} runs: no violations in {simulated_s:,.0f} simulated seconds and {operations:,} operations "
         f"({time.monotonic() - began:.0f} s; {rate:,.0f} simulated seconds per minute of CPU)",
         err=digest,  # with --digest, standard output is the same on every machine
     )
@@ -214,14 +214,14 @@ def _folder() -> Iterator[Path]:
 # One run.
 
 
-def _tell(seed: int, settings: RunSettings, kept: Kept, trace: Path | None, digest: bool) -> bool:
+def _report(seed: int, settings: RunSettings, kept: Kept, trace: Path | None, digest: bool) -> bool:
     report = _run(seed, settings, kept, trace=True)
     if trace is not None:
         trace.write_text("\n".join(report.trace) + "\n")
     if digest:
         click.echo(f"{seed} {report.digest}")
     if report.violation is None:
-        click.echo(f"seed {seed}: no promise was broken in {report.simulated_s:g} simulated seconds")
+        click.echo(f"seed {seed}: no violations in {report.simulated_s:g} simulated seconds")
         return False
     _show(report, settings)
     return True
@@ -232,15 +232,15 @@ def _explain(seed: int, settings: RunSettings, runs_max: int) -> None:
     shrinker = Shrinker(failed, lambda kept: _run(seed, settings, kept), runs_max)
     short = shrinker.shrink()
     click.echo(
-        f"shortened in {shrinker.runs} runs: {len(failed.plan.faults)} faults, {len(failed.plan.clients)} clients and "
+        f"shrunk in {shrinker.runs} runs: {len(failed.plan.faults)} faults, {len(failed.plan.clients)} clients and "
         f"{failed.simulated_s:g} s are now {len(short.plan.faults)}, {len(short.plan.clients)} and {short.simulated_s:g} s"
     )
     _show(_run(seed, settings, short.kept, trace=True), settings)
 
 
 def _show(report: RunReport, settings: RunSettings) -> None:
-    assert report.violation is not None, "only a broken promise is shown"
-    click.echo(f"seed {report.plan.seed} breaks a promise: {report.violation}")
+    assert report.violation is not None, "only a violation is shown"
+    click.echo(f"seed {report.plan.seed} violates an invariant: {report.violation}")
     for fault in report.plan.faults:
         click.echo(f"  {fault}")
     shown = report.trace[-_TRACE_LINES:]
@@ -251,6 +251,6 @@ def _show(report: RunReport, settings: RunSettings) -> None:
     storage = f" --storage {settings.storage}" if settings.storage else ""
     order = f" --order {settings.order}" if settings.order != "raft" else ""
     click.echo(
-        f"digest {report.digest}\nto repeat it: trimaran sim --seed {report.plan.seed} --members {settings.members} "
+        f"digest {report.digest}\nto replay it: trimaran sim --seed {report.plan.seed} --members {settings.members} "
         f"--seconds {settings.seconds}{storage}{order} --replay '{report.kept}'"
     )

@@ -1,4 +1,4 @@
-"""`trimaran snapshot`: saves, inspects and restores snapshots. snapshot_save.py has the saving."""
+"""`trimaran snapshot`: saves, inspects and restores snapshots. Saving is in snapshot_save.py."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from trimaran.runtime.config import DEFAULT_NAME, ConfigError, NodeConfig
 from trimaran_cli.ctl import gotext
 from trimaran_cli.ctl.grammar import CtlGroup
 from trimaran_cli.ctl.printer import Table, show_table
-from trimaran_cli.into_log import new_place
+from trimaran_cli.into_log import target_directory
 from trimaran_cli.new_member import new_member_flags
 from trimaran_cli.snapshot_save import save
 from trimaran_tools.restore import run_restore
@@ -27,7 +27,7 @@ _COLUMNS = ("HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE")
 
 @click.group(cls=CtlGroup)
 def snapshot() -> None:
-    """Save, inspect and restore snapshots of trimaran or etcd."""
+    """Save, inspect and restore trimaran or etcd snapshots."""
 
 
 snapshot.add_command(save)
@@ -39,9 +39,9 @@ snapshot.add_command(save)
     "-w", "--write-out", type=click.Choice(["simple", "json", "table"]), default="simple", help="Output format."
 )
 def status(file: Path, write_out: str) -> None:
-    """Verify FILE and show its hash, revision, number of keys (all their records) and size.
+    """Verify FILE and show its hash, revision, number of keys (counting every revision) and size.
 
-    For a snapshot of etcd, these are the same values as from `etcdctl snapshot status` of 3.4.
+    For an etcd snapshot, the values match those of `etcdctl snapshot status` 3.4.
     """
     try:
         found = snapshot_status(file)
@@ -79,26 +79,26 @@ def status(file: Path, write_out: str) -> None:
     "--bump-revision",
     type=click.IntRange(min=0),
     default=0,
-    help="Raise the revision by this number, for clients that have seen later revisions than FILE has.",
+    help="Increase the revision by this amount, for clients that have seen later revisions than FILE has.",
 )
 @click.option(
     "--mark-compacted",
     is_flag=True,
-    help="Mark the history up to the raised revision as compacted. Required with --bump-revision.",
+    help="Mark the history up to the bumped revision as compacted. Required with --bump-revision.",
 )
 def restore(file: Path, skip_hash_check: bool, bump_revision: int, mark_compacted: bool, **flags: Any) -> None:
     """Create a data directory from FILE, for a member of a new cluster with the same keys.
 
-    FILE is a snapshot of trimaran or etcd. Revisions, leases, users and history are those of the snapshot. Cluster and
-    member IDs come from the flags, so use the same flags for `trimaran serve`. Use another --initial-cluster-token than
-    the old cluster, unless that cluster no longer exists.
+    FILE is a trimaran or etcd snapshot. Revisions, leases, users and history are those of the snapshot. Cluster and
+    member IDs come from the flags, so use the same flags for `trimaran serve`. Do not reuse the --initial-cluster-token
+    of the old cluster, unless that cluster no longer exists.
     """
     if bump_revision and not mark_compacted:
-        raise click.UsageError(f"--bump-revision {bump_revision} needs --mark-compacted: add it")
+        raise click.UsageError(f"--bump-revision {bump_revision} requires --mark-compacted")
     if mark_compacted and not bump_revision:
-        raise click.UsageError("--mark-compacted needs --bump-revision above 0: add it, for example 1000000000")
+        raise click.UsageError("--mark-compacted requires a positive --bump-revision, for example 1000000000")
     try:
-        with new_place(flags) as made:
+        with target_directory(flags) as made:
             config = NodeConfig(
                 name=flags["name"],
                 data_dir=made or flags["data_dir"] or Path(f"{flags['name']}.trimaran"),

@@ -24,15 +24,15 @@ _UPDATE_S = 0.1
 
 @command("save", words="FILE")
 def save(settings: Settings, words: tuple[str, ...]) -> None:
-    """Save the state of a running member of trimaran or etcd to FILE.
+    """Save the state of a running trimaran or etcd member to FILE.
 
     FILE ends with the SHA-256 checksum of the state. It replaces an older FILE only when it is complete, verified and
-    on the disk.
+    on disk.
     """
     if len(words) != 1:
         bad_args("snapshot save expects one argument")
     if len(settings.endpoints) != 1:
-        bad_args(f"--endpoints {','.join(settings.endpoints)}: a snapshot comes from one member, use one endpoint")
+        bad_args(f"--endpoints {','.join(settings.endpoints)}: a snapshot comes from one member, so pass one endpoint")
     file = Path(words[0])
     try:
         saved = run(settings, lambda client: _save(client, file))

@@ -1,4 +1,4 @@
-"""The flags that tell how a member's data is stored, for all commands that open it: `trimaran serve`'s own."""
+"""The flags of `trimaran serve` that select the storage backend, shared by all commands that open a member's data."""
 
 from __future__ import annotations
 
@@ -19,9 +19,7 @@ _FILE: Final = click.Path(dir_okay=False, path_type=Path)
 
 STORAGE_SETTINGS: Final[tuple[Callable[[Any], Any], ...]] = (
     setting("--storage", default="sqlite", help="Plugin that stores the state."),
-    setting(
-        "--log-storage", default="", show_default="what --storage goes with", help="Plugin that stores the Raft log."
-    ),
+    setting("--log-storage", default="", show_default="depends on --storage", help="Plugin that stores the Raft log."),
 )
 
 
@@ -35,7 +33,7 @@ def merged(options: PluginOptions, table: str, given: Mapping[str, Any]) -> Plug
 
 def stopped_member(data_dir: Path, storage: str, log_storage: str, plugin_options: PluginOptions) -> NodeConfig:
     """For commands that open the data of a member that is not running."""
-    from trimaran.runtime.config import NodeConfig  # here, because most commands ask a running one
+    from trimaran.runtime.config import NodeConfig  # here, because most commands talk to a running member
 
     return NodeConfig(
         data_dir=data_dir,
@@ -49,7 +47,7 @@ def stopped_member(data_dir: Path, storage: str, log_storage: str, plugin_option
 def _take_known(ctx: click.Context, param: click.Parameter, path: Path | None) -> PluginOptions:
     if path is not None and not path.exists():
         if ctx.get_parameter_source(param.name or "") is ParameterSource.ENVIRONMENT:
-            return {}  # a member's variable, and here may be no member
+            return {}  # the variable is meant for a member, and this host may not run one
         raise click.BadParameter(f"{path} does not exist", ctx, param)
     return take_file(ctx, param, path, others=True)
 

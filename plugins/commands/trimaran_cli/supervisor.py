@@ -1,4 +1,4 @@
-"""Tells the service manager about this member: that it is ready, that it stops, and that its loop still runs.
+"""Notifies the service manager that this member is ready, is stopping, or still has a running event loop.
 
 Sends datagrams to the socket in the variable NOTIFY_SOCKET. Nothing here waits, and errors do not affect the member: if
 the supervisor does not listen, this is only logged.
@@ -21,27 +21,27 @@ class Supervisor:
 
     def __init__(self, environment: Mapping[str, str], log: Logger) -> None:
         address = environment.get("NOTIFY_SOCKET", "")
-        # "@" stands for the zero byte at the start of an address in Linux' abstract namespace.
+        # "@" stands for the zero byte at the start of an address in Linux's abstract namespace.
         self._address = "\0" + address[1:] if address.startswith("@") else address
         self._log = log
         self.watchdog_s = _watchdog_s(environment) if address else None
 
     def ready(self, status: str) -> None:
-        self._tell(f"READY=1\nSTATUS={status}")
+        self._notify(f"READY=1\nSTATUS={status}")
 
     def stopping(self) -> None:
-        self._tell("STOPPING=1")
+        self._notify("STOPPING=1")
 
     async def pat(self) -> None:
         """Report that the loop runs, twice within the supervisor's time limit.
 
-        Runs forever, or returns if not wanted.
+        Runs forever, or returns if the watchdog is off.
         """
         while self.watchdog_s is not None:
-            self._tell("WATCHDOG=1")
+            self._notify("WATCHDOG=1")
             await trio.sleep(self.watchdog_s / 2)
 
-    def _tell(self, message: str) -> None:
+    def _notify(self, message: str) -> None:
         if not self._address:
             return
         try:

@@ -1,4 +1,4 @@
-"""Values in the form of etcd's flags: Go durations, comma-separated URLs, retentions."""
+"""Parses flag values as etcd does: Go durations, comma-separated URLs, retentions."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def parse_duration(text: str) -> float:
     if text == "0":
         return 0.0
     if not text or _PART.sub("", text):
-        raise ValueError(f"{text!r} is not a duration; use for example 90s, 10m or 1h30m")
+        raise ValueError(f"{text!r} is not a valid duration; use a value such as 90s, 10m or 1h30m")
     return sum(float(number) * _UNITS_S[unit] for number, unit in _PART.findall(text))
 
 
@@ -61,7 +61,7 @@ class Urls(ParamType):
         urls = tuple(part.strip() for part in parts if part.strip())
         for url in urls:
             if "://" not in url:
-                self.fail(f"{url!r} is not a URL; use for example http://127.0.0.1:2379", param, ctx)
+                self.fail(f"{url!r} is not a valid URL; use one such as http://127.0.0.1:2379", param, ctx)
         return urls
 
 
@@ -69,13 +69,13 @@ def parse_retention(text: str, *, revisions: bool) -> float:
     """`--auto-compaction-retention`: a number of revisions, or of hours, or a duration (as seconds). Raises ValueError."""
     if revisions:
         if not text.isdigit():
-            raise ValueError(f"{text!r} is not a number of revisions, as needed with --auto-compaction-mode=revision")
+            raise ValueError(f"{text!r} is not a number of revisions, which --auto-compaction-mode=revision requires")
         return float(text)
     return float(text) * 3600 if text.isdigit() else parse_duration(text)
 
 
 class PluginOption(ParamType):
-    """An option of a plugin, as NAME=VALUE. A variable has one in each line, because values may have spaces."""
+    """A plugin option, as NAME=VALUE. A variable has one per line, because values may have spaces."""
 
     name = "name=value"
 
@@ -84,7 +84,7 @@ class PluginOption(ParamType):
             return value[0], value[1]
         name, equals, text = str(value).partition("=")
         if not name or not equals:
-            self.fail("write NAME=VALUE", param, ctx)  # the value may be a password
+            self.fail("expected NAME=VALUE", param, ctx)  # the value may be a password
         return name.strip(), text
 
     def split_envvar_value(self, rv: str) -> list[str]:

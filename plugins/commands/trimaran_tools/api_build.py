@@ -32,7 +32,7 @@ def file_set(root: Path = _ROOT) -> FileDescriptorSet:
         flags = ["--include_imports", "--include_source_info", f"--descriptor_set_out={out}"]
         status = protoc.main(["protoc", f"--proto_path={root}", *flags, *sources])
         if status:
-            raise RuntimeError(f"protoc ended with status {status} over {', '.join(sources)}")
+            raise RuntimeError(f"protoc exited with status {status} on {', '.join(sources)}")
         return FileDescriptorSet.FromString(out.read_bytes())
 
 

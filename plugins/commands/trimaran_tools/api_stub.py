@@ -1,7 +1,7 @@
 """Generates the type stub of `trimaran.api.messages` with mypy-protobuf, a development dependency.
 
-`messages` is one flat namespace, so the .proto files are merged into one before mypy-protobuf sees them. Enum values are
-typed as plain `int`, because proto3 preserves values that the reader does not know.
+`messages` is one flat namespace, so the .proto files are merged into one before mypy-protobuf sees them. Enum values
+are typed as plain `int`, because proto3 preserves values that the reader does not know.
 """
 
 from __future__ import annotations

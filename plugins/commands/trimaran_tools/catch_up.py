@@ -4,7 +4,7 @@ Owns how changes of another store get into the state, at their original revision
 log begins after the restored state (restore.py), which is this state once it is closed. No lease expires meanwhile,
 because only running members have clocks.
 Invariants: revisions follow one another without a gap; create revision and version of each change are equal to the
-source's, or FollowingError is raised and nothing of that change is kept; after `settle` every lease named by a key
+source's, or CatchUpError is raised and nothing of that change is kept; after `settle` every lease named by a key
 exists. Methods block, and must be called one at a time.
 Source: etcd server/storage/mvcc/kvstore_txn.go (behaviour); hooks/storage.py.
 """
@@ -30,8 +30,8 @@ _LEASE_VALUE = Struct(">qq")
 _ID_MASK = (1 << 64) - 1
 
 
-class FollowingError(Exception):
-    """A change does not fit the current state. The text names the revision and the difference."""
+class CatchUpError(Exception):
+    """A change does not fit the current state. The message names the revision and the difference."""
 
 
 class Change(NamedTuple):
@@ -45,7 +45,7 @@ class Change(NamedTuple):
     lease: int = 0
 
 
-class FollowedDirectory:
+class CatchUpDirectory:
     """Opens `config.data_dir`, which was restored but not yet used by a member, and loads it completely.
 
     Raises StorageError, PluginError. Always close it.
@@ -76,7 +76,7 @@ class FollowedDirectory:
     def append(self, changes: Iterable[Change]) -> None:
         """Add whole revisions, in order.
 
-        Raises StorageError, or FollowingError; the revisions before the failed one are kept.
+        Raises StorageError, or CatchUpError; the revisions before the failed one are kept.
         """
         writing: WriteTxn | None = None
         try:
@@ -87,7 +87,7 @@ class FollowedDirectory:
                         writing = None
                     writing = self._begin(change)
                 self._write(writing, change)
-        except FollowingError:
+        except CatchUpError:
             if writing is not None:
                 writing.abort()
             self._commit()
@@ -98,21 +98,21 @@ class FollowedDirectory:
 
     def _begin(self, change: Change) -> WriteTxn:
         if change.revision != self._store.revision + 1:
-            raise FollowingError(f"revision {change.revision} does not follow {self._store.revision}")
+            raise CatchUpError(f"revision {change.revision} does not follow {self._store.revision}")
         return self._store.write()
 
     def _write(self, writing: WriteTxn, change: Change) -> None:
         if change.value is None:
             if not writing.delete_range(change.key, b""):
-                raise FollowingError(f"revision {change.revision} deletes {change.key!r}, which does not exist")
+                raise CatchUpError(f"revision {change.revision} deletes {change.key!r}, which does not exist")
             self._leased.pop(change.key, None)
             return
         writing.put(change.key, change.value, change.lease)
         record = writing.last
         if (record.create_revision, record.version) != (change.create_revision, change.version):
-            raise FollowingError(
-                f"revision {change.revision} has {change.key!r} as version {change.version} since "
-                f"{change.create_revision}, and it is version {record.version} since {record.create_revision} here"
+            raise CatchUpError(
+                f"revision {change.revision} has {change.key!r} at version {change.version}, created at "
+                f"{change.create_revision}, but the copy has {record.version}, created at {record.create_revision}"
             )
         if change.lease:
             self._leased[change.key] = change.lease
@@ -123,11 +123,11 @@ class FollowedDirectory:
         """Set the leases to `granted` (granted and remaining seconds by id), compact, and make everything durable.
 
         Returns the hash of the resulting state. May be called again after more changes.
-        Raises StorageError, or FollowingError if a key has a lease that is not in `granted`.
+        Raises StorageError, or CatchUpError if a key has a lease that is not in `granted`.
         """
         for key, lease in self._leased.items():
             if lease not in granted:
-                raise FollowingError(f"key {key!r} has lease {lease & _ID_MASK:x}, which does not exist")
+                raise CatchUpError(f"key {key!r} has lease {lease & _ID_MASK:x}, which does not exist")
         self._set_leases(granted)
         if compact_revision > self._store.compact_revision:
             self._finish(Compaction(self._store, compact_revision, hashed=False))

@@ -1,10 +1,10 @@
 """Checks a data directory completely and reports every violated invariant.
 
-`History` checks revision records in order, `check_log` the contents of a log. `check_data_dir` opens the directory
+`HistoryCheck` checks revision records in order, `check_log` the contents of a log. `check_data_dir` opens the directory
 through its storage plugins and runs both, and checks the buckets. Finally it applies the rest of the log to the state,
-in memory, as a start would. Takes the directory's lock, but changes no data: the stores are only opened, loaded and
+in memory, as startup would. Takes the directory's lock, but changes no data: the stores are only opened, loaded and
 read, which by contract changes nothing (hooks/storage.py), not even a journal left by a crash.
-Invariant: each kind of problem is reported once, at its first place, with the number of further ones.
+Invariant: each kind of problem is reported once, at its first occurrence, with the number of further ones.
 Source: docs/design.md; the invariants are those of mvcc/index.py, mvcc/compaction.py, state/machine.py.
 """
 
@@ -43,7 +43,7 @@ _LEASE_ID = Struct(">Q")
 _LEASE_BYTES = 16
 #: Size of a record in a store besides its key and KeyValue; used for progress only.
 _RECORD_BYTES = 32
-_TELL_RECORDS = 10_000
+_PROGRESS_RECORDS = 10_000
 _PAGE_RECORDS = 1_000
 
 
@@ -108,7 +108,7 @@ class _Key(NamedTuple):
 class HistoryCheck:
     """Checks revision records in order. Memory: a small tuple per key.
 
-    `compacted`: reads below this revision are refused. `finished`: up to this revision, old records have been removed.
+    `compacted`: reads below this revision are rejected. `finished`: up to this revision, old records have been removed.
     -1 for none.
     """
 
@@ -142,11 +142,11 @@ class HistoryCheck:
         # If the last change was a deletion, its record may be missing: etcd 3.4 drops a tombstone at the compaction's
         # own revision.
         if self._compacted > max(1, self.revision, self._finished):
-            text = f"compacted at {self._compacted}, and the last record is of revision {self.revision}"
+            text = f"compacted at {self._compacted}, but the last record has revision {self.revision}"
             self._problems.add("compaction", "meta", text)
         for key, last in self._keys.items():
             if not last.create_revision and last.main < self._finished:
-                text = f"tombstone of {key!r} is left below the finished compaction at {self._finished}"
+                text = f"the tombstone of {key!r} was not removed by the finished compaction at {self._finished}"
                 self._problems.add("compaction", f"revision {last.main}", text)
 
     def _check_position(self, record: Revision) -> None:
@@ -157,9 +157,9 @@ class HistoryCheck:
         elif main <= self._compacted:
             pass  # compaction leaves gaps
         elif main > max(last_main, self._finished) + 1:
-            self._problems.add("gap", _place(record), f"the records before it end with revision {last_main}")
+            self._problems.add("gap", _place(record), f"the preceding records end at revision {last_main}")
         elif sub != (last_sub + 1 if main == last_main else 0):
-            self._problems.add("gap", _place(record), "records of its transaction before it are missing")
+            self._problems.add("gap", _place(record), "earlier records of its transaction are missing")
 
     def _check_fields(self, record: Revision) -> None:
         try:
@@ -168,15 +168,15 @@ class HistoryCheck:
             self._problems.add("record", _place(record), f"its KeyValue cannot be decoded: {error}")
             return
         mod_revision = 0 if record.tombstone else record.main
-        said = Kv(record.key, record.create_revision, mod_revision, record.version, kv.value, record.lease)
-        if kv != said or (record.tombstone and kv != Kv(record.key, 0, 0, 0, b"", 0)):
-            text = f"its KeyValue says {_fields(kv)}, its columns {_fields(said)}"
+        columns = Kv(record.key, record.create_revision, mod_revision, record.version, kv.value, record.lease)
+        if kv != columns or (record.tombstone and kv != Kv(record.key, 0, 0, 0, b"", 0)):
+            text = f"its KeyValue has {_fields(kv)}, but its columns have {_fields(columns)}"
             self._problems.add("record", _place(record), text)
 
     def _check_lineage(self, record: Revision) -> None:
         before = self._keys.get(record.key)
         if before is not None and record.main <= self._finished and before.main < self._finished:
-            text = f"the older record of {record.key!r} is left below the finished compaction at {self._finished}"
+            text = f"the older record of {record.key!r} was not removed by the finished compaction at {self._finished}"
             self._problems.add("compaction", f"revision {before.main}", text)
         alive = before is not None and before.create_revision != 0
         if record.tombstone:
@@ -194,7 +194,7 @@ class HistoryCheck:
         if (record.create_revision, record.version) != expected:
             text = (
                 f"{record.key!r} has create revision {record.create_revision} and version {record.version}; "
-                f"from the records before it follow {expected[0]} and {expected[1]}"
+                f"the preceding records imply {expected[0]} and {expected[1]}"
             )
             self._problems.add("version", _place(record), text)
 
@@ -210,7 +210,7 @@ def _fields(kv: Kv) -> str:
 
 
 def check_log(contents: LogContents, problems: Problems, applied: int = 0) -> None:
-    """Check the log: indices without a gap, terms that never decrease, a fitting hard state, payloads that decode.
+    """Check the log: indices without a gap, terms that never decrease, a consistent hard state, payloads that decode.
 
     Entries of a kind from a newer build are a problem only if not applied yet: the cluster may have been downgraded
     since.
@@ -219,9 +219,9 @@ def check_log(contents: LogContents, problems: Problems, applied: int = 0) -> No
     for entry in contents.entries:
         place = f"entry {entry.index}"
         if entry.index != expected:
-            problems.add("log gap", place, f"entry {expected} should be here")
+            problems.add("log gap", place, f"expected entry {expected}")
         if entry.term < term:
-            problems.add("log term", place, f"has term {entry.term}, the entry before it {term}")
+            problems.add("log term", place, f"has term {entry.term}, but the previous entry has term {term}")
         expected, term = entry.index + 1, entry.term
         if entry.kind is EntryKind.NORMAL and entry.data:
             try:
@@ -230,9 +230,9 @@ def check_log(contents: LogContents, problems: Problems, applied: int = 0) -> No
                 if entry.index > applied or not isinstance(error, UnknownKindError):
                     problems.add("log entry", place, str(error))
     if hard_state.term < term:
-        problems.add("log term", "hard state", f"has term {hard_state.term}, the last entry {term}")
+        problems.add("log term", "hard state", f"has term {hard_state.term}, but the last entry has term {term}")
     if hard_state.commit >= expected:
-        problems.add("log gap", "hard state", f"entry {hard_state.commit} is committed, the log ends at {expected - 1}")
+        problems.add("log gap", "hard state", f"entry {hard_state.commit} is committed; the log ends at {expected - 1}")
 
 
 async def check_data_dir(
@@ -246,7 +246,7 @@ async def check_data_dir(
     if not (config.data_dir / "format").exists():
         check_finished(config.data_dir)
         check_no_etcd(config.data_dir)
-        raise StorageForeignError(f"{config.data_dir} is not a trimaran data directory: it has no file `format`")
+        raise StorageForeignError(f"{config.data_dir} is not a trimaran data directory: it has no `format` file")
     stores = open_stores(config, plugins or Plugins())
     try:
         report = _check(stores, progress or (lambda _done, _total: None))
@@ -297,14 +297,14 @@ def _check_state(state: StateStore, report: CheckReport, problems: Problems, pro
     finished = _compact_revision(state, mvcc_store.FINISHED_COMPACT_KEY, problems)
     scheduled = _compact_revision(state, mvcc_store.SCHEDULED_COMPACT_KEY, problems)
     if finished > scheduled:
-        problems.add("compaction", "meta", f"finished at {finished}, and scheduled at {scheduled} only")
+        problems.add("compaction", "meta", f"finished at {finished}, but scheduled only up to {scheduled}")
     report.compact_revision = max(finished, scheduled)
     history = HistoryCheck(problems, report.compact_revision, finished)
     done, total = 0, max(1, state.size().in_use)
     for number, record in enumerate(_records(state), 1):
         history.add(record)
         done += len(record.wire) + len(record.key) + _RECORD_BYTES
-        if number % _TELL_RECORDS == 0:
+        if number % _PROGRESS_RECORDS == 0:
             progress(min(done, total), total)
     history.finish()
     report.records, report.revision = history.records, max(history.revision, report.compact_revision)
@@ -344,7 +344,7 @@ def _check_leases(state: StateStore, history: HistoryCheck, report: CheckReport,
     for name, main, lease in history.live():
         report.keys += 1
         if lease and lease % (1 << 64) not in known:
-            problems.add("lease", f"revision {main}", f"{name!r} names lease {lease % (1 << 64):x}, which is missing")
+            problems.add("lease", f"revision {main}", f"{name!r} refers to missing lease {lease % (1 << 64):x}")
 
 
 def _check_members(state: StateStore, report: CheckReport, problems: Problems) -> None:
@@ -368,10 +368,10 @@ def _check_members(state: StateStore, report: CheckReport, problems: Problems) -
     report.cluster_id, report.members = members.cluster_id, len(members)
     known = tuple(member.id for member in members.all())
     if conf is not None and conf.members() != known:
-        text = f"members are {_ids(known)}, and the configuration has {_ids(conf.members())}"
+        text = f"members are {_ids(known)}, but the configuration has {_ids(conf.members())}"
         problems.add("membership", "meta", text)
     if members.cluster_id and not known:
-        problems.add("membership", "members", f"cluster {members.cluster_id:x} has no member")
+        problems.add("membership", "members", f"cluster {members.cluster_id:x} has no members")
 
 
 def _check_auth(state: StateStore, report: CheckReport, problems: Problems) -> None:
@@ -379,7 +379,7 @@ def _check_auth(state: StateStore, report: CheckReport, problems: Problems) -> N
     try:
         kept.load(state.scan(auth.BUCKET), state.scan(auth.USERS_BUCKET), state.scan(auth.ROLES_BUCKET))
     except (struct.error, ValueError, DecodeError) as error:
-        problems.add("auth", "users and roles", f"do not read: {error}")
+        problems.add("auth", "users and roles", f"cannot be read: {error}")
         return
     report.auth = kept.summary()
     for fault in kept.faults():
@@ -402,14 +402,14 @@ def _check_fit(contents: LogContents, stores: Stores, report: CheckReport, probl
         )
         problems.add("fit", "log and state", text)
     elif report.cluster_id == 0:
-        problems.add("fit", "state store", "is empty, and the log is not: restore the state that belongs to the log")
+        problems.add("fit", "state store", "is empty, but the log is not: restore the state that belongs to the log")
     elif not contents.start_index <= index <= last:
-        text = f"the state has applied entry {index}, the log holds {contents.start_index + 1} to {last}"
+        text = f"the state has applied entry {index}, but the log holds {contents.start_index + 1} to {last}"
         problems.add("fit", f"entry {index}", text)
     else:
         known = contents.start_term if index == contents.start_index else _term_at(contents, index)
         if known != term:
-            problems.add("fit", f"entry {index}", f"has term {known} in the log, the state applied it with term {term}")
+            problems.add("fit", f"entry {index}", f"has term {known} in the log, but was applied with term {term}")
 
 
 def _term_at(contents: LogContents, index: int) -> int:
@@ -417,7 +417,7 @@ def _term_at(contents: LogContents, index: int) -> int:
 
 
 def _replay(contents: LogContents, stores: Stores, report: CheckReport, problems: Problems) -> None:
-    """Apply the rest of the log to the state in memory, as a start would do first.
+    """Apply the rest of the log to the state in memory, as startup would.
 
     A single member has committed its whole log. Otherwise only entries known to be committed are applied.
     """

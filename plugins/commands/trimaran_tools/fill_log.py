@@ -19,14 +19,14 @@ from trimaran.state.dump import dump
 from trimaran_shared_log.initial_state import FirstState
 from trimaran_tools.restore import LEFT_BEHIND, OWN_META
 
-_TAKEN = "there is a cluster already: choose another place for the new one, such as another schema"
+_TAKEN = "a cluster already exists there: choose another location for the new one, such as another schema"
 
 
 def open_new_log(config: NodeConfig, plugins: Plugins) -> SharedLog:
     """Open the log of `config.order`. Raises SharedLogError if it has a cluster already, AwayError, PluginError."""
     plugin = plugins.order(config.order)
     if plugin.open_shared_log is None:
-        raise SharedLogError(f"--order {plugin.name} has no log outside of the members: use --data-dir instead")
+        raise SharedLogError(f"--order {plugin.name} does not use a shared log: use --data-dir instead")
     log = plugin.open_shared_log(SharedLogOptions(QuietLog(), make_options(plugin, config.order_options)))
     if log.load(lambda _: None) is not None:
         log.close()
@@ -40,7 +40,7 @@ def fill_log(log: SharedLog, config: NodeConfig, plugins: Plugins) -> None:
     try:
         snapshot = opened.state.snapshot()
         try:
-            if not log.save(Position(0, 0, 0), dump(_Carried(snapshot, log.cluster_id))):
+            if not log.save(Position(0, 0, 0), dump(_ExportedState(snapshot, log.cluster_id))):
                 raise SharedLogError(_TAKEN)
         finally:
             snapshot.close()
@@ -48,7 +48,7 @@ def fill_log(log: SharedLog, config: NodeConfig, plugins: Plugins) -> None:
         opened.close()
 
 
-class _Carried:
+class _ExportedState:
     """A state without its old cluster, as a source for `dump`."""
 
     def __init__(self, snapshot: StateSnapshot, cluster_id: int) -> None:

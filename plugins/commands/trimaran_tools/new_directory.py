@@ -1,9 +1,9 @@
 """Builds a data directory in a temporary folder, so that the target is complete or unchanged.
 
-If the target does not exist, the folder is made beside it and then renamed. An existing target may be a mount point or
-a shell's current directory, so it is kept: the folder is made inside it, and its files are moved up at the end. Knows
-nothing of the directory's contents. Methods block.
-Invariants: after a crash at any moment the target is unchanged, or complete, or refused when it is opened; no member
+If the target does not exist, the folder is created next to it and then renamed. An existing target may be a mount point
+or a shell's current directory, so it is kept: the folder is made inside it, and its files are moved up at the end.
+Knows nothing of the directory's contents. Methods block.
+Invariants: after a crash at any moment the target is unchanged, or complete, or rejected when it is opened; no member
 can start in an existing target while it is being filled.
 """
 
@@ -43,7 +43,7 @@ class NewDirectory:
         try:
             self.folder = Path(mkdtemp(prefix=prefix, dir=parent))
         except BaseException:
-            self._let_go()
+            self._release()
             raise
 
     def put_in_place(self, made: Path) -> None:
@@ -57,9 +57,9 @@ class NewDirectory:
     def close(self) -> None:
         """Remove the folder and release the target. May be called twice."""
         shutil.rmtree(self.folder, ignore_errors=True)
-        self._let_go()
+        self._release()
 
-    def _let_go(self) -> None:
+    def _release(self) -> None:
         if self._held is not None:
             self._held.close()
 
@@ -80,9 +80,9 @@ def check_target(target: Path) -> None:
     except FileNotFoundError:
         return
     except (OSError, StorageError) as error:
-        raise RestoreError(f"{target} cannot be restored into: {error}") from error
+        raise RestoreError(f"cannot restore into {target}: {error}") from error
     if held:
         raise RestoreError(
-            f"{target} is not empty (it holds {held[0]!r}): choose a directory that does not exist yet, "
-            "such as one below it"
+            f"{target} is not empty (it contains {held[0]!r}): choose a directory that does not exist yet, "
+            "such as a subdirectory of it"
         )

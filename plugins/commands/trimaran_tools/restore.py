@@ -1,9 +1,9 @@
-"""Restores a snapshot file of trimaran or etcd to a data directory, from which a new cluster starts.
+"""Restores a trimaran or etcd snapshot file to a data directory, from which a new cluster starts.
 
 A restored member has a new identity: its ids come from the given flags, and the snapshot's membership is dropped. Its
 log begins after an entry that no member has. So the leader sends the state to a member that joins later with no data,
 not a log without its beginning.
-Invariants: the directory is complete and durable, or missing; a directory in use is refused.
+Invariants: the directory is complete and durable, or missing; a directory in use is rejected.
 Source: etcd etcdutl/snapshot/v3_snapshot.go (behaviour); snapshot_file.py reads the file.
 """
 
@@ -86,7 +86,7 @@ async def restore_snapshot(
             restored = await _fill(source, replace(config, data_dir=made), plugins or Plugins(), bump_revision)
             new.put_in_place(made)
     except (OSError, DumpError, BoltError) as error:
-        raise RestoreError(f"{source} cannot be restored into {target}: {error}") from error
+        raise RestoreError(f"cannot restore {source} into {target}: {error}") from error
     return restored
 
 
@@ -121,11 +121,11 @@ async def _fill(source: Path, config: NodeConfig, plugins: Plugins, bump: int) -
         if used or any(True for _ in stores.state.scan(meta.BUCKET)):
             # The directory is new, but a store may be on a server.
             raise RestoreError(
-                f"there is data already ({stores.summary}): choose another place in the plugin's options"
+                f"the store already has data ({stores.summary}): choose another location in the plugin's options"
             )
         with source.open("rb") as file:
             restored = _install(stores, file, config, bump)
-        # So that a start notices if this data is gone, or if the storage's options name another place.
+        # So that startup detects if this data is gone, or if the storage options point elsewhere.
         write_identity(config.data_dir, Identity(restored.member_id, restored.cluster_id))
         return restored
     finally:
@@ -140,7 +140,7 @@ def _install(stores: Stores, file: BinaryIO, config: NodeConfig, bump: int) -> R
     read = partial(read_snapshot, file)
     pairs, revisions = read_bumped(read, bump) if bump else read()
     counted = _Counted(revisions)
-    # The log first: a log without its state is refused, but not every store detects a state without its log.
+    # The log first: a log without its state is rejected, but not every store detects a state without its log.
     stores.log.reset(RESTORED_INDEX, _ENTRY_TERM, HardState(RESTORED_TERM, 0, RESTORED_INDEX))
     stores.state.install(_buckets(pairs, initial, cluster), counted)
     own_id = next(member.id for member in initial if member.name == config.name)

@@ -1,10 +1,10 @@
 """Reads a snapshot with a higher revision, as if everything up to it were compacted.
 
 For clients that have seen newer revisions than the snapshot's: otherwise the same revisions would be used again for
-other changes. An older watch gets the error that its events are compacted, and reads again.
+other changes. An older watch gets a compaction error, and its client reads the state again.
 Invariants: the newest record of each existing key is unchanged; the result depends only on the snapshot and the number,
 so all members restored this way have the same data.
-Source: etcd etcdutl/snapshot/v3_snapshot.go of 3.6 (behaviour; etcd compacts at the next start, this module at once).
+Source: etcd etcdutl/snapshot/v3_snapshot.go of 3.6 (behaviour; etcd defers the compaction to the next start).
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def read_bumped(read: Callable[[], tuple[Pairs, Iterator[Revision]]], bump: int)
             live[record.key] = record.position
     revision = max(last, compacted_at(pairs)) + bump
     if revision > REVISION_MAX:
-        raise RestoreError(f"revision {revision - bump} cannot be raised by {bump}: {REVISION_MAX} is the highest")
+        raise RestoreError(f"cannot bump revision {revision - bump} by {bump}: the maximum is {REVISION_MAX}")
     pairs, records = read()
     kept = [(key, value) for key, value in pairs.get(META_BUCKET, []) if key not in _COMPACTIONS]
     pairs[META_BUCKET] = kept + [(key, revision_key(revision, 0, False)) for key in _COMPACTIONS]

@@ -1,4 +1,4 @@
-"""A snapshot file of trimaran or etcd: its type (known from the first bytes), the hash at its end, and its contents.
+"""A trimaran or etcd snapshot file: its type (known from the first bytes), the hash at its end, and its contents.
 
 Owns the file. The formats are in trimaran.state.dump, and for etcd in trimaran_snapshot.bolt and etcd_database. Only
 reads.
@@ -24,7 +24,7 @@ from trimaran_snapshot.bolt import BoltError, BoltFile, ReadAt, whole_bytes
 _READ_BYTES = 1 << 20
 
 #: First bytes of files that are often mistaken for snapshots, what these files are, and what to do.
-_PACKED = {
+_COMPRESSED = {
     b"\x1f\x8b": ("gzip", "gzip -dc"),
     b"\x28\xb5\x2f\xfd": ("zstd", "zstd -dc"),
     b"\xfd7zXZ\x00": ("xz", "xz -dc"),
@@ -33,8 +33,8 @@ _PACKED = {
     b"PK\x03\x04": ("zip", "unzip -p"),
 }
 _TEXTS = {
-    b"<": "an HTML or XML page, as a server sends where a download fails: download the snapshot again",
-    b"{": "JSON, as an HTTP API answers: save one with `trimaran snapshot save`",
+    b"<": "an HTML or XML page, probably from a failed download: download the snapshot again",
+    b"{": "JSON, probably an HTTP API response: save a snapshot with `trimaran snapshot save`",
 }
 _SQLITE = b"SQLite format 3\x00"
 _TAR, _TAR_OFFSET = b"ustar", 257
@@ -44,7 +44,7 @@ Pairs = dict[str, list[tuple[bytes, bytes]]]
 
 
 class RestoreError(Exception):
-    """The snapshot cannot be read, or the directory cannot be restored into. The text says what to do."""
+    """The snapshot cannot be read, or the directory cannot be restored into. The message says what to do."""
 
 
 class SnapshotStatus(NamedTuple):
@@ -132,20 +132,20 @@ def check_kind(path: Path) -> None:
             whole = whole_bytes(_reading(file))
         except BoltError as error:
             raise RestoreError(
-                f"{path} is not a snapshot of trimaran or etcd: {error}; use a file that `snapshot save` has "
-                "written, which is a bbolt database followed by its SHA-256"
+                f"{path} is not a trimaran or etcd snapshot: {error}; use a file written by `snapshot save`, "
+                "which is a bbolt database followed by its SHA-256"
             ) from error
     if size < whole:
-        raise RestoreError(f"{path} is cut short: it has {size} bytes of {whole}; use another copy")
+        raise RestoreError(f"{path} is truncated: it has {size} of {whole} bytes; use another copy")
 
 
 def other_kind(head: bytes) -> str | None:
     """What a file with these first bytes is, and what to do about it; None if it may be a snapshot."""
-    for magic, (name, command) in _PACKED.items():
+    for magic, (name, command) in _COMPRESSED.items():
         if head.startswith(magic):
             return f"compressed with {name}: unpack it first (`{command} FILE > snapshot.db`)"
     if head.startswith(_SQLITE):
-        return "an SQLite database, such as a member's state.db: save one with `trimaran snapshot save`"
+        return "an SQLite database, such as a member's state.db: save a snapshot with `trimaran snapshot save`"
     if head.startswith(_TAR, _TAR_OFFSET):
         return "a tar archive: unpack it first (`tar -xf FILE`)"
     return _TEXTS.get(head.removeprefix(b"\xef\xbb\xbf").lstrip()[:1])
@@ -160,7 +160,7 @@ def _open_database(file: BinaryIO) -> BoltFile:
     try:
         return BoltFile(_reading(file), os.fstat(file.fileno()).st_size)
     except BoltError as error:
-        raise BoltError(f"not a snapshot of trimaran or etcd: {error}") from error
+        raise BoltError(f"not a trimaran or etcd snapshot: {error}") from error
 
 
 def verify_hash(path: Path) -> None:
@@ -169,12 +169,12 @@ def verify_hash(path: Path) -> None:
     left = size - HASH_BYTES
     if size % ALIGNMENT_BYTES not in (0, HASH_BYTES):
         raise RestoreError(
-            f"{path} is cut short, or something was added to it: it has {size} bytes, but a complete snapshot has a "
+            f"{path} is truncated or has trailing data: it has {size} bytes, but a complete snapshot has a "
             f"multiple of {ALIGNMENT_BYTES} plus {HASH_BYTES} for the SHA-256; use another copy"
         )
     if left < 0 or left % ALIGNMENT_BYTES:
         raise RestoreError(
-            f"{path} has no SHA-256 at its end, as a snapshot saved with `snapshot save` has: take it again, or "
+            f"{path} lacks the trailing SHA-256 that `snapshot save` writes: save it again, or "
             "pass --skip-hash-check if it was copied from elsewhere"
         )
     digest = sha256()

@@ -37,7 +37,7 @@ async function main() {
   await client.delete().all();
   assert.strictEqual(await client.getAll().count(), 0);
   client.close();
-  process.exit(0); // a renewal that is answered after its lease has ended keeps the library's timer running
+  process.exit(0); // a renewal that completes after its lease has ended keeps the library's timer running
 }
 
 main().catch((error) => { console.error(error); process.exit(1); });

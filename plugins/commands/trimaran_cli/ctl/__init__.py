@@ -1,1 +1,1 @@
-"""Commands that call servers of trimaran or etcd, with etcdctl's arguments, output and exit codes."""
+"""Client commands for trimaran and etcd servers, with etcdctl's arguments, output and exit codes."""

@@ -45,17 +45,17 @@ async def _disarm(client: RemoteClient) -> pb.AlarmResponse:
     ended = pb.AlarmResponse()
     for each in (await _alarms(client)).alarms:
         request = pb.AlarmRequest(action=pb.AlarmRequest.DEACTIVATE, memberID=each.memberID, alarm=each.alarm)
-        answer = await call(client, "Maintenance/Alarm", request, pb.AlarmResponse)
-        ended.alarms.extend(answer.alarms)
+        response = await call(client, "Maintenance/Alarm", request, pb.AlarmResponse)
+        ended.alarms.extend(response.alarms)
     return ended
 
 
-def _show(settings: Settings, answer: pb.AlarmResponse) -> None:
-    show(settings, answer, lambda: _lines(answer.alarms), table=lambda: _table(answer.alarms))
+def _show(settings: Settings, response: pb.AlarmResponse) -> None:
+    show(settings, response, lambda: _lines(response.alarms), table=lambda: _table(response.alarms))
 
 
 def _lines(alarms: Iterable[pb.AlarmMember]) -> list[str]:
-    """In the form in which Go prints the messages, with the space at the end."""
+    """Formatted as Go prints the messages, including the trailing space."""
     return [f"memberID:{each.memberID} alarm:{pb.AlarmType.Name(each.alarm)} " for each in alarms]
 
 

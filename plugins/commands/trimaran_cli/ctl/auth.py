@@ -24,7 +24,7 @@ def auth() -> None:
 
 @command("enable")
 def enable(settings: Settings, words: tuple[str, ...]) -> None:
-    """Enable authentication for all requests. The user root must exist; its role is created if it does not."""
+    """Enable authentication for all requests. The user root must exist; its role is created if it is missing."""
     if words:
         bad_args("auth enable command does not accept any arguments")
 
@@ -56,16 +56,16 @@ def disable(settings: Settings, words: tuple[str, ...]) -> None:
 
 @command("status")
 def status(settings: Settings, words: tuple[str, ...]) -> None:
-    """Show whether authentication is enabled. Needs etcd 3.5 or newer."""
+    """Show whether authentication is enabled. Requires etcd 3.5 or newer."""
     if words:
         bad_args("auth status command does not accept any arguments")
-    answer = ask(settings, "Auth/AuthStatus", pb.AuthStatusRequest(), pb.AuthStatusResponse)
-    enabled = boolean(answer.enabled)
+    response = ask(settings, "Auth/AuthStatus", pb.AuthStatusRequest(), pb.AuthStatusResponse)
+    enabled = boolean(response.enabled)
     show(
         settings,
-        answer,
-        lambda: [f"Authentication Status: {enabled}", f"AuthRevision: {answer.authRevision}"],
-        table=lambda: Table(("enabled", "auth revision"), [(enabled, str(answer.authRevision))]),
+        response,
+        lambda: [f"Authentication Status: {enabled}", f"AuthRevision: {response.authRevision}"],
+        table=lambda: Table(("enabled", "auth revision"), [(enabled, str(response.authRevision))]),
     )
 
 

@@ -1,6 +1,6 @@
 """`trimaran check perf`: measures for a minute whether a cluster can handle a load of puts.
 
-The load comes from this single Python process. It cannot produce the largest loads as etcdctl can, and then says so.
+The load comes from this single Python process. Unlike etcdctl, it cannot reach the largest loads, and says so.
 Source: etcd etcdctl/ctlv3/command/check.go (loads, limits, lines).
 """
 
@@ -19,7 +19,7 @@ import trio
 
 from trimaran.api.errors import ApiError
 from trimaran_cli.ctl.exits import EXIT_BAD_ARGS, EXIT_BAD_FEATURE, EXIT_ERROR, EXIT_INVALID_INPUT, Failed
-from trimaran_cli.ctl.flags import Settings, command, signed_in
+from trimaran_cli.ctl.flags import Settings, command, credentials
 from trimaran_cli.ctl.gotext import quote
 from trimaran_cli.ctl.grammar import flag
 from trimaran_cli.ctl.progress import counting
@@ -35,9 +35,9 @@ _ALIASES = {"small": "s", "medium": "m", "large": "l", "xLarge": "xl"}
 _KEY_BYTES = 256
 _VALUE = bytes(1024)
 #: The limits for a pass: a fraction of the load, and seconds.
-_THROUGHPUT_LEAST = 0.9
-_SLOWEST_MOST_S = 0.5
-_DEVIATION_MOST_S = 0.1
+_THROUGHPUT_MIN = 0.9
+_SLOWEST_MAX_S = 0.5
+_DEVIATION_MAX_S = 0.1
 _CLEANUP_S = 30.0
 
 
@@ -46,7 +46,7 @@ _CLEANUP_S = 30.0
     "--load",
     default="s",
     show_default=True,
-    help="Workload size: s, m, l or xl, which means 150, 1000, 8000 or 15000 puts per second.",
+    help="Workload size: s, m, l or xl (150, 1000, 8000 or 15000 puts per second).",
 )
 @click.option(
     "--prefix", default="/etcdctl-check-perf/", show_default=True, help="Prefix of the keys that are written."
@@ -64,13 +64,13 @@ def perf(settings: Settings, words: tuple[str, ...], load: str, prefix: str, **f
     """Put keys for a minute, at a fixed rate, and check the throughput, the slowest put and the deviation."""
     load = _ALIASES.get(load, load)
     if load not in _LOADS:
-        raise Failed(f"unknown load option {load}", EXIT_BAD_FEATURE, f"--load is one of {', '.join(_LOADS)}")
+        raise Failed(f"unknown load option {load}", EXIT_BAD_FEATURE, f"--load must be one of {', '.join(_LOADS)}")
     rate, clients = _LOADS[load]
-    name, password = signed_in(settings.user, settings.password, "Password")
+    name, password = credentials(settings.user, settings.password, "Password")
     settings = replace(settings, user=name, password=password)
     trial = Trial(settings, key_bytes(prefix), rate, clients, flags["duration"])
     run_trio(lambda: trial.run(compacts=bool(flags["auto_compact"]), defragments=bool(flags["auto_defrag"])))
-    if not _judge(trial):
+    if not _print_verdict(trial):
         click.echo("FAIL")
         sys.exit(EXIT_ERROR)
     click.echo("PASS")
@@ -165,7 +165,7 @@ async def _defragment(client: RemoteClient) -> None:
         click.echo(f"Defragmented {quote(endpoint)}")
 
 
-def _judge(trial: Trial) -> bool:
+def _print_verdict(trial: Trial) -> bool:
     passed = True
     if trial.errors:
         click.echo("FAIL: too many errors")
@@ -175,17 +175,17 @@ def _judge(trial: Trial) -> bool:
     slowest = max(trial.took_s, default=math.inf)
     deviation = pstdev(trial.took_s) if trial.took_s else math.inf
     reached = int(trial.rate_reached) + 1
-    if trial.rate_reached / trial.rate <= _THROUGHPUT_LEAST:
+    if trial.rate_reached / trial.rate <= _THROUGHPUT_MIN:
         click.echo(f"FAIL: Throughput too low: {reached} writes/s")
         passed = False
     else:
         click.echo(f"PASS: Throughput is {reached} writes/s")
-    if slowest > _SLOWEST_MOST_S:
+    if slowest > _SLOWEST_MAX_S:
         click.echo(f"Slowest request took too long: {slowest:f}s")
         passed = False
     else:
         click.echo(f"PASS: Slowest request took {slowest:f}s")
-    if deviation > _DEVIATION_MOST_S:
+    if deviation > _DEVIATION_MAX_S:
         click.echo(f"Stddev too high: {deviation:f}s")
         return False
     click.echo(f"PASS: Stddev is {deviation:f}s")

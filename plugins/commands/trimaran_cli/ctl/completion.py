@@ -1,4 +1,4 @@
-"""`trimaran completion`: prints the script for completion of this command's names and flags in a shell."""
+"""`trimaran completion`: prints a shell completion script."""
 
 from __future__ import annotations
 

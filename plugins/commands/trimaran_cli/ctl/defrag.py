@@ -1,4 +1,4 @@
-"""`trimaran defrag`: returns free pages to the disk, of running members one after the other, or of a data directory."""
+"""`trimaran defrag`: reclaims free pages, from each running member in turn or from a data directory."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from trimaran_client.remote.connecting import RemoteClient
 @storage_flags
 def defrag(
     settings: Settings,
-    words: tuple[str, ...],  # noqa: ARG001 - etcdctl takes any
+    words: tuple[str, ...],  # noqa: ARG001 - ignored by etcdctl
     cluster: bool,
     data_dir: Path | None,
     storage: str,
@@ -40,7 +40,7 @@ def defrag(
 ) -> None:
     """Defragment the storage of the member at each endpoint.
 
-    There is no timeout unless --command-timeout is given. Meanwhile an etcd member answers no other requests.
+    There is no timeout unless --command-timeout is given. An etcd member serves no other requests while it defragments.
     """
     if data_dir is not None:
         _defragment_directory(data_dir, storage, log_storage, plugin_options)
@@ -65,7 +65,7 @@ def _defragment_directory(data_dir: Path, storage: str, log_storage: str, plugin
     from trimaran.runtime.stores import open_directory
 
     if not is_used(data_dir):
-        raise Failed(f"{data_dir} is not a trimaran data directory: it has no file `format`")
+        raise Failed(f"{data_dir} is not a trimaran data directory: it has no `format` file")
     try:
         opened = open_directory(stopped_member(data_dir, storage, log_storage, plugin_options), Plugins())
         try:

@@ -18,7 +18,7 @@ from trimaran_cli.ctl.printer_keys import delete_lines
 from trimaran_cli.ctl.ranges import key_range
 from trimaran_cli.ctl.session import ask
 
-_TIME_TO_THINK_S = 2
+_WARNING_DELAY_S = 2
 
 
 @command("del", words="KEY [RANGE_END]")
@@ -32,12 +32,12 @@ def delete(settings: Settings, words: tuple[str, ...], **flags: Any) -> None:
     if len(words) > 1 and not flags["range"] and sys.stdin.isatty():
         click.echo(
             f"Warning: Keys between {quote(words[0])} and {quote(words[1])} will be deleted. Please interrupt the command "
-            f"within next {_TIME_TO_THINK_S} seconds to cancel. You can provide `--range` flag to avoid the delay.",
+            f"within next {_WARNING_DELAY_S} seconds to cancel. You can provide `--range` flag to avoid the delay.",
             err=True,
         )
-        time.sleep(_TIME_TO_THINK_S)
-    answer = ask(settings, "KV/DeleteRange", request, pb.DeleteRangeResponse)
-    show(settings, answer, lambda: delete_lines(settings, answer))
+        time.sleep(_WARNING_DELAY_S)
+    response = ask(settings, "KV/DeleteRange", request, pb.DeleteRangeResponse)
+    show(settings, response, lambda: delete_lines(settings, response))
 
 
 def delete_request(words: tuple[str, ...], flags: dict[str, Any]) -> pb.DeleteRangeRequest:

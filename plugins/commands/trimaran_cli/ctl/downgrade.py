@@ -30,7 +30,7 @@ def enable(settings: Settings, words: tuple[str, ...]) -> None:
 
 
 @command("cancel")
-def cancel(settings: Settings, words: tuple[str, ...]) -> None:  # noqa: ARG001 - etcdctl takes any
+def cancel(settings: Settings, words: tuple[str, ...]) -> None:  # noqa: ARG001 - ignored by etcdctl
     """Cancel a downgrade."""
     _do(settings, "cancel", "")
 
@@ -46,8 +46,8 @@ def _version(words: tuple[str, ...]) -> str:
 def _do(settings: Settings, action: str, version: str) -> None:
     number = pb.DowngradeRequest.DowngradeAction.Value(action.upper())
     request = pb.DowngradeRequest(action=number, version=version)
-    answer = ask(settings, "Maintenance/Downgrade", request, pb.DowngradeResponse)
-    show(settings, answer, lambda: [f"Downgrade {action} success, cluster version {answer.version}"])
+    response = ask(settings, "Maintenance/Downgrade", request, pb.DowngradeResponse)
+    show(settings, response, lambda: [f"Downgrade {action} success, cluster version {response.version}"])
 
 
 for each in (validate, enable, cancel):

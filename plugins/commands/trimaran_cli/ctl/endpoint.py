@@ -56,12 +56,12 @@ async def endpoints_of(client: RemoteClient, settings: Settings, cluster: bool) 
     if not cluster:
         return list(settings.endpoints)
     try:
-        answer = await call(
+        response = await call(
             client, "Cluster/MemberList", pb.MemberListRequest(linearizable=True), pb.MemberListResponse
         )
     except ApiError as error:
         raise Failed(f"failed to fetch endpoints from etcd cluster member list: {text_of(error)}") from error
-    return [url for member in answer.members for url in member.clientURLs]
+    return [url for member in response.members for url in member.clientURLs]
 
 
 # -- health
@@ -88,8 +88,8 @@ class Health:
 
 @command("health")
 @cluster_flag
-def health(settings: Settings, words: tuple[str, ...], cluster: bool) -> None:  # noqa: ARG001 - etcdctl takes any
-    """Check whether each endpoint answers a read, and whether there are alarms."""
+def health(settings: Settings, words: tuple[str, ...], cluster: bool) -> None:  # noqa: ARG001 - ignored by etcdctl
+    """Check whether each endpoint can serve a read, and whether there are alarms."""
 
     async def work(client: RemoteClient) -> list[Health]:
         return await _all(client, await endpoints_of(client, settings, cluster), settings, _health)
@@ -106,7 +106,7 @@ async def _all(
     settings: Settings,
     look: Callable[[RemoteClient, str, str], Any],
 ) -> list[Any]:
-    """Call `look` for all endpoints at once; the results are in the order of the endpoints."""
+    """Call `look` for all endpoints concurrently; the results are in the order of the endpoints."""
     found: dict[str, Any] = {}
 
     async def one(endpoint: str) -> None:
@@ -137,10 +137,10 @@ async def _health(client: RemoteClient, endpoint: str, url: str) -> Health:
 async def _alarms(client: RemoteClient, url: str) -> str:
     request = pb.AlarmRequest(action=pb.AlarmRequest.GET)
     try:
-        answer = await call(client, "Maintenance/Alarm", request, pb.AlarmResponse, endpoint=url)
+        response = await call(client, "Maintenance/Alarm", request, pb.AlarmResponse, endpoint=url)
     except ApiError:
         return "Unable to fetch the alarm list"
-    names = [pb.AlarmType.Name(each.alarm) if each.alarm in (1, 2) else "UNKNOWN" for each in answer.alarms]
+    names = [pb.AlarmType.Name(each.alarm) if each.alarm in (1, 2) else "UNKNOWN" for each in response.alarms]
     return f"Active Alarm(s): {' '.join(names)} " if names else ""
 
 
@@ -166,48 +166,50 @@ def _show_health(form: str, found: list[Health]) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class Answered(Generic[M]):
+class EndpointResult(Generic[M]):
     endpoint: str
-    answer: M | None
+    response: M | None
     error: str
 
 
 @command("status")
 @cluster_flag
-def status(settings: Settings, words: tuple[str, ...], cluster: bool) -> None:  # noqa: ARG001 - etcdctl takes any
+def status(settings: Settings, words: tuple[str, ...], cluster: bool) -> None:  # noqa: ARG001 - ignored by etcdctl
     """Show the status of each endpoint's member: ID, version, size, leader and Raft state."""
 
-    async def look(client: RemoteClient, endpoint: str, url: str) -> Answered[pb.StatusResponse]:
-        return await _answered(client, endpoint, url, "Status", pb.StatusRequest(), pb.StatusResponse)
+    async def look(client: RemoteClient, endpoint: str, url: str) -> EndpointResult[pb.StatusResponse]:
+        return await _call_endpoint(client, endpoint, url, "Status", pb.StatusRequest(), pb.StatusResponse)
 
-    _show_answers(settings, cluster, look, "Status", "status", _status_row, _STATUS_HEADINGS, _status_fields)
+    _show_results(settings, cluster, look, "Status", "status", _status_row, _STATUS_HEADINGS, _status_fields)
 
 
 @command("hashkv")
 @cluster_flag
-@click.option("--rev", type=Int64(), default=0, help="Read at this revision; the newest by default.")
-def hashkv(settings: Settings, words: tuple[str, ...], cluster: bool, rev: int) -> None:  # noqa: ARG001 - etcdctl takes any
+@click.option("--rev", type=Int64(), default=0, help="Read at this revision; defaults to the latest.")
+def hashkv(settings: Settings, words: tuple[str, ...], cluster: bool, rev: int) -> None:  # noqa: ARG001
     """Show the hash of each member's keys and their history."""
 
-    async def look(client: RemoteClient, endpoint: str, url: str) -> Answered[pb.HashKVResponse]:
-        return await _answered(client, endpoint, url, "HashKV", pb.HashKVRequest(revision=rev), pb.HashKVResponse)
+    async def look(client: RemoteClient, endpoint: str, url: str) -> EndpointResult[pb.HashKVResponse]:
+        return await _call_endpoint(client, endpoint, url, "HashKV", pb.HashKVRequest(revision=rev), pb.HashKVResponse)
 
     headings = ("endpoint", "hash", "hash_revision")
-    code = _show_answers(settings, cluster, look, "HashKV", "hash", _hash_row, headings, _hash_fields)
+    code = _show_results(settings, cluster, look, "HashKV", "hash", _hash_row, headings, _hash_fields)
     if code:
         raise Failed(code)
 
 
-async def _answered(
-    client: RemoteClient, endpoint: str, url: str, method: str, request: Message, answer: type[M]
-) -> Answered[M]:
+async def _call_endpoint(
+    client: RemoteClient, endpoint: str, url: str, method: str, request: Message, response: type[M]
+) -> EndpointResult[M]:
     try:
-        return Answered(endpoint, await call(client, f"Maintenance/{method}", request, answer, endpoint=url), "")
+        return EndpointResult(
+            endpoint, await call(client, f"Maintenance/{method}", request, response, endpoint=url), ""
+        )
     except ApiError as error:
-        return Answered(endpoint, None, text_of(error))
+        return EndpointResult(endpoint, None, text_of(error))
 
 
-def _show_answers(
+def _show_results(
     settings: Settings,
     cluster: bool,
     look: Callable[[RemoteClient, str, str], Any],
@@ -217,25 +219,25 @@ def _show_answers(
     headings: tuple[str, ...],
     fields: Callable[[str, Any, bool], Iterable[str]],
 ) -> str:
-    """Print the answers; returns the last error. Raises SystemExit where etcdctl exits without another message."""
+    """Print the responses; returns the last error. Raises SystemExit where etcdctl exits without another message."""
 
-    async def work(client: RemoteClient) -> list[Answered[Any]]:
+    async def work(client: RemoteClient) -> list[EndpointResult[Any]]:
         return await _all(client, await endpoints_of(client, settings, cluster), settings, look)
 
     found = run(settings, work)
     for each in found:
-        if each.answer is None:
+        if each.response is None:
             click.echo(f"Failed to get the {noun} of endpoint {each.endpoint} ({each.error})", err=True)
-    answers = [(each.endpoint, each.answer) for each in found if each.answer is not None]
+    responses = [(each.endpoint, each.response) for each in found if each.response is not None]
     form = settings.write_out
     if form == "simple":
-        emit(", ".join(row(*each)) for each in answers)
+        emit(", ".join(row(*each)) for each in responses)
     elif form == "table":
-        show_table(Table(headings, [row(*each) for each in answers]))
+        show_table(Table(headings, [row(*each) for each in responses]))
     elif form == "json":
-        show_json([{"Endpoint": endpoint, title: answer} for endpoint, answer in answers])
+        show_json([{"Endpoint": endpoint, title: response} for endpoint, response in responses])
     elif form == "fields":
-        emit(line for each in answers for line in fields(*each, settings.hex))
+        emit(line for each in responses for line in fields(*each, settings.hex))
     else:
         raise unsupported(form)
     errors = [each.error for each in found if each.error]
@@ -244,45 +246,45 @@ def _show_answers(
     return errors[-1] if errors else ""
 
 
-def _status_row(endpoint: str, answer: pb.StatusResponse) -> tuple[str, ...]:
-    unused = 100 - answer.dbSizeInUse * 100 // answer.dbSize if answer.dbSize else 0
+def _status_row(endpoint: str, response: pb.StatusResponse) -> tuple[str, ...]:
+    unused = 100 - response.dbSizeInUse * 100 // response.dbSize if response.dbSize else 0
     return (
         endpoint,
-        f"{answer.header.member_id:x}",
-        answer.version,
-        answer.storageVersion,
-        size(answer.dbSize),
-        size(answer.dbSizeInUse),
+        f"{response.header.member_id:x}",
+        response.version,
+        response.storageVersion,
+        size(response.dbSize),
+        size(response.dbSizeInUse),
         f"{unused}%",
-        size(answer.dbSizeQuota),
-        boolean(answer.leader == answer.header.member_id),
-        boolean(answer.isLearner),
-        str(answer.raftTerm),
-        str(answer.raftIndex),
-        str(answer.raftAppliedIndex),
-        ", ".join(answer.errors),
-        answer.downgradeInfo.targetVersion,
-        boolean(answer.downgradeInfo.enabled),
+        size(response.dbSizeQuota),
+        boolean(response.leader == response.header.member_id),
+        boolean(response.isLearner),
+        str(response.raftTerm),
+        str(response.raftIndex),
+        str(response.raftAppliedIndex),
+        ", ".join(response.errors),
+        response.downgradeInfo.targetVersion,
+        boolean(response.downgradeInfo.enabled),
     )
 
 
-def _status_fields(endpoint: str, answer: pb.StatusResponse, hexadecimal: bool) -> Iterator[str]:
-    yield from fields_of(answer, hexadecimal=hexadecimal) or ()
+def _status_fields(endpoint: str, response: pb.StatusResponse, hexadecimal: bool) -> Iterator[str]:
+    yield from fields_of(response, hexadecimal=hexadecimal) or ()
     yield f'"Endpoint" : {quote(endpoint)}'
-    yield f'"DowngradeTargetVersion" : {quote(answer.downgradeInfo.targetVersion)}'
-    yield f'"DowngradeEnabled" : {boolean(answer.downgradeInfo.enabled)}'
+    yield f'"DowngradeTargetVersion" : {quote(response.downgradeInfo.targetVersion)}'
+    yield f'"DowngradeEnabled" : {boolean(response.downgradeInfo.enabled)}'
     yield ""
 
 
-def _hash_row(endpoint: str, answer: pb.HashKVResponse) -> tuple[str, ...]:
-    return endpoint, str(answer.hash), str(answer.hash_revision)
+def _hash_row(endpoint: str, response: pb.HashKVResponse) -> tuple[str, ...]:
+    return endpoint, str(response.hash), str(response.hash_revision)
 
 
-def _hash_fields(endpoint: str, answer: pb.HashKVResponse, hexadecimal: bool) -> Iterator[str]:
-    yield from fields_of(answer, hexadecimal=hexadecimal) or ()
+def _hash_fields(endpoint: str, response: pb.HashKVResponse, hexadecimal: bool) -> Iterator[str]:
+    yield from fields_of(response, hexadecimal=hexadecimal) or ()
     yield f'"Endpoint" : {quote(endpoint)}'
-    yield f'"Hash" : {answer.hash}'
-    yield f'"HashRevision" : {answer.hash_revision}'
+    yield f'"Hash" : {response.hash}'
+    yield f'"HashRevision" : {response.hash_revision}'
     yield ""
 
 

@@ -1,4 +1,4 @@
-"""The end of a command: its message, and etcdctl's exit codes.
+"""How a command fails: its message, and etcdctl's exit codes.
 
 Source: etcd pkg/cobrautl/error.go.
 """
@@ -15,7 +15,7 @@ EXIT_INVALID_INPUT = 3
 EXIT_BAD_FEATURE = 4
 EXIT_INTERRUPTED = 5
 EXIT_BAD_ARGS = 128
-#: The exit code that shells use for a program that was ended by SIGINT.
+#: The exit code that shells use for a program that was terminated by SIGINT.
 EXIT_SIGINT = 130
 EXIT_SIGPIPE = 141
 
@@ -25,7 +25,7 @@ class Failed(click.ClickException):
 
     def __init__(self, message: str, exit_code: int = EXIT_ERROR, next_step: str = "") -> None:
         super().__init__(message)
-        self.exit_code = exit_code  # type: ignore[misc]  # click has it as the class's
+        self.exit_code = exit_code  # type: ignore[misc]  # click declares it as a class variable
         self.next_step = next_step
 
     def show(self, file: Any = None) -> None:

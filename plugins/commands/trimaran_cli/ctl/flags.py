@@ -1,7 +1,7 @@
 """The flags of every command: endpoints, user, timeouts and output format. Names and meaning are etcdctl's.
 
 Each can also be set by an ETCDCTL_ variable; a flag overrides it. If a user is given without a password, the password
-is asked for when the first request needs it.
+is prompted for when the first request needs it.
 Source: etcd etcdctl/ctlv3/ctl.go, command/global.go.
 """
 
@@ -56,8 +56,8 @@ class Settings:
         return f"https://{endpoint}" if asked else endpoint
 
     def options(self) -> dict[str, Any]:
-        """The arguments for `trimaran.connect`. Asks for the password if one is needed."""
-        name, password = signed_in(self.user, self.password, "Password")
+        """The arguments for `trimaran.connect`. Prompts for the password if one is needed."""
+        name, password = credentials(self.user, self.password, "Password")
         return {
             "user": "" if self.auth_jwt_token else name,
             "password": "" if self.auth_jwt_token else password,
@@ -75,10 +75,10 @@ class Settings:
         }
 
 
-def signed_in(user: str, password: str, prompt: str) -> tuple[str, str]:
+def credentials(user: str, password: str, prompt: str) -> tuple[str, str]:
     """Name and password from `--user name[:password]` and `--password`.
 
-    Asks for a missing password, without showing it.
+    Prompts for a missing password, without echoing it.
     """
     if not user:
         return "", ""
@@ -103,14 +103,14 @@ def _text(*names: str, **kwargs: Any) -> click.Option:
 
 def global_options() -> list[click.Option]:
     return [
-        _option("--endpoints", default="127.0.0.1:2379", help="Server endpoints, separated by commas."),
+        _option("--endpoints", default="127.0.0.1:2379", help="Comma-separated server endpoints."),
         _option(
             "-w",
             "--write-out",
             default="simple",
             metavar="FORMAT",
             shell_complete=lambda _ctx, _param, begun: [each for each in FORMATS if each.startswith(begun)],
-            help=f"Form of output: {', '.join(FORMATS)}.",
+            help=f"Output format: {', '.join(FORMATS)}.",
         ),
         _flag("--hex", help="Print byte strings in hexadecimal."),
         _option("--dial-timeout", type=Duration(), default="2s", help="Timeout for connecting."),
@@ -118,7 +118,7 @@ def global_options() -> list[click.Option]:
             "--command-timeout",
             type=Duration(),
             default="5s",
-            help="Timeout for a short command, not counting the connection.",
+            help="Timeout for a short-running command, excluding the dial timeout.",
         ),
         _option(
             "--keepalive-time",
@@ -126,9 +126,7 @@ def global_options() -> list[click.Option]:
             default="2s",
             help="Idle time after which the connection is checked with a ping.",
         ),
-        _option(
-            "--keepalive-timeout", type=Duration(), default="6s", help="How long to wait for the answer to that ping."
-        ),
+        _option("--keepalive-timeout", type=Duration(), default="6s", help="Timeout for a keepalive ping."),
         _option(
             "--max-request-bytes",
             type=int,
@@ -139,12 +137,12 @@ def global_options() -> list[click.Option]:
         _option(
             "--max-recv-bytes", type=int, default=0, show_default="2 GiB", help="Maximum size of a response, in bytes."
         ),
-        _flag("--insecure-transport", default=True, help="Use no TLS for endpoints without a scheme."),
-        _flag("--insecure-skip-tls-verify", help="Skip the check of the server's certificate. For tests only."),
+        _flag("--insecure-transport", default=True, help="Disable TLS for endpoints without a scheme."),
+        _flag("--insecure-skip-tls-verify", help="Skip server certificate verification. For tests only."),
         _text("--cacert", help="PEM file with the CA certificates to trust."),
         _text("--cert", help="PEM file with the client certificate."),
         _text("--key", help="PEM file with the private key."),
-        _text("--user", help="User to sign in as: NAME[:PASSWORD]. You are asked for a missing password."),
+        _text("--user", help="User to log in as: NAME[:PASSWORD]. Prompts if the password is missing."),
         _text("--password", help="Password, if --user does not contain it."),
         _text("--auth-jwt-token", help="Authentication token to use instead of a user and password."),
         _flag("--debug", hidden=True, help="Accepted for compatibility with etcdctl; has no effect."),
@@ -169,7 +167,7 @@ def command(
 ) -> Callable[[Callable[..., None]], CtlCommand]:
     """A command that gets the `settings`, its arguments unchanged (`words`), and its own flags.
 
-    The command itself checks the number of arguments, because etcdctl has a different error text for each command.
+    The command itself checks the number of arguments, because etcdctl has a different error message for each command.
     """
 
     def decorate(function: Callable[..., None]) -> CtlCommand:

@@ -36,7 +36,7 @@ _TARGETS = {
     "--consistency",
     default="l",
     show_default=True,
-    help="Consistency of the read: l (linearizable) or s (serializable).",
+    help="Read consistency: l (linearizable) or s (serializable).",
 )
 @click.option("--order", default="", help="Sort order: ASCEND or DESCEND.")
 @click.option("--sort-by", default="", help="Sort by CREATE, KEY, MODIFY, VALUE or VERSION.")
@@ -45,15 +45,15 @@ _TARGETS = {
 @flag("--from-key", help="Match all keys greater than or equal to KEY.")
 @click.option("--rev", type=Int64(), default=0, help="Read at this revision.")
 @flag("--keys-only", help="Print only the keys.")
-@flag("--count-only", help="Print only the number of keys; with --write-out=fields.")
-@flag("--print-value-only", help="Print only the values; with --write-out=simple.")
+@flag("--count-only", help="Print only the number of keys; requires --write-out=fields.")
+@flag("--print-value-only", help="Print only the values; requires --write-out=simple.")
 @click.option("--min-create-rev", type=Int64(), default=0, help="Minimum create revision.")
 @click.option("--max-create-rev", type=Int64(), default=0, help="Maximum create revision.")
 @click.option("--min-mod-rev", type=Int64(), default=0, help="Minimum mod revision.")
 @click.option("--max-mod-rev", type=Int64(), default=0, help="Maximum mod revision.")
 def get(settings: Settings, words: tuple[str, ...], **flags: Any) -> None:
     """Get KEY, or the keys in [KEY, RANGE_END)."""
-    answer = ask(settings, "KV/Range", range_request(words, flags), pb.RangeResponse)
+    response = ask(settings, "KV/Range", range_request(words, flags), pb.RangeResponse)
     if flags["count_only"] and settings.write_out != "fields":
         bad_args("--count-only is only for `--write-out=fields`")
     value_only = flags["print_value_only"]
@@ -61,9 +61,9 @@ def get(settings: Settings, words: tuple[str, ...], **flags: Any) -> None:
         bad_args("print-value-only is only for `--write-out=simple`")
     show(
         settings,
-        answer,
-        lambda: kv_lines(settings, answer.kvs, value_only=value_only),
-        table=lambda: kv_table(settings, answer.kvs),
+        response,
+        lambda: kv_lines(settings, response.kvs, value_only=value_only),
+        table=lambda: kv_table(settings, response.kvs),
     )
 
 

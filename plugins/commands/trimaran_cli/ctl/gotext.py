@@ -1,4 +1,4 @@
-"""Text in the form of Go's fmt and strconv: quoted strings, durations, sizes; and etcdctl's way to split a line.
+"""Quoted strings, durations and sizes as Go's fmt and strconv format them, and etcdctl's line splitting.
 
 Pure.
 Source: Go strconv/quote.go, time/format of Duration.String; etcd etcdctl/ctlv3/command/util.go (Argify).
@@ -54,7 +54,7 @@ def _bare(word: str) -> str:
 
 
 def duration(seconds: float) -> str:
-    """In the form in which Go prints a time.Duration: 1.5ms, 2m0.25s."""
+    """Formatted as Go prints a time.Duration: 1.5ms, 2m0.25s."""
     nanoseconds = round(seconds * 1e9)
     if nanoseconds == 0:
         return "0s"

@@ -1,6 +1,6 @@
-"""The syntax of etcdctl's command line: Go's forms of flags, and flags before a command's name.
+"""The syntax of etcdctl's command line: Go-style flags, and flags before a command's name.
 
-Has the click classes for the commands here.
+Owns the click classes for the commands here.
 Must not import code that calls servers: completion and --help load only this module.
 Source: spf13/cobra and spf13/pflag, the libraries of etcdctl (syntax of flags, shortened names).
 """
@@ -21,7 +21,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 def flag(*names: str, help: str, default: bool = False) -> Callable[[F], F]:
-    """A boolean flag in Go's forms: `--name`, `--name=true`, `--name=false`."""
+    """A Go-style boolean flag: `--name`, `--name=true`, `--name=false`."""
     return click.option(*names, type=GoBool(), default=default, show_default=default, metavar="", help=help)
 
 
@@ -36,7 +36,7 @@ class CtlCommand(click.Command):
         try:
             return super().make_context(*args, **kwargs)
         except click.UsageError as error:
-            error.exit_code = EXIT_ERROR  # type: ignore[misc]  # as etcdctl's for a flag it does not know
+            error.exit_code = EXIT_ERROR  # type: ignore[misc]  # etcdctl's code for an unknown flag
             _name_the_variable(error)
             raise
 
@@ -45,7 +45,7 @@ class CtlCommand(click.Command):
         if self._runs_program and "--" in args:
             at = args.index("--")
             args, program = args[:at], args[at + 1 :]
-        rest = super().parse_args(ctx, as_click_has_it(self.get_params(ctx), args))
+        rest = super().parse_args(ctx, to_click_syntax(self.get_params(ctx), args))
         if self._runs_program:
             ctx.params["program"] = program
         return rest
@@ -59,7 +59,7 @@ class CtlCommand(click.Command):
         except UnicodeEncodeError:  # without its text, which may be a password
             bad_args("names and passwords must be UTF-8")
         except BrokenPipeError:
-            # The reader of our output has gone, so the rest of the buffer is discarded.
+            # The reader of our output has exited, so the rest of the buffer is discarded.
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
             ctx.exit(EXIT_SIGPIPE)
         return result
@@ -85,20 +85,20 @@ class CtlGroup(click.Group):
         try:
             return super().resolve_command(ctx, args)
         except click.UsageError as error:
-            error.exit_code = EXIT_ERROR  # type: ignore[misc]  # as etcdctl's for a command it does not know
+            error.exit_code = EXIT_ERROR  # type: ignore[misc]  # etcdctl's code for an unknown command
             raise
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        return super().get_command(ctx, unabridged(cmd_name, self.list_commands(ctx)))
+        return super().get_command(ctx, expand_prefix(cmd_name, self.list_commands(ctx)))
 
 
-def unabridged(name: str, names: Sequence[str]) -> str:
+def expand_prefix(name: str, names: Sequence[str]) -> str:
     """The one of `names` that starts with `name`, as in etcdctl; `name` itself if none or several do."""
     found = [each for each in names if each.startswith(name)]
     return found[0] if name not in names and len(found) == 1 else name
 
 
-def as_click_has_it(params: Sequence[click.Parameter], args: Sequence[str]) -> list[str]:
+def to_click_syntax(params: Sequence[click.Parameter], args: Sequence[str]) -> list[str]:
     """Convert Go's syntax to click's: flags without a value get one, and `-w=json` becomes `-wjson`; not after `--`."""
     booleans = {name for param in params if isinstance(param.type, GoBool) for name in param.opts}
     found: list[str] = []
@@ -114,7 +114,7 @@ def as_click_has_it(params: Sequence[click.Parameter], args: Sequence[str]) -> l
 
 
 def behind_the_command(args: list[str]) -> list[str]:
-    """Move global flags from before a command's name to behind it. Returns other arguments unchanged."""
+    """Move global flags from before a command's name to after it. Returns other arguments unchanged."""
     if not args or not args[0].startswith("-"):
         return args
     from trimaran_cli.ctl.flags import BOOLEANS, VALUED

@@ -13,12 +13,12 @@ from trimaran_client.remote.connecting import RemoteClient
 
 async def show_key(settings: Settings, client: RemoteClient, key: bytes, lost: str) -> None:
     """Raises Failed with the text `lost` if the key does not exist."""
-    answer = await call(client, "KV/Range", pb.RangeRequest(key=key), pb.RangeResponse)
-    if not answer.kvs:
+    response = await call(client, "KV/Range", pb.RangeRequest(key=key), pb.RangeResponse)
+    if not response.kvs:
         raise Failed(lost)
     show(
         settings,
-        answer,
-        lambda: kv_lines(settings, answer.kvs),
-        table=lambda: kv_table(settings, answer.kvs),
+        response,
+        lambda: kv_lines(settings, response.kvs),
+        table=lambda: kv_table(settings, response.kvs),
     )

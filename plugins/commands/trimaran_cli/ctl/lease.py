@@ -40,24 +40,24 @@ def grant(settings: Settings, words: tuple[str, ...]) -> None:
         bad_args(f"bad TTL ({error})")
 
     async def work(client: RemoteClient) -> pb.LeaseGrantResponse:
-        with _saying("failed to grant lease ({})"):
+        with _error_context("failed to grant lease ({})"):
             return await call(client, "Lease/LeaseGrant", pb.LeaseGrantRequest(TTL=ttl_s), pb.LeaseGrantResponse)
 
-    answer = run(settings, work)
+    response = run(settings, work)
     show(
         settings,
-        answer,
-        lambda: [f"lease {answer.ID:016x} granted with TTL({answer.TTL}s)"],
-        json=lambda: flat(answer.header, ID=answer.ID, TTL=answer.TTL, Error=answer.error),
+        response,
+        lambda: [f"lease {response.ID:016x} granted with TTL({response.TTL}s)"],
+        json=lambda: flat(response.header, ID=response.ID, TTL=response.TTL, Error=response.error),
     )
 
 
 @contextmanager
-def _saying(said: str) -> Iterator[None]:
+def _error_context(template: str) -> Iterator[None]:
     try:
         yield
     except ApiError as error:
-        raise failed(error, said=said) from error
+        raise failed(error, template=template) from error
 
 
 @command("revoke", words="LEASE_ID")
@@ -68,11 +68,11 @@ def revoke(settings: Settings, words: tuple[str, ...]) -> None:
     lease_id = parse_lease(words[0])
 
     async def work(client: RemoteClient) -> pb.LeaseRevokeResponse:
-        with _saying("failed to revoke lease ({})"):
+        with _error_context("failed to revoke lease ({})"):
             return await call(client, "Lease/LeaseRevoke", pb.LeaseRevokeRequest(ID=lease_id), pb.LeaseRevokeResponse)
 
-    answer = run(settings, work)
-    show(settings, answer, lambda: [f"lease {lease_id:016x} revoked"])
+    response = run(settings, work)
+    show(settings, response, lambda: [f"lease {lease_id:016x} revoked"])
 
 
 @command("timetolive", words="LEASE_ID")
@@ -82,33 +82,33 @@ def timetolive(settings: Settings, words: tuple[str, ...], keys: bool) -> None:
     if len(words) != 1:
         bad_args("lease timetolive command needs lease ID as argument")
     request = pb.LeaseTimeToLiveRequest(ID=parse_lease(words[0]), keys=keys)
-    answer = ask(settings, "Lease/LeaseTimeToLive", request, pb.LeaseTimeToLiveResponse, EXIT_BAD_CONNECTION)
-    show(settings, answer, lambda: [_told(answer, keys)], json=lambda: _told_json(answer))
+    response = ask(settings, "Lease/LeaseTimeToLive", request, pb.LeaseTimeToLiveResponse, EXIT_BAD_CONNECTION)
+    show(settings, response, lambda: [_ttl_line(response, keys)], json=lambda: _ttl_json(response))
 
 
-def _told(answer: pb.LeaseTimeToLiveResponse, keys: bool) -> bytes:
-    if answer.grantedTTL == 0 and answer.TTL == -1:
-        return f"lease {answer.ID:016x} already expired".encode()
-    text = f"lease {answer.ID:016x} granted with TTL({answer.grantedTTL}s), remaining({answer.TTL}s)".encode()
-    return text + b", attached keys([" + b" ".join(answer.keys) + b"])" if keys else text
+def _ttl_line(response: pb.LeaseTimeToLiveResponse, keys: bool) -> bytes:
+    if response.grantedTTL == 0 and response.TTL == -1:
+        return f"lease {response.ID:016x} already expired".encode()
+    text = f"lease {response.ID:016x} granted with TTL({response.grantedTTL}s), remaining({response.TTL}s)".encode()
+    return text + b", attached keys([" + b" ".join(response.keys) + b"])" if keys else text
 
 
-def _told_json(answer: pb.LeaseTimeToLiveResponse) -> dict[str, object]:
-    keys = [b64encode(key).decode() for key in answer.keys] or None
-    return flat(answer.header, id=answer.ID, ttl=answer.TTL, **{"granted-ttl": answer.grantedTTL, "keys": keys})
+def _ttl_json(response: pb.LeaseTimeToLiveResponse) -> dict[str, object]:
+    keys = [b64encode(key).decode() for key in response.keys] or None
+    return flat(response.header, id=response.ID, ttl=response.TTL, **{"granted-ttl": response.grantedTTL, "keys": keys})
 
 
 @command("list")
-def list_(settings: Settings, words: tuple[str, ...]) -> None:  # noqa: ARG001 - as etcdctl, which takes any
+def list_(settings: Settings, words: tuple[str, ...]) -> None:  # noqa: ARG001 - etcdctl ignores extra arguments
     """List all leases."""
-    answer = ask(settings, "Lease/LeaseLeases", pb.LeaseLeasesRequest(), pb.LeaseLeasesResponse, EXIT_BAD_CONNECTION)
-    ids = [each.ID for each in answer.leases]
+    response = ask(settings, "Lease/LeaseLeases", pb.LeaseLeasesRequest(), pb.LeaseLeasesResponse, EXIT_BAD_CONNECTION)
+    ids = [each.ID for each in response.leases]
     show(
         settings,
-        answer,
+        response,
         lambda: [f"found {len(ids)} leases", *[f"{each:016x}" for each in ids]],
         table=lambda: Table(("ID",), [(f"{each:016x}",) for each in ids]),
-        json=lambda: flat(answer.header, leases=[{"id": each} for each in ids]),
+        json=lambda: flat(response.header, leases=[{"id": each} for each in ids]),
     )
 
 
@@ -121,15 +121,15 @@ def keep_alive(settings: Settings, words: tuple[str, ...], once: bool) -> None:
     lease_id = parse_lease(words[0])
 
     async def work(client: RemoteClient) -> None:
-        answer = await _renewed(client, lease_id)
-        if answer.TTL <= 0 and once:
+        response = await _renewed(client, lease_id)
+        if response.TTL <= 0 and once:
             raise errors.LeaseNotFound
-        while answer.TTL > 0:
-            _show_renewed(settings, answer)
+        while response.TTL > 0:
+            _show_renewed(settings, response)
             if once:
                 return
-            await trio.sleep(answer.TTL / 3)
-            answer = await _renewed(client, lease_id)
+            await trio.sleep(response.TTL / 3)
+            response = await _renewed(client, lease_id)
         if settings.write_out == "simple":
             emit([f"lease {lease_id:016x} expired or revoked."])
 
@@ -146,12 +146,12 @@ async def _renewed(client: RemoteClient, lease_id: int) -> pb.LeaseKeepAliveResp
         await stream.close()
 
 
-def _show_renewed(settings: Settings, answer: pb.LeaseKeepAliveResponse) -> None:
+def _show_renewed(settings: Settings, response: pb.LeaseKeepAliveResponse) -> None:
     show(
         settings,
-        answer,
-        lambda: [f"lease {answer.ID:016x} keepalived with TTL({answer.TTL})"],
-        json=lambda: flat(answer.header, ID=answer.ID, TTL=answer.TTL),
+        response,
+        lambda: [f"lease {response.ID:016x} keepalived with TTL({response.TTL})"],
+        json=lambda: flat(response.header, ID=response.ID, TTL=response.TTL),
     )
 
 

@@ -33,14 +33,14 @@ from trimaran_client.remote.connecting import RemoteClient
 def lock(settings: Settings, words: tuple[str, ...], program: list[str] | None, ttl: int) -> None:
     """Acquire the lock NAME and hold it until Ctrl-C, or while PROGRAM runs. The exit code is then PROGRAM's.
 
-    PROGRAM gets the variables ETCD_LOCK_KEY and ETCD_LOCK_REV. Write its own flags after `--`.
+    PROGRAM gets the variables ETCD_LOCK_KEY and ETCD_LOCK_REV. Put its own flags after `--`.
     """
     if not words:
         bad_args("lock takes a lock name argument and an optional command to execute")
-    run(settings, Holding(settings, words[0], [*words[1:], *(program or [])], ttl).run)
+    run(settings, LockHolder(settings, words[0], [*words[1:], *(program or [])], ttl).run)
 
 
-class Holding:
+class LockHolder:
     def __init__(self, settings: Settings, name: str, program: Sequence[str], ttl_s: int) -> None:
         self._settings = settings
         self._name = os.fsencode(name)
@@ -75,7 +75,7 @@ class Holding:
             "ETCD_LOCK_REV": str(mutex.fencing_token),
             **os.environ,
         }
-        # The program also gets signals from the terminal, and decides itself whether to end.
+        # The program also gets signals from the terminal, and decides whether to exit.
         with trio.CancelScope(shield=True):
             try:
                 done = await trio.run_process(list(self._program), env=environment, check=False)

@@ -12,7 +12,7 @@ import click
 import trio
 
 from trimaran_cli.ctl.exits import EXIT_BAD_ARGS, Failed, bad_args
-from trimaran_cli.ctl.flags import Settings, command, signed_in
+from trimaran_cli.ctl.flags import Settings, command, credentials
 from trimaran_cli.ctl.grammar import flag
 from trimaran_cli.ctl.printer import emit
 from trimaran_cli.ctl.progress import counting
@@ -22,12 +22,12 @@ from trimaran_cli.ctl.values import Int64
 from trimaran_client.recipes.mirror import TXN_OPS_MAX, Copy
 
 #: The interval for printing the number of copied keys, as in etcdctl.
-_TELL_S = 30
+_REPORT_S = 30
 
 
 @command("make-mirror", words="DESTINATION")
-@click.option("--prefix", default="", help="Only keys with this prefix.")
-@click.option("--rev", type=Int64(), default=0, help="Only changes since this revision.")
+@click.option("--prefix", default="", help="Mirror only keys with this prefix.")
+@click.option("--rev", type=Int64(), default=0, help="Mirror only changes since this revision.")
 @click.option(
     "--max-txn-ops",
     type=Int64(),
@@ -40,8 +40,8 @@ _TELL_S = 30
 @click.option("--dest-cert", default="", help="PEM file with the client certificate for the destination.")
 @click.option("--dest-key", default="", help="PEM file with the private key.")
 @click.option("--dest-cacert", default="", help="PEM file with the CA certificates to trust at the destination.")
-@flag("--dest-insecure-transport", default=True, help="Use no TLS if DESTINATION has no scheme.")
-@click.option("--dest-user", default="", help="User to sign in as at the destination: NAME[:PASSWORD].")
+@flag("--dest-insecure-transport", default=True, help="Disable TLS if DESTINATION has no scheme.")
+@click.option("--dest-user", default="", help="User to log in as at the destination: NAME[:PASSWORD].")
 @click.option("--dest-password", default="", help="Password, if --dest-user does not contain it.")
 def make_mirror(settings: Settings, words: tuple[str, ...], **flags: Any) -> None:
     """Copy keys, then all their changes, to the cluster at DESTINATION until Ctrl-C.
@@ -53,13 +53,13 @@ def make_mirror(settings: Settings, words: tuple[str, ...], **flags: Any) -> Non
     if flags["no_dest_prefix"] and flags["dest_prefix"]:
         bad_args("`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one")
     if flags["max_txn_ops"] <= 0:
-        bad_args(f"--max-txn-ops is {flags['max_txn_ops']}; it must be positive")
-    mirroring = Mirroring(settings, _destination(settings, words[0], flags), flags)
+        bad_args(f"--max-txn-ops must be positive, got {flags['max_txn_ops']}")
+    mirroring = MirrorJob(settings, _destination(settings, words[0], flags), flags)
     run_trio(mirroring.run)
 
 
 def _destination(settings: Settings, endpoint: str, flags: dict[str, Any]) -> Settings:
-    user, password = signed_in(flags["dest_user"], flags["dest_password"], "Destination Password")
+    user, password = credentials(flags["dest_user"], flags["dest_password"], "Destination Password")
     return replace(
         settings.at(endpoint),
         user=user,
@@ -73,7 +73,7 @@ def _destination(settings: Settings, endpoint: str, flags: dict[str, Any]) -> Se
     )
 
 
-class Mirroring:
+class MirrorJob:
     def __init__(self, source: Settings, destination: Settings, flags: dict[str, Any]) -> None:
         try:
             self._source = connected(source)
@@ -85,7 +85,7 @@ class Mirroring:
 
     async def run(self) -> None:
         async with self._source as source, self._destination as destination, trio.open_nursery() as nursery:
-            nursery.start_soon(self._tell)
+            nursery.start_soon(self._report)
             prefix = key_bytes(self._flags["prefix"])
             copy = Copy(
                 source,
@@ -101,7 +101,7 @@ class Mirroring:
                         self._written = progress.written
                         show(progress.written)
 
-    async def _tell(self) -> None:
+    async def _report(self) -> None:
         while True:
-            await trio.sleep(_TELL_S)
+            await trio.sleep(_REPORT_S)
             emit([str(self._written)])

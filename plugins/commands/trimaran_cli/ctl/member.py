@@ -29,7 +29,7 @@ def member() -> None:
 
 
 @command("add", words="NAME")
-@click.option("--peer-urls", default="", help="Peer URLs of the member, separated by commas.")
+@click.option("--peer-urls", default="", help="Comma-separated peer URLs of the member.")
 @flag("--learner", help="Add the member as a learner, without a vote until it is promoted.")
 def add(settings: Settings, words: tuple[str, ...], peer_urls: str, learner: bool) -> None:
     """Add a member, and print the settings to start it with."""
@@ -41,52 +41,54 @@ def add(settings: Settings, words: tuple[str, ...], peer_urls: str, learner: boo
     if not peer_urls:
         bad_args("member peer urls not provided")
     request = pb.MemberAddRequest(peerURLs=peer_urls.split(","), isLearner=learner)
-    answer = ask(settings, "Cluster/MemberAdd", request, pb.MemberAddResponse)
-    show(settings, answer, lambda: _added(answer, words[0], peer_urls), json=_json(settings, answer))
+    response = ask(settings, "Cluster/MemberAdd", request, pb.MemberAddResponse)
+    show(settings, response, lambda: _added(response, words[0], peer_urls), json=_json(settings, response))
 
 
-def _added(answer: pb.MemberAddResponse, name: str, peer_urls: str) -> Iterator[str]:
-    new = answer.member
+def _added(response: pb.MemberAddResponse, name: str, peer_urls: str) -> Iterator[str]:
+    new = response.member
     learner = " as learner " if new.isLearner else " "
-    yield f"Member {new.ID:16x} added{learner}to cluster {answer.header.cluster_id:16x}"
+    yield f"Member {new.ID:16x} added{learner}to cluster {response.header.cluster_id:16x}"
     yield ""
-    members = [f"{name if each.ID == new.ID else each.name}={url}" for each in answer.members for url in each.peerURLs]
+    members = [
+        f"{name if each.ID == new.ID else each.name}={url}" for each in response.members for url in each.peerURLs
+    ]
     yield f"ETCD_NAME={quote(name)}"
     yield f"ETCD_INITIAL_CLUSTER={quote(','.join(members))}"
     yield f"ETCD_INITIAL_ADVERTISE_PEER_URLS={quote(peer_urls)}"
     yield 'ETCD_INITIAL_CLUSTER_STATE="existing"'
 
 
-def _json(settings: Settings, answer: pb.MemberListResponse | pb.MemberAddResponse | _Changed) -> Callable[[], Any]:
-    return lambda: in_hex(answer) if settings.hex else answer
+def _json(settings: Settings, response: pb.MemberListResponse | pb.MemberAddResponse | _Changed) -> Callable[[], Any]:
+    return lambda: in_hex(response) if settings.hex else response
 
 
 @command("remove", words="MEMBER_ID")
 def remove(settings: Settings, words: tuple[str, ...]) -> None:
     """Remove a member."""
     member_id = _member_id(words)
-    answer = ask(settings, "Cluster/MemberRemove", pb.MemberRemoveRequest(ID=member_id), pb.MemberRemoveResponse)
-    _show_changed(settings, answer, f"Member {member_id:16x} removed from cluster")
+    response = ask(settings, "Cluster/MemberRemove", pb.MemberRemoveRequest(ID=member_id), pb.MemberRemoveResponse)
+    _show_changed(settings, response, f"Member {member_id:16x} removed from cluster")
 
 
 @command("update", words="MEMBER_ID")
-@click.option("--peer-urls", default="", help="New peer URLs of the member, separated by commas.")
+@click.option("--peer-urls", default="", help="New comma-separated peer URLs of the member.")
 def update(settings: Settings, words: tuple[str, ...], peer_urls: str) -> None:
     """Change the peer URLs of a member."""
     member_id = _member_id(words)
     if not peer_urls:
         bad_args("member peer urls not provided")
     request = pb.MemberUpdateRequest(ID=member_id, peerURLs=peer_urls.split(","))
-    answer = ask(settings, "Cluster/MemberUpdate", request, pb.MemberUpdateResponse)
-    _show_changed(settings, answer, f"Member {member_id:16x} updated in cluster")
+    response = ask(settings, "Cluster/MemberUpdate", request, pb.MemberUpdateResponse)
+    _show_changed(settings, response, f"Member {member_id:16x} updated in cluster")
 
 
 @command("promote", words="MEMBER_ID")
 def promote(settings: Settings, words: tuple[str, ...]) -> None:
     """Promote a learner to a voting member."""
     member_id = _member_id(words)
-    answer = ask(settings, "Cluster/MemberPromote", pb.MemberPromoteRequest(ID=member_id), pb.MemberPromoteResponse)
-    _show_changed(settings, answer, f"Member {member_id:16x} promoted in cluster")
+    response = ask(settings, "Cluster/MemberPromote", pb.MemberPromoteRequest(ID=member_id), pb.MemberPromoteResponse)
+    _show_changed(settings, response, f"Member {member_id:16x} promoted in cluster")
 
 
 def _member_id(words: tuple[str, ...]) -> int:
@@ -95,8 +97,8 @@ def _member_id(words: tuple[str, ...]) -> int:
     return parse_member(words[0])
 
 
-def _show_changed(settings: Settings, answer: _Changed, said: str) -> None:
-    show(settings, answer, lambda: [f"{said} {answer.header.cluster_id:16x}"], json=_json(settings, answer))
+def _show_changed(settings: Settings, response: _Changed, message: str) -> None:
+    show(settings, response, lambda: [f"{message} {response.header.cluster_id:16x}"], json=_json(settings, response))
 
 
 @command("list")
@@ -104,18 +106,18 @@ def _show_changed(settings: Settings, answer: _Changed, said: str) -> None:
     "--consistency",
     default="l",
     show_default=True,
-    help="Consistency of the read: l (linearizable) or s (serializable).",
+    help="Read consistency: l (linearizable) or s (serializable).",
 )
-def list_(settings: Settings, words: tuple[str, ...], consistency: str) -> None:  # noqa: ARG001 - etcdctl takes any
+def list_(settings: Settings, words: tuple[str, ...], consistency: str) -> None:  # noqa: ARG001 - ignored by etcdctl
     """List the members."""
     request = pb.MemberListRequest(linearizable=not is_serializable(consistency))
-    answer = ask(settings, "Cluster/MemberList", request, pb.MemberListResponse)
+    response = ask(settings, "Cluster/MemberList", request, pb.MemberListResponse)
     show(
         settings,
-        answer,
-        lambda: [", ".join(row) for row in _rows(answer.members)],
-        table=lambda: Table(_HEADINGS, list(_rows(answer.members))),
-        json=_json(settings, answer),
+        response,
+        lambda: [", ".join(row) for row in _rows(response.members)],
+        table=lambda: Table(_HEADINGS, list(_rows(response.members))),
+        json=_json(settings, response),
     )
 
 

@@ -13,7 +13,7 @@ from trimaran_client.remote.connecting import RemoteClient
 
 @command("move-leader", words="MEMBER_ID")
 def move_leader(settings: Settings, words: tuple[str, ...]) -> None:
-    """Transfer leadership to the member with this ID. The present leader must be one of --endpoints."""
+    """Transfer leadership to the member with this ID. The current leader must be one of --endpoints."""
     if len(words) != 1:
         bad_args("move-leader command needs 1 argument")
     target = parse_member(words[0])
@@ -23,8 +23,8 @@ def move_leader(settings: Settings, words: tuple[str, ...]) -> None:
         request = pb.MoveLeaderRequest(targetID=target)
         return leader, await call(client, "Maintenance/MoveLeader", request, pb.MoveLeaderResponse, endpoint=url)
 
-    leader, answer = run(settings, work)
-    show(settings, answer, lambda: [f"Leadership transferred from {leader:x} to {target:x}"])
+    leader, response = run(settings, work)
+    show(settings, response, lambda: [f"Leadership transferred from {leader:x} to {target:x}"])
 
 
 async def _leader(settings: Settings, client: RemoteClient) -> tuple[str, int]:

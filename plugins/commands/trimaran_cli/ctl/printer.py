@@ -60,7 +60,7 @@ def unsupported(form: str) -> Failed:
 
 
 def emit(lines: Lines) -> None:
-    """Print all lines at once and flush, so that the reader of a pipe gets them immediately."""
+    """Print all lines in one write and flush, so that the reader of a pipe gets them immediately."""
     encoded = [line if isinstance(line, bytes) else line.encode(errors="surrogateescape") for line in lines]
     if encoded:
         click.echo(b"\n".join(encoded) + b"\n", nl=False)

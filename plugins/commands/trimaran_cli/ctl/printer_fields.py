@@ -50,28 +50,28 @@ class _Fields:
     def only_header(self, message: Any) -> Lines:
         return self.header(message.header)
 
-    def range(self, answer: pb.RangeResponse) -> Lines:
-        yield from self.header(answer.header)
-        for kv in answer.kvs:
+    def range(self, response: pb.RangeResponse) -> Lines:
+        yield from self.header(response.header)
+        for kv in response.kvs:
             yield from self.kv(kv)
-        yield f'"More" : {boolean(answer.more)}'
-        yield f'"Count" : {answer.count}'
+        yield f'"More" : {boolean(response.more)}'
+        yield f'"Count" : {response.count}'
 
-    def put(self, answer: pb.PutResponse) -> Lines:
-        yield from self.header(answer.header)
-        if answer.HasField("prev_kv"):
-            yield from self.kv(answer.prev_kv, "Prev")
+    def put(self, response: pb.PutResponse) -> Lines:
+        yield from self.header(response.header)
+        if response.HasField("prev_kv"):
+            yield from self.kv(response.prev_kv, "Prev")
 
-    def delete(self, answer: pb.DeleteRangeResponse) -> Lines:
-        yield from self.header(answer.header)
-        yield f'"Deleted" : {answer.deleted}'
-        for kv in answer.prev_kvs:
+    def delete(self, response: pb.DeleteRangeResponse) -> Lines:
+        yield from self.header(response.header)
+        yield f'"Deleted" : {response.deleted}'
+        for kv in response.prev_kvs:
             yield from self.kv(kv, "Prev")
 
-    def txn(self, answer: pb.TxnResponse) -> Lines:
-        yield from self.header(answer.header)
-        yield f'"Succeeded" : {boolean(answer.succeeded)}'
-        for each in answer.responses:
+    def txn(self, response: pb.TxnResponse) -> Lines:
+        yield from self.header(response.header)
+        yield f'"Succeeded" : {boolean(response.succeeded)}'
+        for each in response.responses:
             which = each.WhichOneof("response")
             if which == "response_put":
                 yield from self.put(each.response_put)
@@ -80,33 +80,33 @@ class _Fields:
             elif which == "response_delete_range":
                 yield from self.delete(each.response_delete_range)
 
-    def watch(self, answer: pb.WatchResponse) -> Lines:
-        yield from self.header(answer.header)
-        for event in answer.events:
+    def watch(self, response: pb.WatchResponse) -> Lines:
+        yield from self.header(response.header)
+        for event in response.events:
             yield f'"Type" : {"DELETE" if event.type else "PUT"}'
             if event.HasField("prev_kv"):
                 yield from self.kv(event.prev_kv, "Prev")
             yield from self.kv(event.kv)
 
-    def lease_granted(self, answer: Any) -> Lines:
-        yield from self.header(answer.header)
-        yield f'"ID" : {self.lease(answer.ID)}'
-        yield f'"TTL" : {answer.TTL}'
+    def lease_granted(self, response: Any) -> Lines:
+        yield from self.header(response.header)
+        yield f'"ID" : {self.lease(response.ID)}'
+        yield f'"TTL" : {response.TTL}'
 
-    def lease_told(self, answer: pb.LeaseTimeToLiveResponse) -> Lines:
-        yield from self.lease_granted(answer)
-        yield f'"GrantedTTL" : {answer.grantedTTL}'
-        for key in answer.keys:
+    def lease_told(self, response: pb.LeaseTimeToLiveResponse) -> Lines:
+        yield from self.lease_granted(response)
+        yield f'"GrantedTTL" : {response.grantedTTL}'
+        for key in response.keys:
             yield f'"Key" : {quote(key)}'
 
-    def leases(self, answer: pb.LeaseLeasesResponse) -> Lines:
-        yield from self.header(answer.header)
-        for lease in answer.leases:
+    def leases(self, response: pb.LeaseLeasesResponse) -> Lines:
+        yield from self.header(response.header)
+        for lease in response.leases:
             yield f'"ID" : {self.lease(lease.ID)}'
 
-    def members(self, answer: pb.MemberListResponse) -> Lines:
-        yield from self.header(answer.header)
-        for member in answer.members:
+    def members(self, response: pb.MemberListResponse) -> Lines:
+        yield from self.header(response.header)
+        for member in response.members:
             yield f'"ID" : {self.id(member.ID)}'
             yield f'"Name" : {quote(member.name)}'
             yield from [f'"PeerURL" : {quote(url)}' for url in member.peerURLs]
@@ -114,36 +114,36 @@ class _Fields:
             yield f'"IsLearner" : {boolean(member.isLearner)}'
             yield ""
 
-    def alarms(self, answer: pb.AlarmResponse) -> Lines:
-        yield from self.header(answer.header)
-        for alarm in answer.alarms:
+    def alarms(self, response: pb.AlarmResponse) -> Lines:
+        yield from self.header(response.header)
+        for alarm in response.alarms:
             yield f'"MemberID" : {self.id(alarm.memberID)}'
             yield f'"AlarmType" : {pb.AlarmType.Name(alarm.alarm)}'
             yield ""
 
-    def role(self, answer: pb.AuthRoleGetResponse) -> Lines:
-        yield from self.header(answer.header)
-        for permission in answer.perm:
+    def role(self, response: pb.AuthRoleGetResponse) -> Lines:
+        yield from self.header(response.header)
+        for permission in response.perm:
             yield f'"PermType" :  {pb.Permission.Type.Name(permission.permType)}'
             yield f'"Key" : {quote(permission.key)}'
             yield f'"RangeEnd" : {quote(permission.range_end)}'
 
-    def roles(self, answer: pb.AuthRoleListResponse) -> Lines:
-        yield from self.header(answer.header)
-        yield '"Roles" :' + "".join([f" {quote(role)}" for role in answer.roles])
+    def roles(self, response: pb.AuthRoleListResponse) -> Lines:
+        yield from self.header(response.header)
+        yield '"Roles" :' + "".join([f" {quote(role)}" for role in response.roles])
 
-    def status(self, answer: pb.StatusResponse) -> Lines:
-        yield from self.header(answer.header)
-        yield f'"Version" : {quote(answer.version)}'
-        yield f'"StorageVersion" : {quote(answer.storageVersion)}'
-        yield f'"DBSize" : {answer.dbSize}'
-        yield f'"DBSizeInUse" : {answer.dbSizeInUse}'
-        yield f'"DBSizeQuota" : {answer.dbSizeQuota}'
-        yield f'"Leader" : {answer.leader}'
-        yield f'"IsLearner" : {boolean(answer.isLearner)}'
-        yield f'"RaftIndex" : {answer.raftIndex}'
-        yield f'"RaftAppliedIndex" : {answer.raftAppliedIndex}'
-        yield f'"Errors" : [{" ".join(answer.errors)}]'
+    def status(self, response: pb.StatusResponse) -> Lines:
+        yield from self.header(response.header)
+        yield f'"Version" : {quote(response.version)}'
+        yield f'"StorageVersion" : {quote(response.storageVersion)}'
+        yield f'"DBSize" : {response.dbSize}'
+        yield f'"DBSizeInUse" : {response.dbSizeInUse}'
+        yield f'"DBSizeQuota" : {response.dbSizeQuota}'
+        yield f'"Leader" : {response.leader}'
+        yield f'"IsLearner" : {boolean(response.isLearner)}'
+        yield f'"RaftIndex" : {response.raftIndex}'
+        yield f'"RaftAppliedIndex" : {response.raftAppliedIndex}'
+        yield f'"Errors" : [{" ".join(response.errors)}]'
 
 
 _FORMS: dict[str, Callable[[_Fields, Any], Lines]] = {

@@ -1,6 +1,6 @@
 """Prints responses as Go's encoding/json does for etcd's messages: names from the .proto, bytes in base64, no zeros.
 
-Fields that only trimaran has (numbers from 1001 on) are left out too, because readers made for etcd may not know them.
+Fields that only trimaran has (numbers 1001 and up) are omitted too, because tools written for etcd may not know them.
 Source: etcd etcdctl/ctlv3/command/printer_json.go; Go encoding/json (what is escaped).
 """
 
@@ -42,7 +42,7 @@ def _single(value: Any) -> Any:
 
 
 def flat(header: Message, **fields: Any) -> dict[str, Any]:
-    """The header's fields together with others, as Go's client has responses about leases."""
+    """The header's fields together with others, as in the Go client's lease responses."""
     return {**message_value(header), **fields}
 
 

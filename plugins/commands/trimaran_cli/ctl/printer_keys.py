@@ -24,15 +24,15 @@ def kv_lines(settings: Settings, kvs: Iterable[pb.KeyValue], *, value_only: bool
         yield in_hex(kv.value) if settings.hex else kv.value
 
 
-def put_lines(settings: Settings, answer: pb.PutResponse) -> Iterator[bytes]:
+def put_lines(settings: Settings, response: pb.PutResponse) -> Iterator[bytes]:
     yield b"OK"
-    if answer.HasField("prev_kv"):
-        yield from kv_lines(settings, [answer.prev_kv])
+    if response.HasField("prev_kv"):
+        yield from kv_lines(settings, [response.prev_kv])
 
 
-def delete_lines(settings: Settings, answer: pb.DeleteRangeResponse) -> Iterator[bytes]:
-    yield str(answer.deleted).encode()
-    yield from kv_lines(settings, answer.prev_kvs)
+def delete_lines(settings: Settings, response: pb.DeleteRangeResponse) -> Iterator[bytes]:
+    yield str(response.deleted).encode()
+    yield from kv_lines(settings, response.prev_kvs)
 
 
 def kv_table(settings: Settings, kvs: Iterable[pb.KeyValue]) -> Table:

@@ -28,10 +28,10 @@ _NEEDS = "put command needs 1 argument and input from stdin or 2 arguments"
 def put(settings: Settings, words: tuple[str, ...], **flags: Any) -> None:
     """Put VALUE under KEY. Without VALUE, it is read from standard input.
 
-    Write a KEY or VALUE that begins with a dash after `--`.
+    If KEY or VALUE begins with a dash, put `--` before it.
     """
-    answer = ask(settings, "KV/Put", put_request(words, flags), pb.PutResponse)
-    show(settings, answer, lambda: put_lines(settings, answer))
+    response = ask(settings, "KV/Put", put_request(words, flags), pb.PutResponse)
+    show(settings, response, lambda: put_lines(settings, response))
 
 
 def put_request(words: tuple[str, ...], flags: dict[str, Any]) -> pb.PutRequest:

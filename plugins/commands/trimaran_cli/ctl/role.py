@@ -34,21 +34,21 @@ def role() -> None:
 def add(settings: Settings, words: tuple[str, ...]) -> None:
     """Add a role."""
     name = _one(words, "role add command requires role name as its argument")
-    answer = ask(settings, "Auth/RoleAdd", pb.AuthRoleAddRequest(name=name), pb.AuthRoleAddResponse)
-    show(settings, answer, lambda: [f"Role {name} created"])
+    response = ask(settings, "Auth/RoleAdd", pb.AuthRoleAddRequest(name=name), pb.AuthRoleAddResponse)
+    show(settings, response, lambda: [f"Role {name} created"])
 
 
 @command("delete", words="ROLE")
 def delete(settings: Settings, words: tuple[str, ...]) -> None:
     """Delete a role, and revoke it from all users."""
     name = _one(words, "role delete command requires role name as its argument")
-    answer = ask(settings, "Auth/RoleDelete", pb.AuthRoleDeleteRequest(role=name), pb.AuthRoleDeleteResponse)
-    show(settings, answer, lambda: [f"Role {name} deleted"])
+    response = ask(settings, "Auth/RoleDelete", pb.AuthRoleDeleteRequest(role=name), pb.AuthRoleDeleteResponse)
+    show(settings, response, lambda: [f"Role {name} deleted"])
 
 
-def _one(words: tuple[str, ...], said: str) -> str:
+def _one(words: tuple[str, ...], message: str) -> str:
     if len(words) != 1:
-        bad_args(said)
+        bad_args(message)
     return words[0]
 
 
@@ -56,18 +56,18 @@ def _one(words: tuple[str, ...], said: str) -> str:
 def get(settings: Settings, words: tuple[str, ...]) -> None:
     """Show the permissions of a role."""
     name = _one(words, "role get command requires role name as its argument")
-    answer = ask(settings, "Auth/RoleGet", pb.AuthRoleGetRequest(role=name), pb.AuthRoleGetResponse)
-    show(settings, answer, lambda: role_lines(name, answer), table=lambda: _table(answer))
+    response = ask(settings, "Auth/RoleGet", pb.AuthRoleGetRequest(role=name), pb.AuthRoleGetResponse)
+    show(settings, response, lambda: role_lines(name, response), table=lambda: _table(response))
 
 
-def role_lines(name: str, answer: pb.AuthRoleGetResponse) -> Iterator[bytes]:
+def role_lines(name: str, response: pb.AuthRoleGetResponse) -> Iterator[bytes]:
     yield f"Role {name}".encode()
-    everything = name == _ROOT and not answer.perm
+    everything = name == _ROOT and not response.perm
     for heading, kinds in (("KV Read:", ("READ", "READWRITE")), ("KV Write:", ("WRITE", "READWRITE"))):
         yield heading.encode()
         if everything:
             yield b"\t[, <open ended>"
-        for each in answer.perm:
+        for each in response.perm:
             if pb.Permission.Type.Name(each.permType) in kinds:
                 yield b"\t" + _range(each)
 
@@ -82,9 +82,10 @@ def _range(permission: pb.Permission) -> bytes:
     return text + b" (prefix " + key + b")" if key and prefix_range(key).end == end else text
 
 
-def _table(answer: pb.AuthRoleGetResponse) -> Table:
+def _table(response: pb.AuthRoleGetResponse) -> Table:
     rows = [
-        (pb.Permission.Type.Name(each.permType), _range(each).decode(errors="backslashreplace")) for each in answer.perm
+        (pb.Permission.Type.Name(each.permType), _range(each).decode(errors="backslashreplace"))
+        for each in response.perm
     ]
     return Table(("permission", "keys"), rows)
 
@@ -94,12 +95,12 @@ def list_(settings: Settings, words: tuple[str, ...]) -> None:
     """List the roles."""
     if words:
         bad_args("role list command requires no arguments")
-    answer = ask(settings, "Auth/RoleList", pb.AuthRoleListRequest(), pb.AuthRoleListResponse)
+    response = ask(settings, "Auth/RoleList", pb.AuthRoleListRequest(), pb.AuthRoleListResponse)
     show(
         settings,
-        answer,
-        lambda: list(answer.roles),
-        table=lambda: Table(("role",), [(each,) for each in answer.roles]),
+        response,
+        lambda: list(response.roles),
+        table=lambda: Table(("role",), [(each,) for each in response.roles]),
     )
 
 
@@ -115,8 +116,8 @@ def grant_permission(settings: Settings, words: tuple[str, ...], prefix: bool, f
     key, end = permitted_range(words[2:], prefix=prefix, from_key=from_key)
     permission = pb.Permission(permType=_KINDS[kind], key=key, range_end=end)
     request = pb.AuthRoleGrantPermissionRequest(name=words[0], perm=permission)
-    answer = ask(settings, "Auth/RoleGrantPermission", request, pb.AuthRoleGrantPermissionResponse)
-    show(settings, answer, lambda: [f"Role {words[0]} updated"])
+    response = ask(settings, "Auth/RoleGrantPermission", request, pb.AuthRoleGrantPermissionResponse)
+    show(settings, response, lambda: [f"Role {words[0]} updated"])
 
 
 @command("revoke-permission", words="ROLE KEY [END_KEY]")
@@ -127,8 +128,8 @@ def revoke_permission(settings: Settings, words: tuple[str, ...], prefix: bool, 
         bad_args("role revoke-permission command requires role name and key [endkey] as its argument")
     key, end = permitted_range(words[1:], prefix=prefix, from_key=from_key)
     request = pb.AuthRoleRevokePermissionRequest(role=words[0], key=key, range_end=end)
-    answer = ask(settings, "Auth/RoleRevokePermission", request, pb.AuthRoleRevokePermissionResponse)
-    show(settings, answer, lambda: [_revoked(words[0], key_bytes(words[1]), end)])
+    response = ask(settings, "Auth/RoleRevokePermission", request, pb.AuthRoleRevokePermissionResponse)
+    show(settings, response, lambda: [_revoked(words[0], key_bytes(words[1]), end)])
 
 
 def _revoked(name: str, key: bytes, end: bytes) -> bytes:

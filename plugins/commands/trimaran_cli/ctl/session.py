@@ -24,15 +24,15 @@ from trimaran_client.remote.failures import ConnectionLost, NotSent
 T = TypeVar("T")
 M = TypeVar("M", bound=Message)
 
-#: What to do about an error, if etcd's text does not say it.
+#: The remedy for each error whose etcd message does not give one.
 _NEXT: tuple[tuple[type[ApiError], str], ...] = (
-    (NotSent, "check --endpoints (or ETCDCTL_ENDPOINTS), and that a server listens there: trimaran endpoint status"),
-    (ConnectionLost, "the request may have taken effect: check before you repeat it"),
-    (errors.UserEmpty, "this cluster asks who you are: --user NAME, or ETCDCTL_USER"),
+    (NotSent, "check --endpoints (or ETCDCTL_ENDPOINTS) and that a server is listening: trimaran endpoint status"),
+    (ConnectionLost, "the request may have been applied: check before you retry"),
+    (errors.UserEmpty, "this cluster requires authentication: pass --user NAME or set ETCDCTL_USER"),
     (errors.AuthFailed, "check --user and its password"),
-    (errors.InvalidAuthToken, "log in: --user NAME, or another --auth-jwt-token"),
-    (errors.PermissionDenied, "see what the user may do: trimaran user get NAME --detail"),
-    (errors.NoSpace, "make room: trimaran compaction REVISION, trimaran defrag, then trimaran alarm disarm"),
+    (errors.InvalidAuthToken, "log in with --user NAME, or pass another --auth-jwt-token"),
+    (errors.PermissionDenied, "check the user's permissions: trimaran user get NAME --detail"),
+    (errors.NoSpace, "free up space: trimaran compaction REVISION, trimaran defrag, then trimaran alarm disarm"),
     (errors.Compacted, "this revision was compacted: use a newer one"),
     (errors.RootUserNotExist, "create the user first: trimaran user add root"),
     (
@@ -40,13 +40,13 @@ _NEXT: tuple[tuple[type[ApiError], str], ...] = (
         "check whether there is a leader: trimaran endpoint status; or increase --command-timeout",
     ),
     (errors.NoLeader, "check which members are running: trimaran endpoint status --cluster"),
-    (errors.LeaseNotFound, "see which leases there are: trimaran lease list"),
-    (errors.MemberNotFound, "see which members there are: trimaran member list"),
+    (errors.LeaseNotFound, "list the leases: trimaran lease list"),
+    (errors.MemberNotFound, "list the members: trimaran member list"),
 )
 
 
 def run(settings: Settings, work: Callable[[RemoteClient], Awaitable[T]], exit_code: int = EXIT_ERROR) -> T:
-    """Run `work` with a client. Raises Failed, with `exit_code` for errors of the server."""
+    """Run `work` with a client. Raises Failed, with `exit_code` for server errors."""
     try:
         connection = connected(settings)
     except (ValueError, OSError) as error:
@@ -78,10 +78,10 @@ def run_trio(main: Callable[[], Awaitable[T]], exit_code: int = EXIT_ERROR) -> T
         raise first from group
 
 
-def failed(error: ApiError, exit_code: int = EXIT_ERROR, said: str = "{}") -> Failed:
-    """The error for the command. As in etcdctl, which logs in first, a refused login counts as a failed connection."""
+def failed(error: ApiError, exit_code: int = EXIT_ERROR, template: str = "{}") -> Failed:
+    """The error for the command. As in etcdctl, which logs in first, a rejected login counts as a failed connection."""
     code = EXIT_BAD_CONNECTION if isinstance(error, errors.AuthFailed) else exit_code
-    return Failed(said.format(text_of(error)), code, next_step(error))
+    return Failed(template.format(text_of(error)), code, next_step(error))
 
 
 def text_of(error: ApiError) -> str:
@@ -93,17 +93,17 @@ def next_step(error: ApiError) -> str:
     return next((step for kind, step in _NEXT if isinstance(error, kind)), "")
 
 
-async def call(client: Client, method: str, request: Message, answer: type[M], *, endpoint: str | None = None) -> M:
+async def call(client: Client, method: str, request: Message, response: type[M], *, endpoint: str | None = None) -> M:
     """Call a method of the API, such as "KV/Range"; returns the whole message with its header."""
     path = f"/etcdserverpb.{method}"
-    return answer.FromString(await client.backend.call(path, request.SerializeToString(), endpoint=endpoint))
+    return response.FromString(await client.backend.call(path, request.SerializeToString(), endpoint=endpoint))
 
 
-def ask(settings: Settings, method: str, request: Message, answer: type[M], exit_code: int = EXIT_ERROR) -> M:
+def ask(settings: Settings, method: str, request: Message, response: type[M], exit_code: int = EXIT_ERROR) -> M:
     """Make one call, with its own client."""
 
     async def work(client: RemoteClient) -> M:
-        return await call(client, method, request, answer)
+        return await call(client, method, request, response)
 
     return run(settings, work, exit_code)
 
@@ -114,13 +114,13 @@ async def until_signal(work: Callable[[], Awaitable[None]]) -> bool:
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
         async with trio.open_nursery() as nursery:
 
-            async def hear() -> None:
+            async def wait_for_signal() -> None:
                 nonlocal signalled
                 await anext(signals)
                 signalled = True
                 nursery.cancel_scope.cancel()
 
-            nursery.start_soon(hear)
+            nursery.start_soon(wait_for_signal)
             await work()
             nursery.cancel_scope.cancel()
     return signalled

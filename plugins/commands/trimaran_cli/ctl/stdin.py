@@ -1,4 +1,4 @@
-"""Standard input, line by line: UTF-8, or what a byte-order mark says. Windows writes both marks into files and pipes."""
+"""Reads standard input line by line, as UTF-8 or as its byte-order mark says. Windows writes such marks."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from trimaran_support.text import NotTextError, is_utf16, text_of
 
 
 def input_lines() -> Iterator[str]:
-    """Each line as soon as it is there. Bytes that are not UTF-8 are kept (surrogateescape), as keys may have them."""
+    """Each line as soon as it arrives. Bytes that are not UTF-8 are kept (surrogateescape), as keys may have them."""
     source = sys.stdin.buffer
     line = source.readline()
     if is_utf16(line):

@@ -17,7 +17,7 @@ from trimaran_cli.ctl.exits import EXIT_INVALID_INPUT, Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.get import get, range_request
 from trimaran_cli.ctl.gotext import QUOTED, split_line, unquote
-from trimaran_cli.ctl.grammar import CtlCommand, flag, unabridged
+from trimaran_cli.ctl.grammar import CtlCommand, expand_prefix, flag
 from trimaran_cli.ctl.printer import show
 from trimaran_cli.ctl.printer_keys import delete_lines, kv_lines, put_lines
 from trimaran_cli.ctl.put import put, put_request
@@ -54,9 +54,9 @@ def txn(settings: Settings, words: tuple[str, ...], interactive: bool) -> None:
     r"""Run a transaction, read from standard input.
 
     \b
-    Comparisons, a line each, and an empty line:      value("a") = "1"
-    Requests if all are true, and an empty line:      put a 2
-    Requests if one is false, and an empty line:      get a --prefix
+    Comparisons, one per line, then an empty line:      value("a") = "1"
+    Requests to run on success, then an empty line:     put a 2
+    Requests to run on failure, then an empty line:     get a --prefix
     """
     if words:
         bad_args("txn command does not accept argument")
@@ -68,8 +68,10 @@ def txn(settings: Settings, words: tuple[str, ...], interactive: bool) -> None:
     success = _read(lines, parse_request)
     say("failure requests (get, put, del):")
     failure = _read(lines, parse_request)
-    answer = ask(settings, "KV/Txn", pb.TxnRequest(compare=compares, success=success, failure=failure), pb.TxnResponse)
-    show(settings, answer, lambda: _lines(settings, answer))
+    response = ask(
+        settings, "KV/Txn", pb.TxnRequest(compare=compares, success=success, failure=failure), pb.TxnResponse
+    )
+    show(settings, response, lambda: _lines(settings, response))
 
 
 def _silent(_: str) -> None:
@@ -115,7 +117,7 @@ def _number(written: bytes, base: int) -> int:
     return number
 
 
-_HOW = 'use for example mod("key") > "0"; the targets are version, create, mod, value, lease, the relations = != < >'
+_HOW = 'for example: mod("key") > "0"; the targets are version, create, mod, value, lease; the operators are = != < >'
 
 
 def _malformed(line: str) -> Failed:
@@ -129,7 +131,7 @@ def parse_request(line: str) -> pb.RequestOp:
         raise Failed(str(error), EXIT_INVALID_INPUT) from error
     if len(words) < 2:
         raise Failed(f"invalid txn compare request: {line}", EXIT_INVALID_INPUT)
-    name = unabridged(words[0], list(_REQUESTS))
+    name = expand_prefix(words[0], list(_REQUESTS))
     if name not in _REQUESTS:
         raise Failed(f"invalid txn request: {line}", EXIT_INVALID_INPUT, "use put, get or del")
     made_by, request, field = _REQUESTS[name]
@@ -140,9 +142,9 @@ def parse_request(line: str) -> pb.RequestOp:
     return pb.RequestOp(**{field: request(params.pop("words"), params)})
 
 
-def _lines(settings: Settings, answer: pb.TxnResponse) -> Iterator[bytes]:
-    yield b"SUCCESS" if answer.succeeded else b"FAILURE"
-    for each in answer.responses:
+def _lines(settings: Settings, response: pb.TxnResponse) -> Iterator[bytes]:
+    yield b"SUCCESS" if response.succeeded else b"FAILURE"
+    for each in response.responses:
         yield b""
         which = each.WhichOneof("response")
         if which == "response_put":

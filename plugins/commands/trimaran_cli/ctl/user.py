@@ -1,4 +1,4 @@
-"""`trimaran user`: manages users, their passwords and roles. Passwords are read without showing them."""
+"""`trimaran user`: manages users, their passwords and roles. Passwords are read without echo."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from trimaran_cli.ctl.stdin import input_lines
 from trimaran_client.remote.connecting import RemoteClient
 
 _interactive = flag(
-    "--interactive", default=True, help="Ask for the password; otherwise it is read from standard input."
+    "--interactive", default=True, help="Prompt for the password; if false, read it from standard input."
 )
 
 
@@ -26,8 +26,8 @@ def user() -> None:
 
 @command("add", words="NAME[:PASSWORD]")
 @_interactive
-@click.option("--new-user-password", default="", help="The password.")
-@flag("--no-password", help="Create the user without a password, to sign in by certificate only.")
+@click.option("--new-user-password", default="", help="Password of the new user.")
+@flag("--no-password", help="Create the user without a password, for certificate, htpasswd or OIDC login.")
 def add(settings: Settings, words: tuple[str, ...], **flags: bool | str) -> None:
     """Add a user."""
     if len(words) != 1:
@@ -37,8 +37,8 @@ def add(settings: Settings, words: tuple[str, ...], **flags: bool | str) -> None
         name, password = _named(words[0], str(flags["new_user_password"]), bool(flags["interactive"]))
     options = pb.UserAddOptions(no_password=bool(flags["no_password"]))
     request = pb.AuthUserAddRequest(name=name, password=password, options=options)
-    answer = ask(settings, "Auth/UserAdd", request, pb.AuthUserAddResponse)
-    show(settings, answer, lambda: [f"User {name} created"])
+    response = ask(settings, "Auth/UserAdd", request, pb.AuthUserAddResponse)
+    show(settings, response, lambda: [f"User {name} created"])
 
 
 def _named(word: str, given: str, interactive: bool) -> tuple[str, str]:
@@ -53,19 +53,19 @@ def _named(word: str, given: str, interactive: bool) -> tuple[str, str]:
 
 
 def new_password(name: str, interactive: bool) -> str:
-    """Ask twice for the password, without showing it; or read the first word of standard input."""
+    """Prompt twice for the password, without echo, or read the first word of standard input."""
     if not interactive:
         words = next(input_lines(), "").split()
         return words[0] if words else ""
-    password: str = _asked(f"Password of {name}: ")
+    password: str = _prompt(f"Password of {name}: ")
     if not password:
         bad_args("empty password")
-    if _asked(f"Type password of {name} again for confirmation: ") != password:
+    if _prompt(f"Type password of {name} again for confirmation: ") != password:
         bad_args("given passwords are different")
     return password
 
 
-def _asked(question: str) -> str:
+def _prompt(question: str) -> str:
     try:
         return str(click.prompt(question, default="", hide_input=True, show_default=False, prompt_suffix="", err=True))
     except click.Abort:
@@ -78,8 +78,8 @@ def delete(settings: Settings, words: tuple[str, ...]) -> None:
     if len(words) != 1:
         bad_args("user delete command requires user name as its argument")
     name = words[0]
-    answer = ask(settings, "Auth/UserDelete", pb.AuthUserDeleteRequest(name=name), pb.AuthUserDeleteResponse)
-    show(settings, answer, lambda: [f"User {name} deleted"])
+    response = ask(settings, "Auth/UserDelete", pb.AuthUserDeleteRequest(name=name), pb.AuthUserDeleteResponse)
+    show(settings, response, lambda: [f"User {name} deleted"])
 
 
 @command("get", words="NAME")
@@ -91,25 +91,25 @@ def get(settings: Settings, words: tuple[str, ...], detail: bool) -> None:
     name = words[0]
 
     async def work(client: RemoteClient) -> tuple[pb.AuthUserGetResponse, list[pb.AuthRoleGetResponse]]:
-        answer = await call(client, "Auth/UserGet", pb.AuthUserGetRequest(name=name), pb.AuthUserGetResponse)
+        response = await call(client, "Auth/UserGet", pb.AuthUserGetRequest(name=name), pb.AuthUserGetResponse)
         roles = [
             await call(client, "Auth/RoleGet", pb.AuthRoleGetRequest(role=role), pb.AuthRoleGetResponse)
-            for role in (answer.roles if detail else ())
+            for role in (response.roles if detail else ())
         ]
-        return answer, roles
+        return response, roles
 
-    answer, roles = run(settings, work)
+    response, roles = run(settings, work)
     if detail:
         click.echo(f"User: {name}")
-        for role, told in zip(answer.roles, roles, strict=True):
+        for role, got in zip(response.roles, roles, strict=True):
             click.echo()
-            show(settings, told, lambda role=role, told=told: role_lines(role, told))  # type: ignore[misc]
+            show(settings, got, lambda role=role, got=got: role_lines(role, got))  # type: ignore[misc]
         return
     show(
         settings,
-        answer,
-        lambda: [f"User: {name}", "Roles:" + "".join([f" {role}" for role in answer.roles])],
-        table=lambda: Table(("user", "roles"), [(name, ",".join(answer.roles))]),
+        response,
+        lambda: [f"User: {name}", "Roles:" + "".join([f" {role}" for role in response.roles])],
+        table=lambda: Table(("user", "roles"), [(name, ",".join(response.roles))]),
     )
 
 
@@ -118,12 +118,12 @@ def list_(settings: Settings, words: tuple[str, ...]) -> None:
     """List the users."""
     if words:
         bad_args("user list command requires no arguments")
-    answer = ask(settings, "Auth/UserList", pb.AuthUserListRequest(), pb.AuthUserListResponse)
+    response = ask(settings, "Auth/UserList", pb.AuthUserListRequest(), pb.AuthUserListResponse)
     show(
         settings,
-        answer,
-        lambda: list(answer.users),
-        table=lambda: Table(("user",), [(each,) for each in answer.users]),
+        response,
+        lambda: list(response.users),
+        table=lambda: Table(("user",), [(each,) for each in response.users]),
     )
 
 
@@ -135,8 +135,8 @@ def passwd(settings: Settings, words: tuple[str, ...], interactive: bool) -> Non
         bad_args("user passwd command requires user name as its argument")
     password = new_password(words[0], interactive)
     request = pb.AuthUserChangePasswordRequest(name=words[0], password=password)
-    answer = ask(settings, "Auth/UserChangePassword", request, pb.AuthUserChangePasswordResponse)
-    show(settings, answer, lambda: ["Password updated"])
+    response = ask(settings, "Auth/UserChangePassword", request, pb.AuthUserChangePasswordResponse)
+    show(settings, response, lambda: ["Password updated"])
 
 
 @command("grant-role", words="NAME ROLE")
@@ -146,8 +146,8 @@ def grant_role(settings: Settings, words: tuple[str, ...]) -> None:
         bad_args("user grant command requires user name and role name as its argument")
     name, role = words
     request = pb.AuthUserGrantRoleRequest(user=name, role=role)
-    answer = ask(settings, "Auth/UserGrantRole", request, pb.AuthUserGrantRoleResponse)
-    show(settings, answer, lambda: [f"Role {role} is granted to user {name}"])
+    response = ask(settings, "Auth/UserGrantRole", request, pb.AuthUserGrantRoleResponse)
+    show(settings, response, lambda: [f"Role {role} is granted to user {name}"])
 
 
 @command("revoke-role", words="NAME ROLE")
@@ -157,8 +157,8 @@ def revoke_role(settings: Settings, words: tuple[str, ...]) -> None:
         bad_args("user revoke-role requires user name and role name as its argument")
     name, role = words
     request = pb.AuthUserRevokeRoleRequest(name=name, role=role)
-    answer = ask(settings, "Auth/UserRevokeRole", request, pb.AuthUserRevokeRoleResponse)
-    show(settings, answer, lambda: [f"Role {role} is revoked from user {name}"])
+    response = ask(settings, "Auth/UserRevokeRole", request, pb.AuthUserRevokeRoleResponse)
+    show(settings, response, lambda: [f"Role {role} is revoked from user {name}"])
 
 
 for each in (add, delete, get, list_, passwd, grant_role, revoke_role):

@@ -1,4 +1,4 @@
-"""Values in the form of Go's flags. Durations are in trimaran_cli.values."""
+"""Parses flag values as Go does. Durations are in trimaran_cli.values."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _INTEGER = re.compile(r"[+-]?[0-9]+")
 
 
 class GoBool(ParamType):
-    """A boolean flag. If it has no value, the command adds one (grammar.as_click_has_it)."""
+    """A boolean flag. If it has no value, the command adds one (grammar.to_click_syntax)."""
 
     name = "boolean"
 
@@ -22,7 +22,7 @@ class GoBool(ParamType):
         if isinstance(value, bool):
             return value
         if value not in TRUE + FALSE:
-            self.fail(f"{value!r} is neither true nor false", param, ctx)
+            self.fail(f"{value!r} is not a valid boolean: use true or false", param, ctx)
         return value in TRUE
 
 
@@ -48,15 +48,15 @@ def parse_int64(text: str) -> int:
     return number
 
 
-def parse_lease(text: str, said: str = "bad lease ID arg") -> int:
-    return _number(text, 16, said, "expecting ID in Hex")
+def parse_lease(text: str, prefix: str = "bad lease ID arg") -> int:
+    return _number(text, 16, prefix, "expecting ID in Hex")
 
 
 def parse_member(text: str) -> int:
     return _number(text, 16, "bad member ID arg", "expecting ID in Hex", bits=64)
 
 
-def _number(text: str, base: int, said: str, expecting: str, bits: int = 63) -> int:
+def _number(text: str, base: int, prefix: str, expecting: str, bits: int = 63) -> int:
     """Go's ParseInt, or ParseUint with 64 bits. An invalid number ends the command with etcdctl's error."""
     call = "ParseUint" if bits == 64 else "ParseInt"
     try:
@@ -64,7 +64,7 @@ def _number(text: str, base: int, said: str, expecting: str, bits: int = 63) -> 
     except ValueError:
         number = None
     if number is None:
-        bad_args(f'{said} (strconv.{call}: parsing "{text}": invalid syntax), {expecting}')
+        bad_args(f'{prefix} (strconv.{call}: parsing "{text}": invalid syntax), {expecting}')
     if number >= 1 << bits or number < (0 if bits == 64 else -(1 << 63)):
-        bad_args(f'{said} (strconv.{call}: parsing "{text}": value out of range), {expecting}')
+        bad_args(f'{prefix} (strconv.{call}: parsing "{text}": value out of range), {expecting}')
     return number

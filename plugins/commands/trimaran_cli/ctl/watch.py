@@ -1,6 +1,6 @@
 """`trimaran watch`: prints events as they arrive, or runs a program for each.
 
-The ids and the term in headers (in json, fields and protobuf) are those of the member that answered when the watch
+The ids and the term in headers (in json, fields and protobuf) are those of the member that responded when the watch
 started.
 Source: etcd etcdctl/ctlv3/command/watch_command.go.
 """
@@ -62,7 +62,7 @@ def watch(settings: Settings, words: tuple[str, ...], program: list[str] | None,
 
 
 async def _follow(settings: Settings, request: WatchFrom, program: Sequence[str], client: RemoteClient) -> None:
-    await Watching(settings, client, Watch(client.backend, request), program).run()
+    await WatchPrinter(settings, client, Watch(client.backend, request), program).run()
     raise Failed("watch is canceled by the server", EXIT_INTERRUPTED)
 
 
@@ -92,7 +92,7 @@ def _with_environment(words: Sequence[str], has_program: bool) -> Sequence[str]:
 
 
 @dataclass
-class Watching:
+class WatchPrinter:
     """One watch, until the server ends it."""
 
     settings: Settings
@@ -116,41 +116,41 @@ class Watching:
                 self.open = True
                 task_status.started()
                 async for batch in self.watch.batches():
-                    await self._tell(batch)
+                    await self._report(batch)
         except ApiError as error:
-            self._tell_end(error, error.compact_revision if isinstance(error, WatchCompacted) else 0)
+            self._print_end(error, error.compact_revision if isinstance(error, WatchCompacted) else 0)
             if not self.open:
                 task_status.started()
         finally:
             self.open = False
 
-    async def _tell(self, batch: WatchBatch) -> None:
+    async def _report(self, batch: WatchBatch) -> None:
         if not batch.events:
             emit([f"progress notify: {batch.revision}"])
-        self._show(self._answer(batch), canceled=False)
+        self._show(self._response(batch), canceled=False)
         for event in batch.events if self.program else ():
             await self._run_program(event, batch.revision)
 
-    def _tell_end(self, error: ApiError, compact_revision: int) -> None:
+    def _print_end(self, error: ApiError, compact_revision: int) -> None:
         click.echo(f"watch was canceled ({text_of(error)})", err=True)
         self._show(
-            self._answer(WatchBatch(self._header.revision, ())), canceled=True, compact_revision=compact_revision
+            self._response(WatchBatch(self._header.revision, ())), canceled=True, compact_revision=compact_revision
         )
 
-    def _answer(self, batch: WatchBatch) -> pb.WatchResponse:
+    def _response(self, batch: WatchBatch) -> pb.WatchResponse:
         header = pb.ResponseHeader()
         header.CopyFrom(self._header)
         header.revision = batch.revision
         return pb.WatchResponse(header=header, events=[_event(event) for event in batch.events])
 
-    def _show(self, answer: pb.WatchResponse, *, canceled: bool, compact_revision: int = 0) -> None:
+    def _show(self, response: pb.WatchResponse, *, canceled: bool, compact_revision: int = 0) -> None:
         show(
             self.settings,
-            answer,
-            lambda: _lines(self.settings, answer),
+            response,
+            lambda: _lines(self.settings, response),
             json=lambda: {
-                "Header": message_value(answer.header),
-                "Events": [message_value(event) for event in answer.events],
+                "Header": message_value(response.header),
+                "Events": [message_value(event) for event in response.events],
                 "CompactRevision": compact_revision,
                 "Canceled": canceled,
                 "Created": False,
@@ -175,10 +175,10 @@ class Watching:
 
 def _event(event: Event) -> pb.Event:
     kind = pb.Event.DELETE if event.kind is EventKind.DELETE else pb.Event.PUT
-    answer = pb.Event(type=kind, kv=_kv(event.kv))
+    response = pb.Event(type=kind, kv=_kv(event.kv))
     if event.prev_kv is not None:
-        answer.prev_kv.CopyFrom(_kv(event.prev_kv))
-    return answer
+        response.prev_kv.CopyFrom(_kv(event.prev_kv))
+    return response
 
 
 def _kv(kv: KeyValue) -> pb.KeyValue:
@@ -192,9 +192,9 @@ def _kv(kv: KeyValue) -> pb.KeyValue:
     )
 
 
-def _lines(settings: Settings, answer: pb.WatchResponse) -> list[str | bytes]:
+def _lines(settings: Settings, response: pb.WatchResponse) -> list[str | bytes]:
     lines: list[str | bytes] = []
-    for event in answer.events:
+    for event in response.events:
         lines.append("DELETE" if event.type else "PUT")
         if event.HasField("prev_kv"):
             lines.extend(kv_lines(settings, [event.prev_kv]))
@@ -204,19 +204,19 @@ def _lines(settings: Settings, answer: pb.WatchResponse) -> list[str | bytes]:
 
 @dataclass
 class Interactive:
-    """`watch -i`: starts a watch for each line of standard input; ends at its end."""
+    """`watch -i`: starts a watch for each line of standard input; exits at EOF."""
 
     settings: Settings
-    _watches: list[Watching] = field(default_factory=list)
+    _watches: list[WatchPrinter] = field(default_factory=list)
 
     async def run(self, client: RemoteClient) -> None:
         lines = input_lines()
         async with trio.open_nursery() as nursery:
             while line := await trio.to_thread.run_sync(next, lines, "", abandon_on_cancel=True):
-                await self._obey(line.rstrip("\n"), client, nursery)
+                await self._run_line(line.rstrip("\n"), client, nursery)
             raise Failed("error reading watch request line: EOF", EXIT_INVALID_INPUT)
 
-    async def _obey(self, line: str, client: RemoteClient, nursery: trio.Nursery) -> None:
+    async def _run_line(self, line: str, client: RemoteClient, nursery: trio.Nursery) -> None:
         words = _words(line)
         if not words:
             click.echo(f"Invalid command: {line} (watch and progress supported)", err=True)
@@ -239,7 +239,7 @@ class Interactive:
         except Failed as failure:
             click.echo(f"Invalid command {line} ({failure.message})", err=True)
             return
-        watching = Watching(self.settings, client, Watch(client.backend, request), program)
+        watching = WatchPrinter(self.settings, client, Watch(client.backend, request), program)
         self._watches.append(watching)
         await nursery.start(watching.run)
 

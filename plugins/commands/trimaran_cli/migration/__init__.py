@@ -1,7 +1,7 @@
-"""The work of `trimaran migrate`: moves a running store, and stops its writes only for a short time.
+"""Implements `trimaran migrate`: moves a running store, and stops its writes only for a short time.
 
 directory.py    into the data directory of a new member
 copy.py         into a running store
-following.py    the common part of both
+cutover.py      the common part of both
 fence.py        stops writes to a store, but not reads
 """

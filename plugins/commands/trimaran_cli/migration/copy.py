@@ -1,7 +1,7 @@
 """Copies a running store into another running store, which must be empty, and stops writes only for a short time.
 
-The steps: a mirror (recipes/mirror.py) until the copy is nearly up to date, a stop of writes, the rest, and a
-comparison of every key and value. A mirror does not copy revisions, versions, history, users and roles. Keys with a
+The steps: a mirror (recipes/mirror.py) until the copy is nearly up to date, a write freeze, the remaining changes, and
+a comparison of every key and value. A mirror does not copy revisions, versions, history, users and roles. Keys with a
 lease lose it; these are counted. directory.py, which creates a data directory, keeps all of this.
 Source: etcd etcdctl make-mirror (behaviour).
 """
@@ -15,7 +15,7 @@ from typing import NoReturn
 import anyio
 
 from trimaran_cli.migration.cutover import Follower, MigrationProgress
-from trimaran_cli.migration.fence import MigrationFailed, Stopping, check_no_fence
+from trimaran_cli.migration.fence import MigrationFailed, WriteFreeze, check_no_fence
 from trimaran_client.client import Client
 from trimaran_client.recipes.mirror import Copy
 from trimaran_client.scanning import Scan
@@ -44,13 +44,13 @@ async def migrate_into(
 
     `stop_writes` and `endpoint` are the same as for `migrate`. Raises MigrationFailed, WatchCompacted, ApiError or the
     errors of `stop_writes`. After an error or a cancellation, a fence set by this function is removed, and the
-    destination has a part of the keys.
+    destination has some of the keys.
     """
     if (await destination.get_prefix("", count_only=True)).count:
         raise MigrationFailed("the destination already has keys: choose an empty one, or use a mirror (make-mirror)")
     await check_no_fence(source)
     progress = progress or MigrationProgress()
-    async with Stopping(source, endpoint, stop_writes) as stopping, Copy(source, destination) as copy:
+    async with WriteFreeze(source, endpoint, stop_writes) as stopping, Copy(source, destination) as copy:
         following = _Following(source, copy, progress)
         await following.follow()
         moved = await following.finish(
@@ -78,7 +78,7 @@ async def _compare(theirs: Scan, ours: Scan) -> tuple[int, int]:
 def _differ(theirs: KeyValue | None, ours: KeyValue | None) -> NoReturn:
     raise MigrationFailed(
         f"the source has {_shown(theirs)} where the destination has {_shown(ours)}. "
-        "Check that no other client writes to the destination, empty it, and start again"
+        "Check that no other client writes to the destination, empty it, and start over"
     )
 
 

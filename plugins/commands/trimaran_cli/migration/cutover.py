@@ -1,6 +1,6 @@
 """The common part of both migrations: follow the source until the copy is nearly up to date, stop the writes, verify.
 
-Has the order and the stages. The subclass decides what is written, and how it is compared.
+Owns the sequence of stages. The subclass decides what is written, and how it is compared.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class Follower(Protocol):
             if await self._note_newest() == revision:
                 return verified
         raise MigrationFailed(
-            f"the source still gets writes: its revision rose {ROUNDS_MAX} times after the writes should have stopped. "
+            f"the source still receives writes: its revision rose {ROUNDS_MAX} times after they should have stopped. "
             "Stop the writers, or use --fence"
         )
 
@@ -90,15 +90,15 @@ class Follower(Protocol):
             await self.step()
 
     async def _step_while(self, work: Stop) -> None:
-        """Continue to follow while `work` runs. Errors of both are raised directly, not in a group."""
+        """Continue to follow while `work` runs. Errors from either are raised directly, not in a group."""
 
-        async def go_on() -> None:
+        async def keep_following() -> None:
             while True:
                 await self.step()
 
         try:
             async with anyio.create_task_group() as group:
-                group.start_soon(go_on)
+                group.start_soon(keep_following)
                 await work()
                 group.cancel_scope.cancel()
         except BaseExceptionGroup as failed:

@@ -1,14 +1,14 @@
-"""Moves a running etcd (or trimaran) into a new data directory, and stops its writes only for a short time.
+"""Moves a running etcd or trimaran cluster into a new data directory, and stops its writes only for a short time.
 
 The steps: a snapshot is restored; a watch from there on writes every revision to the directory; writes are stopped when
 this is nearly up to date; the rest and the leases follow; both sides' hash over all keys and revisions is compared.
-Only then the directory gets its name. runtime.following knows its content. The source is changed only by the fence
-(fence.py), which is removed if the migration fails.
+Only then is the directory renamed into place. trimaran_tools.catch_up knows its content. The source is changed only by
+the fence (fence.py), which is removed if the migration fails.
 Invariants: `data_dir` appears under its name complete, durable and equal to the source, or not at all. Writes are
 stopped only from `stop_writes` on; this time is measured. Changes of users and roles during the migration cannot be
 followed; they are noticed (changed passwords only from etcd 3.5 on) and end it with an error. So does a compaction of
 revisions that were not followed yet.
-Source: etcd server/etcdserver/apply/uber_apply.go, corrupt.go (what the alarm refuses), api/v3rpc/maintenance.go
+Source: etcd server/etcdserver/apply/uber_apply.go, corrupt.go (what the alarm rejects), api/v3rpc/maintenance.go
 (HashKV).
 """
 
@@ -28,14 +28,14 @@ from trimaran.failures import failures_of
 from trimaran.hooks.loader import Plugins
 from trimaran.runtime.config import NodeConfig
 from trimaran_cli.migration.cutover import Follower, MigrationProgress
-from trimaran_cli.migration.fence import MigrationFailed, Stopping, check_no_fence
+from trimaran_cli.migration.fence import MigrationFailed, WriteFreeze, check_no_fence
 from trimaran_client.client import Client
 from trimaran_client.embedded.opening import NodeSettings, make_config
 from trimaran_client.recipes.snapshot import save_snapshot
 from trimaran_client.requests import Get
 from trimaran_client.values import Event, EventKind, WatchCompacted
 from trimaran_client.watching import Watch
-from trimaran_tools.catch_up import Change, FollowedDirectory, FollowingError
+from trimaran_tools.catch_up import CatchUpDirectory, CatchUpError, Change
 from trimaran_tools.new_directory import NewDirectory
 from trimaran_tools.restore import run_restore
 
@@ -44,12 +44,12 @@ T = TypeVar("T")
 Leases = Mapping[int, tuple[int, int]]
 
 #: When the leader changes, etcd renews each lease for its full time, unless it is longer than this and was
-#: checkpointed. We do the same, so that clients have time to find the new place.
+#: checkpointed. We do the same, so that clients have time to find the new server.
 WHOLE_LEASE_S = 300
-#: The source reads its whole history for the hash, which takes some seconds for each million records.
+#: The source reads its whole history for the hash, which takes a few seconds per million records.
 HASH_TIMEOUT_S = 120.0
-#: The number of leases requested at once.
-_LEASES_AT_ONCE = 32
+#: The number of leases requested concurrently.
+_CONCURRENT_LEASES = 32
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,18 +95,18 @@ async def migrate(
         return await moving.run(replace(config, data_dir=new.folder / "data"), new, stop_writes)
     except WatchCompacted as error:
         raise MigrationFailed(
-            f"the source has compacted revisions up to {error.compact_revision} before they were followed: pause its "
-            "compactions during the migration (auto-compaction, a Kubernetes API server's), and start again"
+            f"the source compacted revisions up to {error.compact_revision} before they were copied: pause its "
+            "compactions during the migration (auto-compaction, a Kubernetes API server's), and start over"
         ) from error
-    except FollowingError as error:
-        raise _do_not_add_up(error) from error
+    except CatchUpError as error:
+        raise _inconsistent(error) from error
     finally:
         with anyio.CancelScope(shield=True):
             await _in_thread(new.close)
 
 
-def _do_not_add_up(error: FollowingError) -> MigrationFailed:
-    return MigrationFailed(f"the changes of the source are inconsistent: {error}")
+def _inconsistent(error: CatchUpError) -> MigrationFailed:
+    return MigrationFailed(f"the source's changes are inconsistent: {error}")
 
 
 async def _in_thread(work: Callable[..., T], *args: Any) -> T:
@@ -134,9 +134,9 @@ class _Migration:
         users = await self._users()
         await check_no_fence(self._source)
         await self._restore(config)
-        directory = await _in_thread(FollowedDirectory, config, self._plugins)
+        directory = await _in_thread(CatchUpDirectory, config, self._plugins)
         began = directory.revision
-        async with Stopping(self._source, self._endpoint, stop_writes) as stopping:
+        async with WriteFreeze(self._source, self._endpoint, stop_writes) as stopping:
             try:
                 settled = await self._follow(directory, stopping, users)
             finally:
@@ -167,46 +167,46 @@ class _Migration:
             await _in_thread(partial(run_restore, saved, config, plugins=self._plugins))
         await _in_thread(saved.unlink)
 
-    async def _follow(self, directory: FollowedDirectory, stopping: Stopping, users: object) -> _Settled:
+    async def _follow(self, directory: CatchUpDirectory, stopping: WriteFreeze, users: object) -> _Settled:
         async with self._source.watch_prefix("", start_revision=directory.revision + 1) as watch:
             follower = _Follower(self._source, self._endpoint, watch, directory, self._progress)
             await follower.follow()
             leases = await self._leases({})
             return await follower.finish(stopping.stop, lambda: self._settle(directory, leases, users))
 
-    async def _settle(self, directory: FollowedDirectory, known: Leases, users: object) -> _Settled:
+    async def _settle(self, directory: CatchUpDirectory, known: Leases, users: object) -> _Settled:
         """Write the leases, and verify that both sides are equal."""
         leases = await self._leases(known)
         hashing = self._source.using(timeout_s=HASH_TIMEOUT_S).maintenance
         theirs = await hashing.hash_kv(0, self._endpoint)
         try:
             ours = await _in_thread(directory.settle, leases, theirs.compact_revision)
-        except FollowingError as error:
-            raise _do_not_add_up(error) from error
+        except CatchUpError as error:
+            raise _inconsistent(error) from error
         if (ours.hash, ours.compact_revision) != (theirs.hash, theirs.compact_revision):
             raise MigrationFailed(
                 f"at revision {directory.revision} the source's hash is {theirs.hash} (compacted at "
                 f"{theirs.compact_revision}), but the copy's hash is {ours.hash} ({ours.compact_revision}): start "
-                "again, and check whether the source's members agree (etcdctl endpoint hashkv --cluster)"
+                "over, and check whether the source's members agree (etcdctl endpoint hashkv --cluster)"
             )
         if await self._users() != users:
             raise MigrationFailed(
-                "users, roles or permissions of the source were changed during the migration: "
-                "start again, and do not change them while it runs"
+                "users, roles or permissions changed on the source during the migration: "
+                "start over, and do not change them while it runs"
             )
         return _Settled(len(leases), ours.hash, ours.compact_revision)
 
     async def _leases(self, known: Leases) -> Leases:
         """All leases. Known ones are not requested again, to save time while writes are stopped."""
         found: dict[int, tuple[int, int]] = {}
-        limit = anyio.CapacityLimiter(_LEASES_AT_ONCE)
+        limit = anyio.CapacityLimiter(_CONCURRENT_LEASES)
 
         async def ask(lease: int) -> None:
             async with limit:
                 told = await self._source.lease_time_to_live(lease)
             if told.exists:
                 long = told.granted_ttl_s > WHOLE_LEASE_S
-                # A new leader adds an election's time to each lease, and so may report more than was granted.
+                # A new leader adds the election timeout to each lease, and so may report more than was granted.
                 found[lease] = told.granted_ttl_s, min(max(1, told.ttl_s), told.granted_ttl_s) if long else 0
 
         try:
@@ -239,7 +239,7 @@ class _Follower(Follower):
         source: Client,
         endpoint: str | None,
         watch: Watch,
-        directory: FollowedDirectory,
+        directory: CatchUpDirectory,
         progress: MigrationProgress,
     ) -> None:
         self._source = source

@@ -1,9 +1,9 @@
 """A fence for a running store: it stops all writes, but the store can still be read, watched, hashed and saved.
 
-The fence is the alarm CORRUPT. With it, all members of an etcd or trimaran refuse writes, compactions, and creating or
-revoking leases, for all clients. It is raised in the name of a member, so that operators see it in `alarm list` and can
-clear it with `alarm disarm`.
-Source: etcd server/etcdserver/apply/apply_corrupt.go (what the alarm refuses), v3_server.go (reads, which it does not).
+The fence is the CORRUPT alarm. With it, all members of an etcd or trimaran cluster reject writes, compactions, and
+creating or revoking leases, for all clients. It is raised in the name of a member, so that operators see it in `alarm
+list` and can clear it with `alarm disarm`.
+Source: etcd server/etcdserver/apply/apply_corrupt.go (what the alarm rejects), v3_server.go (reads, which it does not).
 """
 
 from __future__ import annotations
@@ -22,19 +22,19 @@ _ALARM = "/etcdserverpb.Maintenance/Alarm"
 
 
 class MigrationFailed(Exception):
-    """The source cannot be moved now, and accepts writes as before. The text has the reason."""
+    """The source cannot be moved now, and accepts writes as before. The message gives the reason."""
 
 
 async def check_no_fence(source: Client) -> None:
-    """Raises MigrationFailed if the source already has the alarm CORRUPT."""
+    """Raises MigrationFailed if the source already has a CORRUPT alarm."""
     if any(alarm.kind == AlarmKind.CORRUPT for alarm in await source.maintenance.alarms()):
         raise MigrationFailed(
-            "the source has the alarm CORRUPT: an earlier migration has stopped its writes, or its members differ. "
-            "Check this (etcdctl alarm list, endpoint hashkv --cluster), disarm it, and start again"
+            "the source has a CORRUPT alarm: an earlier migration stopped its writes, or its members have diverged. "
+            "Check this (etcdctl alarm list, endpoint hashkv --cluster), disarm it, and start over"
         )
 
 
-class Stopping:
+class WriteFreeze:
     """A block in which writes to the source are stopped, by `stop_writes` or by a fence.
 
     If it fails, the fence is removed. Attributes:
@@ -60,7 +60,7 @@ class Stopping:
         self._fenced_member = member
         await self._ask(pb.AlarmRequest.ACTIVATE)
 
-    async def __aenter__(self) -> Stopping:
+    async def __aenter__(self) -> WriteFreeze:
         return self
 
     async def __aexit__(
@@ -74,7 +74,7 @@ class Stopping:
                 await self._ask(pb.AlarmRequest.DEACTIVATE)
             except errors.ApiError as refused:
                 raise MigrationFailed(
-                    f"the source still refuses writes ({refused}): to allow them again, run etcdctl alarm disarm"
+                    f"the source still rejects writes ({refused}): to allow them again, run etcdctl alarm disarm"
                 ) from refused
 
     async def _ask(self, action: int) -> None:

@@ -240,7 +240,7 @@ public final class JetcdClient {
 
   private static Throwable fails(CompletableFuture<?> future) throws Exception {
     try {
-      throw new AssertionError("is no error: " + done(future));
+      throw new AssertionError("expected an error, got: " + done(future));
     } catch (ExecutionException error) {
       return error.getCause();
     }
