@@ -33,7 +33,7 @@ from trimaran.api.messages import (
     StatusRequest,
     StatusResponse,
 )
-from trimaran.member.corruption import hash_kv, hash_response, serve_hash
+from trimaran.member.corruption import hash_kv, hash_response
 from trimaran.member.peer_rpc import PeerMethod
 from trimaran.member.replication import MOVING_LEADER
 from trimaran.member.services.base import (
@@ -43,7 +43,6 @@ from trimaran.member.services.base import (
     reply_now,
     respond_with,
     run_for,
-    serve_peers,
     when_current,
     with_request,
     writable,
