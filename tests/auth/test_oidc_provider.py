@@ -24,7 +24,7 @@ import pytest
 
 from tests.auth.calls import call
 from tests.auth.keys import key
-from tests.interop.test_etcdctl import etcdctl
+from tests.interop.etcdctl import etcdctl
 from tests.servers import Server, free_port, require_tool, running, trimaran
 from trimaran.api import messages as m
 

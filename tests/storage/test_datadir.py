@@ -81,7 +81,9 @@ def test_a_foreign_directory_is_refused_and_left_alone(tmp_path: Path) -> None:
 @pytest.mark.parametrize("part", ["snap", "wal"])
 def test_an_etcd_data_directory_is_refused_with_migration_advice(part: str, tmp_path: Path) -> None:
     (tmp_path / "member" / part).mkdir(parents=True)
-    with pytest.raises(StorageForeignError, match=r"is an etcd data directory .*`trimaran migrate`.*`trimaran snapshot restore`"):
+    with pytest.raises(
+        StorageForeignError, match=r"is an etcd data directory .*`trimaran migrate`.*`trimaran snapshot restore`"
+    ):
         open_data_dir(tmp_path)
     assert os.listdir(tmp_path) == ["member"]
 
