@@ -8,11 +8,11 @@ import sys
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
-from typing import NamedTuple
 
 import pytest
 
 from tests.build import PYTHONPATH
+from tests.doc_examples import first_lines, shown
 from tests.servers import Server, etcd, free_port, require_tool, running, trimaran
 
 pytestmark = pytest.mark.long
@@ -21,22 +21,6 @@ ROOT = Path(__file__).parent.parent
 _BLOCK = re.compile(r"```console\n(.*?)```", re.DOTALL)
 #: A command that takes longer has failed; normally each takes less than a second.
 _DEADLINE_S = 60
-
-
-class Shown(NamedTuple):
-    command: str
-    output: list[str]
-
-
-def shown(page: str) -> list[Shown]:
-    commands: list[Shown] = []
-    for block in _BLOCK.findall((ROOT / "docs" / page).read_text()):
-        for line in block.splitlines():
-            if line.startswith("$ "):
-                commands.append(Shown(line[2:], []))
-            else:
-                commands[-1].output.append(line)
-    return commands
 
 
 @pytest.fixture
@@ -53,7 +37,7 @@ def test_tutorial_output_is_accurate(member: Server, tmp_path: Path) -> None:
     assert len(commands) > 20
     for command, output in commands:
         if command.endswith("&"):
-            assert _first_lines(command[:-1], len(output), environment, tmp_path) == output
+            assert first_lines(command[:-1], len(output), environment, tmp_path) == output
         else:
             done = subprocess.run(
                 ["/bin/bash", "-c", command],
@@ -65,22 +49,6 @@ def test_tutorial_output_is_accurate(member: Server, tmp_path: Path) -> None:
                 check=False,
             )
             assert done.stdout.splitlines() == output, f"{command}\n{done.stderr}"
-
-
-def _first_lines(command: str, count: int, environment: dict[str, str], folder: Path) -> list[str]:
-    process = subprocess.Popen(
-        ["/bin/bash", "-c", f"exec {command}"], env=environment, cwd=folder, stdout=subprocess.PIPE, text=True
-    )
-    try:
-        assert process.stdout is not None
-        return [process.stdout.readline().rstrip("\n") for _ in range(count)]
-    finally:
-        process.kill()
-        process.communicate()
-
-
-#: A server to start, with its directory, which may already exist; or a block of commands.
-_STEP = re.compile(r"<!-- starts (\w+) in (\w+) at 127\.0\.0\.1:(\d+) -->|```console\n(.*?)```", re.DOTALL)
 
 
 def test_migration_page_output_is_accurate(tmp_path: Path) -> None:

@@ -122,6 +122,14 @@ def test_plugin_uses_only_public_kernel_modules(package: str) -> None:
         assert layer_of(name) is None or f"{name}.".startswith(public), f"{path} imports {name}"
 
 
+def test_no_test_module_imports_another() -> None:
+    assert not [(path, name) for path, name in imported(ROOT / "tests") if is_test_module(name)]
+
+
+def is_test_module(name: str) -> bool:
+    return name.rpartition(".")[2].startswith("test_") and (ROOT / f"{name.replace('.', '/')}.py").exists()
+
+
 def test_client_imports_no_server_code() -> None:
     """The exception is `embedded`, which runs a node in the client's own process."""
     for path, name in imported(PLUGINS["trimaran_client"]):

@@ -17,6 +17,8 @@ from typing import Any
 
 _LINES = Path(__file__).with_name("moved.txt").read_text(encoding="utf-8").splitlines()
 _MOVED = dict(line.split() for line in _LINES if line and not line.startswith("#"))
+#: Its package has a function of the same name, which importing the module would replace. So it is registered early.
+_SHADOWED = "trimaran.client.recipes.stm"
 
 
 def current_name(module: str) -> str:
@@ -70,9 +72,14 @@ class _Finder(MetaPathFinder, Loader):
     def exec_module(self, module: ModuleType) -> None:
         """Nothing to execute: the module has run already. The import system has set the old name's spec on it."""
         assert module.__spec__ is not None
-        module.__spec__ = module.__spec__.loader_state
+        name, module.__spec__ = module.__spec__.name, module.__spec__.loader_state
+        if name == _SHADOWED.rpartition(".")[0]:
+            sys.modules[_SHADOWED] = import_module(_MOVED[_SHADOWED])
 
 
 def install() -> None:
     """Install the finder before Python's own, which would load the files a second time."""
     sys.meta_path.insert(0, _Finder())
+
+
+keep_old_names(__name__)

@@ -14,7 +14,7 @@ from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, from_status
 from trimaran_client.remote.failures import NotSent
 from trimaran_testing.sim import rpc
-from trimaran_testing.sim.rpc import Answer, Request
+from trimaran_testing.sim.rpc import Request, Response
 
 CALL_S = 3.0
 #: Delay before a channel reconnects to its server; grpc's default of one second is too long here.
@@ -60,7 +60,7 @@ class Client:
         made = self._channel.stream_stream(f"/etcdserverpb.{path}", _serialize, answer.FromString)
         return made(requests, metadata=[("hasleader", "true")] if needs_leader else [])
 
-    def ask(self, request: Request, timeout_s: float = CALL_S) -> Answer:
+    def ask(self, request: Request, timeout_s: float = CALL_S) -> Response:
         """Send any request that histories can record, except a lease renewal, which is a stream."""
         data = self._channel.unary_unary(rpc.path(request))(rpc.encode(request), timeout=timeout_s)
         return rpc.decode(request, data)

@@ -354,7 +354,7 @@ def test_killed_restore_leaves_an_existing_directory_complete_or_rejected(saved:
                 open_data_dir(target)
             again = run("restore", file, "--data-dir", target)
             assert again.exit_code == 1
-            assert "remove everything in it" in again.output
+            assert "empty the directory" in again.output
         else:
             assert run("restore", file, "--data-dir", target).exit_code == 0
 

@@ -6,7 +6,7 @@ import re
 import subprocess
 from pathlib import Path
 
-from tests.gateway.doc_examples import first_lines, shown
+from tests.doc_examples import first_lines, shown
 from tests.servers import REPOSITORY, require_tool, running, trimaran
 from trimaran_etcd.gateway.routes import paths
 from trimaran_etcd.gateway.statuses import http_status

@@ -79,9 +79,9 @@ def test_a_snapshot_is_restored_into_a_new_schema_only(postgres: Postgres, tmp_p
     )
     with running(trimaran(tmp_path / "another", *order(postgres, "another"))) as another:
         assert state(another, revision) == before
-    with pytest.raises(AssertionError, match="there is a cluster already: choose another place"):
+    with pytest.raises(AssertionError, match="a cluster already exists there: choose another location"):
         command("snapshot", "restore", file, *order(postgres, "one"))
-    with pytest.raises(AssertionError, match="keeps everything there: remove --data-dir"):
+    with pytest.raises(AssertionError, match="does not use a data directory: remove --data-dir"):
         command("snapshot", "restore", file, "--data-dir", tmp_path / "both", *order(postgres, "two"))
 
 

@@ -13,7 +13,7 @@ from tests.differential.catalogue import CASES
 from tests.differential.divergences import divergence_of
 from tests.differential.pair import Pair, compare
 from tests.differential.side import running_pair
-from tests.interop.test_clients import server, test_node_etcd3, test_python_aetcd, test_python_etcd3
+from tests.interop.clients import server, test_node_etcd3, test_python_aetcd, test_python_etcd3
 from tests.order.server import Postgres
 from tests.servers import DSN_VARIABLE
 from trimaran_testing import KernelContract

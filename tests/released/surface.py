@@ -71,7 +71,7 @@ def surface() -> Iterator[Entry]:
             or getattr(module, "__all__", None)
             or [name for name in vars(module) if _is_ours(module, name)]
         )
-        for name in names:
+        for name in [*names, *_former_names(module.__name__)]:
             yield from _value(f"{module_name}.{name}", getattr(module, name))
     errors = import_module("trimaran").errors
     for name in dir(errors):
@@ -81,6 +81,11 @@ def surface() -> Iterator[Entry]:
     for group in GROUPS:
         yield f"plugins {group}", sorted(point.name for point in entry_points(group=group))
     yield from _command("$ trimaran", import_module("trimaran.cli").main)
+
+
+def _former_names(module: str) -> list[str]:
+    rows = getattr(import_module("trimaran.moved"), "_MOVED", ())
+    return [row.partition(":")[2] for row in rows if row.startswith(f"{module}:")]
 
 
 def _is_ours(module: Any, name: str) -> bool:

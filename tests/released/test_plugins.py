@@ -1,6 +1,6 @@
-"""Plugins written for the first release work, and pass the suites of today.
+"""Plugins written for earlier releases work, and pass the current suites.
 
-templates/ is what `trimaran plugin new` wrote then.
+templates/ is what `trimaran plugin new` wrote in the first release. Those of the last release come from the history.
 """
 
 from __future__ import annotations
@@ -11,8 +11,9 @@ from unittest import SkipTest
 
 import pytest
 
+from tests.drills.released_build import released_build
 from tests.hooks.generated import generated
-from tests.hooks.test_mistakes import run
+from tests.hooks.mistakes import run
 from trimaran_cli import scaffold
 
 #: Mistakes that these plugins have had from the start, and that newer tests find.
@@ -26,11 +27,22 @@ FOUND = {
 @pytest.mark.parametrize("kind", ["auth", "frontend", "storage", "transport"])
 def test_a_plugin_of_the_first_release_passes(kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scaffold, "_TEMPLATES", Path(__file__).with_name("templates"))
+    check(kind, FOUND.get(kind, set()), tmp_path)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", ["auth", "frontend", "order", "storage", "transport"])
+def test_a_plugin_of_the_last_release_passes(kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(scaffold, "_TEMPLATES", released_build(tmp_path / "release") / "kernel/trimaran_cli/templates")
+    check(kind, set(), tmp_path)
+
+
+def check(kind: str, failing: set[str], tmp_path: Path) -> None:
     (tmp_path / "package").mkdir()
     suite = generated(kind, {}, tmp_path / "package")
     tests = {name for name in dir(suite) if name.startswith("test_")}
-    assert FOUND.get(kind, set()) < tests
-    for number, test in enumerate(sorted(tests - FOUND.get(kind, set()))):
+    assert failing < tests
+    for number, test in enumerate(sorted(tests - failing)):
         folder = tmp_path / str(number)
         folder.mkdir()
         with suppress(SkipTest):

@@ -37,6 +37,10 @@ def test_old_path_gives_the_same_module() -> None:
         import_module("trimaran.client.unknown")
 
 
+def test_old_module_does_not_replace_a_function_of_the_same_name() -> None:
+    assert import_module("trimaran.client.recipes.stm").stm is import_module("trimaran.recipes").stm
+
+
 def parsed(text: str) -> dict[str, set[str]]:
     return {path: set(held.split()) for path, _, held in (line.partition(" |") for line in text.splitlines())}
 

@@ -41,5 +41,5 @@ def test_an_empty_store_is_raised_from_revision_1() -> None:
 
 
 def test_revision_overflow_is_refused() -> None:
-    with pytest.raises(RestoreError, match="revision 1 cannot be raised"):
+    with pytest.raises(RestoreError, match="cannot bump revision 1"):
         read_bumped(lambda: ({}, iter([])), REVISION_MAX)

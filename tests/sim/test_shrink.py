@@ -47,8 +47,8 @@ def test_command_reports_the_violation_and_how_to_replay_it(monkeypatch: pytest.
     done = CliRunner().invoke(main, ["sim", "--seeds", str(len(SEEDS)), "--shrink", "4", *options])
     assert done.exit_code == 1
     lines = done.stdout.splitlines()
-    assert any(" breaks a promise: " in line for line in lines)
-    told = lines[-1].removeprefix("to repeat it: trimaran ")
+    assert any(" violates an invariant: " in line for line in lines)
+    told = lines[-1].removeprefix("to replay it: trimaran ")
     again = CliRunner().invoke(main, [word.strip("'") for word in told.split(" ")])
     assert again.exit_code == 1
     assert next(line for line in lines if line.startswith("digest ")) in again.stdout.splitlines()
@@ -61,7 +61,7 @@ def test_the_command_runs_seeds_in_processes_of_their_own() -> None:
     assert done.exit_code == 0, done.output
     alone = run(0, RunSettings(members=1, seconds=30))
     assert f"0 {alone.digest}" in done.stdout.splitlines()
-    assert "2 runs: no promise was broken in 60 simulated seconds" in done.stderr
+    assert "2 runs: no violations in 60 simulated seconds" in done.stderr
 
 
 @pytest.mark.parametrize(

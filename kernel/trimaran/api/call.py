@@ -24,11 +24,11 @@ class Call(Protocol):
     on_writable: Callable[[], None] | None
 
     def reply(self, message: bytes) -> None:
-        """Send the answer of a unary call, and end it with OK."""
+        """Send the response of a unary call, and end it with OK."""
         ...
 
     def send(self, message: bytes) -> bool:
-        """Queue one message of a streaming answer.
+        """Queue one message of a streaming response.
 
         False means that the buffer is above its limit. The message is queued anyway, and `on_writable` is called once
         there is space again. If the caller keeps sending, the buffer grows.
@@ -56,7 +56,7 @@ class StreamHandler(Protocol):
     def on_message(self, message: bytes) -> None: ...
 
     def on_half_close(self) -> None:
-        """The client has sent its last message, but may still wait for answers."""
+        """The client has sent its last message, but may still wait for responses."""
         ...
 
 

@@ -68,7 +68,7 @@ class Served(Protocol):
     log: Logger
 
     def at_turn_end(self, flush: Callable[[], None]) -> None:
-        """Register `flush`, which is called when the member has produced answers outside the frontend's own calls."""
+        """Register `flush`, which is called when the member has produced responses outside the frontend's own calls."""
         ...
 
     def with_turn(self, work: Callable[[], None]) -> None:
@@ -79,7 +79,7 @@ class Served(Protocol):
         ...
 
     def version(self) -> Mapping[str, str]:
-        """The answer to GET /version."""
+        """The response to GET /version."""
         ...
 
     def raft_status(self) -> Mapping[str, Any]:
@@ -113,7 +113,7 @@ class Frontend(Protocol):
     urls: Sequence[str]
 
     async def serve(self) -> None:
-        """Answer clients until cancelled."""
+        """Serve clients until cancelled."""
         ...
 
     async def drain(self) -> None:

@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING
 
 import pluggy
 
+from trimaran.moved import keep_old_names
+
 if TYPE_CHECKING:
     from trimaran.hooks.auth import AuthPlugin
     from trimaran.hooks.commands import CommandsPlugin
@@ -65,3 +67,6 @@ def trimaran_services() -> ServicesPlugin:  # type: ignore[empty-body]
 @hookspec(firstresult=True)
 def trimaran_commands() -> CommandsPlugin:  # type: ignore[empty-body]
     """Declare subcommands of `trimaran` (entry-point group `trimaran.commands`). See trimaran.hooks.commands."""
+
+
+keep_old_names(__name__)

@@ -87,7 +87,7 @@ class LogStore(Protocol):
         """Make entries and hard state durable in one step: on return both survive a power failure, or StorageError is
         raised.
 
-        The entries are contiguous. If the first one's index is already in the log, the log is first cut from that index
+        The entries are contiguous. If the first one's index is already in the log, the log is first truncated from that index
         on. Either argument may be missing (an empty sequence, None).
         Raises ValueError, with nothing changed, if this would leave a gap or write compacted entries.
         """

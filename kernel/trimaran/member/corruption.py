@@ -20,6 +20,7 @@ from trimaran.api.messages import AlarmRequest, AlarmType, HashKVResponse
 from trimaran.member.peer_rpc import PeerMethod
 from trimaran.member.services.base import serve_peers
 from trimaran.member.steps import Resume, Steps, Wait, run
+from trimaran.moved import keep_old_names
 from trimaran.mvcc.errors import CompactedRevision, FutureRevision
 from trimaran.mvcc.hash import HashKV
 from trimaran.mvcc.store import SLICE_RECORDS, KeyValueHash
@@ -165,3 +166,6 @@ def serve_hash(member: Member, body: bytes) -> Generator[Wait, Any, bytes]:
 
 def _later(member: Member, resume: Resume) -> None:
     member.timers.call_after(member.config.heartbeat_s, lambda: resume(None))
+
+
+keep_old_names(__name__)

@@ -38,6 +38,7 @@ from trimaran.member.request_trace import APPLY, COMMIT, PERSIST, RequestTraces
 from trimaran.member.timers import Timers
 from trimaran.member.version import NO_LEVEL
 from trimaran.metrics.member import SLOW_APPLY_S, MemberMetrics
+from trimaran.moved import keep_old_names
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.watch import WatchHub
 from trimaran.order import ConfChange, Entry, EntryKind, Message, Order, Role
@@ -537,3 +538,6 @@ class Member:
             "applied": self.machine.applied_index,
             "revision": self.store.revision,
         }
+
+
+keep_old_names(__name__)

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
 from trimaran.member.peer_rpc import PeerMethod, PeerRpc
+from trimaran.moved import keep_old_names
 
 if TYPE_CHECKING:
     from trimaran.member.member import Member
@@ -170,3 +171,6 @@ def _error(body: bytes) -> ApiError:
     if isinstance(kind, type) and issubclass(kind, ApiError) and kind.text == text:
         return kind()
     return ApiError(text)
+
+
+keep_old_names(__name__)

@@ -10,6 +10,7 @@ from enum import IntEnum
 from struct import Struct, error
 from typing import NamedTuple
 
+from trimaran.moved import keep_old_names
 from trimaran.state.membership import Membership
 from trimaran.state.version import VERSIONS, Version
 
@@ -113,3 +114,6 @@ def check_greeting(
             f"member {own:x} has recorded another data directory for member {greeting.sender:x}",
         )
     return GreetingResult.WELCOME, ""
+
+
+keep_old_names(__name__)

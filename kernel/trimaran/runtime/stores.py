@@ -23,6 +23,7 @@ from trimaran.hooks.storage import (
     StoreSize,
 )
 from trimaran.metrics.member import MemberMetrics
+from trimaran.moved import keep_old_names
 from trimaran.runtime.config import NodeConfig
 from trimaran.runtime.jobs import StoreJobs
 from trimaran.runtime.worker import Arrivals, Worker
@@ -256,3 +257,6 @@ def _unless_closing(stores: StoreJobs, steps: Iterator[None]) -> Iterator[None]:
         if stores.closing:
             raise StorageError("the node is stopping")
         yield step
+
+
+keep_old_names(__name__)

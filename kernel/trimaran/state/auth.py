@@ -34,6 +34,7 @@ from trimaran.api.errors import (
     UserNotFound,
 )
 from trimaran.api.keyrange import END_OF_KEYS, KeyRange
+from trimaran.moved import keep_old_names
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.state.auth_spans import Spans
 from trimaran.state.entry import Kind
@@ -433,3 +434,6 @@ def _same_range(permission: pb.Permission, key: bytes, range_end: bytes) -> bool
 def _in_order(names: Iterable[str]) -> list[str]:
     """Sorted by the bytes of the names, as they are stored."""
     return sorted(names, key=str.encode)
+
+
+keep_old_names(__name__)

@@ -27,6 +27,7 @@ from typing import Any, Generic, Protocol, TypeVar
 
 import trio
 
+from trimaran.moved import keep_old_names
 from trimaran_client.closed import ClientClosed
 
 C = TypeVar("C")
@@ -314,3 +315,6 @@ class Undoable(Generic[T]):
         self._given_up = True
         if self._opened is not None:
             await self._undo(self._opened)
+
+
+keep_old_names(__name__)

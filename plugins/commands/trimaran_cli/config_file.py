@@ -18,7 +18,7 @@ from trimaran_cli.etcd_settings import OFF, SECURITY_BLOCKS, SECURITY_KEYS, UNSU
 from trimaran_support.text import NotTextError, text_of
 
 #: Tables of plugin options: [storage.sqlite], [frontend.etcd], [auth.jwt].
-PLUGIN_TABLES = ("storage", "frontend", "transport", "auth", "pages", "order")
+PLUGIN_TABLES = ("storage", "frontend", "transport", "auth", "pages", "order", "services")
 #: The beginning of the line above a plugin's options. If a setting has the plugin's name, these tables go to _APART.
 _PLUGIN_HEADER = re.compile(rf"^([ \t]*\[)[ \t]*((?:{'|'.join(PLUGIN_TABLES)})[ \t]*\.)", re.MULTILINE)
 _APART = "options of plugins"

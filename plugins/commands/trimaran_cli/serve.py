@@ -149,6 +149,7 @@ def node_config(plugin_options: Mapping[str, Mapping[str, Any]], flags: Mapping[
         log_storage=flags["log_storage"],
         frontend=flags["frontend"],
         pages=_pages(flags["pages"]),
+        services=_names(flags["services"]) or (),
         listen_client_urls=flags["listen_client_urls"],
         advertise_client_urls=flags["advertise_client_urls"] or (),
         initial_advertise_peer_urls=flags["initial_advertise_peer_urls"],

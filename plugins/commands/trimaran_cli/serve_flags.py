@@ -75,6 +75,7 @@ _FLAGS = (
         show_default=PAGES,
         help="Comma-separated plugins that serve web pages on the client port; '' for none.",
     ),
+    setting("--services", default=None, help="Comma-separated plugins that serve RPCs in addition to the etcd API."),
     setting("--listen-client-urls", type=Urls(), default=DEFAULT_CLIENT_URL, help="URLs to listen on for clients."),
     setting(
         "--advertise-client-urls",

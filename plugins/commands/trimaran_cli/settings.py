@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 from click.core import ParameterSource
 
+from trimaran.moved import keep_old_names
 from trimaran_cli.etcd_settings import ALIASES, OFF, SWITCHES, UNSUPPORTED, own_name, refusal
 from trimaran_cli.values import FALSE, TRUE
 
@@ -276,3 +277,6 @@ def _variable_warnings(name: str, known: set[str], *, has_etcd_file: bool) -> li
     if setting not in known and near:
         return [f"unknown variable {name}. Did you mean {variable(prefix, near[0])}?"]
     return []
+
+
+keep_old_names(__name__)

@@ -30,13 +30,13 @@ def _method(
 
 
 METHODS = (
-    _method("/v3lockpb.Lock/Lock", lock.lock),
-    _method("/v3lockpb.Lock/Unlock", lock.unlock),
-    _method("/v3electionpb.Election/Campaign", election.campaign),
-    _method("/v3electionpb.Election/Proclaim", election.proclaim),
-    _method("/v3electionpb.Election/Leader", election.leader, OnLearners.READ_ONLY),
-    _method("/v3electionpb.Election/Observe", election.observe, OnLearners.READ_ONLY),
-    _method("/v3electionpb.Election/Resign", election.resign),
+    _method(lock.SERVICE + "Lock", lock.lock),
+    _method(lock.SERVICE + "Unlock", lock.unlock),
+    _method(election.SERVICE + "Campaign", election.campaign),
+    _method(election.SERVICE + "Proclaim", election.proclaim),
+    _method(election.SERVICE + "Leader", election.leader, OnLearners.READ_ONLY),
+    _method(election.SERVICE + "Observe", election.observe, OnLearners.READ_ONLY),
+    _method(election.SERVICE + "Resign", election.resign),
 )
 
 

@@ -13,6 +13,8 @@ from trimaran.api.keyrange import prefix_end
 from trimaran.hooks.services import ServiceCall, Waiting
 from trimaran_concurrency import waiting
 
+SERVICE = "/v3electionpb.Election/"
+
 
 def campaign(call: ServiceCall, request: pb.CampaignRequest) -> Waiting[pb.CampaignResponse]:
     lease_id = yield from waiting.session_lease(call, request.lease)

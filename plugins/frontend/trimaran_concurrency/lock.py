@@ -12,6 +12,8 @@ from trimaran.api import messages as pb
 from trimaran.hooks.services import ServiceCall, Waiting
 from trimaran_concurrency import waiting
 
+SERVICE = "/v3lockpb.Lock/"
+
 
 def lock(call: ServiceCall, request: pb.LockRequest) -> Waiting[pb.LockResponse]:
     lease_id = yield from waiting.session_lease(call, request.lease)
@@ -39,7 +41,7 @@ def unlock(call: ServiceCall, request: pb.UnlockRequest) -> Waiting[pb.UnlockRes
 
 def _enqueue(call: ServiceCall, prefix: bytes, key: bytes, lease_id: int) -> Waiting[tuple[int, int, int | None]]:
     """Create our key in the queue. Returns (header revision, our create revision, that of the oldest key or None)."""
-    oldest = pb.RequestOp(request_range=waiting.oldest_first(prefix))
+    oldest = waiting.range_op(waiting.oldest_first(prefix))
     response = yield from call.request(waiting.create_or_get(key, b"", lease_id, oldest))
     revision = response.header.revision
     own = revision if response.succeeded else response.responses[0].response_range.kvs[0].create_revision

@@ -28,16 +28,22 @@ def created_at(key: bytes, revision: int) -> pb.Compare:
     return pb.Compare(key=key, target=pb.Compare.CREATE, result=pb.Compare.EQUAL, create_revision=revision)
 
 
+def is_absent(key: bytes) -> pb.Compare:
+    return created_at(key, 0)
+
+
+def range_op(request: pb.RangeRequest) -> pb.RequestOp:
+    return pb.RequestOp(request_range=request)
+
+
 def put_op(key: bytes, value: bytes, lease_id: int) -> pb.RequestOp:
     return pb.RequestOp(request_put=pb.PutRequest(key=key, value=value, lease=lease_id))
 
 
 def create_or_get(key: bytes, value: bytes, lease_id: int, *then: pb.RequestOp) -> pb.TxnRequest:
     """Creates the key, or reads it if it exists. `then` follows in both cases."""
-    get = pb.RequestOp(request_range=pb.RangeRequest(key=key))
-    return pb.TxnRequest(
-        compare=[created_at(key, 0)], success=[put_op(key, value, lease_id), *then], failure=[get, *then]
-    )
+    get = range_op(pb.RangeRequest(key=key))
+    return pb.TxnRequest(compare=[is_absent(key)], success=[put_op(key, value, lease_id), *then], failure=[get, *then])
 
 
 def wait_for_predecessors(call: ServiceCall, prefix: bytes, own_revision: int) -> Waiting[None]:

@@ -26,6 +26,7 @@ from trimaran.api.errors import (
     undeclared_compression,
     unexpected_format,
 )
+from trimaran.moved import keep_old_names
 from trimaran_etcd.context import DEADLINE_PASSED, HANDLER_FAILED, TOO_MANY, CallContext
 from trimaran_etcd.grpc import (
     OK_BLOCK,
@@ -497,3 +498,6 @@ class GrpcCall(Stream):
         self.handler = None
         self.body = self.message = None
         self.context.notify_cancelled(self, on_cancel)
+
+
+keep_old_names(__name__)

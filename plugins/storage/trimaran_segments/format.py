@@ -28,6 +28,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 import google_crc32c
 
+from trimaran.moved import keep_old_names
 from trimaran.order import Entry, EntryKind, HardState
 
 MAGIC: Final = b"trimlog\n"
@@ -233,3 +234,6 @@ def find_later_record(data: Content, seed: int, offset: int, sequence: int) -> i
         if at >= offset and body_at(data, seed, at) is not None:
             return at
     return None
+
+
+keep_old_names(__name__)

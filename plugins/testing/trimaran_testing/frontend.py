@@ -221,7 +221,7 @@ class FrontendContract(ABC):
 
         self._run(test)
 
-    @promised(Frontend.serve, "Answer clients until cancelled.")
+    @promised(Frontend.serve, "Serve clients until cancelled.")
     def test_a_cancelled_serve_closes_its_listeners_and_its_connections(self) -> None:
         async def test() -> None:
             async with AsyncExitStack() as until_later:
@@ -241,7 +241,7 @@ class FrontendContract(ABC):
 
     # --- calls
 
-    @promised(Call.reply, "Send the answer of a unary call, and end it with OK.")
+    @promised(Call.reply, "Send the response of a unary call, and end it with OK.")
     def test_a_call_is_answered_whatever_its_size(self) -> None:
         async def test() -> None:
             async with self._serving() as serving:
@@ -270,7 +270,7 @@ class FrontendContract(ABC):
 
         self._run(test)
 
-    @promised(seam.Served.at_turn_end, "when the member has produced answers outside the frontend's own calls")
+    @promised(seam.Served.at_turn_end, "when the member has produced responses outside the frontend's own calls")
     def test_an_answer_of_a_later_turn_leaves_when_the_turn_ends(self) -> None:
         async def test() -> None:
             async with self._serving() as serving, self._calling(serving, PUT) as call:
@@ -397,7 +397,7 @@ class FrontendContract(ABC):
 
     # --- streams
 
-    @promised(StreamHandler.on_half_close, "The client has sent its last message, but may still wait for answers.")
+    @promised(StreamHandler.on_half_close, "The client has sent its last message, but may still wait for responses.")
     def test_messages_go_both_ways_in_their_order(self) -> None:
         async def test() -> None:
             async with self._serving() as serving, self._calling(serving, WATCH) as call:

@@ -127,7 +127,7 @@ class LogStoreTests(ABC):
 
     @promised(
         LogStore.append,
-        "If the first one's index is already in the log, the log is first cut from that index on.",
+        "If the first one's index is already in the log, the log is first truncated from that index on.",
     )
     def test_an_append_replaces_the_log_from_its_first_index_on(self, tmp_path: Path) -> None:
         log, _ = self._loaded(tmp_path)
@@ -140,7 +140,7 @@ class LogStoreTests(ABC):
 
     @promised(
         LogStore.append,
-        "If the first one's index is already in the log, the log is first cut from that index on.",
+        "If the first one's index is already in the log, the log is first truncated from that index on.",
     )
     def test_the_whole_log_can_be_replaced(self, tmp_path: Path) -> None:
         log, _ = self._loaded(tmp_path)
@@ -191,7 +191,7 @@ class LogStoreTests(ABC):
 
     @promised(
         LogStore.append,
-        "If the first one's index is already in the log, the log is first cut from that index on.",
+        "If the first one's index is already in the log, the log is first truncated from that index on.",
     )
     def test_the_log_can_be_cut_right_behind_its_start(self, tmp_path: Path) -> None:
         log, _ = self._loaded(tmp_path)

@@ -15,6 +15,7 @@ from trimaran.api.services import RPCS
 from trimaran.member import learners
 from trimaran.member.auth import ACCESS
 from trimaran.member.steps import Resume, Running, Steps, Wait, run
+from trimaran.moved import keep_old_names
 from trimaran.state.auth import MEMBER, Who
 
 if TYPE_CHECKING:
@@ -337,3 +338,6 @@ def run_for(member: Member, call: Call, steps: Steps, *, streaming: bool = False
         running.cancel()
     elif not running.done:
         opened = Open(member, call, running.cancel, streaming=streaming)
+
+
+keep_old_names(__name__)

@@ -35,6 +35,7 @@ from trimaran.member.services.base import (
     writable,
 )
 from trimaran.member.steps import Steps
+from trimaran.moved import keep_old_names
 from trimaran.mvcc.store import SLICE_KEYS
 from trimaran.state import auth_checks, checks, kv, txn
 from trimaran.state.auth import Who
@@ -247,3 +248,6 @@ class KvService:
             respond_with(member, call, outcome)
 
         member.propose(Kind.COMPACT, data, applied, who=member.authorizer.who(call))
+
+
+keep_old_names(__name__)

@@ -14,6 +14,7 @@ from concurrent.futures import wait as wait_for_any
 from contextlib import contextmanager
 from typing import Any, Protocol, TypeVar
 
+from trimaran.moved import keep_old_names
 from trimaran_client.portal import Portal
 
 T = TypeVar("T")
@@ -102,3 +103,6 @@ def deadline_after(timeout_s: float | None) -> float | None:
 
 def left_until(deadline: float | None) -> float | None:
     return None if deadline is None else max(0.0, deadline - time.monotonic())
+
+
+keep_old_names(__name__)

@@ -4,3 +4,7 @@ opening.py      `open_node` for trio; aio.py for asyncio, blocking.py for thread
 backend.py      the backend, which calls the node directly
 restoring.py    creates a data directory from a snapshot
 """
+
+from trimaran.moved import keep_old_names
+
+keep_old_names(__name__)

@@ -15,6 +15,7 @@ from typing import Any, TypeVar, Unpack
 
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
+from trimaran.moved import keep_old_names
 from trimaran_client.backend import Backend, CallOptions, LeaseHold, ResponseStream, Stage, WatchStream
 from trimaran_client.bounded import bounded
 from trimaran_client.client import Client
@@ -220,3 +221,6 @@ async def _run_node(opening: Callable[[], Opening[EmbeddedNode]], name: str) -> 
     finally:
         # Shielded, so that the node stops even if the task is cancelled again.
         await asyncio.shield(asyncio.wrap_future(portal.close()))
+
+
+keep_old_names(__name__)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import anyio
 
+from trimaran.moved import keep_old_names
+
 
 class Notifier:
     """Not latched: a task must check its condition, and then wait without a checkpoint in between."""
@@ -17,3 +19,6 @@ class Notifier:
 
     async def wait(self) -> None:
         await self._event.wait()
+
+
+keep_old_names(__name__)

@@ -19,6 +19,7 @@ import anyio
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, StatusCode
+from trimaran.moved import keep_old_names
 from trimaran_client.remote.channel import Channel, ChannelSettings
 from trimaran_client.remote.endpoint import ServerEndpoint
 from trimaran_client.remote.failures import NotSent
@@ -280,3 +281,6 @@ class Balancer:
         # Uses only current values, because a restored cluster starts over with a shorter log.
         behind = max(each.log_index for each in (sub, *self._subchannels)) - status.raftAppliedIndex
         return f"it is {behind} entries behind" if behind > LAG_ENTRIES_MAX else ""
+
+
+keep_old_names(__name__)

@@ -14,6 +14,8 @@ from typing import Protocol
 
 import anyio
 
+from trimaran.moved import keep_old_names
+
 
 class ExpiringCall(Protocol):
     def expire(self) -> None: ...
@@ -52,3 +54,6 @@ class Deadlines:
         self._nearest = min((at for at in self._times.values() if at > now), default=inf)
         for call in late:
             call.expire()
+
+
+keep_old_names(__name__)

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 import anyio
 
+from trimaran.moved import keep_old_names
 from trimaran_client.remote.endpoint import ServerEndpoint
 from trimaran_support.tls_files import TlsPipe
 
@@ -188,3 +189,6 @@ def describe_error(error: OSError) -> str:
             return f"TLS: {error.reason}: the URL says https, but the server may not be using TLS"
         return f"TLS: {(error.reason or str(error)).replace('_', ' ').lower()}"
     return (error.strerror or str(error) or type(error).__name__).lower()
+
+
+keep_old_names(__name__)

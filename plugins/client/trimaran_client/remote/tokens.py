@@ -11,6 +11,7 @@ from time import monotonic
 import anyio
 
 from trimaran.api.errors import AuthNotEnabled
+from trimaran.moved import keep_old_names
 
 
 class ClientToken:
@@ -52,3 +53,6 @@ class ClientToken:
                 self.current = ""
             self._known = True
             self._given_at = monotonic()
+
+
+keep_old_names(__name__)

@@ -26,6 +26,7 @@ import anyio.to_thread
 from trimaran.api import errors
 from trimaran.failures import failures_of
 from trimaran.hooks.loader import Plugins
+from trimaran.moved import keep_old_names
 from trimaran.runtime.config import NodeConfig
 from trimaran_cli.migration.cutover import Follower, MigrationProgress
 from trimaran_cli.migration.fence import MigrationFailed, WriteFreeze, check_no_fence
@@ -274,3 +275,6 @@ def _changes(events: Iterable[Event]) -> list[Change]:
         )
         for event in events
     ]
+
+
+keep_old_names(__name__)

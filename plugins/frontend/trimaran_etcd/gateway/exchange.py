@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Final, Protocol
 
 from trimaran.api.errors import StatusCode, Stopped
+from trimaran.moved import keep_old_names
 from trimaran_etcd.gateway.statuses import error_body
 
 Fields = Sequence[tuple[str, str]]
@@ -129,3 +130,6 @@ def too_large(exchange: Exchange) -> bytes:
     """The error text for a body that is longer than `exchange` accepts."""
     text = f"the body is longer than {exchange.body_bytes_max} bytes; --max-request-bytes sets this limit"
     return error_body(StatusCode.RESOURCE_EXHAUSTED, text)
+
+
+keep_old_names(__name__)

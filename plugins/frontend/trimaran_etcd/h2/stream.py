@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
+from trimaran.moved import keep_old_names
 from trimaran_h2.connection import Outbox
 from trimaran_h2.frames import DATA, FRAME_BYTES_DEFAULT, FRAME_HEAD, ErrorCode, reset_frame
 
@@ -160,3 +161,6 @@ class Stream:
         if not self.remote_closed:
             connection.write(reset_frame(self.id, ErrorCode.NO_ERROR))
             connection.note_reset(self.id)
+
+
+keep_old_names(__name__)

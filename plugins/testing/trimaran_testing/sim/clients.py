@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
+from trimaran.moved import keep_old_names
 from trimaran_client import wire
 from trimaran_client.remote.failures import NotSent
 from trimaran_client.requests import Delete, Get, Key, Put, Txn, WatchFrom
@@ -421,3 +422,6 @@ class Administrator:
     def _arrive(self, host: Host, call: SimCall, message: bytes) -> None:
         if host.alive:
             call.start(message)
+
+
+keep_old_names(__name__)

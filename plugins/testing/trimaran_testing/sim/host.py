@@ -25,6 +25,7 @@ from trimaran.member.member import Member
 from trimaran.member.peer_rpc import PeerRpc, decode_peer_message
 from trimaran.member.version_keeper import VersionKeeper
 from trimaran.member.write_monitor import WriteMonitor
+from trimaran.moved import keep_old_names
 from trimaran.order import ConfState, Consensus, LogLostError, Message, Role, SnapshotMeta
 from trimaran.runtime.identity import new_incarnation
 from trimaran.runtime.install import settle
@@ -478,3 +479,6 @@ def _loaded(state: StateStore) -> Machine:
     for _ in machine.load_slices():
         pass
     return machine
+
+
+keep_old_names(__name__)

@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from trimaran.member.corruption import Comparison
+from trimaran.moved import keep_old_names
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision
 from trimaran.order import ConfState, Entry, Role
@@ -241,3 +242,6 @@ def _difference(one: Sequence[Any], other: Sequence[Any]) -> str:
         if left != right:
             return f"at {at}, {left!r} and {right!r}"
     return f"{len(one)} and {len(other)} entries; the next one is {[*one, *other][min(len(one), len(other))]!r}"
+
+
+keep_old_names(__name__)

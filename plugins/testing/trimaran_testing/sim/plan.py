@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from random import Random
 
 from trimaran.member.config import MemberConfig
+from trimaran.moved import keep_old_names
 from trimaran_testing.sim.guard import BOUNDARIES, FAILURES
 from trimaran_testing.sim.loop import SECOND_US
 
@@ -409,3 +410,6 @@ def _numbers(text: str) -> frozenset[int]:
         first, _, last = part.partition("-")
         found.update(range(int(first), int(last or first) + 1))
     return frozenset(found)
+
+
+keep_old_names(__name__)

@@ -10,6 +10,7 @@ import hashlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
+from trimaran.moved import keep_old_names
 from trimaran.order import Entry
 from trimaran_testing.sim import leases
 from trimaran_testing.sim.checks import check_history
@@ -95,3 +96,6 @@ def run(
         world.observer.committed,
         world.observer.leaders,
     )
+
+
+keep_old_names(__name__)
