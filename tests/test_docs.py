@@ -18,7 +18,8 @@ from tests.servers import Server, etcd, free_port, require_tool, running, trimar
 pytestmark = pytest.mark.long
 
 ROOT = Path(__file__).parent.parent
-_BLOCK = re.compile(r"```console\n(.*?)```", re.DOTALL)
+#: A server to start, with its directory, which may already exist; or a block of commands.
+_STEP = re.compile(r"<!-- starts (\w+) in (\w+) at 127\.0\.0\.1:(\d+) -->|```console\n(.*?)```", re.DOTALL)
 #: A command that takes longer has failed; normally each takes less than a second.
 _DEADLINE_S = 60
 

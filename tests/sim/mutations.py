@@ -125,7 +125,7 @@ MUTATIONS: Final = (
         "self._log.commit",
     ),
     Mutation(
-        "a leader says of entries that they are on its disk before they are",
+        "a leader reports entries as durable before they are",
         LeaderState._vouch,
         "index = min(log.durable, last)",
         "index = last",
@@ -144,7 +144,7 @@ MUTATIONS: Final = (
     ),
     # Persistence.
     Mutation(
-        "an answer leaves before the entries it promises are on disk",
+        "a response is sent before the entries it acknowledges are on disk",
         Raft._take_messages_after_persist,
         "ready.messages_after_persist, self._messages_after_persist = self._messages_after_persist, []",
         "ready.messages += self._messages_after_persist\n        self._messages_after_persist = []",
@@ -156,13 +156,13 @@ MUTATIONS: Final = (
         "progress.update(self._log.last_index)",
     ),
     Mutation(
-        "the log is cut before the state is synced",
+        "the log is truncated before the state is synced",
         Persistence._start_save,
         "if truncation is not None:\n            state.sync()\n",
         "pass\n",
     ),
     Mutation(
-        "a write of the log that failed counts as made",
+        "a failed log write counts as durable",
         Persistence._log_written,
         'if isinstance(result, Exception):\n        self._fail("log", result)\n    else:\n        self._written.append(write)',
         "self._written.append(write)",
@@ -259,7 +259,7 @@ MUTATIONS: Final = (
         "below = history.count_until(past, revision)",
     ),
     Mutation(
-        "a watch goes on one revision late",
+        "a watch resumes one revision late",
         WatchHub.add,
         "start_revision or self._store.revision + 1",
         "start_revision + 1 if start_revision else self._store.revision + 1",
@@ -296,7 +296,7 @@ MUTATIONS: Final = (
         "pass\n",
     ),
     Mutation(
-        "a new leader takes leases for as old as they were granted (etcd 14253, the other way)",
+        "a new leader counts a lease's time from its grant (etcd 14253, the other way)",
         Lessor.promote,
         "self.now + extend_s + (lease.remaining or lease.ttl)",
         "self.now + min(1, lease.ttl)",
@@ -399,7 +399,7 @@ UNFOUND: Final = (
         "log.commit_to(min(message.commit, log.last_index))",
     ),
     Mutation(
-        "an older snapshot takes the place of a newer state",
+        "an older snapshot replaces a newer state",
         Raft._snapshot,
         "if meta.index > known:",
         "if meta.index != known:",
@@ -411,7 +411,7 @@ UNFOUND: Final = (
         "min(self.commit, self.handed + count_max)",
     ),
     Mutation(
-        "a crash between a snapshot's state and its log is not mended",
+        "a crash between a snapshot's state and its log is not repaired",
         install.settle,
         "if _holds(contents, index, term):",
         "if True:",
@@ -423,7 +423,7 @@ UNFOUND: Final = (
         "if True or conf_active(",
     ),
     Mutation(
-        "whoever asks for a read is proof enough, however many members there are",
+        "a read's requester alone confirms it, however many members there are",
         LeaderState._serve,
         "if conf_active(",
         "if follows or conf_active(",

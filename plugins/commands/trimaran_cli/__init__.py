@@ -28,7 +28,7 @@ class LazyGroup(click.Group):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Allows etcdctl's global flags before the command, as etcdctl does."""
         _without_carriage_returns()
-        if args and args[0].startswith("-"):
+        if len(args) > 1 and args[0].startswith("-"):
             from trimaran_cli.ctl.grammar import behind_the_command
 
             args = behind_the_command(args)
