@@ -74,13 +74,20 @@ def test_plugin_cannot_take_a_builtin_name_or_its_abbreviation(trimaran, name):
     assert f"command {name!r} of plugin 'mine' is ignored" in trimaran(declaring(name), "--help").stderr
 
 
-@pytest.mark.parametrize("source", ["import not_installed", "1 / 0", "", "def ("])
+@pytest.mark.parametrize("source", ["import not_installed", "1 / 0", "", "def (", declaring(target=None)])
 def test_broken_plugin_is_reported_and_skipped(trimaran, source):
     done = trimaran(source, "--help")
     assert done.returncode == 0
     assert "serve" in done.stdout
-    assert done.stderr.startswith("Warning: commands plugin 'mine' is ignored")
+    assert done.stderr.startswith("Warning: plugin 'mine' is ignored")
     assert "cannot be used" in trimaran(source, "plugins").stdout
+
+
+def test_shell_completion_prints_no_warnings(trimaran, monkeypatch):
+    for name, value in {"_TRIMARAN_COMPLETE": "bash_complete", "COMP_WORDS": "trimaran se", "COMP_CWORD": "1"}.items():
+        monkeypatch.setenv(name, value)
+    done = trimaran("1 / 0", flags=("-c", "from trimaran_cli import main; main(prog_name='trimaran')"))
+    assert (done.stdout, done.stderr) == ("plain,serve\n", "")
 
 
 @pytest.mark.parametrize(

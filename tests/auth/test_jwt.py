@@ -17,6 +17,7 @@ import jwt
 import pytest
 import trustme
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import (
     BestAvailableEncryption,
     Encoding,
@@ -613,3 +614,12 @@ def test_without_pyjwt_eddsa_works_and_others_name_the_extra(tmp_path: Path, mon
     assert given.resolve(given.issue("alice", 7)) == Bearer("alice", 7)
     with pytest.raises(AuthError, match=re.escape("pip install 'trimaran[jwt]'")):
         member(tmp_path, "RS256")
+
+
+def test_last_block_of_an_ed25519_pem_file_counts() -> None:
+    first, last = Ed25519PrivateKey.generate(), Ed25519PrivateKey.generate()
+    private = [key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()) for key in (first, last)]
+    public = [key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo) for key in (first, last)]
+    assert Ed25519().private(b"".join(private)).sign(b"signed") == last.sign(b"signed")
+    for content in (b"".join(public), private[1] + public[1]):
+        assert Ed25519().public(content).verify(b"signed", last.sign(b"signed"))

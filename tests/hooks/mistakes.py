@@ -174,7 +174,7 @@ MISTAKES: dict[str, tuple[str, dict[str, str], str]] = {
     ),
     "an append that wakes no waiter": (
         "order",
-        {'"PRAGMA data_version"': '"SELECT max(id) FROM letters"'},
+        {'"PRAGMA data_version"': '"SELECT max(id) FROM messages"'},
         "test_an_append_wakes_a_waiting_member",
     ),
     "a frontend that does not report disconnected clients": (

@@ -445,7 +445,7 @@ class SlowPort:
     def defragment(self, done: Callable[[Exception | None], None]) -> None:
         self.asked.append(done)
 
-    def snapshot(self, done: Callable[..., None]) -> None:
+    def spool(self, write, done: Callable[..., None]) -> None:
         self.asked.append(done)
 
 

@@ -12,6 +12,7 @@ from trimaran.hooks.loader import PluginError, Plugins
 from trimaran.hooks.log import QuietLog
 from trimaran.hooks.services import ServiceMethod, ServicesPlugin
 from trimaran.member.config import MemberConfig
+from trimaran.mvcc.store import SLICE_KEYS
 from trimaran.runtime.config import NodeConfig
 from trimaran.runtime.services import open_services
 
@@ -134,6 +135,52 @@ def test_streaming_handler_waits_for_a_slow_client():
     assert (len(call.sent), call.status) == (3, (0, ""))
 
 
+@pytest.mark.parametrize(
+    "step", [lambda call: call.request(pb.RangeRequest(key=b"k")), lambda call: call.send(BytesValue())]
+)
+def test_handler_whose_waits_end_immediately_shares_the_turns(step):
+    steps = []
+
+    def spin(call, request):
+        for number in range(1000):
+            yield from step(call)
+            steps.append(number)
+
+    plain = PlainMember()
+    serve(plain, spin, streaming=True)
+    call = plain.start(PATH, BytesValue())
+    assert len(steps) < 100
+    plain.settle()
+    assert (len(steps), call.status) == (1000, (0, ""))
+
+
+def test_streaming_handler_cannot_return_a_message():
+    plain = PlainMember()
+    logged = serve(plain, lambda call, request: request, streaming=True)
+    assert plain.fails(PATH, BytesValue())[0] == errors.StatusCode.INTERNAL
+    assert "must `send`" in logged[0][1]
+
+
+@pytest.mark.parametrize(("survive", "expected"), [(True, (0, "")), (False, status(errors.AuthOldRevision))])
+def test_long_read_is_repeated_after_an_auth_change_if_the_token_is_still_valid(survive, expected):
+    def count(call, request):
+        yield from call.request(pb.RangeRequest(key=b"k", range_end=b"l"))
+        return request
+
+    guarded = Guarded(survive=survive)
+    plain = guarded.plain
+    for number in range(20 * SLICE_KEYS):
+        plain.start(PUT, pb.PutRequest(key=b"k%d" % number))
+        if number % 1000 == 0:
+            plain.settle()
+    guarded.enable()
+    serve(plain, count, access=Access.USER)
+    call = plain.start(PATH, BytesValue(), guarded.metadata("reader"))
+    assert call.status is None
+    guarded.ask("RoleAdd", pb.AuthRoleAddRequest(name="unrelated"), "root")
+    assert call.status == expected
+
+
 def raises(call, request):
     yield from call.request(pb.PutRequest(key=b"k"))
     raise KeyError("secret detail")
@@ -151,11 +198,25 @@ def sends_a_foreign_request(call, request):
     yield from call.request(request)
 
 
-def is_async(call, request):
-    async def handle():
-        return request
+def forgets_to_wait(call, request):
+    call.request(pb.PutRequest(key=b"k"))
+    return request
 
-    return handle()
+
+def polls_without_waiting(call, request):
+    while True:
+        yield from call.request(pb.RangeRequest(key=b"k"))
+        call.sleep(0.1)
+
+
+def raises_with_bytes(call, request):
+    yield from call.request(pb.PutRequest(key=b"k"))
+    raise errors.StatusError(errors.StatusCode.NOT_FOUND, b"k")
+
+
+def raises_with_a_foreign_code(call, request):
+    yield from call.request(pb.PutRequest(key=b"k"))
+    raise errors.StatusError("NOT_FOUND", "k")
 
 
 def sends_on_a_unary_method(call, request):
@@ -178,7 +239,10 @@ def waits_for_a_text_key(call, request):
         (forgets_yield_from, "yield from"),
         (returns_nothing, "not a protobuf message"),
         (sends_a_foreign_request, "not the request of a unary RPC"),
-        (is_async, "async"),
+        (forgets_to_wait, "`call.request(...)` has no effect"),
+        (polls_without_waiting, "`call.sleep(...)` has no effect"),
+        (raises_with_bytes, "needs a StatusCode"),
+        (raises_with_a_foreign_code, "needs a StatusCode"),
         (sends_on_a_unary_method, "streaming=True"),
         (sleeps_for_nan, "nan"),
         (waits_for_a_text_key, "bytes"),
@@ -197,20 +261,29 @@ def test_bug_in_a_handler_fails_only_its_call(handle, cause):
     assert cause in error.splitlines()[-1]
 
 
+async def is_async(call, request):
+    yield request
+
+
 @pytest.mark.parametrize(
-    ("path", "problem"),
+    ("declared", "problem"),
     [
-        (PUT, "belongs to the kernel"),
-        ("/v3lockpb.Lock/Lock", "another plugin"),
-        ("example.Service/Method", "not a gRPC path"),
+        ([ServiceMethod(PUT, BytesValue, write)], "belongs to the kernel"),
+        ([ServiceMethod("/v3lockpb.Lock/Lock", BytesValue, write)], "another plugin"),
+        ([ServiceMethod("example.Service/Method", BytesValue, write)], "not a gRPC path"),
+        ([ServiceMethod(PATH, write, BytesValue)], "protobuf message class"),
+        ([ServiceMethod(PATH, BytesValue, is_async)], "cannot be async"),
+        ([ServiceMethod(PATH, BytesValue, write, access="user")], "Access"),
+        ([ServiceMethod(PATH, BytesValue, write, on_learners=True)], "OnLearners"),
+        (None, "not iterable"),
     ],
 )
-def test_invalid_or_taken_path_is_refused(path, problem):
-    plugin = ServicesPlugin("mine", "", lambda options: [ServiceMethod(path, BytesValue, write)])
-    with pytest.raises(PluginError, match=problem):
+def test_invalid_declaration_is_refused(declared, problem):
+    plugin = ServicesPlugin("mine", "", lambda options: declared)
+    with pytest.raises(PluginError, match=f"'mine' cannot be opened: .*{problem}"):
         open_services(NodeConfig(services=[plugin]), Plugins(), QuietLog())
 
 
 def test_default_plugin_may_be_selected_again():
     once = open_services(NodeConfig(), Plugins(), QuietLog())
-    assert open_services(NodeConfig(services=["health"]), Plugins(), QuietLog()) == once
+    assert open_services(NodeConfig(services="health"), Plugins(), QuietLog()) == once

@@ -37,7 +37,7 @@ _IGNORED = frozenset(
     {_LOCK, _FORMAT_NEW, "lost+found", ".snapshot", ".DS_Store", "wal"}
     | {".keep", ".gitkeep", ".gitignore", ".keepdir", ".placeholder", ".empty"}
 )
-#: Prefix of a folder in which the directory's contents are being prepared (runtime/new_directory.py).
+#: Prefix of a folder in which the directory's contents are being prepared (trimaran_tools/new_directory.py).
 UNFINISHED_PREFIX = ".unfinished-"
 #: Keys and certificates are allowed too: they may be there before the member's first start.
 _KEY_SUFFIXES = (".key", ".pem", ".crt")

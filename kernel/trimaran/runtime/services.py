@@ -6,17 +6,19 @@ that applies to a client applies to it.
 
 from __future__ import annotations
 
+import inspect
+import itertools
 import re
 import traceback
-from collections.abc import Callable, Coroutine, Generator, Iterable, Mapping
+from collections.abc import Callable, Container, Generator, Iterable, Mapping
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from google.protobuf.message import Message
 
-from trimaran.api.call import Call, InProcess, Method
-from trimaran.api.errors import ApiError, StatusCode, StatusError, from_status
-from trimaran.api.messages import ResponseHeader
+from trimaran.api.call import Access, Call, InProcess, Method, OnLearners
+from trimaran.api.errors import ApiError, AuthOldRevision, StatusCode, StatusError, from_status
+from trimaran.api.messages import RangeRequest, ResponseHeader
 from trimaran.api.services import RPCS
 from trimaran.hooks.loader import PluginError, Plugins, make_options
 from trimaran.hooks.log import Logger
@@ -31,6 +33,10 @@ from trimaran.runtime.config import NodeConfig
 from trimaran.runtime.optional import optional_part
 from trimaran.runtime.stores import StoreWork
 
+T = TypeVar("T")
+
+#: A read or a send can complete immediately. After this many waits, a handler lets other work run.
+_WAITS_PER_TURN: Final = 32
 _PATH: Final = re.compile(r"/[\w.]+/\w+", re.ASCII)
 #: The RPCs that `ServiceCall.request` can call, by request class.
 _UNARY: Final = {
@@ -43,17 +49,35 @@ _UNARY: Final = {
 def open_services(config: NodeConfig, plugins: Plugins, log: Logger) -> list[ServiceMethod]:
     """The methods of the configured services plugins. Raises PluginError."""
     methods: dict[str, ServiceMethod] = {}
-    selected = map(plugins.services, (*config.default_services, *config.services))
-    for plugin in {plugin.name: plugin for plugin in selected}.values():
-        options = make_options(plugin, config.plugin_options.get(f"services.{plugin.name}", {}))
-        for method in plugin.open(ServicesOptions(log, options)):
-            where = f"services plugin {plugin.name!r} declares {method.path!r}"
-            if not _PATH.fullmatch(method.path):
-                raise PluginError(f"{where}, which is not a gRPC path: write /package.Service/Method")
-            if method.path in methods or method.path.startswith("/etcdserverpb."):
-                raise PluginError(f"{where}, which belongs to the kernel or to another plugin")
-            methods[method.path] = method
+    extra = [config.services] if isinstance(config.services, str) else config.services
+    for plugin in {
+        plugin.name: plugin for plugin in map(plugins.services, (*config.default_services, *extra))
+    }.values():
+        values = config.plugin_options.get(f"services.{plugin.name}", {})
+        try:
+            for method in plugin.open(ServicesOptions(log, make_options(plugin, values))):
+                _check(method, methods)
+                methods[method.path] = method
+        except PluginError:
+            raise
+        except Exception as error:
+            raise PluginError(f"services plugin {plugin.name!r} cannot be opened: {error}") from error
     return list(methods.values())
+
+
+def _check(method: ServiceMethod, taken: Container[str]) -> None:
+    """Raises ValueError. The types are checked because plugins need not use a type checker."""
+    path = method.path
+    if not _PATH.fullmatch(path):
+        raise ValueError(f"{path!r} is not a gRPC path: write /package.Service/Method")
+    if path in taken or path.startswith("/etcdserverpb."):
+        raise ValueError(f"{path} belongs to the kernel or to another plugin")
+    if not isinstance(method.request, type) or not issubclass(method.request, Message):
+        raise ValueError(f"the request of {path} must be a protobuf message class")  # noqa: TRY004
+    if not isinstance(method.access, Access) or not isinstance(method.on_learners, OnLearners):
+        raise ValueError(f"{path} needs members of Access and OnLearners, from trimaran.api.call")  # noqa: TRY004
+    if inspect.iscoroutinefunction(method.handle) or inspect.isasyncgenfunction(method.handle):
+        raise ValueError(f"the handler of {path} cannot be async: use `yield from` in place of `await`")
 
 
 def served_methods(member: Member, store_work: StoreWork, services: Iterable[ServiceMethod] = ()) -> dict[str, Method]:
@@ -91,25 +115,65 @@ class _ServiceCall:
         self._method = method
         self._methods = methods
         self._call = call
+        self._not_started = ""
         self.metadata = call.metadata
 
     def run(self, request: Any) -> Steps:
         """Handlers are resumed in the middle of the member's turn, which their exceptions must not interrupt."""
         method = self._method
         try:
-            response = yield from _unwrapped(method.handle(self, request))
+            response = yield from self._drive(method.handle(self, request))
+            self._check_waited()
+            if method.streaming and response is not None:
+                raise TypeError("a streaming handler must `send` its responses, and return None")
             if not method.streaming and not isinstance(response, Message):
                 raise TypeError(f"the handler returned {type(response)}, which is not a protobuf message")
             data = b"" if method.streaming else response.SerializeToString()
-        except ApiError:
-            raise
         except Exception as error:
-            self._member.host.warn("service_failed", rpc=method.path, error=traceback.format_exc())
+            if isinstance(error, ApiError) and _is_valid_status(error):
+                raise
+            cause = traceback.format_exc()
+            if isinstance(error, ApiError):
+                cause += "An error needs a StatusCode other than OK, from trimaran.api.errors, and a str."
+            self._member.host.warn("service_failed", rpc=method.path, error=cause)
             raise StatusError(StatusCode.INTERNAL, f"{method.path} failed; the member's log has the cause") from error
         if method.streaming:
             self._call.finish()
         else:
             self._call.reply(data)
+
+    def _drive(self, handler: object) -> Steps:
+        if not isinstance(handler, Generator):
+            return handler  # it had nothing to wait for
+        value = None
+        try:
+            for number in itertools.count(1):
+                try:
+                    waiting = handler.send(value)
+                except StopIteration as end:
+                    return end.value
+                if not isinstance(waiting, _Wait):
+                    raise TypeError(f"the handler yielded {waiting!r}: use `yield from` on a method of its call")
+                value = yield waiting.wait
+                if number % _WAITS_PER_TURN == 0:
+                    yield self._member.next_turn
+        finally:
+            handler.close()
+
+    def _tracked(self, name: str, steps: Waiting[T]) -> Waiting[T]:
+        """`steps`, such that it is noticed if the handler never runs them."""
+
+        def started() -> Waiting[T]:
+            self._not_started = ""
+            return (yield from steps)
+
+        self._check_waited()
+        self._not_started = name
+        return started()
+
+    def _check_waited(self) -> None:
+        if self._not_started:
+            raise TypeError(f"`call.{self._not_started}(...)` has no effect without `yield from`")
 
     @property
     def stopping(self) -> bool:
@@ -122,14 +186,18 @@ class _ServiceCall:
         )
 
     def request(self, message: Message) -> Waiting[Any]:
-        inner = (_TrustedCall if isinstance(self._call, InProcess) else _InnerCall)(self._call, message)
-        try:
-            result = yield _Wait(partial(inner.start, self._methods))
-        finally:
-            inner.cancel()
-        if isinstance(result, ApiError):
-            raise result
-        return inner.rpc.response.FromString(result)
+        return self._tracked("request", self._request(message))
+
+    def wait_for_change(
+        self, key: bytes, range_end: bytes = b"", *, after: int, deletes_only: bool = False
+    ) -> Waiting[None]:
+        return self._tracked("wait_for_change", self._wait_for_change(key, range_end, after, deletes_only))
+
+    def send(self, message: Message) -> Waiting[None]:
+        return self._tracked("send", self._send(message))
+
+    def sleep(self, seconds: float) -> Waiting[None]:
+        return self._tracked("sleep", self._sleep(seconds))
 
     def clean_up(self, message: Message) -> None:
         def ended(result: bytes | ApiError) -> None:
@@ -138,9 +206,21 @@ class _ServiceCall:
 
         _TrustedCall(self._call, message).start(self._methods, ended)
 
-    def wait_for_change(
-        self, key: bytes, range_end: bytes = b"", *, after: int, deletes_only: bool = False
-    ) -> Waiting[None]:
+    def _request(self, message: Message) -> Waiting[Any]:
+        while True:
+            inner = (_TrustedCall if isinstance(self._call, InProcess) else _InnerCall)(self._call, message)
+            try:
+                result = yield _Wait(partial(inner.start, self._methods))
+            finally:
+                inner.cancel()
+            if not isinstance(result, ApiError):
+                return inner.rpc.response.FromString(result)
+            if not isinstance(result, AuthOldRevision) or not isinstance(message, RangeRequest):
+                raise result
+            # Any auth change fails a read of several turns. Repeat it, as clients do, unless the token is void now.
+            self._member.authorizer.who(self._call)
+
+    def _wait_for_change(self, key: bytes, range_end: bytes, after: int, deletes_only: bool) -> Waiting[None]:
         if not isinstance(key, bytes) or not isinstance(range_end, bytes):
             raise TypeError("key and range_end must be bytes")
         member, sink = self._member, _Wakeup()
@@ -155,36 +235,20 @@ class _ServiceCall:
         finally:
             member.hub.remove(watcher)
 
-    def send(self, message: Message) -> Waiting[None]:
+    def _send(self, message: Message) -> Waiting[None]:
         if not self._method.streaming:
             raise TypeError("`send` is only for a method that is declared with streaming=True")
-        if not self._call.send(message.SerializeToString()):
-            yield _Wait(writable(self._call))
+        has_space = self._call.send(message.SerializeToString())
+        yield _Wait((lambda resume: resume(None)) if has_space else writable(self._call))
 
-    def sleep(self, seconds: float) -> Waiting[None]:
+    def _sleep(self, seconds: float) -> Waiting[None]:
         if not seconds >= 0:
             raise ValueError(f"cannot sleep for {seconds} seconds")
         yield _Wait(later(self._member, float(seconds)))
 
 
-def _unwrapped(handler: object) -> Steps:
-    if isinstance(handler, Coroutine):
-        handler.close()
-        raise TypeError("a handler cannot be async: write a generator, with `yield from` in place of `await`")
-    if not isinstance(handler, Generator):
-        return handler  # it had nothing to wait for
-    value = None
-    try:
-        while True:
-            try:
-                waiting = handler.send(value)
-            except StopIteration as end:
-                return end.value
-            if not isinstance(waiting, _Wait):
-                raise TypeError(f"the handler yielded {waiting!r}: it must use `yield from` on a method of its call")
-            value = yield waiting.wait
-    finally:
-        handler.close()
+def _is_valid_status(error: ApiError) -> bool:
+    return isinstance(error.code, int) and 0 < error.code <= max(StatusCode) and isinstance(error.text, str)
 
 
 class _InnerCall:

@@ -1,6 +1,6 @@
 """Reads and single writes of keys: from a request message to a response body, with etcd's behaviour.
 
-Works on mvcc's Store or on an open WriteTxn (`Reader`). A body is the response without field 1, its header, which the
+Works on mvcc's Store or on an open WriteTxn (`KeyReader`). A body is the response without field 1, its header, which the
 answering member adds in front. Responses that may be long include the header, to avoid a copy. KeyValues stay in their
 wire form, and are decoded only for filters, sort orders or keys_only.
 Source: etcd server/etcdserver/txn/{range,put,delete}.go, server/etcdserver/v3_server.go (rangeStream); behaviour.

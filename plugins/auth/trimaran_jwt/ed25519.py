@@ -74,14 +74,20 @@ def _raw(content: bytes) -> bytes | None:
     return content if len(content) == _KEY_BYTES else None
 
 
+def _last_block(content: bytes) -> bytes:
+    """Of several PEM blocks the last one counts, as in every release. cryptography would take the first."""
+    return content[max(content.rfind(b"-----BEGIN "), 0) :]
+
+
 def _pem_public(content: bytes) -> bytes | None:
     with suppress(ValueError, UnsupportedAlgorithm):
-        if isinstance(key := load_pem_public_key(content), Ed25519PublicKey):
+        if isinstance(key := load_pem_public_key(_last_block(content)), Ed25519PublicKey):
             return key.public_bytes_raw()
     return None
 
 
 def _pem_seed(content: bytes) -> bytes | None:
+    content = _last_block(content)
     with suppress(ValueError, TypeError, UnsupportedAlgorithm):
         # cryptography 42 cannot load PKCS #8 version 2, which has the public key after the seed.
         der = b64decode(content.partition(b"-----BEGIN PRIVATE KEY-----")[2].partition(b"-")[0])

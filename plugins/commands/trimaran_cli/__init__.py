@@ -65,7 +65,9 @@ class LazyGroup(click.Group):
 
 
 def _catalog(ctx: click.Context) -> Catalog:
-    catalog: Catalog = ctx.meta.setdefault(__name__, Catalog())
+    catalog: Catalog = ctx.meta.setdefault(
+        __name__, Catalog(quiet=ctx.resilient_parsing)
+    )  # set during shell completion
     return catalog
 
 

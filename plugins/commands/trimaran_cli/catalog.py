@@ -9,14 +9,15 @@ from importlib import import_module
 import click
 
 from trimaran.hooks.commands import COMMANDS, Command
-from trimaran.hooks.discovery import Loader, installed
+from trimaran.hooks.discovery import Loader, PluginError, installed
 from trimaran_cli import builtin
 
 
 class Catalog:
     """Imports other plugins only for a name that is not built in, or to list all commands."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, quiet: bool) -> None:
+        self._quiet = quiet
         self._builtin = {command.name: command for command in builtin.trimaran_commands().commands}
 
     def find(self, name: str) -> Command | None:
@@ -33,12 +34,28 @@ class Catalog:
     def all(self) -> dict[str, Command]:
         commands = dict(self._builtin)
         for plugin in (point.name for point in installed(COMMANDS) if point.value != builtin.__name__):
-            for command in _commands_of(plugin):
-                if command.name in commands or len(_starting_with(command.name, self._builtin)) == 1:
-                    _warn(f"command {command.name!r} of plugin {plugin!r} is ignored: the name is already in use")
+            try:
+                declared = declared_commands(plugin)
+            except Exception as error:  # importing a plugin can raise anything
+                self._warn(f"plugin {plugin!r} is ignored: {error}")
+                continue
+            for command in declared:
+                other = (
+                    [commands[command.name]]
+                    if command.name in commands
+                    else _starting_with(command.name, self._builtin)
+                )
+                if len(other) == 1:
+                    self._warn(
+                        f"command {command.name!r} of plugin {plugin!r} is ignored: that name runs {other[0].name!r}"
+                    )
                 else:
                     commands[command.name] = command
         return commands
+
+    def _warn(self, text: str) -> None:
+        if not self._quiet:
+            click.echo(f"Warning: {text}", err=True)
 
 
 def load_command(command: Command) -> click.Command:
@@ -58,13 +75,9 @@ def _starting_with(prefix: str, commands: dict[str, Command]) -> list[Command]:
     return [command for name, command in commands.items() if name.startswith(prefix)]
 
 
-def _commands_of(plugin: str) -> Sequence[Command]:
-    try:
-        return [Command(*command) for command in Loader().load(COMMANDS, plugin).commands]
-    except Exception as error:  # importing a plugin can raise anything
-        _warn(f"commands plugin {plugin!r} is ignored: {error}")
-        return ()
-
-
-def _warn(text: str) -> None:
-    click.echo(f"Warning: {text}", err=True)
+def declared_commands(plugin: str) -> Sequence[Command]:
+    """Raises PluginError, or any exception from importing the plugin."""
+    commands: Sequence[Command] = Loader().load(COMMANDS, plugin).commands
+    if not all(isinstance(each, Command) and all(isinstance(field, str) for field in each) for each in commands):
+        raise PluginError('`commands` must be a list of Command(name, summary, "module:name"), with three strings each')
+    return commands

@@ -6,7 +6,9 @@ from importlib.metadata import EntryPoint
 
 import click
 
+from trimaran.hooks.commands import COMMANDS
 from trimaran.hooks.loader import KINDS, PluginKind, Plugins, installed
+from trimaran_cli.catalog import declared_commands
 
 _HEADINGS = ("KIND", "NAME", "DISTRIBUTION", "MODULE", "DESCRIPTION")
 
@@ -34,6 +36,8 @@ def _row(kind: PluginKind, point: EntryPoint) -> tuple[str, ...]:
 def _summary(kind: PluginKind, name: str) -> str:
     try:
         summary: str = Plugins().load(kind, name).summary
+        if kind is COMMANDS:
+            declared_commands(name)
     except Exception as error:  # importing a plugin can raise anything
         return f"cannot be used: {error}"
     return summary

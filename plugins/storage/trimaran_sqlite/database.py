@@ -160,7 +160,7 @@ class ReadOnlyDatabase:
 
 #: The size of a WAL without content. From a read-only index, SQLite 3.40 retries such a WAL for ten seconds, and fails.
 _WAL_HEADER_BYTES = 32
-#: On macOS, makes syncs flush the disk's cache too, as in hooks/fsync.py; no effect elsewhere.
+#: On macOS, makes syncs flush the disk's cache too, as in disk/fsync.py; no effect elsewhere.
 _FULL_FSYNC = "PRAGMA fullfsync = ON"
 
 
