@@ -6,7 +6,7 @@ import pytest
 
 from tests.servers import require_tool
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.source]  # the echo server subclasses a module that is otherwise compiled
 
 
 def test_every_server_echoes_the_request_and_is_measured_in_each_round() -> None:

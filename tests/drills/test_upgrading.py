@@ -101,7 +101,7 @@ def _the_older_build_is_refused(world: World) -> None:
         "ssh m2 systemctl stop trimaran; ssh m2 /opt/trimaran/bin/pip install trimaran==0.1.0; ssh m2 systemctl start trimaran",
         fails=True,
     )
-    assert f"the cluster is at version {NEWER}, but this build has version {OLDER}" in said
+    assert f"the cluster is at version {NEWER}, and this build is of version {OLDER}" in said
     world.shell(
         "ssh m2 /opt/trimaran/bin/pip install --upgrade trimaran; ssh m2 systemctl start trimaran; " + world.healthy
     )
@@ -121,6 +121,6 @@ def _the_older_build_does_not_join(world: World) -> None:
     own += [f'listen-client-urls = "http://127.0.0.1:{world.ports["m4"][0]}"']
     (world.directory / "m4/etc/trimaran/trimaran.toml").write_text("\n".join(own))
     said = world.shell("ssh m4 systemctl start trimaran", fails=True)
-    assert f"the cluster is at version {NEWER}, but this build has version {OLDER}" in said
+    assert f"the cluster is at version {NEWER}, and this build is of version {OLDER}" in said
     added = next(member for member in world.client("m1").members() if member.peerURLs[0] == peer)
     world.client("m1").member_remove(added.ID)

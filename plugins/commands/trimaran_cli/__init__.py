@@ -7,7 +7,6 @@ import os
 import click
 from click.shell_completion import CompletionItem
 
-from trimaran import __version__
 from trimaran.build import running_build
 from trimaran_cli.catalog import Catalog, load_command
 
@@ -72,7 +71,9 @@ def _catalog(ctx: click.Context) -> Catalog:
 
 
 @click.group(cls=LazyGroup, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110})
-@click.version_option(f"{__version__} ({running_build()})", prog_name="trimaran")
+@click.version_option(
+    package_name="trimaran", message=f"trimaran, version %(version)s ({str(running_build()).replace('%', '%%')})"
+)
 def main() -> None:
     """A consistent, watchable key-value store that works with every etcd v3 client.
 
