@@ -88,16 +88,20 @@ def served_methods(member: Member, store_work: StoreWork, services: Iterable[Ser
             methods |= optional_part(name)(member, *arguments)
         except PluginError as error:
             member.host.warn("service_missing", service=name, error=str(error), next_step="reinstall trimaran")
-    for each in services:
-        handle = partial(_start, member, methods, each)
-        start = starter(member, each.path, handle, each.request.FromString, each.access, each.on_learners)
-        methods[each.path] = Method(each.path, False, each.streaming, start)
+    methods |= {each.path: hosted(member, methods, each) for each in services}
     member.api_version = api_version(served_paths(methods))
     return methods
 
 
+def hosted(member: Member, methods: Mapping[str, Method], method: ServiceMethod) -> Method:
+    """A plugin's method as one of the member. Its requests go to `methods`."""
+    handle = partial(_start, member, methods, method)
+    start = starter(member, method.path, handle, method.request.FromString, method.access, method.on_learners)
+    return Method(method.path, False, method.streaming, start)
+
+
 def _start(member: Member, methods: Mapping[str, Method], method: ServiceMethod, call: Call, request: Any) -> None:
-    run_for(member, call, _ServiceCall(member, methods, method, call).run(request), streaming=method.streaming)
+    run_for(member, call, HandlerCall(member, methods, method, call).run(request), streaming=method.streaming)
 
 
 class _Wait:
@@ -107,7 +111,7 @@ class _Wait:
         self.wait = wait
 
 
-class _ServiceCall:
+class HandlerCall:
     """Implements hooks.services.ServiceCall."""
 
     def __init__(self, member: Member, methods: Mapping[str, Method], method: ServiceMethod, call: Call) -> None:

@@ -129,6 +129,10 @@ async def start_member(
     """The last step of any start: log and state are valid and belong together. Only now may data on disk change."""
     stores, host, config = resources.stores, resources.host, resources.config.member()
     member = Member(config, order, machine, random=resources.random, now=host.now(), host=host, replication=replication)
+    return await settled(member, stores)
+
+
+async def settled(member: Member, stores: Stores) -> Member:
     await stores.state_worker.run(stores.state.sync)
     member.measured(*await stores.state_worker.run(stores.state.size))
     # A million keys are a million objects. Freezing them keeps the garbage collector from scanning all of them
