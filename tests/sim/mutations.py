@@ -4,7 +4,7 @@ A mutation is one small edit of one function's source, of a kind that has happen
 the issue or the paper). It replaces the function's code object, so it works wherever the function was imported,
 and is undone afterwards. If an edit no longer fits, because the function has changed, that is an error.
 
-Run as a program, it searches seeds from 0 for each mutation and writes the table of docs/simulator.md; test_mutations.py
+Run as a program, it searches seeds from 0 for each mutation and writes the table of tests/sim/README.md; test_mutations.py
 checks that table by running its seeds.
 """
 
@@ -48,7 +48,7 @@ from trimaran_testing.sim.violation import Violation
 
 #: Seeds after which a mutation counts as not found.
 SEEDS_MAX = 2000
-DOCS: Final = Path(__file__).parents[2] / "docs" / "simulator.md"
+DOCS: Final = Path(__file__).with_name("README.md")
 _BEGIN, _END = "<!-- mutations -->\n", "<!-- end of mutations -->\n"
 _ROW: Final = re.compile(r"^\| ([^|]+?) \| ([^|]+?) \| (\d+) \|$", re.MULTILINE)
 
@@ -513,7 +513,7 @@ def _invariant(name: str, seed: int) -> str | None:
 
 
 def recorded(text: str) -> list[Found]:
-    """The table of docs/simulator.md."""
+    """The table of tests/sim/README.md."""
     table = text.partition(_BEGIN)[2].partition(_END)[0]
     return [Found(name, invariant, int(seeds) - 1) for name, invariant, seeds in _ROW.findall(table)]
 
