@@ -26,6 +26,8 @@ _FROM = re.compile(rf"{_LINE_START}from (trimaran[\w.]*) import (\([^)]*\)|[^#\n
 _MODULE = re.compile(rf'(?:{_LINE_START}import |pytest_plugins = \[")(trimaran[\w.]*)', re.MULTILINE)
 #: `trimaran.connect(...)` after `import trimaran`.
 _CALL = re.compile(r"(?<![\w./])trimaran\.(\w+)\(")
+#: `recipes.stm(...)` after `from trimaran import recipes`.
+_RECIPE_CALL = re.compile(r"(?<![\w./])recipes\.(\w+)\(")
 
 
 def _texts() -> Iterator[str]:
@@ -41,6 +43,7 @@ def documented_names() -> set[tuple[str, str]]:
         for module, names in _FROM.findall(text):
             found |= {(module, name.split()[0]) for name in names.strip("() ").split(",") if name.strip()}
         found |= {("trimaran", name) for name in _CALL.findall(text)}
+        found |= {("trimaran.recipes", name) for name in _RECIPE_CALL.findall(text)}
     return found
 
 
@@ -54,6 +57,7 @@ def test_imports_are_found_in_pages_examples_and_templates() -> None:
         ("trimaran", "connect"),
         ("trimaran.client", "NodeSettings"),
         ("trimaran.hooks.order", "SharedLog"),
+        ("trimaran.recipes", "stm_blocking"),
         ("trimaran.recipes", "traced_blocking"),
     }
     assert "trimaran_testing.fixtures" in documented_modules()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
@@ -10,7 +11,7 @@ import trimaran
 from tests.client.blocking.ends import BlockingEnd
 from tests.client.ends import SOON_S
 from trimaran.api import errors
-from trimaran_client import JSON, Delete, EventKind, Get, Key, Put, Txn, WatchCompacted, connect_blocking
+from trimaran_client import JSON, Delete, EventKind, Get, Key, Permission, Put, Txn, WatchCompacted, connect_blocking
 from trimaran_client.values import DeleteResult, PutResult, RangePage, TxnResult
 
 
@@ -86,7 +87,7 @@ def test_wait_that_times_out_loses_nothing(threads_end: BlockingEnd) -> None:
     client, key = threads_end.client, threads_end.key("k")
     with client.watch(key) as watch:
         for _ in range(3):
-            with pytest.raises(TimeoutError):
+            with pytest.raises(TimeoutError, match=r"^no event within [\d.]+ s$"):
                 watch.next(timeout_s=0)
         got: list[bytes] = []
         for n in range(50):
@@ -140,6 +141,20 @@ def test_cluster_maintenance_and_auth_apis_work(threads_end: BlockingEnd) -> Non
     client.auth.role_delete(name)
     with pytest.raises(errors.RoleNotFound):
         client.auth.role_get(name)
+
+
+def test_auth_is_enabled_inspected_and_disabled(tmp_path: Path) -> None:
+    with trimaran.open_node_blocking(data_dir=tmp_path) as node:
+        node.auth.user_add("root", "secret")
+        node.auth.role_add("root")
+        node.auth.role_grant_permission("root", Permission.readwrite("app/", prefix=True))
+        node.auth.user_grant_role("root", "root")
+        node.auth.enable()
+        assert node.auth.status().enabled
+        assert node.auth.user_get("root") == ("root",)
+        assert node.auth.role_get("root")[0].kind.name == "READWRITE"
+        node.auth.disable()
+        assert not node.auth.status().enabled
 
 
 def test_remote_client_can_change_endpoints(trimaran_url: str) -> None:
