@@ -29,10 +29,10 @@ class Divergence:
     recorded: bool = True
 
 
-_KEYS_ONLY = "a Range of keys only returns no lease ids (3.7)"
-_SORT_ORDERS = "unknown sort orders and targets are refused (3.5); 3.4 panics at some"
+_KEYS_ONLY = "a keys-only Range returns no lease IDs (3.7)"
+_SORT_ORDERS = "unknown sort orders and targets are rejected (3.5); 3.4 panics on some"
 _STREAMED = "RangeStream exists (3.7)"
-_ALARM_HEADER = "an Alarm response has a header (3.5); 3.4 panics at an alarm of unknown type"
+_ALARM_HEADER = "an Alarm response has a header (3.5); 3.4 panics on an unknown alarm type"
 _DOWNGRADE = "Downgrade exists (3.5)"
 
 DIVERGENCES: tuple[Divergence, ...] = (
@@ -45,24 +45,24 @@ DIVERGENCES: tuple[Divergence, ...] = (
     Divergence("range: streamed", _STREAMED),
     Divergence(
         "compact: hashes at every revision",
-        "HashKV works at a compaction's own revision, with the hash taken before it (3.6); 3.4 refuses",
+        "HashKV at the compaction revision returns the hash taken before the compaction (3.6); 3.4 returns an error",
         recorded=False,
     ),
-    Divergence("watch: a start revision below zero", "a negative start revision is refused (3.5)"),
+    Divergence("watch: a start revision below zero", "a negative start revision is rejected (3.5)"),
     Divergence(
         "watch: from the compacted revision",
-        "a watch from the compaction revision on gets a deletion at that revision (3.5, 3.6)",
+        "a watch that starts at the compaction revision receives a deletion at that revision (3.5, 3.6)",
     ),
     Divergence("maintenance: no alarms", _ALARM_HEADER),
     Divergence("maintenance: a list of alarms", _ALARM_HEADER),
     Divergence("maintenance: an alarm", _ALARM_HEADER),
-    Divergence("maintenance: no space", "the NOSPACE alarm also refuses puts in nested transactions"),
+    Divergence("maintenance: no space", "the NOSPACE alarm also rejects puts in nested transactions"),
     Divergence("maintenance: corrupt", _ALARM_HEADER),
     Divergence("maintenance: a downgrade", _DOWNGRADE),
     Divergence("maintenance: an unknown downgrade action", _DOWNGRADE),
-    Divergence("lock: a waiter whose lease is revoked", "a waiter whose lease has ended does not get the lock (3.5)"),
-    Divergence("error: a wrong wire type", "a known field with a wrong wire type is ignored (3.7)"),
-    Divergence("error: a token without auth", "tokens are ignored while auth is off (3.5)"),
+    Divergence("lock: a waiter whose lease is revoked", "a waiter whose lease is gone does not get the lock (3.5)"),
+    Divergence("error: a wrong wire type", "a known field with the wrong wire type is ignored (3.7)"),
+    Divergence("error: a token without auth", "tokens are ignored while auth is disabled (3.5)"),
 )
 
 

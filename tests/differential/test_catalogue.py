@@ -71,5 +71,5 @@ def test_every_divergence_belongs_to_a_case() -> None:
 
 
 def test_the_catalogue_is_as_large_as_the_docs_say() -> None:
-    """docs/compatibility.md promises 250 cases or more."""
-    assert len(CASES) >= 250
+    """docs/compatibility.md promises over 500 cases."""
+    assert len(CASES) > 500

@@ -70,7 +70,7 @@ def test_the_documented_queries_match_the_output(member: Server, tmp_path: Path)
             assert ran([sys.executable, "-c", text], environment, tmp_path) == blocks[number + 1][1]
             commands += 1
     client.close()
-    assert commands == 9
+    assert commands == 7
 
 
 def ran(command: list[str], environment: dict[str, str], folder: Path) -> str:

@@ -393,6 +393,14 @@ def put(
     return Revision(main, 0, key, created, version, lease, False, encode_kv(key, created, main, version, value, lease))
 
 
+def test_history_view_numbers_the_changes_of_a_transaction(tmp_path: Path) -> None:
+    store = SqliteState(tmp_path / "state.db")
+    store.commit(batch_of([record(2, 0), record(3, 0), record(3, 1), record(4, 0)]))
+    query = "SELECT main, sub FROM history WHERE main > 2 AND main <= 3"
+    assert shown(tmp_path / "state.db", query) == [(3, 0), (3, 1)]
+    store.close()
+
+
 def test_views_show_history_current_keys_and_leases(tmp_path: Path) -> None:
     store = SqliteState(tmp_path / "state.db")
     gone = Revision(5, 0, b"b", 0, 0, 0, True, encode_tombstone(b"b"))
