@@ -612,7 +612,7 @@ def test_without_pyjwt_eddsa_works_and_others_name_the_extra(tmp_path: Path, mon
     monkeypatch.delitem(sys.modules, "trimaran_jwt.library", raising=False)
     given = member(tmp_path)
     assert given.resolve(given.issue("alice", 7)) == Bearer("alice", 7)
-    with pytest.raises(AuthError, match=re.escape("pip install 'trimaran[jwt]'")):
+    with pytest.raises(AuthError, match="install the extra jwt"):
         member(tmp_path, "RS256")
 
 

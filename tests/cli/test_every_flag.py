@@ -177,7 +177,7 @@ def with_discovery_over_tls(directory: Path, flag: str) -> None:
 
 
 def with_a_collector(directory: Path, flag: str) -> None:
-    pytest.importorskip("opentelemetry.sdk", reason="OpenTelemetry is not installed (pip install 'trimaran[otel]')")
+    pytest.importorskip("opentelemetry.sdk", reason="OpenTelemetry is not installed (the extra otel)")
     from tests.metrics.collector import Collector
 
     with Collector() as collector:

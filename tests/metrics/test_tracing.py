@@ -14,7 +14,7 @@ import grpc
 import pytest
 import trio
 
-pytest.importorskip("opentelemetry.sdk", reason="OpenTelemetry is not installed (pip install 'trimaran[otel]')")
+pytest.importorskip("opentelemetry.sdk", reason="OpenTelemetry is not installed (the extra otel)")
 
 from opentelemetry.sdk.trace import ReadableSpan
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
@@ -245,5 +245,5 @@ def test_an_invalid_variable_is_reported_at_startup(tmp_path, monkeypatch):
 
 def test_a_missing_library_names_the_extra_at_startup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "opentelemetry.sdk.trace", None)
-    with pytest.raises(FrontendError, match=r"pip install 'trimaran\[otel\]'"):
+    with pytest.raises(FrontendError, match="install the extra otel"):
         run(tmp_path, NEVER)

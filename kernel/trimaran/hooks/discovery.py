@@ -100,7 +100,7 @@ def import_plugin(kind: str, name: str) -> Any:
     except ImportError as error:
         raise PluginError(
             f"{kind} plugin {name!r} ({point.value}, from {_distribution(point)}) cannot be imported: {error}. "
-            f"If a package is missing, install the extra: pip install '{_distribution(point)}[{name}]'"
+            f"If a package is missing, reinstall with the extra, as {_distribution(point)}[{name}]; see docs/installing.md"
         ) from error
 
 

@@ -41,7 +41,7 @@ class SchemaOptions:
 def open_schema(context: PolicyContext) -> AdmissionCheck:
     options: SchemaOptions = context.options
     if find_spec("jsonschema_rs") is None:
-        raise ValueError("the package jsonschema-rs is missing: pip install 'trimaran[schema]'")
+        raise ValueError("the package jsonschema-rs is missing: install the extra schema; see docs/installing.md")
     schemas = {prefix: _schema_text(prefix, each) for prefix, each in options.prefixes.items() if each is not True}
     prefixes = PrefixTable({prefix.encode(): prefix for prefix in options.prefixes})
     workers = Workers(schemas, options.cpu_limit_s)

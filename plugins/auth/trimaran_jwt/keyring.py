@@ -79,8 +79,8 @@ def key_kind_for(method: str) -> KeyKind:
         from trimaran_jwt.library import kind_of
     except ImportError as error:
         raise AuthError(
-            f"sign_method {method} needs the PyJWT and cryptography packages ({error}): pip install 'trimaran[jwt]', "
-            "or use EdDSA, which does not need PyJWT"
+            f"sign_method {method} needs PyJWT ({error}): install the extra jwt (see docs/installing.md), "
+            "or use EdDSA, which does not need it"
         ) from error
     return kind_of(method)
 

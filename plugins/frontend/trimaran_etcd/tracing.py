@@ -43,7 +43,7 @@ def open_tracing(options: TracingOptions, served: Served) -> Tracing:
         return Tracing(_make_provider(options), served.follow(), options.sampling_rate / PER_MILLION)
     except ImportError as error:
         raise FrontendError(
-            f"--enable-distributed-tracing needs OpenTelemetry ({error}): pip install 'trimaran[otel]', and restart"
+            f"--enable-distributed-tracing needs OpenTelemetry ({error}): install the extra otel; see docs/installing.md"
         ) from error
     except ValueError as error:
         raise FrontendError(f"cannot enable tracing: {error}; check the OTEL_* environment variables") from error

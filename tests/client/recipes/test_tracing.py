@@ -11,7 +11,7 @@ from pathlib import Path
 import anyio
 import pytest
 
-pytest.importorskip("opentelemetry.sdk", reason="OpenTelemetry is not installed (pip install 'trimaran[otel]')")
+pytest.importorskip("opentelemetry.sdk", reason="OpenTelemetry is not installed (the extra otel)")
 
 from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor

@@ -33,7 +33,7 @@ def traced(client: Client, provider: TracerProvider | None = None) -> Client:
     """Return a client that creates a span for each call. Without a `provider`, it uses the program's global one.
 
     A watch is one span until it ends, with an event for each batch. Renewals in the background are not traced.
-    Raises ImportError if OpenTelemetry is not installed: pip install 'trimaran[otel]'.
+    Raises ImportError if OpenTelemetry is not installed; the extra `otel` installs it.
     """
     from opentelemetry.trace import get_tracer
 
