@@ -285,6 +285,7 @@ def test_every_command_has_help(path: tuple[str, ...]) -> None:
     result = CliRunner().invoke(main, [*path, "--help"])
     assert result.exit_code == 0, result.output
     assert len(result.output.splitlines()) > 4
+    assert r"\b" not in result.output, "click's mark for preformatted text has no effect in a raw docstring"
 
 
 @pytest.mark.parametrize(

@@ -51,13 +51,13 @@ _REQUESTS: dict[str, tuple[CtlCommand, Callable[..., Any], str]] = {
 @command("txn")
 @flag("-i", "--interactive", help="Print a prompt for each part of the transaction.")
 def txn(settings: Settings, words: tuple[str, ...], interactive: bool) -> None:
-    r"""Run a transaction, read from standard input.
+    """Run a transaction, read from standard input.
 
     \b
     Comparisons, one per line, then an empty line:      value("a") = "1"
     Requests to run on success, then an empty line:     put a 2
     Requests to run on failure, then an empty line:     get a --prefix
-    """
+    """  # noqa: D301 - \b is click's mark for a paragraph that keeps its lines
     if words:
         bad_args("txn command does not accept argument")
     say = click.echo if interactive else _silent
