@@ -75,7 +75,7 @@ class ApiError(Exception):
 
 
 class StatusError(ApiError):
-    """A status without a class below."""
+    """A status that has no class of its own."""
 
     def __init__(self, code: StatusCode, text: str, *, retry_safe: bool = False) -> None:
         self.code = code
@@ -477,7 +477,7 @@ class TimeoutLeaderTransfer(ApiError):
 
 
 class UnknownDowngradeAction(ApiError):
-    """etcd's name is ErrUnknownMethod. For an RPC that does not exist, see `unknown_method` below."""
+    """etcd's name is ErrUnknownMethod. Not for an RPC that does not exist."""
 
     text = "etcdserver: unknown method"
     retry_safe = True

@@ -74,8 +74,8 @@ class UserPasswords(Protocol):
     def verify_user(self, user: str, password: bytes) -> bool:
         """Whether this is the user's password, which is UTF-8 and never empty.
 
-        Each name is another user, also if only its case differs. Any name may come, also one that trimaran does not
-        know. The call must take equally long for right and wrong passwords, and for unknown users. Raises AuthError if
+        Names are case-sensitive. The name may be anything, including one that trimaran does not know.
+        The call must take equally long for right and wrong passwords, and for unknown users. Raises AuthError if
         the password cannot be checked now; its text is logged, and the client is asked to retry later.
         """
         ...

@@ -1,4 +1,4 @@
-"""The order plugin interface: what gives every member the same entries in the same order.
+"""The interface of replication backends (`order` plugins), which give every member the same entries in the same order.
 
 A plugin provides one of two kinds:
 
@@ -28,7 +28,7 @@ ORDER_API_VERSION = 1
 
 @dataclass(frozen=True, slots=True)
 class ConsensusOptions:
-    """What a consensus starts from. All data is durable.
+    """The initial state of a consensus. All data is durable.
 
     `conf` is the configuration at entry `applied`. Times are in ticks of a heartbeat interval. `tick_advance`: the
     member may start an election soon, because it was not running before. `options` is the plugin's own table, as an
@@ -47,14 +47,14 @@ class ConsensusOptions:
 
 
 class SharedLogError(Exception):
-    """The shared log refuses, and trying again does not help: a wrong password, a missing right, a newer format.
+    """A permanent failure, which a retry will not fix: a wrong password, a missing privilege, a newer format.
 
     The text names the problem and the next step.
     """
 
 
 class AwayError(Exception):
-    """The shared log cannot be reached now. The kernel tries again."""
+    """The shared log is temporarily unreachable. The kernel retries."""
 
 
 class TrimmedError(Exception):
@@ -72,7 +72,7 @@ class Position(NamedTuple):
 class Batch(NamedTuple):
     """Entries that were added together.
 
-    `last` is the index of the last of its `count` entries. `mark` was chosen at random by who added it, in 63 bits.
+    `last` is the index of the last of its `count` entries. `mark` was chosen at random by its writer, and has 63 bits.
     """
 
     last: int
@@ -87,7 +87,7 @@ class View(NamedTuple):
 
     All fields come from one atomic read: a view must not combine the results of two round trips.
 
-    `last` is the index of the newest entry, `trimmed` that up to which entries may be missing. `leader` has led since
+    `last` is the index of the newest entry, and entries up to `trimmed` may be missing. `leader` has led since
     `term` began; 0 before the first one.
     """
 
@@ -146,7 +146,7 @@ class SharedLog(Protocol):
         ...
 
     def attend(self, member: int) -> Sequence[int]:
-        """Note that this member is alive. Returns those that have called this in the last seconds, by id.
+        """Record that this member is alive. Returns the IDs of the members that have called this in the last few seconds.
 
         Called about once a second. If the leader is not among them, this member becomes the leader, and a new term
         begins, one higher than the last.
@@ -154,7 +154,7 @@ class SharedLog(Protocol):
         ...
 
     def leave(self, member: int) -> None:
-        """This member stops. If it leads, another may take over immediately."""
+        """Record that this member is stopping. If it is the leader, another may take over immediately."""
         ...
 
     def post(self, letters: Sequence[tuple[int, bytes]]) -> None:
@@ -216,7 +216,7 @@ Asked = PendingCall
 
 @runtime_checkable
 class AskableLog(SharedLog, Protocol):
-    """What a log on a server may have in addition: its two frequent calls without a thread, which costs more than they do.
+    """Optional non-blocking forms of `append` and `read`, for a log on a server. They save the cost of a thread switch.
 
     Both return None if the call cannot be sent without waiting, for example before there is a connection. The kernel then
     calls `append` or `read` on their threads. Otherwise the same call does not come again before its response is

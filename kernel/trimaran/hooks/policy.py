@@ -8,8 +8,8 @@ cannot diverge, and a change of rules is not ordered with the writes in flight.
 Each action of a request goes to the authorizers in their configured order, and the first opinion counts. The request is
 allowed if all its actions are. An action about which no authorizer has an opinion is denied.
 
-Errors. If an authorizer or an admission check raises, times out or returns something else than its type says, the
-request is denied and `policy_plugin_failed` is logged. An exception from `open` stops the start with its text.
+Errors. If an authorizer or an admission check raises, times out or returns a value of the wrong type, the request is
+denied and `policy_plugin_failed` is logged. An exception from `open` aborts startup, and its message is reported.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ away or the member stops, the generator is closed where it waits, and its `final
 A service has no replicated state of its own. It uses the store through the etcd API, with its caller's permissions.
 
 Errors. A handler fails its call by raising ApiError. Any other exception is a bug: it is logged, and only that call
-fails, with INTERNAL. An exception from `open`, such as a ValueError for its options, stops the start with its text.
+fails, with INTERNAL. An exception from `open`, such as a ValueError for its options, aborts startup.
 """
 
 from __future__ import annotations

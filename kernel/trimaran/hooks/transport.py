@@ -47,7 +47,7 @@ class Link(Protocol):
     """One connection between two members. On each side, at most one task sends and one receives.
 
     Attributes:
-        remote: the other side's address, for people.
+        remote: the other side's address, for log messages.
         greeting: the greeting from `dial`; authenticated if the transport does that.
         proved: the other side has proved to be one of these members; None if the transport proves nothing. Empty for an
             accepted client that belongs to no member (yet).

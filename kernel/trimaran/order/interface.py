@@ -19,7 +19,7 @@ UNKNOWN: Final = (1 << 63) - 1
 
 
 class Order(Protocol):
-    """What every order has. The leader is the member that keeps the time of leases and decides for the cluster."""
+    """The interface of every replication backend. The leader tracks lease expiry and makes cluster-wide decisions."""
 
     @property
     def id(self) -> int:

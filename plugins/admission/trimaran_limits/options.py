@@ -22,12 +22,14 @@ class PrefixLimits(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class LimitsOptions:
-    """Attributes:
-    requests_per_second: for each user, and for each host of anonymous callers.
-    burst: the requests that an idle caller may send at once. By default, those of one second.
-    users: the same two settings for single users.
-    limit_embedded: whether the rate also applies to the program that embeds the member.
-    prefixes: `max_keys` and `max_value_bytes` for each key prefix.
+    """Request rates, key counts and value sizes.
+
+    Attributes:
+        requests_per_second: the rate for each user, and for each host of anonymous callers.
+        burst: how many requests an idle caller may send at once. Defaults to one second's worth.
+        users: a table that overrides those two options for individual users.
+        limit_embedded: whether the rate also applies to the program that embeds the member.
+        prefixes: a table with `max_keys` and `max_value_bytes` for each key prefix.
     """
 
     requests_per_second: float = math.inf

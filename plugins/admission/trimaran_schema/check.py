@@ -20,9 +20,12 @@ _KEY_BYTES_SHOWN: Final = 200
 
 @dataclass(frozen=True, slots=True)
 class SchemaOptions:
-    """Attributes:
-    prefixes: for each key prefix, a schema file, the schema itself, or true for any value. The longest prefix applies.
-    cpu_limit_s: a request is rejected if validating its values takes more CPU time than this.
+    """JSON Schema validation of values.
+
+    Attributes:
+        prefixes: for each key prefix, a schema file, an inline schema, or `true` to accept any value. The longest
+            matching prefix applies.
+        cpu_limit_s: a request is rejected if validating its values takes more CPU time than this.
     """
 
     prefixes: Mapping[str, Any] = field(default_factory=dict)

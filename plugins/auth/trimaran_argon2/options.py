@@ -24,11 +24,14 @@ MEMLIMIT_MAX: Final = 1 << 30
 
 @dataclass(frozen=True, slots=True)
 class Argon2Options:
-    """`opslimit`: passes over the memory. `memlimit`: its size in bytes. Both may be names (`interactive`, `moderate`).
+    """Password hashing. Changes apply to new passwords only.
 
-    `new_hashes`: "argon2id", or "bcrypt" with `bcrypt_cost` for users who will later log in to an etcd cluster
-    (docs/move-from-etcd.md). bcrypt is weaker: it uses only the first 72 bytes of a password, and ignores trailing zero
-    bytes.
+    Attributes:
+        opslimit: passes over the memory: `"interactive"` (2), `"moderate"` (3), or 1 to 16.
+        memlimit: memory for each hash: `"interactive"` (64 MiB), `"moderate"` (256 MiB), or 8192 bytes to 1 GiB.
+        new_hashes: `"argon2id"`, or `"bcrypt"` if the users will later move to an etcd cluster. bcrypt is weaker: it
+            uses only the first 72 bytes of a password, and ignores trailing zero bytes.
+        bcrypt_cost: the cost of new bcrypt hashes, 4 to 16.
     """
 
     opslimit: int | str = "interactive"

@@ -21,10 +21,14 @@ _GATEWAY: Final = "grpcgateway-accept"
 
 @dataclass(frozen=True, slots=True)
 class CertificateOptions:
-    """`users`: a table from common names to users.
+    """How client certificates map to users and groups.
 
-    `strip_suffix`: with `.clients.example`, `alice.clients.example` is alice.
-    `groups_from`: the attributes of the subject that are groups. `groups_prefix` is prepended to each group.
+    Attributes:
+        users: a table that maps common names to users. Other names have no user.
+        strip_suffix: with `".clients.example"`, `alice.clients.example` is `alice`. Names without the suffix have no
+            user.
+        groups_from: the attributes of the certificate's subject whose values are the user's groups.
+        groups_prefix: prepended to each group.
     """
 
     users: Mapping[str, str] = field(default_factory=dict)

@@ -24,18 +24,19 @@ _PART = re.compile(r"([0-9]{1,9}(?:\.[0-9]{1,9})?)(ms|s|m|h)")
 
 @dataclass(frozen=True, slots=True)
 class JwtOptions:
-    """Files are paths of keys: PEM, or for EdDSA the 32 bytes, raw or as 64 hexadecimal digits.
+    """Key files are PEM. An EdDSA key may also be 32 raw bytes, or 64 hexadecimal digits.
 
     Attributes:
-        sign_method: the only accepted signature algorithm.
-        priv_key, pub_key: files of the signing key and its public key. One of them is enough; without `priv_key` a
-            member checks tokens but issues none. `HS...` has a secret in `priv_key` and no public key.
-        kid: the name of that key, added to tokens.
-        pub_keys: more public keys, by name. If any key has a name, a token that names a key is checked with that one.
-        ttl: how long a token is valid, as a Go duration or in seconds; `--auth-token-ttl` if empty.
-        audience: the required `aud` of a token. If it is not set, tokens with an `aud` are refused, because they are
-            for another service.
-        leeway_s: allowed difference between the members' clocks in seconds, when `exp` and `nbf` are checked.
+        sign_method: the only accepted signature algorithm: `EdDSA`, or, with the extra `jwt`, `RS`, `PS`, `ES` or `HS`
+            with `256`, `384` or `512`.
+        priv_key: the file with the signing key; for `HS...`, with the secret.
+        pub_key: the file with the public key. Not needed with `priv_key`; alone, it verifies tokens but issues none.
+        kid: the name of that key, which is added to tokens.
+        pub_keys: a table of up to 16 more public key files, by name. If any key has a name, a token that names a key
+            is verified with that key only.
+        ttl: the lifetime of a token: a duration such as `"10m"`, or seconds. Defaults to `--auth-token-ttl`.
+        audience: the `aud` that tokens get, and must have. If it is not set, tokens with an `aud` are rejected.
+        leeway_s: the clock skew, in seconds, that is allowed when `exp` and `nbf` are checked.
     """
 
     sign_method: str = "EdDSA"

@@ -21,7 +21,12 @@ _hookimpl = pluggy.HookimplMarker("trimaran")
 
 @dataclass(frozen=True, slots=True)
 class PolicyOptions:
-    """`poll_s`: how often the file is read. A change takes effect after two equal reads."""
+    """Where the policy is read from.
+
+    Attributes:
+        file: the policy file; the same as `--policy-file`.
+        poll_s: how often the file is read, in seconds. A change takes effect after two identical reads.
+    """
 
     file: str | Path = ""
     poll_s: float = 1.0

@@ -27,7 +27,12 @@ _TOKEN_CHARACTERS: Final = 43
 
 @dataclass(frozen=True, slots=True)
 class SimpleOptions:
-    """`tokens_max`: limit for stored tokens, each about 0.4 KiB. `tokens_per_user_max`: the same for one user."""
+    """Limits on the tokens that a member keeps in memory.
+
+    Attributes:
+        tokens_max: the maximum number of tokens, about 0.4 KiB each. Beyond it, the least recently used is dropped.
+        tokens_per_user_max: the same limit for one user.
+    """
 
     tokens_max: int = 32_768
     tokens_per_user_max: int = 8_192

@@ -67,7 +67,7 @@ class Client:
         await self.closing()
 
     def using(self, *, timeout_s: float | None = None, require_leader: bool = False) -> Client:
-        """Return a client that uses these options for all its calls, instead of the current ones (backend.CallOptions).
+        """Return a client that uses these options for all its calls, instead of the current ones.
 
         It works until this client is closed. Raises ValueError if `timeout_s` is not positive.
         """
@@ -174,7 +174,7 @@ class Client:
     async def txn(
         self, *, compare: Sequence[Compare] = (), success: Sequence[Op] = (), failure: Sequence[Op] = ()
     ) -> TxnResult:
-        """Run `success` if all comparisons are true, else `failure`, at one revision. The result is true on success."""
+        """Atomically run `success` if all comparisons are true, else `failure`. The result is true on success."""
         return await self.backend.txn(Txn(tuple(compare), tuple(success), tuple(failure)))
 
     @overload

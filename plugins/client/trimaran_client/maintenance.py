@@ -61,7 +61,7 @@ class Maintenance:
     async def defragment(self, endpoint: str | None = None) -> None:
         """Return free pages to the disk. Takes as long as needed: limit it with a cancel scope, not with `timeout_s`.
 
-        Meanwhile, an etcd member serves no requests and a trimaran member does not write its state to disk.
+        During the call, an etcd member serves no requests and a trimaran member does not write its state to disk.
         """
         request = pb.DefragmentRequest().SerializeToString()
         await self._backend.using(_UNBOUNDED).call(_MAINTENANCE + "Defragment", request, endpoint=endpoint)

@@ -47,10 +47,9 @@ def range_bounds(start: KeyLike, end: KeyLike | None) -> KeyRange:
 
 
 class Put(NamedTuple):
-    """Write a key. `keep_value` and `keep_lease` keep the current value or lease; the key must exist then.
+    """Write a key. `keep_value` and `keep_lease` keep the current value or lease; the key must then exist."""
 
-    A NamedTuple, because one is created for each put, and a frozen dataclass takes five times as long.
-    """
+    # A NamedTuple, because one is created for each put, and a frozen dataclass takes five times as long.
 
     key: KeyLike
     value: bytes = b""

@@ -16,9 +16,10 @@ from trimaran.api.errors import Compacted
 class KeyValue(NamedTuple):
     """A key at some revision. `version` counts its puts since it was created; `lease` is 0 if it has none.
 
-    In a delete event, only `key` and `mod_revision` are set. A NamedTuple, because each read creates one, and a frozen
-    dataclass takes three times as long.
+    In a delete event, only `key` and `mod_revision` are set.
     """
+
+    # A NamedTuple, because each read creates one, and a frozen dataclass takes three times as long.
 
     key: bytes
     value: bytes = b""
@@ -34,7 +35,7 @@ class KeyValue(NamedTuple):
 
 
 class PutResult(NamedTuple):
-    """`prev_kv` is set only if it was requested and the key existed. A NamedTuple for the same reason as KeyValue."""
+    """`prev_kv` is set only if it was requested and the key existed."""
 
     revision: int
     prev_kv: KeyValue | None = None

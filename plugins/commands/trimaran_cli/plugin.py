@@ -28,7 +28,8 @@ def plugin() -> None:
 def new(kind: str, name: str, into: Path | None) -> None:
     """Generate a small, complete package for a KIND plugin called NAME. Its tests pass as generated.
 
-    It contains a working example to adapt, its entry point, and the contract tests for its kind. See docs/plugins.
+    It contains a working example to adapt, its entry point, and the contract tests for its kind. See
+    docs/plugins/index.md.
     """
     try:
         check_name(kind, name)

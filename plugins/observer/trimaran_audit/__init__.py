@@ -22,10 +22,13 @@ _hookimpl = pluggy.HookimplMarker("trimaran")
 
 @dataclass(frozen=True, slots=True)
 class AuditOptions:
-    """Attributes:
-    reads: also record reads that were allowed.
-    values: also record values, and the errors of admission checks, which may quote them.
-    on_failure: what happens while the disk is full or too slow: records are dropped, or requests are refused.
+    """What the audit log records, and where.
+
+    Attributes:
+        file: the log file; the same as `--audit-log`.
+        reads: also record reads that were allowed.
+        values: also record values, and the errors of admission checks, which may quote them.
+        on_failure: while the disk is full or too slow, `"drop"` records or `"refuse"` requests.
     """
 
     file: str | Path = ""

@@ -50,9 +50,11 @@ _ID_MAX: Final = (1 << 63) - 1
 
 @dataclass(frozen=True, slots=True)
 class PostgresqlOptions:
-    """`dsn` is a libpq URL or `host=... dbname=...`; missing parameters come from PGPASSWORD and similar variables.
+    """Where the cluster is stored.
 
-    Clusters in one database have different schemas.
+    Attributes:
+        dsn: a libpq URL, or `host=... dbname=...`. Missing parameters come from `PGPASSWORD` and similar variables.
+        schema: the cluster's schema. Clusters that share a database need different schemas.
     """
 
     dsn: str = field(default="", repr=False)

@@ -117,7 +117,7 @@ class NodeSettings(_PythonOnly, total=False):
     ]
     default_services: Annotated[
         PluginList[ServicesPlugin],
-        Help("Services without which parts of the etcd API are missing.", ",".join(DEFAULT_SERVICES)),
+        Help("Built-in services that implement parts of the etcd API.", ",".join(DEFAULT_SERVICES)),
     ]
     listen_client_urls: Annotated[Urls, Help("URLs to listen on for clients.", DEFAULT_CLIENT_URL)]
     advertise_client_urls: Annotated[
@@ -142,8 +142,8 @@ class NodeSettings(_PythonOnly, total=False):
         str,
         choice("new", "existing", "auto"),
         Help(
-            "For a start without data: the cluster is new; it exists and has added this member; or auto: found it if all "
-            "listed members are empty, and join it otherwise.",
+            "What a member without data does: new creates a cluster; existing joins one that has added this member; "
+            "auto creates one if all listed members are empty, and joins it otherwise.",
             NEW,
         ),
     ]
@@ -340,16 +340,16 @@ class NodeSettings(_PythonOnly, total=False):
     ]
     authorization: Annotated[
         PluginList[AuthorizerPlugin | Authorizer | Authorize],
-        Help("Comma-separated authorizers, in the order in which they are asked.", RBAC),
+        Help("Comma-separated authorizers, in the order in which they are consulted.", RBAC),
     ]
-    policy_file: Annotated[Text, Help("Rules of the authorizer `policy`, in TOML.", "")]
+    policy_file: Annotated[Text, Help("TOML file with the rules of the `policy` authorizer.", "")]
     admission: Annotated[
         PluginList[AdmissionPlugin | AdmissionCheck | Admit],
         Help("Comma-separated admission checks, such as limits,schema.", ""),
     ]
     observers: Annotated[
         PluginList[ObserverPlugin | Observer | Record],
-        Help("Comma-separated plugins that are told of finished calls.", ""),
+        Help("Comma-separated plugins that are notified of finished calls.", ""),
     ]
     audit_log: Annotated[Text, Help("File for the audit log. Enables the observer `audit`.", "")]
     bcrypt_cost: Annotated[

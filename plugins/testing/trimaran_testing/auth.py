@@ -311,7 +311,7 @@ class UserPasswordsContract(AuthContract):
             for other in (others | set(users.values())) - {password, b""}:
                 equal(passwords.verify_user(user, other), False, f"a wrong password for {user!r}: {short(other)}")
 
-    @promised(UserPasswords.verify_user, "Each name is another user, also if only its case differs.")
+    @promised(UserPasswords.verify_user, "Names are case-sensitive.")
     def test_a_name_that_only_resembles_a_users_is_another(self, tmp_path: Path) -> None:
         passwords, users = self._open_users(tmp_path)
         for user, password in users.items():
@@ -320,7 +320,7 @@ class UserPasswordsContract(AuthContract):
                 if users.get(name) != password:
                     equal(passwords.verify_user(name, password), False, f"the password of {user!r} for {name!r}")
 
-    @promised(UserPasswords.verify_user, "Any name may come")
+    @promised(UserPasswords.verify_user, "The name may be anything")
     def test_any_name_and_any_password_get_an_answer(self, tmp_path: Path) -> None:
         passwords, users = self._open_users(tmp_path)
         for user in ("", "\0", ":", "#", "../../etc/passwd", "(|(uid=*))", "名前", "a" * 1024):

@@ -353,7 +353,7 @@ class SharedLogContract:
             equal((other.read(0).term, other.read(0).leader), (2, 22), "term and leader after the first has left")
             equal(other.append(0, 1, 1, b"").batches[0].term, 2, "the term of a new batch")
 
-    @promised(seam.SharedLog.attend, "Returns those that have called this in the last seconds, by id")
+    @promised(seam.SharedLog.attend, "Returns the IDs of the members that have called this in the last few seconds")
     def test_a_silent_leader_is_replaced(self, tmp_path: Path) -> None:
         with self._members(tmp_path, 1) as (log,):
             log.attend(11)

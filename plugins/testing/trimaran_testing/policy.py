@@ -145,7 +145,7 @@ class _PolicyContract(ABC):
     def open(self, folder: Path) -> PolicyExample:
         """The plugin to test. `folder` is empty, for its files."""
 
-    @promised(interface, "An exception from `open` stops the start with its text.")
+    @promised(interface, "An exception from `open` aborts startup, and its message is reported.")
     def test_invalid_options_stop_the_start(self, tmp_path: Path) -> None:
         example = self.open(tmp_path)
         for options in example.refused:
@@ -174,7 +174,7 @@ class _DecidingContract(_PolicyContract):
                 for case in cases:
                     equal(self._allows(opened, case), expected, f"whether it allows {short(case)}")
 
-    @promised(interface, "raises, times out or returns something else than its type says, the request is denied")
+    @promised(interface, "raises, times out or returns a value of the wrong type, the request is denied")
     def test_unusual_names_keys_and_values_get_a_valid_result(self, tmp_path: Path) -> None:
         example = self.open(tmp_path)
         with _opened(example, self._settings) as opened:

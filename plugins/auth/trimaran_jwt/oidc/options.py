@@ -20,15 +20,19 @@ _LOCAL: Final = ("localhost", "127.0.0.1", "::1")
 
 @dataclass(frozen=True, slots=True)
 class OidcOptions:
-    """Attributes:
-    issuer: the provider's URL, exactly as it writes it into `iss`.
-    audience: what must be in `aud`. Tokens for other services are refused.
-    user_claim: the claim that is the user's name.
-    sign_method: the only accepted signature algorithm.
-    stale_after: keys are not used for longer than this after they were fetched, as a Go duration.
-    ca_file: certificates of the authorities to trust for the provider, instead of the system's.
-    groups_claim: the claim that lists the user's groups, with dots for a nested one. Empty for no groups.
-    groups_prefix: prepended to each group.
+    """Which OpenID Connect tokens are accepted, and how they map to users and groups.
+
+    Attributes:
+        issuer: the provider's URL, exactly as in the `iss` claim. It must be https, except for localhost.
+        audience: the value that `aud` must contain; for ID tokens, the client ID.
+        user_claim: the claim with the user name, such as `"preferred_username"`, or `"email"`, which the provider must
+            have verified.
+        sign_method: the only accepted signature algorithm: `EdDSA`, or `RS`, `PS` or `ES` with `256`, `384` or `512`.
+        stale_after: how long tokens are still accepted while the provider's keys cannot be fetched.
+        ca_file: CA certificates to trust for the provider, instead of the system's.
+        groups_claim: the claim with the user's groups, a string or a list. Use dots for a nested claim, as in
+            `"realm_access.roles"`, and `""` for no groups.
+        groups_prefix: prepended to each group, to distinguish them from the groups of certificates.
     """
 
     issuer: str = ""

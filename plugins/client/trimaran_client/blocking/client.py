@@ -43,7 +43,12 @@ class BlockingCodecView(Generic[V]):
 
 
 class BlockingClient(Adapter[Client]):
-    """See the module's docstring. `inner` is the async client, for use in the portal's thread only.
+    """The methods of `Client` without `await`, for any number of threads.
+
+    A KeyboardInterrupt cancels a waiting call. After the client is closed, calls raise ClientClosed; in a forked child,
+    ForkedClient.
+
+    `inner` is the async client, for use in the portal's thread only.
 
     `here` is the same client for the calling thread, if its backend can block it: its coroutines never wait for a loop.
     """

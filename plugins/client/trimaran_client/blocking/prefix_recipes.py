@@ -89,7 +89,7 @@ def copy_blocking(
     start_revision: int = 0,
     txn_ops_max: int = TXN_OPS_MAX,
 ) -> None:
-    """Same as recipes.mirror.copy. Runs until it is interrupted, or until one of the clients is closed."""
+    """The blocking form of `copy`. Runs until it is interrupted, or until one of the clients is closed."""
     to = _as_destination(source, destination)
     call = partial(copy, start_revision=start_revision, txn_ops_max=txn_ops_max)
     wait(source.portal.submit(call, source.inner, to, prefix, dest_prefix))
@@ -237,5 +237,5 @@ class BlockingLeasingClient(BlockingClient):
 
 
 def leasing_blocking(client: BlockingClient, prefix: KeyLike, *, ttl_s: int = TTL_S) -> Entering[BlockingLeasingClient]:
-    """Same as recipes.leasing_kv.leasing. A read of an owned key calls into the client's thread but not the server."""
+    """The blocking form of `leasing`. A read of an owned key calls into the client's thread but not the server."""
     return Entering(client.portal, partial(leasing, client.inner, prefix, ttl_s=ttl_s), BlockingLeasingClient)

@@ -77,7 +77,7 @@ def stm_blocking(
     prefetch: Iterable[KeyLike] = (),
     attempts_max: int = ATTEMPTS_MAX,
 ) -> T:
-    """Same as recipes.stm.stm. `function(txn)` runs in the calling thread, once for each attempt."""
+    """The blocking form of `stm`. `function(txn)` runs in the calling thread, once for each attempt."""
     keys = tuple(prefetch)
 
     async def run(attempt: Callable[[Transaction], Awaitable[T]]) -> T:
@@ -90,12 +90,12 @@ def stm_blocking(
 
 
 def ordered_blocking(client: BlockingClient) -> BlockingClient:
-    """Same as recipes.ordering.ordered: a client whose reads never return older state than earlier ones."""
+    """The blocking form of `ordered`: a client whose reads never return older state than earlier ones."""
     return BlockingClient(client.portal, run_on_thread(client.portal, lambda: ordered(client.inner)))
 
 
 def traced_blocking(client: BlockingClient, provider: TracerProvider | None = None) -> BlockingClient:
-    """Same as recipes.tracing.traced: a client that creates an OpenTelemetry span for each call."""
+    """The blocking form of `traced`: a client that creates an OpenTelemetry span for each call."""
     return BlockingClient(client.portal, run_on_thread(client.portal, lambda: traced(client.inner, provider)))
 
 
@@ -107,7 +107,7 @@ def save_snapshot_blocking(
     progress: SnapshotProgress | None = None,
     encoder: SnapshotEncoder | None = None,
 ) -> SavedSnapshot:
-    """Same as recipes.snapshot.save_snapshot. Other threads can read `progress`."""
+    """The blocking form of `save_snapshot`. Other threads can read `progress`."""
     return call_in(
         client.portal, save_snapshot, client.inner, path, endpoint=endpoint, progress=progress, encoder=encoder
     )

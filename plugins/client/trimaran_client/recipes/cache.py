@@ -179,7 +179,7 @@ class Cache:
         return kv is not None and kv.mod_revision <= revision
 
     async def wait_revision(self, revision: int) -> None:
-        """Wait until the copy has reached `revision`, which may be in the future. See the module's docstring."""
+        """Wait until the copy has reached `revision`, so that a later peek includes the write at that revision."""
         self._check()
         if self.revision >= revision:
             await anyio.lowlevel.checkpoint()

@@ -37,7 +37,7 @@ T = TypeVar("T")
 
 
 class Claim:
-    """See the module's docstring. `lost_error` is the error class for its loss, `what` its name in error messages."""
+    """A place in a queue. `lost_error` is the error class for its loss, `what` its name in error messages."""
 
     def __init__(
         self, session: Session, key: bytes, create_revision: int, lost_error: type[ApiError], what: str

@@ -39,19 +39,18 @@ class Isolation(Enum):
 
     All commits are atomic.
 
-    SERIALIZABLE_SNAPSHOT: like SERIALIZABLE, but it also runs again if another client wrote a key that it writes
-    without reading, after its first read. So it never overwrites a value that the function could not know.
-
-    SERIALIZABLE: all reads of an attempt are at one revision, that of the first read, so the function always sees a
-    consistent state. It commits only if no key that it read has changed. Keys that it writes without reading may be
-    overwritten.
-
-    REPEATABLE_READS: it commits only if no key that it read has changed, so the committed result is serializable. But
-    each key is read when the function asks for it. So before a commit that fails, the function may see an inconsistent
-    state.
-
-    READ_COMMITTED: it reads committed values, possibly old ones, and always commits. It may overwrite other clients'
-    updates (lost update), and two transactions together may break a condition that each of them keeps (write skew).
+    Attributes:
+        SERIALIZABLE_SNAPSHOT: like SERIALIZABLE, but it also runs again if another client wrote a key that it writes
+            without reading, after its first read. So it never overwrites a value that the function could not know.
+        SERIALIZABLE: all reads of an attempt are at one revision, that of the first read, so the function always sees a
+            consistent state. It commits only if no key that it read has changed. Keys that it writes without reading
+            may be overwritten.
+        REPEATABLE_READS: it commits only if no key that it read has changed, so the committed result is serializable.
+            But each key is read when the function asks for it. So before a commit that fails, the function may see an
+            inconsistent state.
+        READ_COMMITTED: it reads committed values, possibly old ones, and always commits. It may overwrite other
+            clients' updates (lost update), and two transactions together may break a condition that each of them keeps
+            (write skew).
     """
 
     SERIALIZABLE_SNAPSHOT = "serializable snapshot"

@@ -93,14 +93,15 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
             or separated by commas. Each gets one connection, and calls are sent to them in turn.
         user, password: the user to log in as. The token is requested when needed, and renewed when a server rejects it.
         token: an existing token (for example a JWT), instead of user and password.
-        ca_file, cert_file, key_file, verify: for https, see `client_context` in remote/certificates.py; or `tls`, a
-            context.
+        ca_file, cert_file, key_file, verify: for https. Without `ca_file`, the system's CAs are trusted; `verify=False`
+            trusts any server.
+        tls: an `ssl.SSLContext`, instead of those four.
         timeout_s: the time limit for one call with all its retries; None for no limit. Does not apply to watches and
             kept-alive leases. `client.using(timeout_s=...)` returns the same client with another limit.
         require_leader: calls fail with NoLeader if the responding member has no leader.
         dial_timeout_s: the time limit for opening a connection, and for calls while no endpoint can be reached.
-        keepalive_interval_s, keepalive_timeout_s: a connection with running calls is pinged after the first time
-            without data, and closed if the reply takes longer than the second. etcd closes connections that are pinged
+        keepalive_interval_s, keepalive_timeout_s: a connection with calls in progress is pinged after it has been idle
+            for the interval, and closed if the reply takes longer than the timeout. etcd closes connections that are pinged
             more often than every 5 s.
         probe_interval_s: the interval between status checks of the members, if there are several.
         auto_sync_interval_s: the interval between calls of `sync`; None for never.
