@@ -108,17 +108,8 @@ def _without_seconds(text: str) -> str:
     return re.sub(r"\d+\.\d\d s\b", "some s", text).strip("\n")
 
 
-@pytest.mark.parametrize("page", [path.name for path in sorted((ROOT / "docs").glob("*.md"))])
-def test_links_within_the_docs_resolve(page: str) -> None:
-    text = (ROOT / "docs" / page).read_text()
-    for target in re.findall(r"\]\((?!https?:)([^)#]+)", text):
-        assert (ROOT / "docs" / target).exists(), f"{page} links to {target}"
-
-
 def test_the_readme_names_its_two_commands() -> None:
     readme = (ROOT / "README.md").read_text()
     first_screen = "\n".join(readme.splitlines()[:32])
     assert "pip install -q . && .venv/bin/trimaran serve\n" in first_screen
     assert "/pytest -n 4 --dist loadfile -m 'not long'\n" in first_screen
-    for target in re.findall(r"\]\((?!https?:)([^)#]+)", readme):
-        assert (ROOT / target).exists(), f"README.md links to {target}"

@@ -52,8 +52,10 @@ def test_an_invalid_file_is_refused(content: str | None, tmp_path: Path) -> None
 
 @pytest.mark.parametrize("name", [point.name for point in installed(AUTH) if point.value.startswith("trimaran_")])
 def test_every_option_of_every_plugin_is_documented(name: str) -> None:
-    section = PAGE.read_text().partition(f"\n## {name}:")[2].partition("\n## ")[0]
+    assert f"\n## {name}:" in PAGE.read_text()
+    reference = (PAGE.parent.parent / "reference" / "plugin-options.md").read_text()
+    section = reference.partition(f"\n## `auth.{name}`")[2].partition("\n## ")[0]
     options_type = Plugins().auth(name).options_type
     assert options_type is not None
     for field in dataclasses.fields(options_type):
-        assert f"| `{field.name}` |" in section, f"{name} has an option {field.name}"
+        assert re.search(rf"\| `{field.name}` \|.*\. \|", section), f"{name} does not describe its option {field.name}"

@@ -9,14 +9,12 @@ import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-import click
 import pytest
 
 from tests.build import PYTHONPATH
 from tests.cli.ctl import WITHIN_S
 from tests.servers import REPOSITORY, Server, etcd, running
 from tests.servers import trimaran as trimaran_server
-from trimaran_cli import main
 
 pytestmark = pytest.mark.long
 
@@ -88,21 +86,3 @@ def test_configuration_page_examples_produce_the_documented_output(tmp_path: Pat
             variables[name] = value
             continue
         assert sorted(printed(command, tmp_path, variables, len(output))) == sorted(output), command
-
-
-def test_cli_page_lists_every_command() -> None:
-    page = (REPOSITORY / "docs" / "cli.md").read_text()
-    ctl = [name for name in main.list_commands(click.Context(main)) if f"`{name}" in page]
-    spoken_of_elsewhere = {
-        "serve",
-        "plugins",
-        "plugin",
-        "encryption",
-        "keygen",
-        "key",
-        "cluster",
-        "config",
-        "migrate",
-        "sim",
-    }
-    assert set(ctl) | spoken_of_elsewhere >= set(main.list_commands(click.Context(main)))

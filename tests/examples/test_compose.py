@@ -15,7 +15,7 @@ from urllib.request import urlopen
 import pytest
 
 from tests.doc_examples import shown
-from tests.servers import REPOSITORY, child_environment, free_port, require_tool
+from tests.servers import REPOSITORY, child_environment, free_port
 
 pytestmark = pytest.mark.long
 PAGE = (REPOSITORY / "docs" / "compose.md").read_text()
@@ -68,7 +68,6 @@ class Guide:
 
 
 def test_one_file_runs_as_servers_and_inside_fastapi(tmp_path):
-    require_tool("etcdctl")
     guide, examples = Guide(tmp_path), shown("compose.md")
     prepare, serve, embed = (block.strip() for block in re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL))
     (tmp_path / "app.py").write_text(re.search(r"```py\n(.*?)```", PAGE, re.DOTALL)[1])

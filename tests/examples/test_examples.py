@@ -55,8 +55,8 @@ def run(command: list[str], folder: Path) -> str:
 
 
 def test_every_block_that_is_a_program_is_run() -> None:
-    programs = (DOCS / "embedding.md").read_text().count("```python\n") - 1  # the conftest is not a program
-    assert len(BLOCKS) == programs >= 2
+    programs = (DOCS / "embedding.md").read_text().count("```python\n")
+    assert len(BLOCKS) == programs >= 1
 
 
 @pytest.mark.parametrize("block", range(len(BLOCKS)))

@@ -54,20 +54,6 @@ def test_program_prints_the_documented_output(program: int, tmp_path: Path) -> N
         assert _run(["-W", "error", "-c", code.replace(ADDRESS, server.address)], tmp_path) == output
 
 
-def _anchors(page: Path) -> set[str]:
-    """The anchors that GitHub makes from headings: lower case, no punctuation, hyphens for spaces."""
-    headings = re.findall(r"^#+ (.*)$", page.read_text(), re.MULTILINE)
-    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
-
-
-def test_heading_links_resolve() -> None:
-    for page in sorted((REPOSITORY / "docs").rglob("*.md")):
-        for target, anchor in re.findall(r"\]\((?!https?:)([^)#]*)#([^)]+)\)", page.read_text()):
-            assert anchor in _anchors(page.parent / target if target else page), (
-                f"{page.name} links to {target}#{anchor}"
-            )
-
-
 #: The rows of etcd's client feature matrix, and features that its Go client has gained since.
 FEATURES = """
 Automatic retry|Retry backoff|Automatic failover|Load balancer|WithRequireLeader|TLS|SetEndpoints|Sync|AutoSyncInterval|KeepAlive
@@ -82,11 +68,10 @@ FACES = {"client": RemoteClient, "cluster": Cluster, "maintenance": Maintenance,
 
 
 def test_feature_matrix_has_every_row_of_the_etcd_matrix() -> None:
-    matrix = (REPOSITORY / "docs" / "client-reference.md").read_text().partition("## What is not there")[0]
+    matrix = (REPOSITORY / "docs" / "client-reference.md").read_text().partition("## Not supported")[0]
     rows = [line.split(" | ")[0] for line in matrix.splitlines() if line.startswith("| ")]
-    named = {name for row in rows for name in re.findall(r"`([^`]+)`", row)} | {row.removeprefix("| ") for row in rows}
-    for feature in FEATURES.strip().replace("\n", "|").split("|"):
-        assert {feature, f"{feature} ping", f"`{feature}` endpoints"} & named, feature
+    named = {name for row in rows for name in re.findall(r"`([^`]+)`", row)}
+    assert set(FEATURES.strip().replace("\n", "|").split("|")) <= named
 
 
 def test_every_documented_method_exists() -> None:

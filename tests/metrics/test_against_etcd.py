@@ -178,12 +178,13 @@ def test_the_docs_name_only_metrics_that_are_served(both: Both) -> None:
 
 
 def split_names() -> tuple[list[str], set[str]]:
-    """Metrics that docs/metrics.md says are missing, in order; and all others that it and docs/tuning.md name."""
+    """Metrics that docs/metrics.md says are missing, in order; and all others that it, docs/tuning.md and the reference name."""
     text = (DOCS / "metrics.md").read_text()
-    section = text.partition("## Metrics of etcd that are missing\n")[2].partition("\n## ")[0]
+    section = text.partition("## Missing etcd metrics\n")[2].partition("\n## ")[0]
     cells = re.findall(r"^\| (`[^|]*) \| ", section, re.MULTILINE)
     lacking = [name for cell in cells for name in re.findall(r"`([^`]+)`", cell)]
-    reported = re.findall(r"`((?:etcd|trimaran|grpc_server|python)_[a-z_]+)`", text + (DOCS / "tuning.md").read_text())
+    others = (DOCS / "tuning.md").read_text() + (DOCS / "reference" / "metrics.md").read_text()
+    reported = re.findall(r"`((?:etcd|trimaran|grpc_server|python)_[a-z_]+)`", text + others)
     return lacking, set(reported) - set(lacking)
 
 

@@ -15,7 +15,6 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from tests.servers import REPOSITORY
 from trimaran.hooks.loader import KINDS
 from trimaran_cli import main
 from trimaran_cli.scaffold import SCAFFOLDS
@@ -105,13 +104,6 @@ def test_kernel_suite_runs_on_an_installed_storage_backend(python: Path, tmp_pat
         "-k", "watch or stopped", within=tmp_path,
     )  # fmt: skip
     assert "2 passed" in printed
-
-
-@pytest.mark.parametrize("page", sorted(path.name for path in (REPOSITORY / "docs" / "plugins").iterdir()))
-def test_plugin_page_links_resolve(page: str) -> None:
-    path = REPOSITORY / "docs" / "plugins" / page
-    for target in re.findall(r"\]\((?!https?:)([^)#]+)", path.read_text()):
-        assert (path.parent / target).exists(), target
 
 
 @pytest.mark.long

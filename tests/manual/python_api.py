@@ -1,0 +1,135 @@
+"""Reference pages for Python modules: signatures and docstrings."""
+
+from __future__ import annotations
+
+import ast
+import textwrap
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+import griffe
+
+from tests.manual.markdown import code, escaped, fenced, prose, table
+from tests.manual.source import documentation, find
+from trimaran import errors
+
+_COLUMNS = 100
+#: Special methods that a caller uses.
+_PROTOCOLS = {"__enter__", "__aenter__", "__await__", "__iter__", "__aiter__", "__len__", "__getitem__", "__call__"}
+_SHOWN_DECORATORS = {"abstractmethod", "asynccontextmanager", "classmethod", "contextmanager", "staticmethod"}
+
+#: Public in the source because other modules of the client use them, but not meant for applications.
+_PLUMBING = {"inner", "portal", "here", "run", "closing", "next_steps", "counted", "change", "wait_change"}
+_PLUMBING |= {"Session.reserve", "Session.add", "Session.lose"}
+#: Classes that are described on one page and subclassed on others.
+_DESCRIBED_BASES = {"Client", "BlockingClient", "ApiError"}
+
+Definitions = list[griffe.Object]
+
+
+def exported(package: str, stub: str = "__init__.pyi") -> Definitions:
+    """The names that a lazily imported package lists in its stub."""
+    tree = ast.parse(Path(str(find(package).filepath)).with_name(stub).read_text(encoding="utf-8"))
+    imports = [node for node in tree.body if isinstance(node, ast.ImportFrom)]
+    found = [find(f"{node.module}.{name.name}") for node in imports for name in node.names]
+    return [each for each in found if not each.is_module]
+
+
+def defined_in(module: str) -> Definitions:
+    """The public names that a module defines itself, without former names and undocumented constants."""
+    own = [each for each in find(module).members.values() if not each.is_alias and not each.name.startswith("_")]
+    own = [each for each in own if "name in earlier releases" not in documentation(each)]
+    return [each for each in own if not each.is_attribute or documentation(each) or not each.name.isupper()]
+
+
+def described(definitions: Iterable[griffe.Object], level: int = 2) -> Iterator[str]:
+    listed = list(definitions)
+    for definition in listed:
+        yield f"{'#' * level} {code(definition.name)}"
+        if isinstance(definition, griffe.Class):
+            yield from _class(definition, {each.path for each in listed}, level)
+        else:
+            yield fenced(_declaration(definition), "python")
+            yield prose(documentation(definition))
+
+
+def _class(definition: griffe.Class, listed: set[str], level: int) -> Iterator[str]:
+    """Includes the members of base classes that have no entry of their own on the page."""
+    members: dict[str, griffe.Object] = {}
+    for base in [definition, *definition.mro()]:
+        if base is not definition and (base.path in listed or base.name in _DESCRIBED_BASES):
+            break
+        for name, member in base.members.items():
+            if not member.is_alias and _is_public(member):
+                members.setdefault(name, member)
+    fields = [each for each in members.values() if each.is_attribute and "property" not in each.labels]
+    constructor = members.pop("__init__", None)
+    body = [line for each in fields for line in _field(each)]
+    if constructor is not None and constructor.lineno:  # griffe adds one without a line to each dataclass
+        body += _declaration(constructor).splitlines()
+    bases = ", ".join(str(base) for base in definition.bases if not str(base).startswith("_"))
+    head = f"class {definition.name}({bases})" if bases else f"class {definition.name}"
+    yield fenced("\n    ".join([head + ":" * bool(body), *body]), "python")
+    yield prose(documentation(definition))
+    for member in members.values():
+        if member.is_function or "property" in member.labels:
+            yield f"{'#' * (level + 1)} `{definition.name}.{member.name}`"
+            yield fenced(_declaration(member), "python")
+            yield prose(documentation(member))
+
+
+def _is_public(member: griffe.Object) -> bool:
+    if member.path.startswith("trimaran_client") and {member.name, f"{member.parent.name}.{member.name}"} & _PLUMBING:
+        return False
+    return member.name in {"__init__", *_PROTOCOLS} or not member.name.startswith(("_", "test_"))
+
+
+def _field(attribute: griffe.Attribute) -> Iterator[str]:
+    if text := documentation(attribute):
+        yield from (f"# {line}" for line in textwrap.wrap(text, _COLUMNS - 6))
+    if attribute.lines[0].strip().startswith("self."):  # its value is the constructor's business
+        yield f"{attribute.name}: {attribute.annotation}" if attribute.annotation else attribute.name
+    else:
+        yield _declaration(attribute)
+
+
+def _declaration(definition: griffe.Object) -> str:
+    if isinstance(definition, griffe.Function):
+        return "\n".join(map(_signature, definition.overloads or [definition]))
+    assert isinstance(definition, griffe.Attribute)
+    annotation = f": {definition.annotation}" if definition.annotation else ""
+    return f"{definition.name}{annotation}" + (f" = {definition.value}" if definition.value is not None else "")
+
+
+def _signature(function: griffe.Function) -> str:
+    decorators = [f"@{each.value}\n" for each in function.decorators if str(each.value) in _SHOWN_DECORATORS]
+    start = f"{'async ' * ('async' in function.labels)}def {function.name}("
+    end = f") -> {function.returns}" if function.returns and function.name != "__init__" else ")"
+    parameters = list(_parameters(function))
+    line = start + ", ".join(parameters) + end
+    if len(line) > _COLUMNS:
+        line = "\n".join([start, *(f"    {each}," for each in parameters), end])
+    return "".join(decorators) + line
+
+
+def _parameters(function: griffe.Function) -> Iterator[str]:
+    kinds = griffe.ParameterKind
+    starred = False
+    for each in function.parameters:
+        if each.name in ("self", "cls"):
+            continue
+        if each.kind is kinds.keyword_only and not starred:
+            yield "*"
+        starred = starred or each.kind in (kinds.keyword_only, kinds.var_positional)
+        stars = {kinds.var_positional: "*", kinds.var_keyword: "**"}.get(each.kind, "")
+        default = f" = {each.default}" if each.default is not None and not stars else ""
+        yield f"{stars}{each.name}" + (f": {each.annotation}" if each.annotation else "") + default
+
+
+def error_table(definitions: Definitions) -> str:
+    rows = []
+    for definition in definitions:
+        error = getattr(errors, definition.name)
+        status = [code(error.code.name), code(error.text), "yes" if error.retry_safe else "no"]
+        rows.append([code(definition.name), *status, escaped(documentation(definition))])
+    return table(["class", "gRPC code", "message", "safe to retry", "notes"], rows)

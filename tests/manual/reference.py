@@ -1,0 +1,154 @@
+"""`python -m tests.manual.reference`: writes docs/reference/ from the source code."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from tests.manual.commands import commands
+from tests.manual.markdown import prose
+from tests.manual.metrics import metrics
+from tests.manual.python_api import defined_in, described, error_table, exported
+from tests.manual.settings import plugin_options, settings
+from tests.manual.source import REPOSITORY, documentation, find
+
+FOLDER = REPOSITORY / "docs" / "reference"
+COMMAND = "python -m tests.manual.reference"
+
+#: For each module of trimaran.hooks: its guides, and the modules or names of the other types that a plugin handles.
+_INTERFACES = {
+    "storage": (["storage"], ["trimaran.order.Entry", "trimaran.order.EntryKind", "trimaran.order.HardState",
+                              "trimaran.mvcc.batch.WriteBatch", "trimaran.mvcc.revision.Revision"]),
+    "wrapper": (["wrappers"], []),
+    "order": (["order"], ["trimaran.order.interface", "trimaran.order.ready", "trimaran.order.errors"]),
+    "transport": (["transport"], []),
+    "auth": (["auth"], []),
+    "policy": (["authorizer", "admission", "observer"], ["trimaran.api.policy", "trimaran.hooks.log"]),
+    "frontend": (["frontend"], ["trimaran.api.call"]),
+    "services": (["services"], []),
+    "pages": (["pages"], []),
+    "commands": (["commands"], []),
+}  # fmt: skip
+
+
+def pages() -> dict[str, str]:
+    """The text of each page, by its path below docs/reference/."""
+    found = {
+        "settings.md": _page(
+            "Settings",
+            "Every setting of a member. `data-dir` is the flag `--data-dir`, the variable `TRIMARAN_DATA_DIR`, the key\n"
+            "`data-dir` in a file, and the keyword `data_dir` in Python. See [Configuration](../configuration.md) for precedence,\n"
+            "and [Plugin options](plugin-options.md) for the options of each plugin. Durations are written as `90s` or `1h30m`.",
+            settings(),
+        ),
+        "plugin-options.md": _page(
+            "Plugin options",
+            "The options of the built-in plugins. Those of `auth.jwt`, for example, go in the table `[plugins.auth.jwt]` of the\n"
+            "[configuration file](../configuration.md#plugin-options). The `etcd` frontend is configured by\n"
+            "[settings](settings.md), and by the options in [Limits](../limits.md).",
+            plugin_options(),
+        ),
+        "commands.md": _page(
+            "Commands",
+            "Every `trimaran` command and its flags. [The command line](../cli.md) has examples and exit codes.",
+            commands(),
+        ),
+        "metrics.md": _page(
+            "Metrics",
+            "Every metric at `/metrics`, except the standard `process_*` and `python_*` metrics of the Prometheus client library.\n"
+            "See [Metrics and tracing](../metrics.md) for scraping and alerts.",
+            metrics(),
+        ),
+        "client.md": _page("`trimaran.client`", _CLIENT, _client()),
+        "recipes.md": _page(
+            "`trimaran.recipes`",
+            "Locks, elections, queues, caches and other recipes. [Recipes](../recipes.md) has examples and guarantees.",
+            _recipes(),
+        ),
+        "errors.md": _page(
+            "`trimaran.errors`",
+            "The errors that a client or an embedded node raises. See [the client guide](../client.md#errors) for handling them.",
+            _errors(),
+        ),
+        "testing.md": _page(
+            "`trimaran_testing`",
+            "Contract suites for [plugins](../plugins/index.md), and fixtures for [applications](../embedding.md#in-your-tests).\n"
+            "To use a suite, subclass it in a test module and implement its abstract methods.",
+            _testing(),
+        ),
+    }
+    return found | {f"hooks/{name}.md": _interface(name) for name in _INTERFACES}
+
+
+_CLIENT = (
+    "The API of [the client](../client.md) and of [embedded nodes](../embedding.md). The functions that open one, and `Put`,\n"
+    "`Get`, `Delete`, `Txn` and `Key`, are also available directly in `trimaran`."
+)
+
+
+def _client() -> Iterator[str]:
+    """Functions first, and the blocking variants last. `NodeSettings` is the page of settings."""
+    names = [each for each in exported("trimaran_client") if each.name != "NodeSettings"]
+    names += [each for each in exported("trimaran_client.blocking") if each not in names]
+    yield from described(
+        sorted(names, key=lambda each: (not each.is_function, "Blocking" in each.name, each.name != "Client"))
+    )
+    yield "## `NodeSettings`"
+    yield "A `TypedDict` of the keywords of `open_node`: every [setting](settings.md), `config_file` and `plugin_options`."
+
+
+def _recipes() -> Iterator[str]:
+    names = [
+        each for each in exported("trimaran_client.recipes") if each.name != "Claim"
+    ]  # only the recipes make claims
+    return described(sorted(names, key=lambda each: "blocking" in each.name.lower()))
+
+
+def _errors() -> Iterator[str]:
+    names = exported("trimaran_client", "errors.pyi")
+    general = [each for each in names if each.name in ("ApiError", "StatusCode", "StatusError")]
+    yield from described(general)
+    yield "## Subclasses of `ApiError`"
+    yield error_table([each for each in names if each not in general])
+
+
+def _testing() -> Iterator[str]:
+    yield from described(exported("trimaran_testing"))
+    for module in ("trimaran_testing.fixtures", "trimaran_testing.cluster", "trimaran_testing.local.LocalNet"):
+        yield from _module(module)
+
+
+def _interface(name: str) -> str:
+    guides, others = _INTERFACES[name]
+    module = f"trimaran.hooks.{name}"
+    links = ", ".join(f"[{guide}](../../plugins/{guide}.md)" for guide in guides)
+    introduction = f"{prose(documentation(find(module)))}\n\nGuide{'s' * (len(guides) > 1)}: {links}."
+    body = [*described(defined_in(module)), *(block for other in others for block in _module(other))]
+    return _page(f"`{module}`", introduction, body)
+
+
+def _module(path: str) -> Iterator[str]:
+    """A whole module, or one of its names, under a heading that says where to import it from."""
+    definition = find(path)
+    yield f"## `{path}`"
+    if definition.is_module:
+        yield from described(defined_in(path), 3)
+    else:
+        yield from list(described([definition]))[1:]
+
+
+def _page(title: str, introduction: str, blocks: Iterable[str]) -> str:
+    parts = [f"# {title}", f"<!-- Generated by `{COMMAND}`. Edit the source, not this file. -->", introduction, *blocks]
+    return "\n\n".join(part for part in parts if part) + "\n"
+
+
+def main() -> None:
+    generated = pages()
+    for path in FOLDER.rglob("*.md"):
+        path.unlink()
+    for name, text in generated.items():
+        (FOLDER / name).parent.mkdir(parents=True, exist_ok=True)
+        (FOLDER / name).write_text(text, encoding="utf-8")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,67 @@
+"""The examples of the README and of the short guides work as printed."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.servers import REPOSITORY, child_environment, running, trimaran
+
+pytestmark = pytest.mark.long
+
+
+def blocks(page: str, language: str) -> list[str]:
+    return re.findall(rf"```{language}\n(.*?)```", (REPOSITORY / page).read_text(), re.DOTALL)
+
+
+def python(folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, *arguments]
+    return subprocess.run(
+        command, cwd=folder, env=child_environment(), capture_output=True, text=True, timeout=120, check=False
+    )
+
+
+def test_readme_commands_print_what_it_shows(tmp_path: Path) -> None:
+    [session] = blocks("README.md", "console")
+    commands = re.findall(r"\$ \.venv/bin/trimaran (.*)\n([^$]*)", session)
+    assert len(commands) == session.count("$")
+    with running(trimaran(tmp_path)) as server:
+        for arguments, output in commands:
+            assert (
+                python(tmp_path, "-m", "trimaran", *arguments.split(), "--endpoints", server.address).stdout == output
+            )
+
+
+def test_readme_programs_do_what_their_last_comment_says(tmp_path: Path) -> None:
+    embedding, plugin = blocks("README.md", "python")
+    assert python(tmp_path, "-c", embedding).stdout == embedding.rpartition("# ")[2]
+    assert python(tmp_path, "-c", plugin).stderr.endswith(plugin.rpartition("# raises: ")[2])
+
+
+def test_documented_authorizer_passes_its_documented_tests(tmp_path: Path) -> None:
+    plugin, tests = blocks("docs/plugins/authorizer.md", "python")
+    (tmp_path / "teams.py").write_text(plugin)
+    (tmp_path / "test_teams.py").write_text(tests)
+    done = python(tmp_path, "-m", "pytest", "-p", "no:cacheprovider")
+    assert done.returncode == 0, done.stdout
+
+
+_VISIT = """
+from fastapi.testclient import TestClient
+from visits import app
+
+with TestClient(app) as client:
+    print(client.get("/visit/home").text, client.get("/visit/home").text)
+"""
+
+
+def test_documented_web_application_counts_across_restarts(tmp_path: Path) -> None:
+    [application] = [block for block in blocks("docs/embedding.md", "py") if block.startswith("# visits.py")]
+    (tmp_path / "visits.py").write_text(application)
+    for expected in ("1 2\n", "3 4\n"):
+        done = python(tmp_path, "-c", _VISIT)
+        assert done.stdout == expected, done.stderr

@@ -1,0 +1,44 @@
+"""docs/reference/ is up to date, and its generator turns docstrings into correct Markdown."""
+
+from __future__ import annotations
+
+import difflib
+import sys
+
+import pytest
+
+from tests.manual.markdown import prose
+
+
+@pytest.mark.long
+@pytest.mark.skipif(sys.platform != "linux", reason="some metrics exist only on Linux")
+def test_reference_is_up_to_date() -> None:
+    pytest.importorskip("griffe", reason="needs griffe (the dev extra)")
+    from tests.manual.reference import COMMAND, FOLDER, pages
+
+    generated = pages()
+    committed = {path.relative_to(FOLDER).as_posix(): path.read_text(encoding="utf-8") for path in FOLDER.rglob("*.md")}
+    differences = [
+        line
+        for name in sorted(generated.keys() | committed.keys())
+        for line in difflib.unified_diff(
+            committed.get(name, "").splitlines(), generated.get(name, "").splitlines(), name, "source", n=0, lineterm=""
+        )
+    ]
+    if differences:
+        pytest.fail("\n".join([f"docs/reference/ is stale: run `{COMMAND}`", *differences[:40]]), pytrace=False)
+
+
+@pytest.mark.parametrize(
+    ("docstring", "markdown"),
+    [
+        ("AWS_* or <name>, not `a < *b`.", r"AWS_\* or &lt;name>, not `a < *b`."),
+        ("Use --data-dir.", "Use `--data-dir`."),
+        ("Attributes:\n    a, b: one\n        more.\n    c: two.", "Attributes:\n\n- `a, b`: one more.\n- `c`: two."),
+        ("Kinds:\n* one\n  more\n* two", "Kinds:\n\n- one more\n- two"),
+        ("Order:\n\n    a -> b", "Order:\n\n```text\na -> b\n```"),
+        ("Text.\nSource: a paper,\nsection 5.", "Text."),
+    ],
+)
+def test_docstring_becomes_markdown(docstring: str, markdown: str) -> None:
+    assert prose(docstring) == markdown
