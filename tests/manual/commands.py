@@ -35,7 +35,7 @@ def commands() -> Iterator[str]:
 def _command(path: str, command: click.Command, level: int) -> Iterator[str]:
     context = click.Context(command, info_name=path)
     yield f"{'#' * level} `{path}`"
-    yield fenced(" ".join([path, *command.collect_usage_pieces(context)]))
+    yield fenced(" ".join([path, *command.collect_usage_pieces(context)]).strip())
     yield prose(inspect.cleandoc(command.help or ""))
     options = _options(command)
     if {each.opts[0] for each in options} >= _SETTING_FLAGS:

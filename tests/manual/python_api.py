@@ -69,7 +69,8 @@ def _class(definition: griffe.Class, listed: set[str], level: int) -> Iterator[s
         body += _declaration(constructor).splitlines()
     bases = ", ".join(str(base) for base in definition.bases if not str(base).startswith("_"))
     head = f"class {definition.name}({bases})" if bases else f"class {definition.name}"
-    yield fenced("\n    ".join([head + ":" * bool(body), *body]), "python")
+    decorator = "@dataclass\n" if "dataclass" in definition.labels else ""
+    yield fenced("\n    ".join([decorator + head + ":" * bool(body), *body]), "python")
     yield prose(documentation(definition))
     for member in members.values():
         if member.is_function or "property" in member.labels:
@@ -98,7 +99,15 @@ def _declaration(definition: griffe.Object) -> str:
         return "\n".join(map(_signature, definition.overloads or [definition]))
     assert isinstance(definition, griffe.Attribute)
     annotation = f": {definition.annotation}" if definition.annotation else ""
-    return f"{definition.name}{annotation}" + (f" = {definition.value}" if definition.value is not None else "")
+    return f"{definition.name}{annotation}" + (f" = {_value(definition.value)}" if definition.value is not None else "")
+
+
+def _value(expression: griffe.Expr | str) -> str:
+    """The value of a named constant, because its name means nothing outside its module."""
+    if isinstance(expression, griffe.ExprName) and expression.name.isupper():
+        constant = find(expression.canonical_path)
+        return _value(constant.value) if constant.is_attribute else expression.name
+    return str(expression)
 
 
 def _signature(function: griffe.Function) -> str:
@@ -122,7 +131,7 @@ def _parameters(function: griffe.Function) -> Iterator[str]:
             yield "*"
         starred = starred or each.kind in (kinds.keyword_only, kinds.var_positional)
         stars = {kinds.var_positional: "*", kinds.var_keyword: "**"}.get(each.kind, "")
-        default = f" = {each.default}" if each.default is not None and not stars else ""
+        default = f" = {_value(each.default)}" if each.default is not None and not stars else ""
         yield f"{stars}{each.name}" + (f": {each.annotation}" if each.annotation else "") + default
 
 

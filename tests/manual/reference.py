@@ -22,7 +22,7 @@ _INTERFACES = {
     "order": (["order"], ["trimaran.order.interface", "trimaran.order.ready", "trimaran.order.errors"]),
     "transport": (["transport"], []),
     "auth": (["auth"], []),
-    "policy": (["authorizer", "admission", "observer"], ["trimaran.api.policy", "trimaran.hooks.log"]),
+    "policy": (["authorizer", "admission", "observer"], ["trimaran.hooks.log"]),
     "frontend": (["frontend"], ["trimaran.api.call"]),
     "services": (["services"], []),
     "pages": (["pages"], []),
@@ -122,7 +122,8 @@ def _interface(name: str) -> str:
     module = f"trimaran.hooks.{name}"
     links = ", ".join(f"[{guide}](../../plugins/{guide}.md)" for guide in guides)
     introduction = f"{prose(documentation(find(module)))}\n\nGuide{'s' * (len(guides) > 1)}: {links}."
-    body = [*described(defined_in(module)), *(block for other in others for block in _module(other))]
+    own = defined_in(module) + (defined_in("trimaran.api.policy") if name == "policy" else [])  # which it re-exports
+    body = [*described(own), *(block for other in others for block in _module(other))]
     return _page(f"`{module}`", introduction, body)
 
 

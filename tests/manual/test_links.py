@@ -87,7 +87,7 @@ def test_site_builds_with_every_linked_file_and_loads_nothing_from_other_hosts(t
         shutil.copy(path, tmp_path)
     command = [sys.executable, "-m", "zensical", "build", "--strict"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert done.returncode == 0, re.sub(r"\x1b\[[\d;]*m", "", done.stdout + done.stderr)
 
     site = tmp_path / "site"
     built = list(site.rglob("index.html"))
