@@ -51,6 +51,7 @@ COMPILING_NEEDS = ["mypy[mypyc]>=1.14", "setuptools>=77", "types-protobuf", "pyb
 #: docs/performance.md has the measurements.
 HOT = (
     "trimaran/api/keyrange.py",
+    "trimaran/api/long_message.py",
     "trimaran/api/spans.py",
     "trimaran/api/wire.py",
     "trimaran_h2/budget.py",
@@ -104,7 +105,9 @@ HOT = (
     "trimaran/state/leases.py",
     "trimaran/state/machine.py",
     "trimaran/state/membership.py",
+    "trimaran/state/range_stream.py",
     "trimaran/state/records.py",
+    "trimaran/state/sliced_range.py",
     "trimaran/api/put.py",
     "trimaran/api/range.py",
     "trimaran/api/transaction.py",

@@ -21,12 +21,12 @@ from typing import Any
 
 import click
 
-from tests.benchmark import cluster, go_tool, leasing, sizes, watching
+from tests.benchmark import cluster, go_tool, leasing, sizes, stalls, watching
 from tests.benchmark.embedded import COMPARISONS, QUICK_COMPARISONS, Comparison, Embedded, embedded
 from tests.benchmark.load import LOADS, PUT, LoadError, Result, Shape, Work
 from tests.benchmark.rows import HEAD, Row, cost, in_turns
 from tests.benchmark.store import load, prepare, requests_for
-from tests.servers import Server, etcd, running, trimaran
+from tests.servers import Server, etcd, go_program, running, trimaran
 
 REFERENCE_VARIABLE = "TRIMARAN_REFERENCE_ETCD"
 _KEYS = 10_000
@@ -49,6 +49,13 @@ Servers = Mapping[str, Server]
 @click.option("--cluster", "three", is_flag=True, help="Also with --quick: three members of each.")
 @click.option("--go-benchmark", "tool", type=click.Path(exists=True, path_type=Path), help="Also run etcd's tool.")
 @click.option("--memory", is_flag=True, help="Also memory and start-up with 100,000 keys; in full with a million too.")
+@click.option(
+    "--stalls",
+    "shapes",
+    multiple=True,
+    type=click.Choice(list(stalls.SHAPES)),
+    help="Instead of throughput, measure waits during heavy operations on this data. Repeatable; needs Go.",
+)
 @click.option("--json", "report", type=click.Path(path_type=Path), help="Also write the results to this file.")
 @click.option(
     "--dir", "folder", type=click.Path(path_type=Path), default=Path(".bench"), help="A directory on the disk to test."
@@ -63,6 +70,7 @@ def main(
     three: bool,
     tool: Path | None,
     memory: bool,
+    shapes: tuple[str, ...],
     report: Path | None,
     folder: Path,
 ) -> None:
@@ -75,32 +83,35 @@ def main(
     found: dict[str, Any] = {"rows": []}
     shown = _Shown(only, found["rows"])
     try:
-        with ExitStack() as stack:
-            references = {
-                label: stack.enter_context(running(etcd(folder / f"etcd-{label}", program=path)))
-                for label, path in programs.items()
-            }
-            ours = stack.enter_context(running(trimaran(folder / "trimaran", "--log-level", "warn")))
-            for server in (*references.values(), ours):
-                prepare(server, _KEYS)
-            _loads(shown, references, ours, rounds, seconds, folder)
-            _watches(shown, references, ours, rounds, seconds, folder)
-            _leases(shown, references, ours, rounds, seconds)
-            if tool is not None:
-                for row in go_tool.rows(tool, references, ours, rounds, seconds, shown.wanted):
-                    shown.add([row])
-            ours.stop()
-            if in_process or not quick:
-                _duels(shown, references, QUICK_COMPARISONS if quick else COMPARISONS, rounds, seconds, folder)
-        if three or not quick:
-            with cluster.running(folder / "cluster", programs) as trios:
-                for row in cluster.rows(trios, rounds, seconds, folder, shown.wanted):
-                    shown.add([row])
+        if shapes:
+            found["stalls"] = _stalls(shapes, programs, rounds, folder)
+        else:
+            with ExitStack() as stack:
+                references = {
+                    label: stack.enter_context(running(etcd(folder / f"etcd-{label}", program=path)))
+                    for label, path in programs.items()
+                }
+                ours = stack.enter_context(running(trimaran(folder / "trimaran", "--log-level", "warn")))
+                for server in (*references.values(), ours):
+                    prepare(server, _KEYS)
+                _loads(shown, references, ours, rounds, seconds, folder)
+                _watches(shown, references, ours, rounds, seconds, folder)
+                _leases(shown, references, ours, rounds, seconds)
                 if tool is not None:
-                    leaders = {label: pair[0] for label, pair in trios.items()}
-                    mine = leaders.pop(cluster.OURS)
-                    for row in go_tool.rows(tool, leaders, mine, rounds, seconds, shown.wanted, ", 3 members"):
+                    for row in go_tool.rows(tool, references, ours, rounds, seconds, shown.wanted):
                         shown.add([row])
+                ours.stop()
+                if in_process or not quick:
+                    _duels(shown, references, QUICK_COMPARISONS if quick else COMPARISONS, rounds, seconds, folder)
+            if three or not quick:
+                with cluster.running(folder / "cluster", programs) as trios:
+                    for row in cluster.rows(trios, rounds, seconds, folder, shown.wanted):
+                        shown.add([row])
+                    if tool is not None:
+                        leaders = {label: pair[0] for label, pair in trios.items()}
+                        mine = leaders.pop(cluster.OURS)
+                        for row in go_tool.rows(tool, leaders, mine, rounds, seconds, shown.wanted, ", 3 members"):
+                            shown.add([row])
         if memory:
             found["memory"] = {
                 str(keys): _memory(folder, next(iter(programs.values())), keys)
@@ -227,6 +238,16 @@ def _memory(folder: Path, program: str, keys: int) -> dict[str, dict[str, float]
     click.echo(f"with {keys:,} keys, in MiB and seconds:")
     for line in sizes.lines(found):
         click.echo(line)
+    return found
+
+
+def _stalls(shapes: Sequence[str], programs: Mapping[str, str], rounds: int, folder: Path) -> dict[str, Any]:
+    program = go_program(stalls.SOURCE, folder / "stalls")
+    found = {}
+    for shape in shapes:
+        found[shape] = stalls.compare(program, stalls.SHAPES[shape], programs, rounds, folder / shape)
+        for line in stalls.lines(stalls.SHAPES[shape], found[shape]):
+            click.echo(line)
     return found
 
 

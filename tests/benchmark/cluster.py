@@ -47,7 +47,7 @@ def started(servers: list[Server]) -> Iterator[tuple[Server, Server]]:
         with ThreadPoolExecutor(len(servers)) as threads:
             list(threads.map(Server.start, servers))
         lead = leader(servers)
-        yield lead, next(server for server in servers if server is not lead)
+        yield lead, next((server for server in servers if server is not lead), lead)
     finally:
         for server in servers:
             server.kill()

@@ -12,6 +12,8 @@ from tests.state.world import World, drive, header, keys
 from trimaran.api import messages as pb
 from trimaran.api.errors import Compacted, FutureRev
 from trimaran.state import kv
+from trimaran.state.range_stream import Chunk, stream_chunks
+from trimaran.state.sliced_range import range_steps
 
 R = pb.RangeRequest
 
@@ -115,7 +117,7 @@ def test_sliced_read_sees_one_revision_while_others_write(large: World, request_
         large.ask(pb.DeleteRangeRequest(key=b"%05d" % (large.revision * 37 % 3500)), pb.DeleteRangeResponse)
         large.put(b"%05d-new" % (large.revision * 91 % 3500))
 
-    assert drive(kv.range_steps(large.machine.store, parsed.range_(request_), header), write) == expected
+    assert drive(range_steps(large.machine.store, parsed.range_(request_), header), write) == expected
 
 
 def test_sliced_read_of_the_newest_state_survives_compaction(large: World) -> None:
@@ -125,29 +127,27 @@ def test_sliced_read_of_the_newest_state_survives_compaction(large: World) -> No
         large.compact(large.put(b"00000", b"again"))
         large.finish_compactions()
 
-    answer = drive(kv.range_steps(large.machine.store, parsed.range_(R(key=b"0", range_end=b"\x00")), header), overtake)
+    answer = drive(range_steps(large.machine.store, parsed.range_(R(key=b"0", range_end=b"\x00")), header), overtake)
     response = pb.RangeResponse.FromString(answer)
     assert response.count == len(response.kvs) == 3500
     assert response.kvs[0].mod_revision == response.header.revision == large.revision
 
 
 def test_sliced_read_of_a_named_revision_is_refused_once_compacted(large: World) -> None:
-    steps = kv.range_steps(large.machine.store, parsed.range_(R(key=b"0", range_end=b"\x00", revision=20)), header)
+    steps = range_steps(large.machine.store, parsed.range_(R(key=b"0", range_end=b"\x00", revision=20)), header)
     with pytest.raises(Compacted):
         drive(steps, lambda: large.compact(large.put(b"x")))
 
 
 def test_sliced_read_refuses_a_future_revision(large: World) -> None:
     with pytest.raises(FutureRev):
-        drive(
-            kv.range_steps(large.machine.store, parsed.range_(R(key=b"0", range_end=b"\x00", revision=1 << 40)), header)
-        )
+        drive(range_steps(large.machine.store, parsed.range_(R(key=b"0", range_end=b"\x00", revision=1 << 40)), header))
 
 
 # As a stream.
 
 
-def joined(chunks: list[kv.Chunk]) -> pb.RangeResponse:
+def joined(chunks: list[Chunk]) -> pb.RangeResponse:
     return pb.RangeResponse.FromString(b"".join(chunk.body for chunk in chunks))
 
 
@@ -155,7 +155,7 @@ def joined(chunks: list[kv.Chunk]) -> pb.RangeResponse:
 @pytest.mark.parametrize("keys_only", [False, True])
 def test_stream_carries_what_a_range_would(large: World, limit: int, keys_only: bool) -> None:
     request = R(key=b"0", range_end=b"\x00", limit=limit, keys_only=keys_only)
-    chunks = list(kv.stream_chunks(large.machine.store, parsed.range_(request), 20_000))
+    chunks = list(stream_chunks(large.machine.store, parsed.range_(request), 20_000))
     expected = pb.RangeResponse.FromString(kv.range_body(large.machine.store, parsed.range_(request)))
     assert joined(chunks) == expected
     assert [chunk.last for chunk in chunks] == [False] * (len(chunks) - 1) + [True]
@@ -167,11 +167,11 @@ def test_stream_starts_small_and_grows_to_its_target_size(large: World) -> None:
     request = R(key=b"0", range_end=b"\x00")
     sizes = [
         len(pb.RangeResponse.FromString(chunk.body).kvs)
-        for chunk in kv.stream_chunks(large.machine.store, parsed.range_(request), 5_000)
+        for chunk in stream_chunks(large.machine.store, parsed.range_(request), 5_000)
     ]
     assert sizes[:6] == [10, 20, 40, 80, 160, 320]
     assert set(sizes[5:-1]) == {320}
-    chunks = kv.stream_chunks(large.machine.store, parsed.range_(request), 1)
+    chunks = stream_chunks(large.machine.store, parsed.range_(request), 1)
     tiny = [len(pb.RangeResponse.FromString(chunk.body).kvs) for chunk in chunks]
     assert tiny[:6] == [10, 5, 2, 1, 1, 1]
 
@@ -181,7 +181,7 @@ def test_stream_sees_one_revision_while_others_write(large: World) -> None:
     expected = pb.RangeResponse.FromString(kv.range_body(large.machine.store, parsed.range_(request)))
     before = large.revision
     chunks = []
-    for chunk in kv.stream_chunks(large.machine.store, parsed.range_(request), 10_000):
+    for chunk in stream_chunks(large.machine.store, parsed.range_(request), 10_000):
         chunks.append(chunk)
         large.ask(pb.DeleteRangeRequest(key=b"%05d" % (len(chunks) * 211 % 3500)), pb.DeleteRangeResponse)
         large.put(b"%05d-new" % (len(chunks) * 97 % 3500))
@@ -191,7 +191,7 @@ def test_stream_sees_one_revision_while_others_write(large: World) -> None:
 
 
 def test_stream_ends_with_an_error_once_its_revision_is_compacted(large: World) -> None:
-    chunks = kv.stream_chunks(large.machine.store, parsed.range_(R(key=b"0", range_end=b"\x00")), 10_000)
+    chunks = stream_chunks(large.machine.store, parsed.range_(R(key=b"0", range_end=b"\x00")), 10_000)
     next(chunks)
     large.compact(large.put(b"x"))
     with pytest.raises(Compacted):
@@ -199,10 +199,10 @@ def test_stream_ends_with_an_error_once_its_revision_is_compacted(large: World) 
 
 
 def test_stream_of_a_count_is_one_message(large: World) -> None:
-    [chunk] = kv.stream_chunks(large.machine.store, parsed.range_(R(key=b"0", range_end=b"\x00", count_only=True)), 10)
+    [chunk] = stream_chunks(large.machine.store, parsed.range_(R(key=b"0", range_end=b"\x00", count_only=True)), 10)
     assert (joined([chunk]), chunk.revision, chunk.last) == (pb.RangeResponse(count=3500), large.revision, True)
 
 
 def test_stream_of_nothing_is_one_message(large: World) -> None:
-    [chunk] = kv.stream_chunks(large.machine.store, parsed.range_(R(key=b"nothing")), 10)
+    [chunk] = stream_chunks(large.machine.store, parsed.range_(R(key=b"nothing")), 10)
     assert chunk == (b"", large.revision, True)

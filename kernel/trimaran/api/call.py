@@ -24,7 +24,10 @@ class Call(Protocol):
     on_writable: Callable[[], None] | None
 
     def reply(self, message: bytes) -> None:
-        """Send the response of a unary call, and end it with OK."""
+        """Send the response of a unary call, and end it with OK.
+
+        If the call also has a method `reply_long(message: LongMessage)`, long responses go there instead, unjoined.
+        """
         ...
 
     def send(self, message: bytes) -> bool:

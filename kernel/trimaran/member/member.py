@@ -63,6 +63,8 @@ CHANGE_BYTES: Final = 512
 LONG_READS_MAX: Final = 8
 #: Slices of long work per turn: a hundred large Ranges must not make the turn a hundred times as long.
 PIECES_PER_TURN: Final = 8
+#: Records that a compaction may have removed before the state store takes them.
+DROPPED_MAX: Final = 2_000
 #: Election timeouts without a leader after which streams that require one are ended; etcd's maxNoLeaderCnt.
 NO_LEADER_ELECTIONS: Final = 3
 
@@ -361,7 +363,8 @@ class Member:
         for _ in range(min(len(waiting), PIECES_PER_TURN)):
             waiting.popleft()(None)
         more = bool(waiting)
-        if self.machine.compacting:
+        # A compaction waits for the state store, whose backlog would otherwise hold up writes. A save wakes the member.
+        if self.machine.compacting and len(self.store.batch.dropped) < DROPPED_MAX:
             more |= self.machine.compaction_step(2_000)
         if self.hub.behind:
             more |= self.hub.catch_up(2_000)

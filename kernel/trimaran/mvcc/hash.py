@@ -52,9 +52,9 @@ class RecordHash:
         self._next, self._seen, self._sees = position, value, True
 
     def step(self, records_max: int) -> bool:
-        """Read up to `records_max` records. Returns True at the end."""
-        records = self._store.pending.records(self._next, records_max)
-        done = len(records) < records_max
+        """Read up to `records_max` records, fewer if they are large. Returns True at the end."""
+        records, more = self._store.pending.page(self._next, records_max)
+        done = not more
         seen: list[bytes] = []
         unseen: list[bytes] = []
         for record in records:

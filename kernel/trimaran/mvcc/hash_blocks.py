@@ -14,8 +14,9 @@ from typing import Final
 from trimaran.mvcc import crc, history
 from trimaran.mvcc.hash import SEED, RecordHash, is_newest
 from trimaran.mvcc.index import Position
+from trimaran.mvcc.pending import SLICE_BYTES
 from trimaran.mvcc.revision import revision_key
-from trimaran.mvcc.store import HashBlock, KeyValueHash, Store
+from trimaran.mvcc.store import SLICE_RECORDS, HashBlock, KeyValueHash, Store
 
 #: Maximum number of records in a block. A block takes about 300 bytes of memory.
 BLOCK_RECORDS: Final = 128
@@ -81,11 +82,12 @@ class _OldRecords:
     def _read(self, start: Position, end: Position) -> Iterator[int]:
         """Add blocks for the records in [start, end)."""
         while start < end:
-            records = self._store.pending.records(start, BLOCK_RECORDS)
-            cost = len(records)
+            records, more = self._store.pending.page(start, BLOCK_RECORDS)
+            cost = max(len(records), sum([len(record.wire) for record in records]) * SLICE_RECORDS // SLICE_BYTES)
             while records and records[-1].position >= end:
                 records.pop()
-            start = end if len(records) < BLOCK_RECORDS else (records[-1].main, records[-1].sub + 1)
+                more = False
+            start = (records[-1].main, records[-1].sub + 1) if more else end
             parts: list[bytes] = []
             for record in records:
                 if not record.tombstone and is_newest(self._store, record, self._rest.revision):

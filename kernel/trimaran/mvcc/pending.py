@@ -15,6 +15,12 @@ from trimaran.mvcc.errors import MissingRecord
 from trimaran.mvcc.revision import Revision
 from trimaran.mvcc.view import RevisionView
 
+#: A slice of long work ends when it has read this many bytes of records from the view.
+SLICE_BYTES: Final = 1024 * 1024
+#: Records per read of `page`. The view cannot limit a read by bytes, so the first is small and the sizes found decide.
+_FIRST_READ_RECORDS: Final = 4
+_READ_RECORDS: Final = 32
+
 _position: Final = attrgetter("position")
 
 
@@ -63,3 +69,19 @@ class Pending:
             i = bisect_left(self._records, after, key=_position)
             found = found + self._records[i : i + limit - len(found)]
         return found
+
+    def page(self, start: tuple[int, int], limit: int) -> tuple[list[Revision], bool]:
+        """Like `records`, but stops after about SLICE_BYTES. Also returns whether more records may follow."""
+        found: list[Revision] = []
+        size, wanted = 0, _FIRST_READ_RECORDS
+        while len(found) < limit and size < SLICE_BYTES:
+            wanted = min(wanted, limit - len(found))
+            part = self.records(start, wanted)
+            found += part
+            if len(part) < wanted:
+                return found, False
+            sizes = [len(record.wire) for record in part]
+            size += sum(sizes)
+            wanted = min(_READ_RECORDS, 1 + SLICE_BYTES // (1 + max(sizes)))
+            start = (part[-1].main, part[-1].sub + 1)
+        return found, True

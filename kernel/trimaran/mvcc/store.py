@@ -20,7 +20,7 @@ from trimaran.metrics.member import MemberMetrics
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.errors import CompactedRevision, FutureRevision
 from trimaran.mvcc.index import KeyIndex, Position
-from trimaran.mvcc.pending import Pending
+from trimaran.mvcc.pending import SLICE_BYTES, Pending
 from trimaran.mvcc.revision import Revision, revision_key
 from trimaran.mvcc.txn import WriteTxn
 from trimaran.mvcc.view import RevisionView
@@ -34,6 +34,8 @@ FINISHED_COMPACT_KEY: Final[bytes] = b"finishedCompactRev"
 #: Records read, or keys visited, per slice; this takes a few ms.
 SLICE_RECORDS: Final = 2_000
 SLICE_KEYS: Final = 1_000
+#: Looking up one older record in the view costs as much as visiting this many keys.
+_KEYS_PER_FETCH: Final = 4
 #: Records read at a time when loading. This many stay in the processor's cache until they are indexed; 2,000 take 20 %
 #: longer.
 _LOAD_RECORDS: Final = 500
@@ -53,6 +55,13 @@ class RangeResult(NamedTuple):
     revision: int
     kvs: list[bytes]
     count: int  # type: ignore[assignment]  # hides tuple.count, which nobody asks
+
+
+class RangeSlice(NamedTuple):
+    """Consecutive wire KeyValues, and the work that finding them took, in keys visited."""
+
+    kvs: list[bytes]
+    cost: int
 
 
 class KeyValueHash(NamedTuple):
@@ -222,8 +231,8 @@ class Store:
         return index.current(first, stop), index.keys[stop] if stop < last else None
 
     def _older(self, key: bytes, end: bytes | None, revision: int) -> tuple[list[bytes | Position], bytes | None]:
-        """What is visible at `revision` of the next SLICE_KEYS known keys in [key, end), and the key to continue from,
-        if any.
+        """What is visible at `revision` of the next SLICE_KEYS known keys in [key, end), and the key to continue from, if
+        any.
         """
         known = self.index.known(key, end, SLICE_KEYS)
         at = self.index.at
@@ -239,12 +248,18 @@ class Store:
         The store may change between slices. A later slice raises CompactedRevision if a compaction has passed the
         revision. An unreadable revision is refused immediately.
         """
+        return (part.kvs for part in self.costed_slices(key, range_end, revision, limit))
+
+    def costed_slices(self, key: bytes, range_end: bytes, revision: int, limit: int) -> Iterator[RangeSlice]:
+        """`range_slices`, with the cost of each slice."""
         pinned = self._readable(revision, self.revision)
         return self._range_slices(key, range_end, pinned, limit if limit > 0 else -1)
 
-    def _range_slices(self, key: bytes, range_end: bytes, revision: int, wanted: int) -> Iterator[list[bytes]]:
+    def _range_slices(self, key: bytes, range_end: bytes, revision: int, wanted: int) -> Iterator[RangeSlice]:
         if not range_end:
-            yield self._single(key, revision, False, self.revision).kvs
+            self._readable(revision, self.revision)
+            seen = self.index.at(key, revision)
+            yield from self._fetched([] if seen is None else [seen], revision, 1)
             return
         end = None if range_end == b"\0" else range_end
         cursor: bytes | None = key
@@ -252,11 +267,51 @@ class Store:
             self._readable(revision, self.revision)
             if revision == self.revision:  # nothing was written since, so the live keys are the visible ones
                 kvs, cursor = self._newest(cursor, end, SLICE_KEYS if wanted < 0 else min(SLICE_KEYS, wanted))
+                count = len(kvs)
+                yield RangeSlice(kvs, count)
             else:
                 found, cursor = self._older(cursor, end, revision)
-                kvs = list(map(self._fetch, found if wanted < 0 else found[:wanted]))
-            wanted = wanted - len(kvs) if wanted > 0 else wanted
-            yield kvs
+                visited = len(found) if cursor is None else SLICE_KEYS
+                found = found if wanted < 0 else found[:wanted]
+                count = len(found)
+                yield from self._fetched(found, revision, visited)
+            wanted = wanted - count if wanted > 0 else wanted
+
+    def _fetched(self, found: list[bytes | Position], revision: int, visited: int) -> Iterator[RangeSlice]:
+        """Read the older records among `found` from the view. A slice ends when it has read too many, or too much."""
+        kvs: list[bytes] = []
+        cost = 0
+        for seen in found:
+            if cost >= SLICE_KEYS:
+                yield RangeSlice(kvs, cost)
+                self._readable(revision, self.revision)
+                kvs, cost = [], 0
+            wire = self._fetch(seen)
+            kvs.append(wire)
+            if wire is not seen:
+                cost += max(_KEYS_PER_FETCH, len(wire) * SLICE_KEYS // SLICE_BYTES)
+        yield RangeSlice(kvs, max(cost, visited))
+
+    def count_slices(self, key: bytes, range_end: bytes, revision: int) -> Iterator[tuple[int, bool]]:
+        """Count the keys of a range at a revision: yields parts of the sum, and whether more parts follow.
+
+        The store may change between parts. Raises CompactedRevision or FutureRevision.
+        """
+        revision = self._readable(revision, self.revision)
+        if not range_end:
+            yield int(self.index.at(key, revision) is not None), False
+            return
+        end = None if range_end == b"\0" else range_end
+        first, last = self.index.bounds(key, end)
+        count = last - first if revision == self.revision else self._count_by_census(key, end, revision, last - first)
+        if count is not None:
+            yield count, False
+            return
+        cursor: bytes | None = key
+        while cursor is not None:
+            self._readable(revision, self.revision)
+            found, cursor = self._older(cursor, end, revision)
+            yield len(found), cursor is not None
 
     # -- writing
 

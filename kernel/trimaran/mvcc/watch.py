@@ -17,6 +17,7 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import Final
 
+from trimaran.moved import keep_old_names
 from trimaran.mvcc.events import Events, HistoryEvent
 from trimaran.mvcc.matching import Group, State, Watcher, WatcherIndex, WatchSink
 from trimaran.mvcc.revision import Revision
@@ -27,10 +28,8 @@ __all__ = ["WatchHub", "WatchSink", "Watcher"]
 
 #: Watchers that catch up in the same slice; etcd's number.
 SHARED_MAX: Final = 512
-#: Bytes of records after which a catch-up slice ends, at the end of a revision.
-WINDOW_BYTES: Final = 1024 * 1024
-#: Records read at a time for a slice: with the largest allowed values, these are 48 MiB.
-_PAGE_RECORDS: Final = 32
+#: Records read at a time to find the end of a revision.
+_FURTHER_RECORDS: Final = 128
 #: How many unsynced watchers are examined to choose those of a slice.
 _CONSIDERED_MAX: Final = 4 * SHARED_MAX
 
@@ -240,19 +239,13 @@ class WatchHub:
     def _window(self, first: int, records_max: int) -> tuple[list[Revision], int]:
         """Records from revision `first` on, and the last revision that is complete.
 
-        Ends early when the records have WINDOW_BYTES, the limit for one delivery to a lagging watcher.
+        Ends early when the records have SLICE_BYTES, the limit for one delivery to a lagging watcher.
         """
-        records: list[Revision] = []
-        position, size = (first, 0), 0
-        more = True
-        # A single revision may be larger than a slice.
-        while more and ((len(records) < records_max and size < WINDOW_BYTES) or records[-1].main == records[0].main):
-            page = self._store.pending.records(position, min(_PAGE_RECORDS, records_max))
-            more = len(page) == min(_PAGE_RECORDS, records_max)
-            if page:
-                records += page
-                size += sum([len(record.wire) for record in page])
-                position = (page[-1].main, page[-1].sub + 1)
+        pending = self._store.pending
+        records, more = pending.page((first, 0), records_max)
+        while more and records[-1].main == records[0].main:  # a single revision may be larger than a slice
+            page, more = pending.page((records[-1].main, records[-1].sub + 1), min(_FURTHER_RECORDS, records_max))
+            records += page
         last = min(records[-1].main - 1, self.revision) if more else self.revision
         while records and records[-1].main > last:
             records.pop()
@@ -282,3 +275,6 @@ class WatchHub:
                 self._displace(watcher)
                 self._place(watcher)
         self.revision = store.revision
+
+
+keep_old_names(__name__)

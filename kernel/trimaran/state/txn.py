@@ -7,10 +7,11 @@ Source: etcd server/etcdserver/txn/txn.go (behaviour).
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Generator, Iterator
 from typing import Final, TypeAlias
 
 from trimaran.api.errors import Compacted
+from trimaran.api.long_message import LongMessage
 from trimaran.api.messages import DeleteRangeRequest
 from trimaran.api.put import PutFields
 from trimaran.api.range import RangeFields
@@ -21,9 +22,13 @@ from trimaran.mvcc.txn import WriteTxn
 from trimaran.state import compare, kv
 from trimaran.state.kv import Header, KeyReader
 from trimaran.state.leases import Lessor
+from trimaran.state.sliced_range import Pace, range_message
 
 _SUCCEEDED: Final = b"\x10\x01"
 _EMPTY_HEADER: Final = b"\x0a\x00"
+#: Tags of TxnResponse.responses and of ResponseOp.response_range.
+_RESPONSES_TAG: Final = b"\x1a"
+_RANGE_TAG: Final = b"\x0a"
 
 # Fields of ResponseOp.
 _RANGE, _PUT, _DELETE_RANGE, _TXN = 1, 2, 3, 4
@@ -114,12 +119,14 @@ def read_body(store: Store, lessor: Lessor, request: TxnFields) -> bytes:
     chosen = plan(store, request)
     check(store, lessor, chosen)
     header = _header(store.revision)
-    return _join_reads(
-        b"", chosen, (header + kv.range_body(store, op) for op in chosen.ops if isinstance(op, RangeFields))
-    )
+    responses = [header + kv.range_body(store, op) for op in chosen.ops if isinstance(op, RangeFields)]
+    parts = [field_bytes(3, field_bytes(_RANGE, response)) for response in responses]
+    return b"".join([_SUCCEEDED if chosen.succeeded else b"", *parts])
 
 
-def read_steps(store: Store, lessor: Lessor, request: TxnFields, header: Header) -> Generator[None, None, bytes]:
+def read_message(
+    store: Store, lessor: Lessor, request: TxnFields, header: Header
+) -> Generator[None, None, LongMessage]:
     """Run a readonly transaction in slices: yields between them, returns the TxnResponse. Writes may happen in between.
 
     Ranges without a revision are read at the revision of the comparisons. If a compaction removes it meanwhile,
@@ -128,23 +135,26 @@ def read_steps(store: Store, lessor: Lessor, request: TxnFields, header: Header)
     chosen = plan(store, request)
     check(store, lessor, chosen)
     store.metrics.txns += len(chosen.ops) > 1
-    revision = store.revision
+    revision, pace = store.revision, Pace()
     inner = _header(revision)
-    found: list[bytes] = []
+    message = LongMessage(header(revision) + (_SUCCEEDED if chosen.succeeded else b""))
     for op in chosen.ops:
         assert isinstance(op, RangeFields), op
         pinned = op if op.revision > 0 else op.at(revision)
         try:
-            found.append((yield from kv.range_steps(store, pinned, lambda _: inner)))
+            response = yield from range_message(store, pinned, lambda _: inner, pace)
         except Compacted:
-            return header(store.revision) + read_body(store, lessor, request)
-    return _join_reads(header(revision), chosen, found)
+            return LongMessage(header(store.revision) + read_body(store, lessor, request))
+        range_head = _RANGE_TAG + varint(response.size)
+        message.add(_RESPONSES_TAG + varint(len(range_head) + response.size) + range_head)
+        message.extend(response)
+    return message
 
 
-def _join_reads(header: bytes, chosen: Plan, responses: Iterable[bytes]) -> bytes:
-    parts = [header, _SUCCEEDED if chosen.succeeded else b""]
-    parts += (field_bytes(3, field_bytes(_RANGE, response)) for response in responses)
-    return b"".join(parts)
+def read_steps(store: Store, lessor: Lessor, request: TxnFields, header: Header) -> Generator[None, None, bytes]:
+    """Like `read_message`, but joins the response."""
+    message = yield from read_message(store, lessor, request, header)
+    return message.joined()
 
 
 def _write(txn: WriteTxn, op: Step) -> None:

@@ -26,6 +26,7 @@ from trimaran.api.errors import (
     undeclared_compression,
     unexpected_format,
 )
+from trimaran.api.long_message import LongMessage
 from trimaran.moved import keep_old_names
 from trimaran_etcd.context import DEADLINE_PASSED, HANDLER_FAILED, TOO_MANY, CallContext
 from trimaran_etcd.grpc import (
@@ -392,27 +393,36 @@ class GrpcCall(Stream):
         self.on_cancel = self.on_writable = None
         del connection.streams[stream_id]
 
+    def reply_long(self, message: LongMessage) -> None:
+        if self._begin_message(message.size):
+            self.queue_last(message, PREFIX.pack(0, message.size))
+            self.finish()
+
     def send(self, message: bytes) -> bool:
+        return self.queue(message, PREFIX.pack(0, len(message))) if self._begin_message(len(message)) else True
+
+    def _begin_message(self, length: int) -> bool:
+        """Count a message, and send the headers before the first one. False if the call has ended, or must end now."""
         if self.ended:
-            return True
-        connection, size = self.connection, len(message) + PREFIX.size
+            return False
+        connection, size = self.connection, length + PREFIX.size
         if (
             (self.outbox_bytes or size > self.send_window or size > connection.send_window or not connection.can_write)
             and connection.usage.unread.total
             and connection.usage.refuses_unread(connection.unread_bytes, size)
         ):
             self._give_up(TOO_MANY.code, TOO_MANY.text)
-            return True
+            return False
         if not self.headers_sent:
             self.headers_sent = True
             connection.write(headers_frames(self.id, RESPONSE_BLOCK, False))
         counts = self.head.counts
         if counts is not None:
             counts.sent += 1
-            counts.sent_bytes += len(message)
+            counts.sent_bytes += length
             if self.span is not None:
                 self.span.message("SENT")
-        return self.queue(message, PREFIX.pack(0, len(message)))
+        return True
 
     def finish(self) -> None:
         if not self.ended:

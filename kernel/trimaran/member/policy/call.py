@@ -8,6 +8,7 @@ from typing import Final
 from trimaran.api import errors
 from trimaran.api.call import Call, OnBehalf
 from trimaran.api.errors import ApiError, StatusCode
+from trimaran.api.long_message import LongMessage, reply_long
 from trimaran.api.policy import Event, Outcome, Request
 from trimaran.api.wire import NUMBER_OCTETS, read_length
 from trimaran.member.policy.port import PolicyPort
@@ -86,6 +87,10 @@ class GatedCall:
     def reply(self, message: bytes) -> None:
         self._end(_OK, "", message)
         self.outer.reply(message)
+
+    def reply_long(self, message: LongMessage) -> None:
+        self._end(_OK, "", message.peek())
+        reply_long(self.outer, message)
 
     def send(self, message: bytes) -> bool:
         return self.outer.send(message)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from trimaran.api.call import Call, Method
 from trimaran.api.errors import ApiError
+from trimaran.api.long_message import LongMessage, reply_long
 from trimaran.api.messages import CompactionRequest, DeleteRangeRequest
 from trimaran.api.put import parse_put
 from trimaran.api.range import RangeFields, parse_range
@@ -41,6 +42,8 @@ from trimaran.state import auth_checks, checks, kv, txn
 from trimaran.state.auth import Who
 from trimaran.state.cost import put_cost, txn_cost
 from trimaran.state.entry import Kind
+from trimaran.state.range_stream import stream_chunks
+from trimaran.state.sliced_range import Pace, range_message, range_steps
 
 if TYPE_CHECKING:
     from trimaran.member.member import Member
@@ -50,6 +53,8 @@ SERVICE: Final = "/etcdserverpb.KV/"
 TXN: Final = SERVICE + "Txn"
 #: Target size of one RangeStream message; etcd's.
 STREAM_CHUNK_BYTES: Final = 512 * 1024
+#: Slices that a read of few keys may take without a pause. It needs more only for old or large values, or many ranges.
+_SHORT_READ_SLICES: Final = 3
 
 
 def methods(member: Member) -> Mapping[str, Method]:
@@ -129,7 +134,7 @@ class KvService:
         def read() -> None:
             who = member.authorizer.who(call)
             self._check(call, Kind.TXN, request)
-            reading = partial(txn.read_steps, member.store, member.machine.lessor, request, member.header)
+            reading = partial(txn.read_message, member.store, member.machine.lessor, request, member.header)
             self._reply_sliced(call, who, reading, long=any(self._is_long(each) for each in ranges))
 
         if txn.is_serializable(request):
@@ -149,7 +154,7 @@ class KvService:
         who = member.authorizer.who(call)
         member.machine.auth.check_read(who, request.key, request.range_end)
         if request.range_end:
-            read = partial(kv.range_steps, member.store, request, member.header)
+            read = partial(range_message, member.store, request, member.header, Pace())
             self._reply_sliced(call, who, read, long=self._is_long(request))
         else:
             body = kv.range_body(member.store, request)
@@ -166,34 +171,33 @@ class KvService:
         return self._member.store.index.known_count(request.key, end) > SLICE_KEYS
 
     def _reply_sliced(
-        self, call: Call, who: Who, read: Callable[[], Generator[None, None, bytes]], *, long: bool
+        self, call: Call, who: Who, read: Callable[[], Generator[None, None, LongMessage]], *, long: bool
     ) -> None:
-        """Run a read in slices and answer. A short read runs immediately, without waiting.
+        """Run a read in slices and respond. A short read runs immediately, unless it turns out to be long after all.
 
         A long read runs one slice per turn. If LONG_READS_MAX are running already, it waits, holds only its request,
         and costs no time in the turn in which it arrives.
         """
         member = self._member
-        begun: Generator[None, None, bytes] | None = None
+        begun: Generator[None, None, LongMessage] | None = None
         if not (long and member.long_reads.full):
             begun = read()
             try:
-                next(begun)
-                while not long:
+                for _ in range(1 if long else _SHORT_READ_SLICES):
                     next(begun)
             except StopIteration as done:
-                call.reply(done.value)
+                reply_long(call, done.value)
                 return
 
         def rest() -> Steps:
             yield from member.long_reads.take()
             try:
                 yield member.next_turn
-                response: bytes = yield from run_slices(member, read() if begun is None else begun)
+                response: LongMessage = yield from run_slices(member, read() if begun is None else begun)
             finally:
                 member.long_reads.give_back()
             member.authorizer.recheck(who)
-            call.reply(response)
+            reply_long(call, response)
 
         run_for(member, call, rest())
 
@@ -217,17 +221,17 @@ class KvService:
         if kv.is_sorted_by_target(request):
             yield from member.long_reads.take()
             try:
-                whole = yield from run_slices(member, kv.range_steps(member.store, request, member.header))
+                whole = yield from run_slices(member, range_steps(member.store, request, member.header))
             finally:
                 member.long_reads.give_back()
             member.authorizer.recheck(who)
             call.send(field_bytes(1, whole))
             call.finish()
             return
-        for chunk in kv.stream_chunks(member.store, request, STREAM_CHUNK_BYTES):
+        for chunk in stream_chunks(member.store, request, STREAM_CHUNK_BYTES):
             member.authorizer.recheck(who)
             body = member.header(chunk.revision) + chunk.body if chunk.last else chunk.body
-            if call.send(field_bytes(1, body)):
+            if not body or call.send(field_bytes(1, body)):
                 yield member.next_turn
             else:
                 yield writable(call)

@@ -5,7 +5,7 @@ request costs one allocation here.
 
 Invariants: a stream is in `connection.streams` from its HEADERS until its last byte is passed on and its handler has
 ended, or until it is reset; `ended` means that the handler can add nothing more; `outbox_bytes` is the size of the
-outbox, and part of `connection.pending_bytes`.
+outbox and of the unjoined `source` behind it, and part of `connection.pending_bytes`.
 Source: RFC 9113 sections 5.1, 5.2, 8.1.
 """
 
@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
+from trimaran.api.long_message import LongMessage
 from trimaran.moved import keep_old_names
 from trimaran_h2.connection import Outbox
 from trimaran_h2.frames import DATA, FRAME_BYTES_DEFAULT, FRAME_HEAD, ErrorCode, reset_frame
@@ -40,6 +41,7 @@ class Stream:
         "outbox_bytes",
         "remote_closed",
         "send_window",
+        "source",
         "trailers",
         "uncredited_bytes",
         "waiting",
@@ -55,6 +57,7 @@ class Stream:
         self.uncredited_bytes = 0
         self.outbox: Outbox | None = None
         self.outbox_bytes = 0
+        self.source: LongMessage | None = None
         self.trailers: bytes | None = None
         self.waiting = False
 
@@ -111,6 +114,15 @@ class Stream:
         self.waiting = True
         return False
 
+    def queue_last(self, message: LongMessage, prefix: bytes) -> None:
+        """Like `queue`, for the last data of the stream. Its parts are joined only when they can be sent."""
+        size = len(prefix) + message.size
+        self._append_to_outbox(prefix)
+        self.source = message
+        self.outbox_bytes += size
+        self.connection.wait(size)
+        self.connection.pump_stream(self)
+
     def _append_to_outbox(self, data: bytes) -> None:
         outbox = self.outbox
         if outbox is None:
@@ -135,6 +147,9 @@ class Stream:
         """Move up to `size_max` bytes from the outbox to the output; once it is empty, send the final HEADERS."""
         connection = self.connection
         size = min(size_max, self.outbox_bytes)
+        source = self.source
+        while source is not None and self.outbox_bytes - source.size < size:
+            self._append_to_outbox(source.take())
         connection.write_data(self.id, self.outbox, size, end=False)
         connection.wait(-size)
         connection.note_moved(size)
@@ -149,7 +164,7 @@ class Stream:
         if self.outbox_bytes:
             self.connection.wait(-self.outbox_bytes)
             self.outbox_bytes = 0
-            self.outbox = None
+            self.outbox = self.source = None
             self.connection.ready.pop(self.id, None)
 
     def _close(self) -> None:

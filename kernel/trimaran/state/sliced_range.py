@@ -1,0 +1,151 @@
+"""A Range that is read in slices, all at one revision. Writes may happen between them.
+
+The result is that of `kv.range_body`. Reading, counting, filtering and sorting are all done in slices, and the response
+is not joined.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from heapq import merge
+from itertools import islice
+from operator import itemgetter
+from typing import Any, Final
+
+from trimaran.api.errors import Compacted, FutureRev
+from trimaran.api.long_message import LongMessage
+from trimaran.api.range import RangeFields
+from trimaran.mvcc.errors import CompactedRevision, FutureRevision
+from trimaran.mvcc.pending import SLICE_BYTES
+from trimaran.mvcc.store import SLICE_KEYS, Store
+from trimaran.state import kv
+from trimaran.state.kv import Header
+
+#: After this many restarts because of compactions, the Range is read in one step.
+_RESTARTS_MAX: Final = 3
+
+_first: Final = itemgetter(0)
+
+
+class Pace:
+    """Adds up the work of one request, in keys visited, so that many short ranges make up slices too."""
+
+    __slots__ = ("_spent",)
+
+    def __init__(self) -> None:
+        self._spent = 0
+
+    def ends_slice(self, cost: int) -> bool:
+        self._spent += cost
+        if self._spent < SLICE_KEYS:
+            return False
+        self._spent = 0
+        return True
+
+
+def range_message(store: Store, request: RangeFields, header: Header, pace: Pace) -> Generator[None, None, LongMessage]:
+    """Yields between slices, and returns the RangeResponse. Raises Compacted, FutureRev.
+
+    If a compaction removes the revision during a read of the newest state, the read restarts at a newer one: a client
+    that named no revision must not get an error about a compacted one.
+    """
+    for _ in range(_RESTARTS_MAX):
+        message = LongMessage(header(store.revision))
+        try:
+            yield from _read(store, request, message, pace)
+        except FutureRevision:
+            raise FutureRev from None
+        except CompactedRevision:
+            if request.revision > 0:
+                raise Compacted from None
+        else:
+            store.metrics.ranges += 1
+            return message
+    return LongMessage(header(store.revision) + kv.range_body(store, request))
+
+
+def range_steps(store: Store, request: RangeFields, header: Header) -> Generator[None, None, bytes]:
+    """Like `range_message`, but joins the response."""
+    message = yield from range_message(store, request, header, Pace())
+    return message.joined()
+
+
+def count_keys(store: Store, request: RangeFields, revision: int) -> Generator[None, None, int]:
+    """The number of keys in the request's range. Raises CompactedRevision, FutureRevision."""
+    count = 0
+    for part, more in store.count_slices(request.key, request.range_end, revision):
+        count += part
+        if more:
+            yield
+    return count
+
+
+def _read(store: Store, request: RangeFields, message: LongMessage, pace: Pace) -> Generator[None, None, None]:
+    revision = request.revision if request.revision > 0 else store.revision
+    read_limit = kv.read_limit(request)
+    count = 0
+    if read_limit or request.count_only:  # otherwise every key is read, and counted then
+        count = yield from count_keys(store, request, revision)
+    if request.count_only:
+        message.add(kv.last_fields(False, count))
+        return
+    page = _Page(request, message)
+    runs: list[list[tuple[Any, bytes]]] = []
+    sorts = kv.needs_sorting(request)
+    for part in store.costed_slices(request.key, request.range_end, revision, read_limit):
+        count += 0 if read_limit else len(part.kvs)
+        wires = kv.filtered(request, part.kvs)
+        if sorts:
+            runs.append((yield from _sorted_run(request, wires)))
+        else:
+            page.add(wires)
+        if pace.ends_slice(part.cost):
+            yield
+    if sorts:
+        merged: Iterator[tuple[Any, bytes]] = merge(*runs, key=_first, reverse=kv.is_descending(request))
+        while not page.more and (wires := [wire for _, wire in islice(merged, page.wanted())]):
+            page.add(wires)
+            if pace.ends_slice(len(wires)):
+                yield
+        while runs:  # freeing them all at once would take too long as well
+            if pace.ends_slice(len(runs.pop()) // 8):
+                yield
+    message.add(kv.last_fields(page.more, count))
+
+
+def _sorted_run(request: RangeFields, wires: list[bytes]) -> Generator[None, None, list[tuple[Any, bytes]]]:
+    """The KeyValues with their sort keys, in order. Getting a key may copy the value, so large ones take several slices."""
+    sort_key = kv.sort_key(request)
+    run: list[tuple[Any, bytes]] = []
+    size = 0
+    for wire in wires:
+        if size >= SLICE_BYTES:
+            size = 0
+            yield
+        size += len(wire)
+        run.append((sort_key(wire), wire))
+    run.sort(key=_first, reverse=kv.is_descending(request))
+    return run
+
+
+class _Page:
+    """Adds KeyValues to a response until it has the request's limit. `more`: some were left out."""
+
+    __slots__ = ("_left", "_message", "_request", "more")
+
+    def __init__(self, request: RangeFields, message: LongMessage) -> None:
+        self._request = request
+        self._message = message
+        self._left = request.limit if request.limit > 0 else -1
+        self.more = False
+
+    def wanted(self) -> int:
+        """How many KeyValues to offer next: one above the limit shows that there are more."""
+        return SLICE_KEYS if self._left < 0 else min(SLICE_KEYS, self._left + 1)
+
+    def add(self, wires: list[bytes]) -> None:
+        if self._left >= 0:
+            if len(wires) > self._left:
+                wires, self.more = wires[: self._left], True
+            self._left -= len(wires)
+        self._message.add_kvs(kv.projected(self._request, wires))
