@@ -11,7 +11,7 @@ from typing import Final, Protocol
 
 import trio
 
-from trimaran.api.errors import ApiError, HistoryLost
+from trimaran.api.errors import HistoryLost
 from trimaran.api.messages import MemberRemoveRequest
 from trimaran.hooks.log import Logger
 from trimaran.hooks.order import AwayError, Position, SharedLogError
@@ -74,8 +74,8 @@ class SharedExchange:
         """
 
         def applied(outcome: Outcome) -> None:
-            if isinstance(outcome, ApiError):
-                done(outcome)
+            if outcome.error is not None:
+                done(outcome.error)
             else:
                 self._rewrites.append(done)
                 self._order.snapshot_requested = True
