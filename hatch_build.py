@@ -132,6 +132,7 @@ HOT = (
     "trimaran_segments/format.py",
     "trimaran_segments/log.py",
     "trimaran_segments/tail.py",
+    "trimaran_snapshot/bolt_writer.py",
     "trimaran_sqlite/rows.py",
 )
 #: Compiled too with TRIMARAN_COMPILE=all: the simulator, and what an embedded node's calls pass through.

@@ -150,7 +150,7 @@ def test_memory_does_not_grow_with_the_file() -> None:
 
     tree = _Tree(BoltWriter())
     most = pages = 0
-    for _ in tree.load((n.to_bytes(8, "big"), bytes(1000), 0) for n in range(100_000)):
+    for _ in tree.load((n.to_bytes(8, "big"), bytes(990), 0) for n in range(100_000)):
         pages += 1
         most = max(most, len(tree._leaf) + sum(len(branch.children) for branch in tree._branches))
     assert pages > 25_000

@@ -36,7 +36,10 @@ class Wrappers:
 
     def temporary_file(self, directory: Path | None = None) -> BinaryIO:
         """A file without a name, so a crash leaves nothing behind."""
-        file: BinaryIO = TemporaryFile(dir=directory)  # noqa: SIM115 - the caller closes it
+        return self.wrap_file(TemporaryFile(dir=directory))
+
+    def wrap_file(self, file: BinaryIO) -> BinaryIO:
+        """Apply the wrappers to an empty temporary file."""
         return _wrapped(file, [wrapper.wrap_temporary_file for _, wrapper in self._opened])
 
     def _applying(self, *, on_disk: bool) -> list[Wrapper]:

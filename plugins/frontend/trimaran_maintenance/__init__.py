@@ -65,6 +65,8 @@ SERVICE = "/etcdserverpb.Maintenance/"
 _ID = re.compile(r"[0-9]{1,20}")
 #: Bytes of one SnapshotResponse; etcd's snapshotSendBufferSize.
 SNAPSHOT_CHUNK_BYTES = 32 * 1024
+#: Bytes read from its file at a time: each read is a round trip to another thread.
+_SNAPSHOT_READ_BYTES = 8 * SNAPSHOT_CHUNK_BYTES
 #: Snapshots that may be open at a time. Each is a file as large as the state, kept until its client has read it.
 SNAPSHOTS_MAX = 4
 #: Defragmentations that may wait concurrently. Commits wait for each of them.
@@ -225,15 +227,18 @@ class MaintenanceService:
             digest = hashlib.sha256()
             remaining = opened.size
             while remaining:
-                blob: bytes | Exception = yield lambda resume: opened.read(SNAPSHOT_CHUNK_BYTES, resume)
-                if isinstance(blob, Exception) or not blob:
-                    call.fail(int(errors.StatusCode.UNKNOWN), f"snapshot could not be read back: {blob!r}")
+                data: bytes | Exception = yield lambda resume: opened.read(_SNAPSHOT_READ_BYTES, resume)
+                if isinstance(data, Exception) or not data:
+                    call.fail(int(errors.StatusCode.UNKNOWN), f"snapshot could not be read back: {data!r}")
                     return
-                digest.update(blob)
-                remaining -= len(blob)
-                part = SnapshotResponse(remaining_bytes=remaining, blob=blob, version=str(self._member.saved_version))
-                if not call.send(part.SerializeToString()):
-                    yield writable(call)
+                digest.update(data)
+                version = str(self._member.saved_version)
+                for start in range(0, len(data), SNAPSHOT_CHUNK_BYTES):
+                    blob = data[start : start + SNAPSHOT_CHUNK_BYTES]
+                    remaining -= len(blob)
+                    part = SnapshotResponse(remaining_bytes=remaining, blob=blob, version=version)
+                    if not call.send(part.SerializeToString()):
+                        yield writable(call)
             call.send(
                 SnapshotResponse(blob=digest.digest(), version=str(self._member.saved_version)).SerializeToString()
             )

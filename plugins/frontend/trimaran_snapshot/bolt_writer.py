@@ -40,6 +40,8 @@ KEY_BYTES_MAX: Final = 32768
 _META_KIND, _FREE_KIND = 0x04, 0x10
 #: A bucket of at most this size is stored inside its parent's value.
 _INLINE_BYTES = PAGE_BYTES // 4
+#: Several elements share a leaf of at most this size.
+_LEAF_BYTES_MAX: Final = 8 * PAGE_BYTES
 _METAS = 2
 #: The second meta has the previous transaction number, so bbolt's next write replaces it.
 _TRANSACTION = 2
@@ -66,7 +68,7 @@ class BoltWriter:
         if not name or name in self._buckets:
             raise BoltError(f"the bucket name {name!r} is empty or used twice")
         tree = _Tree(self)
-        yield from tree.load((key, value, 0) for key, value in pairs)
+        yield from tree.load(map(_plain, pairs))
         inline = tree.inline()
         if inline is not None:
             self._buckets[name] = BUCKET_HEADER.pack(0, 0) + inline
@@ -118,10 +120,18 @@ class _Tree:
                 )
             last = key
             size = LEAF_ELEMENT.size + len(key) + len(element[1])
-            if self._leaf and self._leaf_bytes + size > PAGE_BYTES:
+            if self._leaf and self._leaf_bytes + size > self._leaf_bytes_max():
                 yield from self._end_leaf()
             self._leaf.append(element)
             self._leaf_bytes += size
+
+    def _leaf_bytes_max(self) -> int:
+        """The size up to which the leaf takes another element.
+
+        If ending it would leave much of its last page empty, as with values just over half a page, it gets overflow pages.
+        """
+        unused = -self._leaf_bytes % PAGE_BYTES
+        return _LEAF_BYTES_MAX if unused > self._leaf_bytes // 8 else self._leaf_bytes + unused
 
     def inline(self) -> bytes | None:
         """The whole bucket as one small page without a number; None if it is too large, or partly written already."""
@@ -180,6 +190,11 @@ class _Branch:
         self.children: list[tuple[bytes, int]] = []
         self.size = PAGE_HEADER.size
         self.flushed = False
+
+
+def _plain(pair: tuple[bytes, bytes]) -> tuple[bytes, bytes, int]:
+    """An element without flags. For `map`: compiled, a generator expression would read all pairs into a list."""
+    return pair[0], pair[1], 0
 
 
 def _leaf_body(elements: list[tuple[bytes, bytes, int]]) -> bytes:

@@ -34,6 +34,8 @@ from trimaran_snapshot.etcd_database import KEY_BUCKET
 _ID = Struct(">Q")
 _LEASE = Struct(">qq")  # as stored by trimaran.state.leases: granted, remaining
 _ALARM_KEY = Struct(">iQ")
+#: Pieces are collected to this size: each write lets other threads take the interpreter's lock.
+_WRITE_BYTES: Final = 256 * 1024
 _Pair = tuple[bytes, bytes]
 _VERSION: Final[Sequence[_Pair]] = ((b"storageVersion", b"3.6.0"),)
 
@@ -138,14 +140,18 @@ _BUCKETS: Final[dict[str, tuple[bytes, Callable[[Iterable[_Pair]], Iterator[_Pai
 
 
 def write_database(snapshot: DumpSource, file: IO[bytes]) -> Iterator[None]:
-    """Write one piece per step. Raises StorageError for data that the format cannot hold, which would be a bug."""
+    """Write about _WRITE_BYTES per step. Raises StorageError for data that the format cannot hold: a bug."""
+    waiting = bytearray()
     end = 0
     try:
         for piece in dump_database(snapshot):
-            if piece.place != end:
+            if piece.place != end or len(waiting) >= _WRITE_BYTES:
+                file.write(waiting)
+                waiting.clear()
                 file.seek(piece.place)
-            file.write(piece.data)
+                yield
+            waiting += piece.data
             end = piece.place + len(piece.data)
-            yield
+        file.write(waiting)
     except (DumpError, BoltError) as error:
         raise StorageError(f"the state cannot be stored as an etcd database: {error}") from error
