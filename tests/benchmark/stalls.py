@@ -31,7 +31,7 @@ class Data(NamedTuple):
 SHAPES = {
     "100k": Data(100_000, 2048),
     "400k": Data(400_000, 2048),
-    "small": Data(1_000_000, 32),
+    "small": Data(400_000, 32),
     "large": Data(200, 1_000_000),
     "cluster": Data(300_000, 2048, members=3),
 }

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 import hpack
 
 from trimaran.api.call import Call, Method
+from trimaran.api.long_message import LongMessage, reply_long
 from trimaran.hooks.frontend import Condition
 from trimaran.hooks.log import Logger
 from trimaran.member.request_trace import RequestTraces
@@ -146,6 +147,7 @@ class EchoMember:
         methods = [
             Method("/test.Echo/Unary", False, False, self.unary),
             Method("/test.Echo/Big", False, False, self.big),
+            Method("/test.Echo/Long", False, False, self.long),
             Method("/test.Echo/Later", False, False, self.later),
             Method("/test.Echo/Count", False, True, self.count),
             Method("/test.Echo/Open", False, True, self.later),
@@ -192,6 +194,12 @@ class EchoMember:
     @staticmethod
     def big(call: Call, message: bytes) -> None:
         call.reply(b"x" * int(message))
+
+    def long(self, call: Any, request: bytes) -> None:
+        self.long_message = LongMessage(b"head")
+        self.long_message.add_kvs([bytes([n % 256]) * 1000 for n in range(int(request))])
+        self.long_bytes = self.long_message.joined()
+        reply_long(call, self.long_message)
 
     def later(self, call: Call, message: bytes) -> None:
         del message

@@ -8,6 +8,7 @@ import pytest
 
 from tests.frontend.peer import HELLO, Bench, data_of, message
 from tests.frontend.peer import settings as settings_frame
+from trimaran.api.long_message import PART_BYTES
 from trimaran_etcd.h2.connection import Limits
 from trimaran_h2 import frames as f
 from trimaran_h2.frames import ErrorCode, frame
@@ -32,6 +33,28 @@ def test_response_longer_than_the_stream_window_waits_for_its_updates() -> None:
         received += data_of(sent, 1)
     assert received == message(b"x" * 100)
     assert bench.status(sent) == (0, "")
+    assert (bench.connection.pending_bytes, bench.connection.streams) == (0, {})
+
+
+def test_long_response_is_joined_only_as_the_client_reads() -> None:
+    bench = small_windows(65_535)
+    received = data_of(bench.send(bench.peer.request(1, b"3000", "/test.Echo/Long")), 1)
+    expected, unjoined = message(bench.member.long_bytes), bench.member.long_message
+    while len(received) < len(expected):
+        assert bench.connection.pending_bytes == len(expected) - len(received)
+        assert unjoined.size >= len(expected) - len(received) - PART_BYTES - 2000
+        sent = bench.send(f.window_update_frame(1, 50_001) + f.window_update_frame(0, 50_001))
+        received += data_of(sent, 1)
+    assert received == expected
+    assert bench.status(sent) == (0, "")
+    assert (bench.connection.pending_bytes, bench.connection.streams) == (0, {})
+
+
+def test_cancelled_long_response_is_no_longer_counted() -> None:
+    bench = small_windows(10)
+    bench.send(bench.peer.request(1, b"3000", "/test.Echo/Long"))
+    assert bench.connection.pending_bytes > 3_000_000
+    bench.send(f.reset_frame(1, ErrorCode.CANCEL))
     assert (bench.connection.pending_bytes, bench.connection.streams) == (0, {})
 
 

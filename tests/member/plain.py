@@ -99,9 +99,15 @@ class PlainMember:
     """A cluster of one member. `settle` does all work that does not have to wait for the clock."""
 
     def __init__(
-        self, config: MemberConfig | None = None, *, seed: int = 1, elect: bool = True, newest: bool = True
+        self,
+        config: MemberConfig | None = None,
+        *,
+        seed: int = 1,
+        elect: bool = True,
+        newest: bool = True,
+        store: Any = None,
     ) -> None:
-        self.store = MemoryState()
+        self.store = store or MemoryState()
         self.machine = Machine(self.store)
         for _ in self.machine.load_slices():
             pass

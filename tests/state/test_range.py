@@ -5,6 +5,8 @@ Source: etcd server/etcdserver/txn/range.go, server/etcdserver/v3_server.go (ran
 
 from __future__ import annotations
 
+import random
+
 import pytest
 
 from tests.state import parsed
@@ -118,6 +120,32 @@ def test_sliced_read_sees_one_revision_while_others_write(large: World, request_
         large.put(b"%05d-new" % (large.revision * 91 % 3500))
 
     assert drive(range_steps(large.machine.store, parsed.range_(request_), header), write) == expected
+
+
+def test_sliced_reads_equal_reads_in_one_step_for_any_options() -> None:
+    rng, world = random.Random(1), World()
+    for _ in range(45):
+        names = {b"%04d" % rng.randrange(3000) for _ in range(100)}
+        puts = [pb.PutRequest(key=key, value=b"%d" % rng.randrange(9)) for key in sorted(names)]
+        world.ask(pb.TxnRequest(success=[pb.RequestOp(request_put=put) for put in puts]), pb.TxnResponse)
+        world.ask(pb.DeleteRangeRequest(key=b"%04d" % rng.randrange(3000)), pb.DeleteRangeResponse)
+    store = world.machine.store
+    for _ in range(150):
+        request = parsed.range_(
+            R(
+                key=b"0",
+                range_end=rng.choice([b"\x00", b"2", b"0100"]),
+                limit=rng.choice([0, 0, 1, 999, 1000, 1500, 9999]),
+                revision=rng.choice([0, rng.randint(1, world.revision)]),
+                sort_order=rng.randrange(3),
+                sort_target=rng.randrange(5),
+                keys_only=rng.random() < 0.3,
+                count_only=rng.random() < 0.1,
+                min_mod_revision=rng.choice([0, 0, 20]),
+                max_create_revision=rng.choice([0, 0, 40]),
+            )
+        )
+        assert drive(range_steps(store, request, header)) == header(world.revision) + kv.range_body(store, request)
 
 
 def test_sliced_read_of_the_newest_state_survives_compaction(large: World) -> None:

@@ -84,6 +84,8 @@ def encode_kv(key: bytes, create_revision: int, mod_revision: int, version: int,
 
 def encode_tombstone(key: bytes, mod_revision: int = 0) -> bytes:
     """The KeyValue of a deleted key: only the key when stored; with its revision in watch events."""
+    if key and not mod_revision:
+        return b"\x0a" + varint(len(key)) + key
     return encode_kv(key, 0, mod_revision, 0, b"", 0)
 
 

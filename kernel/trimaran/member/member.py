@@ -354,6 +354,15 @@ class Member:
         self.reads.tick(now)
         self.host.wake()
 
+    @property
+    def has_background_work(self) -> bool:
+        return bool(self._next_turn) or self._may_compact or self.hub.behind
+
+    @property
+    def _may_compact(self) -> bool:
+        """A compaction waits for the state store, whose backlog would otherwise hold up writes. A save wakes the member."""
+        return self.machine.compacting and len(self.store.batch.dropped) < DROPPED_MAX
+
     def background(self) -> bool:
         """Do one slice of each kind of long work; True if there is more.
 
@@ -363,8 +372,7 @@ class Member:
         for _ in range(min(len(waiting), PIECES_PER_TURN)):
             waiting.popleft()(None)
         more = bool(waiting)
-        # A compaction waits for the state store, whose backlog would otherwise hold up writes. A save wakes the member.
-        if self.machine.compacting and len(self.store.batch.dropped) < DROPPED_MAX:
+        if self._may_compact:
             more |= self.machine.compaction_step(2_000)
         if self.hub.behind:
             more |= self.hub.catch_up(2_000)

@@ -7,12 +7,12 @@ the packing; the index knows the meaning of positions.
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from struct import Struct
 from typing import Final
 
 _POSITION: Final = Struct("=QQ")
 POSITION_BYTES: Final = _POSITION.size
+_unpack_main: Final = Struct("=Q").unpack_from
 
 
 def append(history: bytearray, main: int, sub: int, tombstone: bool) -> None:
@@ -33,10 +33,15 @@ def pop(history: bytearray) -> tuple[int, int, bool]:
 
 def count_until(history: bytearray, revision: int) -> int:
     """The number of positions with main <= revision; 0 for a negative revision."""
-    if revision < 0:
-        return 0
-    with memoryview(history) as raw, raw.cast("Q") as words, words[::2] as mains:
-        return bisect_right(mains, revision)
+    low, high = 0, len(history) // POSITION_BYTES
+    while low < high:  # not `bisect`: the memoryview that it needs costs more than searching a short history
+        middle = (low + high) // 2
+        main: int = _unpack_main(history, middle * POSITION_BYTES)[0]
+        if main <= revision:
+            low = middle + 1
+        else:
+            high = middle
+    return low
 
 
 def drop_first(history: bytearray, n: int) -> list[tuple[int, int]]:

@@ -26,8 +26,10 @@ from trimaran.mvcc.revision import Revision
 
 Position = tuple[int, int]
 
-#: Above this number of deleted keys, they are removed from the sorted keys as one slice instead of one by one.
+#: Above this number of deleted keys, they are added to `ghosts` together.
 _BULK_KEYS: Final = 32
+#: If at least one key in this many is deleted, sorting the others again is faster than removing each.
+_REBUILT_SHARE: Final = 8
 _SORT_SLICE_KEYS: Final = 20_000
 #: New keys that may wait for their place among the sorted keys. Adding them takes a few milliseconds.
 _NEW_KEYS: Final = 2_048
@@ -89,22 +91,31 @@ class KeyIndex:
         return past
 
     def delete(self, keys: Sequence[bytes], main: int, first_sub: int) -> None:
-        """Add a tombstone to each of these live keys, in ascending order, with subs from first_sub on.
-
-        If there are more than _BULK_KEYS, they must be consecutive in `keys`.
-        """
-        for sub, key in enumerate(keys, first_sub):
+        """Add a tombstone to each of these live keys, in ascending order, with subs from first_sub on."""
+        sub = first_sub
+        for key in keys:
             past = self._retire(key, mod_revision(self.live.pop(key)))
             history.append(past, main, sub, True)
-            self.key_counts.record(main, key, birth=False)
+            sub += 1
+        self.key_counts.record_deletions(main, keys)
         if len(keys) <= _BULK_KEYS:
             for key in keys:
                 self.keys.remove(key)
                 self.ghosts.add(key)
         else:
-            first = self.keys.bisect_left(keys[0])
-            del self.keys[first : first + len(keys)]
+            self._remove_sorted(keys)
             self.ghosts.update(keys)
+
+    def _remove_sorted(self, keys: Sequence[bytes]) -> None:
+        """Remove many keys, which have left `live`, from the sorted keys."""
+        ordered = self.keys
+        first, last = ordered.bisect_left(keys[0]), ordered.bisect_right(keys[-1])
+        if len(ordered) <= _REBUILT_SHARE * len(keys):
+            between = [key for key in ordered[first:last] if key in self.live] if last - first > len(keys) else []
+            self._keys = SortedList(ordered[:first] + between + ordered[last:])
+        else:
+            for key in keys:
+                ordered.remove(key)
 
     def undo(self, record: Revision, prev: bytes | None) -> None:
         """Undo the newest change of a key; `prev` is the KeyValue it had before."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_right
+from collections.abc import Sequence
 from typing import Final
 
 from trimaran.moved import keep_old_names
@@ -35,6 +36,13 @@ class KeyCounts:
         self._keys.append(key)
         if len(self._keys) >= 2 * self._entries_kept:
             self._forget(self._entries_kept)
+
+    def record_deletions(self, main: int, keys: Sequence[bytes]) -> None:
+        self._mains += array("Q", [main]) * len(keys)
+        self._births += bytes(len(keys))
+        self._keys += keys
+        if len(self._keys) >= 2 * self._entries_kept:
+            self._forget(len(self._keys) - self._entries_kept)
 
     def _forget(self, n: int) -> None:
         self.since = self._mains[n - 1]

@@ -16,7 +16,7 @@ from trimaran.mvcc.revision import Revision
 from trimaran.mvcc.view import RevisionView
 
 #: A slice of long work ends when it has read this many bytes of records from the view.
-SLICE_BYTES: Final = 1024 * 1024
+SLICE_BYTES: Final = 512 * 1024
 #: Records per read of `page`. The view cannot limit a read by bytes, so the first is small and the sizes found decide.
 _FIRST_READ_RECORDS: Final = 4
 _READ_RECORDS: Final = 32

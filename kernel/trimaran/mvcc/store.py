@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 from trimaran.metrics.member import MemberMetrics
@@ -34,8 +35,8 @@ FINISHED_COMPACT_KEY: Final[bytes] = b"finishedCompactRev"
 #: Records read, or keys visited, per slice; this takes a few ms.
 SLICE_RECORDS: Final = 2_000
 SLICE_KEYS: Final = 1_000
-#: Looking up one older record in the view costs as much as visiting this many keys.
-_KEYS_PER_FETCH: Final = 4
+#: Looking up one older record in the view, which may read from the disk, counts as visiting this many keys.
+_KEYS_PER_FETCH: Final = 10
 #: Records read at a time when loading. This many stay in the processor's cache until they are indexed; 2,000 take 20 %
 #: longer.
 _LOAD_RECORDS: Final = 500
@@ -44,6 +45,8 @@ _PASSING_RECORDS: Final = 100
 
 #: Visiting one key of an older revision costs as much as this many entries of key_counts.
 _CENSUS_ENTRIES_PER_KEY: Final = 8
+
+_kvs: Final = attrgetter("kvs")
 
 
 class RangeResult(NamedTuple):
@@ -248,7 +251,7 @@ class Store:
         The store may change between slices. A later slice raises CompactedRevision if a compaction has passed the
         revision. An unreadable revision is refused immediately.
         """
-        return (part.kvs for part in self.costed_slices(key, range_end, revision, limit))
+        return map(_kvs, self.costed_slices(key, range_end, revision, limit))
 
     def costed_slices(self, key: bytes, range_end: bytes, revision: int, limit: int) -> Iterator[RangeSlice]:
         """`range_slices`, with the cost of each slice."""

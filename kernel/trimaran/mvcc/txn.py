@@ -80,14 +80,23 @@ class WriteTxn:
             keys = [key] if key in index.live else []
         else:
             first, last = index.bounds(key, None if range_end == b"\0" else range_end)
-            keys = list(index.keys.islice(first, last))
+            keys = index.keys[first:last]
+        return self._delete(keys)
+
+    def delete_keys(self, keys: list[bytes]) -> None:
+        """Like `delete_range` for each of these keys, which must exist and be in ascending order."""
+        self.metrics.deletes += len(keys)
+        self._delete(keys)
+
+    def _delete(self, keys: list[bytes]) -> list[bytes]:
         if not keys:
             return []
-        prevs = list(map(index.live.__getitem__, keys))
-        first_sub = len(self.records)
-        index.delete(keys, self.main, first_sub)
-        for sub, deleted in enumerate(keys, first_sub):
-            self.records.append(Revision(self.main, sub, deleted, 0, 0, 0, True, encode_tombstone(deleted)))
+        index, records, main = self._store.index, self.records, self.main
+        live = index.live
+        prevs = [live[key] for key in keys]
+        index.delete(keys, main, len(records))
+        for key in keys:
+            records.append(Revision(main, len(records), key, 0, 0, 0, True, encode_tombstone(key)))
         self.prevs += prevs
         return prevs
 

@@ -60,7 +60,10 @@ class Turn:
         self._flushes.append(flush)
 
     def with_work(self, work: Callable[[], None]) -> None:
-        """Run `work`, and then immediately the turn that it needs."""
+        """Run `work`, and then immediately the turn that it needs.
+
+        Slices of long work are left to the owner's loop. Otherwise a request would wait for one at each of its steps.
+        """
         if not self.running:
             work()
             return
@@ -69,15 +72,21 @@ class Turn:
             work()
         finally:
             if self._signal.take():
-                self.take()  # if the turn fails, the signal is set again, and the loop raises the error
+                self._take(
+                    with_slices=False
+                )  # if the turn fails, the signal is set again, and the loop raises the error
 
     def take(self) -> None:
+        """A turn of the owner's loop."""
+        self._take(with_slices=True)
+
+    def _take(self, *, with_slices: bool) -> None:
         member, owner = self._member, self._owner
         if not owner.failed:
             began = member.host.stopwatch()
             self._work(member, owner)
             member.metrics.turn_s.observe(member.host.stopwatch() - began)
-            if member.background():
+            if member.background() if with_slices else member.has_background_work:
                 self._signal.set()
         if owner.failed:
             member.stop(errors.Stopped())

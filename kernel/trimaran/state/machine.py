@@ -387,8 +387,7 @@ class Machine:
         found = self.lessor.get(lease)
         assert found is not None, f"lease {lease:x} disappeared while it was being revoked"
         writing = self.store.write()
-        for key in found.sorted_keys():
-            writing.delete_range(key, b"")
+        writing.delete_keys(found.sorted_keys())
         self._commit(writing)
         self.lessor.drop(lease, self.store.batch)
         self.metrics.leases_revoked += 1

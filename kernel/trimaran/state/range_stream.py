@@ -12,14 +12,13 @@ from trimaran.api.errors import Compacted, FutureRev
 from trimaran.api.long_message import LongMessage
 from trimaran.api.range import RangeFields
 from trimaran.mvcc.errors import CompactedRevision, FutureRevision
-from trimaran.mvcc.pending import SLICE_BYTES
 from trimaran.mvcc.store import Store
 from trimaran.state import kv
 
 #: Keys in the first chunk of a stream. Later chunks aim at the requested chunk size.
 STREAM_FIRST_KEYS: Final = 10
 #: A chunk ends early at this size, which it can reach if large values follow small ones.
-_CHUNK_BYTES_MAX: Final = 2 * SLICE_BYTES
+_CHUNK_BYTES_MAX: Final = 2 * 1024 * 1024
 
 
 class Chunk(NamedTuple):

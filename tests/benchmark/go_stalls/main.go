@@ -147,9 +147,10 @@ func measure(small *etcd.Client, name string, work func()) {
 	must(0, json.NewEncoder(os.Stdout).Encode(found))
 }
 
+// listInPages stops after 100 pages: etcd counts all remaining keys for each, so a whole list takes quadratic time.
 func listInPages(client *etcd.Client) {
 	from, revision := prefix, int64(0)
-	for {
+	for range 100 {
 		end := etcd.WithRange(etcd.GetPrefixRangeEnd(prefix))
 		page := must(client.Get(ctx, from, end, etcd.WithLimit(500), etcd.WithRev(revision)))
 		if !page.More {
@@ -180,7 +181,7 @@ func main() {
 
 	fill(heavy, *keys)
 	measure(small, "idle", func() { time.Sleep(time.Second) })
-	measure(small, "list in pages of 500", func() { listInPages(heavy) })
+	measure(small, "list 100 pages of 500 keys", func() { listInPages(heavy) })
 	measure(small, "list", func() { must(heavy.Get(ctx, prefix, etcd.WithPrefix())) })
 	old := revision()
 	measure(small, "rewrite half of the keys", func() { fill(heavy, *keys/2) })
