@@ -49,6 +49,7 @@ _COMMANDS = (
     Command("member", "Manage the members of the cluster.", "trimaran_cli.ctl.member:member"),
     Command("endpoint", "Show the status, health or hash of endpoints.", "trimaran_cli.ctl.endpoint:endpoint"),
     Command("alarm", "List and disarm alarms.", "trimaran_cli.ctl.alarm:alarm"),
+    Command("usage", "Show which key prefixes fill the store, largest first.", "trimaran_cli.ctl.usage:usage"),
     Command("defrag", "Defragment the storage of the member at each endpoint.", "trimaran_cli.ctl.defrag:defrag"),
     Command(
         "move-leader", "Transfer leadership to the member with this ID.", "trimaran_cli.ctl.move_leader:move_leader"

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 
 from trimaran.api import messages as pb
 from trimaran_cli.ctl.flags import Settings
-from trimaran_cli.ctl.gotext import quote
+from trimaran_cli.ctl.gotext import printable
 from trimaran_cli.ctl.printer import Table
 
 
@@ -53,10 +53,4 @@ def kv_table(settings: Settings, kvs: Iterable[pb.KeyValue]) -> Table:
 
 
 def _cell(settings: Settings, text: bytes) -> str:
-    if settings.hex:
-        return in_hex(text).decode()
-    try:
-        plain = text.decode()
-    except UnicodeDecodeError:
-        return quote(text)
-    return plain if plain.isprintable() else quote(text)
+    return in_hex(text).decode() if settings.hex else printable(text)
