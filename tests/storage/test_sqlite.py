@@ -168,6 +168,7 @@ def test_the_data_per_sync_is_bounded(tmp_path: Path, monkeypatch: pytest.Monkey
         fdatasync(fd)
 
     monkeypatch.setattr("os.fdatasync", synced)
+    monkeypatch.setattr(database, "_CHECKPOINT_BYTES", 1 << 30)  # a checkpoint syncs inside SQLite, unseen here
     store = SqliteState(tmp_path / "state.db")
     for main in range(2, 42):
         written += 100_000

@@ -28,7 +28,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision
@@ -205,6 +205,25 @@ class StateStore(Protocol):
     def close(self) -> None:
         """Release all files. Snapshots are closed before."""
         ...
+
+
+@runtime_checkable
+class ReclaimingState(Protocol):
+    """An optional part of a StateStore that can shrink without a defragmentation."""
+
+    def reclaim(self) -> bool:
+        """Return a small part of the unused space to the file system. True if there is more to do right away.
+
+        This is a writing method, called about once a second while `size` shows unused space. It should take a few
+        milliseconds. As in `defragment`, the content never changes, and an error does not stop the member: after a
+        failed sync, the store must reject later writes itself.
+        """
+        ...
+
+
+def reclaim(state: StateStore) -> bool:
+    """Call the store's `reclaim`, if it has one."""
+    return isinstance(state, ReclaimingState) and state.reclaim()
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ from typing import Any, BinaryIO
 
 from trimaran.hooks.log import Logger
 from trimaran.hooks.order import AskableLog, PendingCall, Position, SharedLog, View
-from trimaran.hooks.storage import LogContents, LogStore, StateSnapshot, StateStore, StoreSize
+from trimaran.hooks.storage import LogContents, LogStore, StateSnapshot, StateStore, StoreSize, reclaim
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision
 from trimaran.order import Entry, HardState
@@ -123,6 +123,9 @@ class ForwardingState:
 
     def defragment(self) -> None:
         self.inner.defragment()
+
+    def reclaim(self) -> bool:
+        return reclaim(self.inner)
 
     def close(self) -> None:
         self.inner.close()

@@ -55,6 +55,10 @@ class MemberConfig:
     peer_schemes: Container[str] = PEER_SCHEMES
     #: How often the leader compares the hashes of all members; 0 for never.
     corrupt_check_s: float = CORRUPT_CHECK_S
+    #: Defragment a small, mostly empty store that cannot shrink in steps.
+    auto_defragment: bool = True
+    #: Clear the NOSPACE alarm when there is enough space again.
+    auto_disarm_nospace: bool = False
 
     @property
     def request_timeout_s(self) -> float:

@@ -86,7 +86,7 @@ class Proposals:
             "no_space",
             used_bytes=member.used_bytes,
             quota_bytes=member.config.quota_bytes,
-            next_step="free disk space: `trimaran compaction REVISION`, `trimaran defrag`, then `trimaran alarm disarm`",
+            next_step="see what fills the store (`trimaran usage`), delete keys or compact, then `trimaran alarm disarm`",
         )
 
         def raised(_: Outcome) -> None:

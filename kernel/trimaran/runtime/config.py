@@ -148,6 +148,8 @@ class NodeConfig:
     wrappers: Sequence[str | WrapperPlugin] = ()
     #: While this member leads, it removes members that have been silent for so many seconds. 0: never.
     remove_dead_members_after: float = 0
+    auto_defragment: bool = True
+    auto_disarm_nospace: bool = False
 
     def __post_init__(self) -> None:
         if not self.authorization:
@@ -258,6 +260,8 @@ class NodeConfig:
             learners_max=self.max_learners,
             peer_schemes=self._peer_schemes,
             corrupt_check_s=self.corrupt_check_time_s,
+            auto_defragment=self.auto_defragment,
+            auto_disarm_nospace=self.auto_disarm_nospace,
         )
 
 

@@ -53,6 +53,7 @@ from trimaran.runtime.optional import optional_part
 from trimaran.runtime.peers import Peers
 from trimaran.runtime.persistence import Persistence, SnapshotContent
 from trimaran.runtime.policy import Policies, open_policies
+from trimaran.runtime.reclaim import Reclaimer
 from trimaran.runtime.services import open_services, served_methods
 from trimaran.runtime.start import ConsensusEngine
 from trimaran.runtime.stores import StoreWork, open_stores
@@ -117,6 +118,7 @@ class Node:
         self._bug: Exception | None = None
         store_work = StoreWork(stores, spool_dir, self._persistence, stores.wrappers)
         self._exchange = engine.connect(self, resources, store_work)
+        self.reclaimer = Reclaimer(member, stores, store_work, self.in_turn)
         self._policies = policies
         policies.attach(member, self.arrive)
         self._agreement = Agreement(member, policies.summary)
@@ -549,6 +551,7 @@ async def _running(
             node = Node(resources, engine, member, services, policies)
             begin_duties(member, node.corruption, node.versions)
             node.writes.start()
+            node.reclaimer.start()
             if peers.incarnation:
                 record_incarnation(member, peers.incarnation, lambda: log.info("incarnation_recorded"))
             try:

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import IO, Any, NamedTuple, Protocol
 
 from trimaran.disk.datadir import DataDir, open_data_dir
+from trimaran.disk.paced import paced_temporary_file
 from trimaran.hooks.loader import PluginError, Plugins, make_options
 from trimaran.hooks.log import Logger
 from trimaran.hooks.storage import (
@@ -168,9 +169,11 @@ class StoreWork:
         self.spool_dir = spool_dir
         self._turns = turns
         #: What a Defragment request does. An engine that keeps the data elsewhere may replace it.
-        self.defragment: Callable[[Callable[[Exception | None], None]], None] = self._defragment_state
+        self.defragment: Callable[[Callable[[Exception | None], None]], None] = self.defragment_state
+        #: The number of snapshots that are being written to their files.
+        self.spooling = 0
 
-    def _defragment_state(self, done: Callable[[Exception | None], None]) -> None:
+    def defragment_state(self, done: Callable[[Exception | None], None]) -> None:
         state, turns = self._stores.state, self._turns
         metrics = turns.metrics
 
@@ -204,8 +207,10 @@ class StoreWork:
         """Write a snapshot with every write acknowledged before this call. Commits continue while it is written."""
         stores, turns = self._stores, self._turns
         began = turns.stopwatch()
+        self.spooling += 1
 
         def finished(result: SpooledSnapshot | Exception) -> None:
+            self.spooling -= 1
             turns.metrics.backend_snapshot_s.observe(turns.stopwatch() - began)
             turns.in_turn(partial(done, result))
 
@@ -246,7 +251,7 @@ class SpooledSnapshot:
         """Write the file, and close `snapshot`. Blocks meanwhile. Raises StorageError if the node stops."""
         self._worker = stores.snapshot_worker
         self._in_turn = in_turn
-        self._file = wrappers.temporary_file(spool_dir)
+        self._file = wrappers.wrap_file(paced_temporary_file(spool_dir))
         try:
             for _ in _unless_closing(stores, write(snapshot, self._file)):
                 pass

@@ -28,22 +28,24 @@ from trimaran.moved import keep_old_names
 #: The first version with generated columns, which the table of revisions needs. Debian 11 and RHEL 9 have 3.34, RHEL 8
 #: 3.26.
 SQLITE_OLDEST = (3, 31)
+#: SQLite's default, which every file of this plugin has.
+PAGE_BYTES = 4096
 _MAGIC = b"SQLite format 3\0"
 #: Size of SQLite's header: https://www.sqlite.org/fileformat.html#the_database_header
 _HEADER_BYTES = 100
 _USER_VERSION_AT = 60
 _APPLICATION_ID_AT = 68
-#: A checkpoint copies the WAL to the database file when it has about this size: about 10 ms of writing on the store's
-#: own thread. This also limits what must be read again after a crash.
-_CHECKPOINT_BYTES = 16 << 20
+#: A checkpoint copies the WAL to the database file when it has about this size. A larger one would delay the syncs of
+#: the log on the same disk. This also limits what must be read again after a crash.
+_CHECKPOINT_BYTES = 4 << 20
 #: The WAL is synced after about this much new data: a longer sync would delay those of the log on the same disk.
 _SYNC_BYTES = 1 << 20
 #: A WAL above this size (because a long snapshot delayed the checkpoint) is truncated when it restarts.
-_WAL_BYTES_KEPT = 64 << 20
+_WAL_BYTES_KEPT = 16 << 20
 #: A WAL is written again in pieces of this size.
 _REWRITTEN_BYTES = 1 << 20
 #: What one transaction adds to the WAL besides its rows: the inner pages of the trees that it changes.
-_TRANSACTION_BYTES = 5 * 4096
+_TRANSACTION_BYTES = 5 * PAGE_BYTES
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,6 +164,8 @@ class ReadOnlyDatabase:
 _WAL_HEADER_BYTES = 32
 #: On macOS, makes syncs flush the disk's cache too, as in disk/fsync.py; no effect elsewhere.
 _FULL_FSYNC = "PRAGMA fullfsync = ON"
+#: Allows `PRAGMA incremental_vacuum`. It takes effect only before the first table is created, or with a VACUUM.
+_SHRINKABLE = "PRAGMA auto_vacuum = INCREMENTAL"
 
 
 def _wal(path: Path) -> Path:
@@ -234,6 +238,8 @@ class Writer:
         connection.execute(_FULL_FSYNC)
         # Checkpoints are started here, because SQLite ignores errors of its automatic ones, even a failed fsync.
         connection.execute("PRAGMA wal_autocheckpoint = 0")
+        # Some builds overwrite every freed page by default, so a compaction would write all that it removes to the WAL.
+        connection.execute("PRAGMA secure_delete = FAST")
         connection.execute(f"PRAGMA journal_size_limit = {_WAL_BYTES_KEPT}")
         _migrate(connection, schema)
         # Any read creates the -wal file; then its name must be durable too.
@@ -270,28 +276,64 @@ class Writer:
                     if connection.in_transaction:
                         connection.execute("ROLLBACK")
                     raise
-                self._wal_bytes += wal_bytes + _TRANSACTION_BYTES
-                self._unsynced_bytes += wal_bytes + _TRANSACTION_BYTES
-                if self._wal_bytes >= _CHECKPOINT_BYTES:
-                    self.checkpoint("PASSIVE")
-                elif self._unsynced_bytes >= _SYNC_BYTES:
-                    self.sync()
+                self._wrote(wal_bytes)
         except StorageError as error:
             self.fail(error)
             raise
 
-    def checkpoint(self, mode: str) -> None:
-        """Copy the WAL to the database file, as far as readers allow, and sync both. Never waits for a reader."""
+    def rearrange(self, doing: str, script: str, wal_bytes: int) -> None:
+        """Run statements that leave the content unchanged, in one transaction.
+
+        Unlike in `transaction`, a full disk is not final: nothing is lost when they are rolled back.
+        """
+        self.check()
+        connection, disk_full = self.connection, False
+        try:
+            with storage_errors(self.path, doing):
+                try:
+                    connection.executescript(f"BEGIN IMMEDIATE; {script}; COMMIT")
+                except sqlite3.Error as error:
+                    if connection.in_transaction:
+                        connection.execute("ROLLBACK")
+                    disk_full = getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL
+                    raise
+        except StorageError as error:
+            if not disk_full:
+                self.fail(error)
+            raise
+        self._wrote(wal_bytes)
+
+    def _wrote(self, wal_bytes: int) -> None:
+        self._wal_bytes += wal_bytes + _TRANSACTION_BYTES
+        self._unsynced_bytes += wal_bytes + _TRANSACTION_BYTES
+        if self._wal_bytes >= _CHECKPOINT_BYTES:
+            self.checkpoint("PASSIVE")
+        elif self._unsynced_bytes >= _SYNC_BYTES:
+            self.sync()
+
+    def number(self, query: str, *parameters: int) -> int:
+        """The result of a query for one integer."""
+        self.check()
+        with storage_errors(self.path, "reading"):
+            found: int = self.connection.execute(query, parameters).fetchone()[0]
+        return found
+
+    def checkpoint(self, mode: str) -> bool:
+        """Copy the WAL to the database file, as far as readers allow, and sync both. Never waits for a reader.
+
+        Returns False if a reader has prevented a TRUNCATE.
+        """
         self.check()
         try:
             with storage_errors(self.path, "checkpointing"):
                 self.connection.execute("PRAGMA busy_timeout = 0")
-                self.connection.execute(f"PRAGMA wal_checkpoint({mode})").fetchone()
+                busy = self.connection.execute(f"PRAGMA wal_checkpoint({mode})").fetchone()[0]
                 self.connection.execute("PRAGMA busy_timeout = 5000")
         except StorageError as error:
             self.fail(error)
             raise
         self._wal_bytes = self._unsynced_bytes = 0
+        return not busy
 
     def sync(self) -> None:
         """Make all previous transactions durable: their data is in the synced database file or in the WAL."""
@@ -306,12 +348,13 @@ class Writer:
         self._unsynced_bytes = 0
 
     def vacuum(self) -> None:
-        """Rewrite the file without its free pages.
+        """Rewrite the file without its free pages, and so that it can shrink in steps from now on.
 
         A failure (such as a full disk) leaves it unchanged, and is not final.
         """
         self.check()
         with storage_errors(self.path, "defragmenting"):
+            self.connection.execute(_SHRINKABLE)
             self.connection.execute("VACUUM")
         self.checkpoint("TRUNCATE")
 
@@ -329,6 +372,7 @@ def _create(path: Path, schema: Schema) -> None:
     os.close(os.open(fresh, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
     connection = sqlite3.connect(fresh, isolation_level=None)
     try:
+        connection.execute(_SHRINKABLE)
         connection.execute("PRAGMA journal_mode = MEMORY")
         connection.execute("PRAGMA synchronous = FULL")
         connection.execute(_FULL_FSYNC)

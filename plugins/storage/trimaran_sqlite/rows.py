@@ -16,6 +16,21 @@ from trimaran_sqlite.schema import MAIN_MAX, SUB_BITS, SUB_MAX
 COLUMNS: Final = "position, key, create_revision, version, lease, tombstone, record"
 
 
+def check_positions(revisions: list[Revision]) -> None:
+    """Raises StorageError for a revision that SQLite cannot store."""
+    for revision in revisions:
+        _position(revision)
+
+
+def _position(revision: Revision) -> int:
+    main, sub = revision.main, revision.sub
+    if sub > SUB_MAX or main > MAIN_MAX:
+        raise StorageError(
+            f"revision {main}.{sub} exceeds SQLite's maximum ({MAIN_MAX}.{SUB_MAX}): use another storage backend"
+        )
+    return main << SUB_BITS | sub
+
+
 def parameters(revisions: Iterable[Revision]) -> list[object]:
     """COLUMNS of each record, one after another. Raises StorageError for a revision that SQLite cannot store.
 
@@ -24,12 +39,7 @@ def parameters(revisions: Iterable[Revision]) -> list[object]:
     """
     found: list[object] = []
     for revision in revisions:
-        main, sub = revision.main, revision.sub
-        if sub > SUB_MAX or main > MAIN_MAX:
-            raise StorageError(
-                f"revision {main}.{sub} exceeds SQLite's maximum ({MAIN_MAX}.{SUB_MAX}): use another storage backend"
-            )
-        found.append(main << SUB_BITS | sub)
+        found.append(_position(revision))
         found.append(bytearray(revision.key))
         found.append(revision.create_revision)
         found.append(revision.version)

@@ -20,22 +20,29 @@ from typing import Any, TypeVar
 from trimaran.hooks.storage import StorageError, StoreSize
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision
-from trimaran_sqlite.database import ReadOnlyDatabase, Writer, connect_reader, storage_errors
-from trimaran_sqlite.rows import COLUMNS, parameters, records
+from trimaran_sqlite import space
+from trimaran_sqlite.database import PAGE_BYTES, ReadOnlyDatabase, Writer, connect_reader, storage_errors
+from trimaran_sqlite.rows import COLUMNS, check_positions, parameters, records
 from trimaran_sqlite.schema import MAIN_MAX, STATE, SUB_BITS, SUB_MAX
 
 #: Rows per statement. Python's sqlite3 releases the interpreter's lock twice per step, and a busy thread returns it 5
 #: ms later: row by row, a thousand records took 9 s alongside such a thread. 100 x 7 parameters are below every
 #: SQLite's limit of 999.
 _ROWS = (100, 10, 1)
-#: A snapshot is installed in parts of as many records as one statement takes, or of this size.
+#: Records are inserted in parts of as many records as one statement takes, or of this size.
 _PART_BYTES = 1024 * 1024
+#: The size of a row besides its record, for a key of typical length.
+_ROW_BYTES = 96
+#: What a dropped record adds to the WAL: at most its page, but neighbours are usually dropped together.
+_DROP_BYTES = 1024
 _ROW = "(?, ?, ?, ?, ?, ?, ?)"
 _INSERTS = {
     rows: f"INSERT INTO revisions ({COLUMNS}) VALUES {', '.join([_ROW] * rows)}"  # noqa: S608 -- own constants
     for rows in _ROWS
 }
 _DROPS = {rows: f"DELETE FROM revisions WHERE position IN ({', '.join('?' * rows)})" for rows in _ROWS}  # noqa: S608
+#: Rows that a snapshot reads at a time; few, because each may have megabytes.
+_SNAPSHOT_ROWS = 32
 _PUT = "INSERT INTO pairs VALUES (?, ?, ?) ON CONFLICT (bucket, key) DO UPDATE SET value = excluded.value"
 _DELETE = "DELETE FROM pairs WHERE bucket = ? AND key = ?"
 _SCAN = "SELECT key, value FROM pairs WHERE bucket = ? ORDER BY key"
@@ -46,12 +53,15 @@ T = TypeVar("T")
 
 
 class SqliteState:
-    __slots__ = ("_lock", "_path", "_read_only", "_reader", "_writer")
+    __slots__ = ("_lock", "_path", "_read_only", "_reader", "_snapshots", "_truncation_due", "_writer")
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._lock = threading.Lock()
         self._writer: Writer | None = None
+        self._snapshots: set[SqliteSnapshot] = set()
+        #: Whether the files may have shrunk, or the WAL grown unusually, since the last truncating checkpoint.
+        self._truncation_due = True
         self._read_only: ReadOnlyDatabase | None = ReadOnlyDatabase(path, STATE)
         self._reader = self._read_only.connection
 
@@ -75,13 +85,30 @@ class SqliteState:
     def commit(self, batch: WriteBatch) -> None:
         writer = self._writing()
         writer.check()
-        records = parameters(batch.revisions)
-        with writer.transaction("committing", batch.record_bytes + 64 * len(batch.revisions)) as connection:
-            _execute(connection, _INSERTS, records)
+        check_positions(batch.revisions)
+        with writer.transaction("committing", _wal_bytes(batch)) as connection:
+            _insert(connection, batch.revisions)
             _execute(connection, _DROPS, [main << SUB_BITS | sub for main, sub in batch.dropped])
             for bucket, pairs in batch.pairs.items():
                 connection.executemany(_PUT, [(bucket, k, v) for k, v in pairs.items() if v is not None])
                 connection.executemany(_DELETE, [(bucket, k) for k, v in pairs.items() if v is None])
+
+        if batch.dropped:
+            self._truncation_due = True
+            # Keeps pace with a compaction of records that fit into a page. `reclaim` does the rest.
+            self._shrink(1 + 2 * len(batch.dropped) // space.STEP_PAGES)
+
+    def reclaim(self) -> bool:
+        if self._shrink(1):
+            self._truncation_due = True
+            return True
+        if self._truncation_due and not self._snapshots:  # the file itself shrinks only at a checkpoint
+            self._truncation_due = not self._writing().checkpoint("TRUNCATE")
+        return False
+
+    def _shrink(self, steps: int) -> bool:
+        """Does nothing during a snapshot, which would make the WAL keep every moved page."""
+        return not self._snapshots and space.shrink(self._writing(), steps)
 
     def sync(self) -> None:
         self._writing().sync()
@@ -128,7 +155,8 @@ class SqliteState:
                 return self._reader.execute(sql, parameters).fetchall()
 
     def snapshot(self) -> SqliteSnapshot:
-        return SqliteSnapshot(self._writing().path)
+        self._truncation_due = True
+        return SqliteSnapshot(self._writing().path, self._snapshots)
 
     def install(self, buckets: Mapping[str, Iterable[tuple[bytes, bytes]]], revisions: Iterable[Revision]) -> None:
         writer = self._writing()
@@ -136,17 +164,17 @@ class SqliteState:
             with writer.transaction("installing a snapshot", 0) as connection:
                 connection.execute("DELETE FROM revisions")
                 connection.execute("DELETE FROM pairs")
-                for part in _parts(_sourced(revisions)):
-                    _execute(connection, _INSERTS, parameters(part))
+                _insert(connection, _sourced(revisions))
                 for bucket, pairs in buckets.items():
                     connection.executemany(_PUT, _sourced((bucket, key, value) for key, value in pairs))
         except _SourceError as carrier:
             raise carrier.error from None
         writer.sync()
         writer.checkpoint("PASSIVE")
+        self._truncation_due = True
 
     def defragment(self) -> None:
-        self._writing().vacuum()
+        space.defragment(self._writing())
 
     def close(self) -> None:
         self._reader.close()
@@ -159,10 +187,12 @@ class SqliteState:
 class SqliteSnapshot:
     """One read transaction. The WAL cannot restart while it is open, so it should not stay open for hours."""
 
-    __slots__ = ("_connection", "_path")
+    __slots__ = ("_connection", "_open_ones", "_path")
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, open_ones: set[SqliteSnapshot] | None = None) -> None:
+        """The snapshot is in `open_ones` until it is closed."""
         self._path = path
+        self._open_ones = set() if open_ones is None else open_ones
         with storage_errors(path, "taking a snapshot"):
             self._connection = connect_reader(path)
             try:
@@ -172,6 +202,7 @@ class SqliteSnapshot:
             except BaseException:
                 self._connection.close()
                 raise
+        self._open_ones.add(self)
 
     def buckets(self) -> Sequence[str]:
         with storage_errors(self._path, "reading a snapshot"):
@@ -185,11 +216,12 @@ class SqliteSnapshot:
     def revisions(self) -> Iterator[Revision]:
         with storage_errors(self._path, "reading a snapshot"):
             cursor = self._connection.execute(_ALL)
-            while rows := cursor.fetchmany(1000):
+            while rows := cursor.fetchmany(_SNAPSHOT_ROWS):
                 yield from records(self._path, rows)
 
     def close(self) -> None:
         self._connection.close()
+        self._open_ones.discard(self)
 
 
 class _SourceError(Exception):
@@ -205,6 +237,20 @@ def _sourced(rows: Iterable[T]) -> Iterator[T]:
         yield from rows
     except Exception as error:
         raise _SourceError(error) from error
+
+
+def _wal_bytes(batch: WriteBatch) -> int:
+    """About how much a batch adds to the WAL. Records do not share a page unless they fit into it completely."""
+    count = len(batch.revisions)
+    size = batch.record_bytes + _ROW_BYTES * count
+    per_page = PAGE_BYTES * count // size if count else 0
+    return (count * PAGE_BYTES // per_page if per_page else size) + _DROP_BYTES * len(batch.dropped)
+
+
+def _insert(connection: sqlite3.Connection, revisions: Iterable[Revision]) -> None:
+    """Converts the records part by part: all at once would copy them all, and hold the interpreter's lock meanwhile."""
+    for part in _parts(revisions):
+        _execute(connection, _INSERTS, parameters(part))
 
 
 def _parts(revisions: Iterable[Revision]) -> Iterator[list[Revision]]:

@@ -210,6 +210,12 @@ class NodeSettings(_PythonOnly, total=False):
         RETENTION,
         Help("History to keep: 30m, 1h or a number of hours, or a number of revisions. 0 disables compaction.", "0"),
     ]
+    auto_defragment: Annotated[
+        Boolean, Help("Defragment a small, mostly empty store automatically if it cannot shrink in steps.", True)
+    ]
+    auto_disarm_nospace: Annotated[
+        Boolean, Help("Clear the NOSPACE alarm automatically once less than 90 % of the quota is in use.", False)
+    ]
     watch_progress_notify_interval: Annotated[
         Duration, Help("Interval of progress notifications for idle watches.", "10m")
     ]

@@ -17,7 +17,7 @@ from itertools import islice, product
 from pathlib import Path
 
 from trimaran.hooks import storage as seam
-from trimaran.hooks.storage import StateSnapshot, StateStore, StoreSize
+from trimaran.hooks.storage import ReclaimingState, StateSnapshot, StateStore, StoreSize, reclaim
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision
 from trimaran_testing.power import PowerCut
@@ -304,6 +304,17 @@ class StateStoreTests(ABC):
         store.close()
         store = self._open_state(tmp_path)
         equal(content_of(store.snapshot()), (before[0], [*before[1], record(6)]), "content after reopening")
+        store.close()
+
+    @promised(ReclaimingState.reclaim, "As in `defragment`, the content never changes")
+    def test_reclaiming_ends_and_keeps_the_content(self, tmp_path: Path) -> None:
+        store = self._open_state(tmp_path)
+        store.commit(batch_of([record(main, size=100_000) for main in range(2, 50)], {"b": {b"k": b"v"}}))
+        store.commit(batch_of(dropped=[(main, 0) for main in range(2, 45)]))
+        before = content_of(store.snapshot())
+        if all(reclaim(store) for _ in range(10_000)):
+            fail("reclaim still returns True after 10,000 calls, for 5 MB of dropped records")
+        equal(content_of(store.snapshot()), before, "content after reclaiming")
         store.close()
 
     @promised(StateStore.defragment, "Return unused space to the file system. The content does not change")

@@ -1,0 +1,81 @@
+"""Returns the free space of the state's file to the file system, in small transactions.
+
+One large transaction, such as a VACUUM, ends with a long sync. The log's syncs on the same disk wait for it, and with
+them all writes. So VACUUM is used only where steps are not possible, or would take too long.
+Source: https://www.sqlite.org/pragma.html#pragma_incremental_vacuum, and allocateBtreePage in SQLite's btree.c.
+"""
+
+from __future__ import annotations
+
+from trimaran_sqlite.database import PAGE_BYTES, Writer
+from trimaran_sqlite.rows import COLUMNS
+
+#: Pages per transaction.
+STEP_PAGES = 256
+#: Free pages that are kept for new records: a quarter of the used ones, but no more than this. The list must stay
+#: short, because SQLite searches it for every page that it removes.
+_KEPT_PAGES_MAX = 4096
+#: With more free pages, these searches take longer than a VACUUM.
+_STEPWISE_PAGES_MAX = 32_768
+_INCREMENTAL = 2
+
+#: The last position of the step after a given one. Rewriting it changes about STEP_PAGES.
+_STEP_END = f"""
+SELECT coalesce((
+  SELECT position FROM (
+    SELECT position, sum(length(record) + 64) OVER (ORDER BY position ROWS UNBOUNDED PRECEDING) AS size
+    FROM revisions WHERE position > ?
+  ) WHERE size >= {STEP_PAGES * PAGE_BYTES * 3 // 4} LIMIT 1
+), (SELECT max(position) FROM revisions), -1)
+"""  # noqa: S608 -- own constants
+
+
+def shrink(writer: Writer, steps: int) -> bool:
+    """Remove surplus free pages, in at most `steps` transactions. Returns whether some remain."""
+    for done in range(steps + 1):
+        free = _free_pages(writer)
+        kept = min(_KEPT_PAGES_MAX, (writer.number("PRAGMA page_count") - free) // 4)
+        if free < kept + STEP_PAGES or not _is_shrinkable(writer):
+            return False
+        if done < steps:
+            _remove_free_pages(writer)
+    return True
+
+
+def defragment(writer: Writer) -> None:
+    """Fill the pages again, and remove all free ones."""
+    if not _is_shrinkable(writer) or _free_pages(writer) > _STEPWISE_PAGES_MAX:
+        writer.vacuum()
+        return
+    _rewrite(writer, "pairs", "bucket, key, value", "1")
+    after = -1
+    while (last := writer.number(_STEP_END, after)) > after:
+        _rewrite(writer, "revisions", COLUMNS, f"position > {after} AND position <= {last}")
+        shrink(writer, 1)
+        after = last
+    while _free_pages(writer):
+        _remove_free_pages(writer)
+    writer.checkpoint("TRUNCATE")
+
+
+def _rewrite(writer: Writer, table: str, columns: str, condition: str) -> None:
+    """Delete rows and insert them again in order, which packs them tightly."""
+    script = f"""
+        CREATE TEMP TABLE moved AS SELECT {columns} FROM {table} WHERE {condition};
+        DELETE FROM {table} WHERE {condition};
+        INSERT INTO {table} ({columns}) SELECT * FROM moved;
+        DROP TABLE moved"""  # noqa: S608 -- own constants and numbers
+    writer.rearrange("defragmenting", script, STEP_PAGES * PAGE_BYTES)
+
+
+def _remove_free_pages(writer: Writer) -> None:
+    writer.rearrange("returning free space", f"PRAGMA incremental_vacuum({STEP_PAGES})", STEP_PAGES * PAGE_BYTES)
+
+
+def _free_pages(writer: Writer) -> int:
+    return writer.number("PRAGMA freelist_count")
+
+
+def _is_shrinkable(writer: Writer) -> bool:
+    """False for a file of an earlier release, until its first VACUUM."""
+    return writer.number("PRAGMA auto_vacuum") == _INCREMENTAL

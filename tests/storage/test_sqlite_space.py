@@ -1,0 +1,115 @@
+"""The state's file shrinks in small transactions, and its content stays the same."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from trimaran.hooks.storage import StorageError
+from trimaran_sqlite import SqliteState, space
+from trimaran_testing.storage import batch_of, content_of, record
+
+MB = 1_000_000
+
+
+@pytest.fixture
+def path(tmp_path):
+    return tmp_path / "state.db"
+
+
+def filled(path, count, size):
+    store = SqliteState(path)
+    for first in range(2, count + 2, 10):
+        store.commit(batch_of([record(main, size=size) for main in range(first, first + 10)], {"b": {b"k": b"v"}}))
+    return store
+
+
+def drop(store, mains):
+    store.commit(batch_of(dropped=[(main, 0) for main in mains]))
+
+
+def reclaim_all(store):
+    steps = 0
+    while store.reclaim():
+        steps += 1
+    return steps
+
+
+def test_large_records_are_reclaimed_in_steps_and_the_size_never_grows(path):
+    store = filled(path, 60, 500_000)
+    full = store.size().total
+    drop(store, range(2, 58))
+    assert store.size().total <= full
+    before = content_of(store.snapshot())
+    assert reclaim_all(store) >= 20
+    assert store.size().total < 4 * MB
+    assert content_of(store.snapshot()) == before
+    store.close()
+
+
+def test_commits_keep_pace_with_a_compaction_of_small_records(path):
+    store = filled(path, 4000, 3000)
+    for first in range(2, 3602, 600):
+        drop(store, range(first, first + 600))
+    assert reclaim_all(store) == 0
+    assert store.size().total < 3 * MB
+    store.close()
+
+
+def test_nothing_is_moved_while_a_snapshot_is_open(path):
+    store = filled(path, 20, 500_000)
+    snapshot = store.snapshot()
+    drop(store, range(2, 20))
+    assert not store.reclaim()
+    assert len(content_of(snapshot)[1]) == 20
+    reclaim_all(store)
+    assert store.size().total < 3 * MB
+    store.close()
+
+
+def test_defragmentation_packs_pages_with_a_bounded_wal(path, monkeypatch):
+    store = filled(path, 40_000, 600)
+    drop(store, range(2, 40_002, 2))
+    before, sparse = content_of(store.snapshot()), store.size().in_use
+    store._writer.checkpoint("TRUNCATE")
+    wal_sizes, rewrite = [], space._rewrite
+
+    def measured(*arguments):
+        rewrite(*arguments)
+        wal_sizes.append(path.with_name("state.db-wal").stat().st_size)
+
+    monkeypatch.setattr(space, "_rewrite", measured)
+    store.defragment()
+    assert store.size().total < 0.7 * sparse
+    assert max(wal_sizes) < store.size().total * 0.7
+    assert content_of(store.snapshot()) == before
+    store.close()
+
+
+def test_full_disk_fails_a_defragmentation_but_not_the_store(path):
+    store = filled(path, 1000, 600)
+    before = content_of(store.snapshot())
+    store._writer.connection.execute("PRAGMA temp.max_page_count = 8")
+    with pytest.raises(StorageError, match="full"):
+        store.defragment()
+    assert content_of(store.snapshot()) == before
+    store._writer.connection.execute("PRAGMA temp.max_page_count = 100000")
+    store.commit(batch_of([record(2000)]))
+    store.defragment()
+    store.close()
+
+
+def test_file_of_an_earlier_release_shrinks_in_steps_after_one_defragmentation(path):
+    filled(path, 40, 500_000).close()
+    with closing(sqlite3.connect(path)) as connection:
+        connection.executescript("PRAGMA auto_vacuum = NONE; VACUUM")
+    store = SqliteState(path)
+    drop(store, range(2, 22))
+    reclaim_all(store)
+    assert store.size().total > 20 * MB
+    store.defragment()
+    drop(store, range(22, 40))
+    assert reclaim_all(store) > 0
+    assert store.size().total < 3 * MB
+    assert [each.main for each in store.revisions((0, 0), 10)] == [40, 41]
+    store.close()
