@@ -1,7 +1,7 @@
 """Memory under overload, measured: `python -m tests.hostile.overload` prints RSS before, at the peak and after.
 
 Each load has its own member (SQLite and segments, as by default), runs until its clients have sent all they can,
-and then pauses for a moment. docs/limits.md has the results.
+and then pauses for a moment.
 """
 
 from __future__ import annotations

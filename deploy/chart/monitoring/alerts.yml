@@ -29,7 +29,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} rejects writes because of a {{ $labels.alarm_type }} alarm."
-          description: For NOSPACE, compact, defragment and disarm the alarm. For CORRUPT, replace the member that it names.
+          description: For NOSPACE, find what fills the store (trimaran usage), compact or delete, and disarm the alarm. For CORRUPT, replace the member that it names.
       - alert: TrimaranQuotaNearlyFull
         expr: >-
           etcd_mvcc_db_total_size_in_bytes{job=~".*trimaran.*"}
@@ -38,7 +38,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota."
-          description: Compact and defragment, or raise --quota-backend-bytes.
+          description: Compact or delete keys (see trimaran usage), or raise --quota-backend-bytes.
       - alert: TrimaranRequestsFailing
         expr: >-
           sum by (job, instance) (rate(grpc_server_handled_total{job=~".*trimaran.*", grpc_type="unary",
