@@ -8,6 +8,7 @@ from trimaran.api import messages as pb
 from trimaran.api.long_message import PART_BYTES
 from trimaran.hooks.wrapper import ForwardingState
 from trimaran.member.member import DROPPED_MAX
+from trimaran.member.quota import Semaphore
 from trimaran.mvcc.key_counts import KeyCounts
 from trimaran.mvcc.pending import SLICE_BYTES
 from trimaran.mvcc.store import SLICE_KEYS, SLICE_RECORDS
@@ -132,6 +133,18 @@ def test_counting_filtering_and_sorting_take_many_turns(fields):
     call = loaded.begin(KV + "Range", R(**ALL, revision=loaded.old, **fields))
     assert loaded.finish(call) >= loaded.keys // SLICE_KEYS - 3
     assert call.answer.count == loaded.keys
+
+
+def test_read_that_turns_out_long_holds_nothing_while_it_waits():
+    loaded = Loaded(*FEW_LARGE)
+    loaded.member.long_reads = Semaphore(1)
+    request = R(**ALL, revision=loaded.old)
+    running, waiting = loaded.begin(KV + "Range", request), loaded.begin(KV + "Range", request)
+    read_before_waiting = loaded.store.records
+    loaded.settle()
+    assert running.sent == waiting.sent
+    assert loaded.store.records == 2 * loaded.keys  # it has read its first records again
+    assert read_before_waiting > 0
 
 
 def test_observer_sees_a_list_that_is_sent_in_parts():

@@ -1,5 +1,7 @@
 """A node returns unused space in the background."""
 
+from dataclasses import replace
+
 import pytest
 import trio
 
@@ -7,10 +9,12 @@ from tests.durability.nodes import PUT, QUIET, call, everything
 from tests.member.plain import PlainMember
 from tests.runtime.nodes import config
 from trimaran.api.messages import CompactionRequest, PutRequest
+from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageError, StoreSize
+from trimaran.hooks.wrapper import ForwardingState
 from trimaran.member.config import MemberConfig
 from trimaran.runtime.jobs import StoreJobs
-from trimaran.runtime.node import open_node
+from trimaran.runtime.node import NodeError, open_node
 from trimaran.runtime.reclaim import DEFRAGMENT_USED_BYTES_MAX, Reclaimer
 from trimaran.runtime.stores import StoreWork
 
@@ -32,6 +36,34 @@ def test_store_shrinks_after_a_compaction_without_further_requests(tmp_path, sto
             assert await everything(node) == {b"k": bytes(MB)}
 
     trio.run(main)
+
+
+def test_failed_sync_while_reclaiming_stops_an_idle_member(tmp_path):
+    class Failing(ForwardingState):
+        failed = False
+
+        def size(self):
+            return StoreSize(100 * MB, MB)
+
+        def reclaim(self):
+            self.failed = True
+            raise StorageError("fsync failed")
+
+        def commit(self, batch):
+            if self.failed:
+                raise StorageError("an earlier fsync failed")
+            self.inner.commit(batch)
+
+    memory = Plugins().storage("memory")
+    failing = replace(memory, open_state=lambda options: Failing(memory.open_state(options)))
+
+    async def main():
+        with trio.fail_after(60):
+            async with open_node(config(tmp_path, failing), log=QUIET):
+                await trio.sleep_forever()
+
+    with pytest.raises(NodeError, match="an earlier fsync failed"):
+        trio.run(main)
 
 
 class Rigid:

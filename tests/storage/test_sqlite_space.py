@@ -1,6 +1,9 @@
 """The state's file shrinks in small transactions, and its content stays the same."""
 
+import signal
 import sqlite3
+import subprocess
+import sys
 from contextlib import closing
 
 import pytest
@@ -10,6 +13,15 @@ from trimaran_sqlite import SqliteState, space
 from trimaran_testing.storage import batch_of, content_of, record
 
 MB = 1_000_000
+#: Defragments a file, and kills itself before the given number of statements has run.
+KILLED = """
+import itertools, os, pathlib, sys
+from trimaran_sqlite import SqliteState
+store, seen = SqliteState(pathlib.Path(sys.argv[1])), itertools.count(1)
+store.sync()
+store._writer.connection.set_trace_callback(lambda _: next(seen) == int(sys.argv[2]) and os.kill(os.getpid(), 9))
+store.defragment()
+"""
 
 
 @pytest.fixture
@@ -113,3 +125,56 @@ def test_file_of_an_earlier_release_shrinks_in_steps_after_one_defragmentation(p
     assert store.size().total < 3 * MB
     assert [each.main for each in store.revisions((0, 0), 10)] == [40, 41]
     store.close()
+
+
+class FailingScripts:
+    """A connection whose scripts fail with an error code of SQLite."""
+
+    def __init__(self, connection, code):
+        self._connection, self._code = connection, code
+
+    def __getattr__(self, name):
+        return getattr(self._connection, name)
+
+    def executescript(self, script):
+        error = sqlite3.OperationalError("injected")
+        error.sqlite_errorcode = self._code
+        raise error
+
+
+def test_commit_succeeds_if_the_disk_is_too_full_to_shrink_the_file(path):
+    store = filled(path, 10, 500_000)
+    store._writer.connection = FailingScripts(store._writer.connection, sqlite3.SQLITE_FULL)
+    drop(store, range(2, 11))
+    with pytest.raises(StorageError, match="injected while returning free space"):
+        store.reclaim()
+    store.commit(batch_of([record(20)]))
+    assert [each.main for each in store.revisions((0, 0), 10)] == [11, 20]
+    store.close()
+
+
+@pytest.mark.parametrize(
+    "work", [lambda store: drop(store, range(2, 11)), SqliteState.defragment, lambda store: store._writer.vacuum()]
+)
+def test_failed_sync_while_shrinking_is_final(path, work):
+    store = filled(path, 10, 500_000)
+    store._writer.connection = FailingScripts(store._writer.connection, sqlite3.SQLITE_IOERR_FSYNC)
+    with pytest.raises(StorageError, match="injected"):
+        work(store)
+    with pytest.raises(StorageError, match="rejects further writes"):
+        store.commit(batch_of([record(20)]))
+    store.close()
+
+
+def test_kill_during_a_defragmentation_keeps_the_content(path):
+    store = filled(path, 6000, 600)
+    drop(store, range(2, 6002, 2))
+    before = content_of(store.snapshot())
+    store.close()
+    for statements in (3, 14, 25):
+        done = subprocess.run([sys.executable, "-c", KILLED, str(path), str(statements)], check=False)
+        assert done.returncode == -signal.SIGKILL
+        store = SqliteState(path)
+        assert content_of(store.snapshot()) == before
+        assert store._writer.connection.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+        store.close()

@@ -12,6 +12,7 @@ from typing import Final
 
 from trimaran.hooks.storage import StoreSize, reclaim
 from trimaran.member.member import Member
+from trimaran.member.write_monitor import propose_nothing
 from trimaran.runtime.jobs import StoreJobs
 from trimaran.runtime.stores import StoreWork
 
@@ -86,7 +87,6 @@ class Reclaimer:
         self.start()
 
     def _failed(self, error: Exception) -> None:
-        self._member.host.warn(
-            "reclaim_failed", error=str(error), retry_s=_RETRY_S, next_step="check the free space of the disk"
-        )
+        self._member.host.warn("reclaim_failed", error=str(error), retry_s=_RETRY_S, next_step="fix the cause")
+        propose_nothing(self._member)  # after a failed sync, the store rejects its commit, which stops the member
         self.start(_RETRY_S)

@@ -164,6 +164,7 @@ class ReadOnlyDatabase:
 _WAL_HEADER_BYTES = 32
 #: On macOS, makes syncs flush the disk's cache too, as in disk/fsync.py; no effect elsewhere.
 _FULL_FSYNC = "PRAGMA fullfsync = ON"
+_SYNC_ERRORS = (sqlite3.SQLITE_IOERR_FSYNC, sqlite3.SQLITE_IOERR_DIR_FSYNC)
 #: Allows `PRAGMA incremental_vacuum`. It takes effect only before the first table is created, or with a VACUUM.
 _SHRINKABLE = "PRAGMA auto_vacuum = INCREMENTAL"
 
@@ -282,26 +283,21 @@ class Writer:
             raise
 
     def rearrange(self, doing: str, script: str, wal_bytes: int) -> None:
-        """Run statements that leave the content unchanged, in one transaction.
-
-        Unlike in `transaction`, a full disk is not final: nothing is lost when they are rolled back.
-        """
-        self.check()
-        connection, disk_full = self.connection, False
-        try:
-            with storage_errors(self.path, doing):
-                try:
-                    connection.executescript(f"BEGIN IMMEDIATE; {script}; COMMIT")
-                except sqlite3.Error as error:
-                    if connection.in_transaction:
-                        connection.execute("ROLLBACK")
-                    disk_full = getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL
-                    raise
-        except StorageError as error:
-            if not disk_full:
-                self.fail(error)
-            raise
+        """Run statements that leave the content unchanged, in one transaction. Only a failed sync is final."""
+        self._run_script(doing, f"BEGIN IMMEDIATE; {script}; COMMIT")
         self._wrote(wal_bytes)
+
+    def _run_script(self, doing: str, script: str) -> None:
+        self.check()
+        with storage_errors(self.path, doing):
+            try:
+                self.connection.executescript(script)
+            except sqlite3.Error as error:
+                if getattr(error, "sqlite_errorcode", None) in _SYNC_ERRORS:
+                    self.fail(StorageError(f"{self.path}: {error} while {doing}"))
+                if self.connection.in_transaction:
+                    self.connection.execute("ROLLBACK")
+                raise
 
     def _wrote(self, wal_bytes: int) -> None:
         self._wal_bytes += wal_bytes + _TRANSACTION_BYTES
@@ -311,12 +307,12 @@ class Writer:
         elif self._unsynced_bytes >= _SYNC_BYTES:
             self.sync()
 
-    def number(self, query: str, *parameters: int) -> int:
-        """The result of a query for one integer."""
+    def numbers(self, query: str, *parameters: int) -> tuple[int, ...]:
+        """The first row of a query for integers; empty if there is none."""
         self.check()
         with storage_errors(self.path, "reading"):
-            found: int = self.connection.execute(query, parameters).fetchone()[0]
-        return found
+            rows = self.connection.execute(query, parameters).fetchall()
+        return tuple(rows[0]) if rows else ()
 
     def checkpoint(self, mode: str) -> bool:
         """Copy the WAL to the database file, as far as readers allow, and sync both. Never waits for a reader.
@@ -350,12 +346,9 @@ class Writer:
     def vacuum(self) -> None:
         """Rewrite the file without its free pages, and so that it can shrink in steps from now on.
 
-        A failure (such as a full disk) leaves it unchanged, and is not final.
+        A failure (such as a full disk) leaves it unchanged. Only a failed sync is final.
         """
-        self.check()
-        with storage_errors(self.path, "defragmenting"):
-            self.connection.execute(_SHRINKABLE)
-            self.connection.execute("VACUUM")
+        self._run_script("defragmenting", f"{_SHRINKABLE}; VACUUM")
         self.checkpoint("TRUNCATE")
 
     def close(self) -> None:

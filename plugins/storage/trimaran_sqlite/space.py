@@ -19,14 +19,13 @@ _KEPT_PAGES_MAX = 4096
 _STEPWISE_PAGES_MAX = 32_768
 _INCREMENTAL = 2
 
-#: The last position of the step after a given one. Rewriting it changes about STEP_PAGES.
-_STEP_END = f"""
-SELECT coalesce((
-  SELECT position FROM (
-    SELECT position, sum(length(record) + 64) OVER (ORDER BY position ROWS UNBOUNDED PRECEDING) AS size
-    FROM revisions WHERE position > ?
-  ) WHERE size >= {STEP_PAGES * PAGE_BYTES * 3 // 4} LIMIT 1
-), (SELECT max(position) FROM revisions), -1)
+#: The last position and the number of the records after a position that fill _STEP_BYTES. No row if they do not.
+_STEP_BYTES = STEP_PAGES * PAGE_BYTES * 3 // 4
+_NEXT_STEP = f"""
+SELECT position, records FROM (
+  SELECT position, count(*) OVER so_far AS records, sum(length(record) + 64) OVER so_far AS size
+  FROM revisions WHERE position > ? WINDOW so_far AS (ORDER BY position ROWS UNBOUNDED PRECEDING)
+) WHERE size >= {_STEP_BYTES} LIMIT 1
 """  # noqa: S608 -- own constants
 
 
@@ -34,7 +33,7 @@ def shrink(writer: Writer, steps: int) -> bool:
     """Remove surplus free pages, in at most `steps` transactions. Returns whether some remain."""
     for done in range(steps + 1):
         free = _free_pages(writer)
-        kept = min(_KEPT_PAGES_MAX, (writer.number("PRAGMA page_count") - free) // 4)
+        kept = min(_KEPT_PAGES_MAX, (writer.numbers("PRAGMA page_count")[0] - free) // 4)
         if free < kept + STEP_PAGES or not _is_shrinkable(writer):
             return False
         if done < steps:
@@ -49,10 +48,13 @@ def defragment(writer: Writer) -> None:
         return
     _rewrite(writer, "pairs", "bucket, key, value", "1")
     after = -1
-    while (last := writer.number(_STEP_END, after)) > after:
-        _rewrite(writer, "revisions", COLUMNS, f"position > {after} AND position <= {last}")
-        shrink(writer, 1)
+    while step := writer.numbers(_NEXT_STEP, after):
+        last, records = step
+        if records > _STEP_BYTES // (PAGE_BYTES // 2):  # larger records cannot share a page
+            _rewrite(writer, "revisions", COLUMNS, f"position > {after} AND position <= {last}")
+            shrink(writer, 1)
         after = last
+    _rewrite(writer, "revisions", COLUMNS, f"position > {after}")
     while _free_pages(writer):
         _remove_free_pages(writer)
     writer.checkpoint("TRUNCATE")
@@ -73,9 +75,9 @@ def _remove_free_pages(writer: Writer) -> None:
 
 
 def _free_pages(writer: Writer) -> int:
-    return writer.number("PRAGMA freelist_count")
+    return writer.numbers("PRAGMA freelist_count")[0]
 
 
 def _is_shrinkable(writer: Writer) -> bool:
     """False for a file of an earlier release, until its first VACUUM."""
-    return writer.number("PRAGMA auto_vacuum") == _INCREMENTAL
+    return writer.numbers("PRAGMA auto_vacuum")[0] == _INCREMENTAL

@@ -95,8 +95,11 @@ class SqliteState:
 
         if batch.dropped:
             self._truncation_due = True
-            # Keeps pace with a compaction of records that fit into a page. `reclaim` does the rest.
-            self._shrink(1 + 2 * len(batch.dropped) // space.STEP_PAGES)
+            try:
+                # Keeps pace with a compaction of records that fit into a page. `reclaim` does the rest.
+                self._shrink(1 + 2 * len(batch.dropped) // space.STEP_PAGES)
+            except StorageError:
+                writer.check()  # the batch is committed; `reclaim` reports an error that is not final
 
     def reclaim(self) -> bool:
         if self._shrink(1):

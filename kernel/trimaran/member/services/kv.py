@@ -188,6 +188,8 @@ class KvService:
             except StopIteration as done:
                 reply_long(call, done.value)
                 return
+            if member.long_reads.full:  # it starts again later, so that it holds nothing while it waits
+                begun = None
 
         def rest() -> Steps:
             yield from member.long_reads.take()
