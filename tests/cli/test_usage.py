@@ -53,6 +53,7 @@ def test_usage_counts_live_keys_and_what_a_compaction_would_remove(server):
             "total": (102, 20_004, 30_056),
         }
         assert usage(server, "/app/p")["total"] == (100, 10_000, 0)
+        assert "\\x6a\\x6f\\x62\\x73\\x2f" in usage(server, "--hex")
         assert usage(server, "--no-history")["total"] == (102, 20_004, None)
         assert trimaran(server, "usage", "--limit", "2").out.splitlines() == [
             "      KEYS      LIVE   HISTORY  PREFIX",

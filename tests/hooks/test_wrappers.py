@@ -4,6 +4,7 @@ import inspect
 import re
 import subprocess
 import sys
+from typing import Protocol
 from unittest import mock
 
 import pytest
@@ -14,7 +15,7 @@ from tests.servers import child_environment
 from trimaran.hooks import wrapper
 from trimaran.hooks.loader import PluginError
 from trimaran.hooks.order import AskableLog, SharedLog
-from trimaran.hooks.storage import LogStore, StateSnapshot, StateStore, StorageError
+from trimaran.hooks.storage import LogStore, ReclaimingState, StateSnapshot, StateStore, StorageError
 from trimaran.hooks.wrapper import ForwardingLog, ForwardingSharedLog, Wrapper, WrapperPlugin
 from trimaran_testing.recording import KeptLog
 
@@ -31,11 +32,15 @@ def fake(interface):
     return mock.Mock(spec=[*methods(interface), "cluster_id"], **{name: mock.Mock() for name in methods(interface)})
 
 
+class WholeState(StateStore, ReclaimingState, Protocol):
+    """A state store with its optional part."""
+
+
 @pytest.mark.parametrize(
     ("interface", "base"),
     [
         (LogStore, ForwardingLog),
-        (StateStore, wrapper.ForwardingState),
+        (WholeState, wrapper.ForwardingState),
         (StateSnapshot, wrapper.ForwardingSnapshot),
         (AskableLog, ForwardingSharedLog),
     ],

@@ -17,15 +17,6 @@ QUOTED = r'(?:"(?:[^"\\]|\\.)*"|`[^`]*`)'
 _WORD = re.compile(r"\"(?:[^\"\\]|\\.)*\"|'[^']*'|[^'\"\s]\S*[^'\"\s]?")
 
 
-def printable(text: bytes) -> str:
-    """The text itself if it is printable UTF-8, otherwise quoted."""
-    try:
-        plain = text.decode()
-    except UnicodeDecodeError:
-        return quote(text)
-    return plain if plain.isprintable() else quote(text)
-
-
 def unquote(text: str) -> bytes:
     """The value of a string in quotes or backquotes. Raises ValueError."""
     if text.startswith("`"):

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 
 from trimaran.api import messages as pb
 from trimaran_cli.ctl.flags import Settings
-from trimaran_cli.ctl.gotext import printable
+from trimaran_cli.ctl.gotext import quote
 from trimaran_cli.ctl.printer import Table
 
 
@@ -40,8 +40,8 @@ def kv_table(settings: Settings, kvs: Iterable[pb.KeyValue]) -> Table:
     headings = ("key", "value", "version", "create revision", "mod revision", "lease")
     rows = [
         (
-            _cell(settings, kv.key),
-            _cell(settings, kv.value),
+            key_text(settings, kv.key),
+            key_text(settings, kv.value),
             str(kv.version),
             str(kv.create_revision),
             str(kv.mod_revision),
@@ -52,5 +52,11 @@ def kv_table(settings: Settings, kvs: Iterable[pb.KeyValue]) -> Table:
     return Table(headings, rows)
 
 
-def _cell(settings: Settings, text: bytes) -> str:
-    return in_hex(text).decode() if settings.hex else printable(text)
+def key_text(settings: Settings, text: bytes) -> str:
+    if settings.hex:
+        return in_hex(text).decode()
+    try:
+        plain = text.decode()
+    except UnicodeDecodeError:
+        return quote(text)
+    return plain if plain.isprintable() else quote(text)

@@ -32,7 +32,7 @@ _NEXT: tuple[tuple[type[ApiError], str], ...] = (
     (errors.AuthFailed, "check --user and its password"),
     (errors.InvalidAuthToken, "log in with --user NAME, or pass another --auth-jwt-token"),
     (errors.PermissionDenied, "check the user's permissions: trimaran user get NAME --detail"),
-    (errors.NoSpace, "see what fills the store: trimaran usage; delete keys or compact, then trimaran alarm disarm"),
+    (errors.NoSpace, "free up space: see trimaran usage, delete keys or compact, then trimaran alarm disarm"),
     (errors.Compacted, "this revision was compacted: use a newer one"),
     (errors.RootUserNotExist, "create the user first: trimaran user add root"),
     (

@@ -10,12 +10,13 @@ from typing import Any, Final
 import click
 import trio
 
-from trimaran.api.errors import Compacted, PermissionDenied
+from trimaran.api.errors import Compacted, PermissionDenied, UserEmpty
 from trimaran_cli.ctl import gotext
 from trimaran_cli.ctl.exits import EXIT_ERROR, Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.grammar import flag
 from trimaran_cli.ctl.printer import Table, emit, show_json, show_table, unsupported
+from trimaran_cli.ctl.printer_keys import key_text
 from trimaran_cli.ctl.progress import counting
 from trimaran_cli.ctl.ranges import key_bytes
 from trimaran_cli.ctl.session import run
@@ -166,11 +167,11 @@ def usage(settings: Settings, words: tuple[str, ...], depth: int, separator: str
     listed = ranked[: limit or None]
     others, total = _sum(ranked[len(listed) :]), _sum(ranked)
     if settings.write_out == "json":
-        prefixes = [{"prefix": gotext.printable(prefix), **_fields(each, no_history)} for prefix, each in listed]
+        prefixes = [{"prefix": key_text(settings, prefix), **_fields(each, no_history)} for prefix, each in listed]
         sums = {"others": _fields(others, no_history), "total": _fields(total, no_history)}
         show_json({"revision": survey.revision, "prefixes": prefixes, **sums})
         return
-    rows = [(gotext.printable(prefix) or "(no prefix)", each) for prefix, each in listed]
+    rows = [(key_text(settings, prefix) or "(no prefix)", each) for prefix, each in listed]
     rows += [(f"({len(ranked) - len(listed):,} more)", others)] if len(ranked) > len(listed) else []
     table = Table(
         ("keys", "live", "history", "prefix"), [_cells(*row, no_history) for row in (*rows, ("(total)", total))]
@@ -188,7 +189,7 @@ async def _read(survey: Survey, client: Client, *, history: bool) -> None:
         if history:
             try:
                 await survey.read_history(client)
-            except PermissionDenied as error:
+            except (PermissionDenied, UserEmpty) as error:
                 raise Failed(
                     error.text, EXIT_ERROR, "history needs read permission for all keys: add --no-history"
                 ) from error
