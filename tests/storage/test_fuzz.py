@@ -7,6 +7,7 @@ TRIMARAN_FUZZ_EXAMPLES sets how many; fuzzing.py runs atheris for longer.
 from __future__ import annotations
 
 import os
+import random
 import re
 import subprocess
 import sys
@@ -35,6 +36,7 @@ from tests.storage.fuzzing import (
 from trimaran.api.wire import encode_kv
 from trimaran.hooks.storage import LogContents, StorageCorruptError, StorageError, StorageForeignError
 from trimaran.mvcc.revision import Revision
+from trimaran.order import Entry, EntryKind
 from trimaran.raft import HardState
 from trimaran.state.dump import MAGIC, DumpError, dump
 from trimaran_memory import MemoryState
@@ -401,3 +403,25 @@ def test_atheris_finds_no_undeclared_error(target: str) -> None:
     )  # fmt: skip
     assert done.returncode == 0, done.stderr[-3000:]
     assert "Done 2000" in done.stderr
+
+
+def test_a_retired_segment_does_not_replace_a_spare_file_with_its_number(tmp_path: Path) -> None:
+    """A prepared spare stays unused if a retired segment is taken first, and so outlives the segment that it was for."""
+
+    def immediately(job):
+        job()
+        return lambda: None
+
+    for seed in range(5):
+        rng = random.Random(seed)
+        log = SegmentLog(tmp_path / str(seed), segment_bytes=16_384, start_aside=immediately)
+        log.load()
+        for index in range(1, 200):
+            log.append([Entry(index=index, term=1, kind=EntryKind.NORMAL, data=bytes(2500))], None)
+            if rng.random() < 0.15:
+                log.compact(max(0, index - rng.randrange(12)), 1)
+        log.close()
+        log = SegmentLog(tmp_path / str(seed), segment_bytes=16_384)
+        contents = log.load()
+        assert contents.start_index + len(contents.entries) == 199
+        log.close()

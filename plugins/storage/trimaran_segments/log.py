@@ -398,8 +398,10 @@ class SegmentLog:
         try:
             while len(self._segments) > 1 and self._segments[0].last_index <= self._start_index:
                 segment = self._segments.pop(0)
-                if segment.header.file_bytes == self._segment_bytes and len(self._spares) < _SPARES_MAX:
-                    spare = self._spare_path(segment.header.number)
+                spare = self._spare_path(segment.header.number)
+                # The file that was prepared for this segment is still there if another spare was taken instead.
+                is_needed = len(self._spares) < _SPARES_MAX and spare not in self._spares
+                if is_needed and segment.header.file_bytes == self._segment_bytes:
                     self._files.rename(segment.path, spare)
                     self._spares.append(spare)
                 else:
