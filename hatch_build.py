@@ -48,7 +48,6 @@ COMMIT = "trimaran/commit.txt"
 COMPILING_NEEDS = ["mypy[mypyc]>=1.14", "setuptools>=77", "types-protobuf", "pybind11>=2.13"]
 
 #: The server's modules that run for every request, by the file's path in the wheel; `*` is every module there.
-#: docs/performance.md has the measurements.
 HOT = (
     "trimaran/api/keyrange.py",
     "trimaran/api/long_message.py",

@@ -39,7 +39,7 @@ Lines = dict[str, list[tuple[float, float]]]
 @click.option("--rounds", type=int, default=3, show_default=True, help="Rounds at each point.")
 @click.option("--seconds", type=float, default=1.0, show_default=True, help="Length of a load.")
 @click.option("--most", type=int, default=1_000_000, show_default=True, help="Maximum number of keys.")
-@click.option("--out", type=click.Path(path_type=Path), default=Path("docs/figures"), show_default=True)
+@click.option("--out", type=click.Path(path_type=Path), default=Path(".bench-growth"), show_default=True)
 @click.option(
     "--dir", "folder", type=click.Path(path_type=Path), default=Path(".bench"), help="A directory on the disk to test."
 )

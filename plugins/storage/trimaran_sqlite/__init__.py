@@ -33,6 +33,6 @@ def trimaran_storage() -> StoragePlugin:
         summary="state (and optionally the log) in SQLite files that any SQLite tool can read",
         open_log=open_log,
         open_state=open_state,
-        # An fsync of a preallocated file takes half the time of a WAL commit (docs/performance.md).
+        # An fsync of a preallocated file is much faster than a WAL commit (docs/performance.md).
         default_log="segments",
     )
