@@ -70,7 +70,7 @@ def test_usage_counts_live_keys_and_what_a_compaction_would_remove(server):
     assert '"\\x1b[2J\\xff/"' in trimaran(server, "usage", "-w", "table").out
 
 
-def test_user_with_one_prefix_is_told_to_skip_the_history(server):
+def test_denied_history_suggests_no_history(server):
     with connect_blocking([server.url]) as client:
         client.put("team/a", b"1")
         client.put("team/a", b"2")

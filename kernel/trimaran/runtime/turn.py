@@ -72,9 +72,8 @@ class Turn:
             work()
         finally:
             if self._signal.take():
-                self._take(
-                    with_slices=False
-                )  # if the turn fails, the signal is set again, and the loop raises the error
+                # If the turn fails, the signal is set again, and the loop raises the error.
+                self._take(with_slices=False)
 
     def take(self) -> None:
         """A turn of the owner's loop."""

@@ -19,8 +19,9 @@ _KEPT_PAGES_MAX = 4096
 _STEPWISE_PAGES_MAX = 32_768
 _INCREMENTAL = 2
 
-#: The last position and the number of the records after a position that fill _STEP_BYTES. No row if they do not.
+#: Bytes of records that one step of a defragmentation rewrites.
 _STEP_BYTES = STEP_PAGES * PAGE_BYTES * 3 // 4
+#: The last position and the record count of the step after a given position. No row if less than a step remains.
 _NEXT_STEP = f"""
 SELECT position, records FROM (
   SELECT position, count(*) OVER so_far AS records, sum(length(record) + 64) OVER so_far AS size
