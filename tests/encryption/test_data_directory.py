@@ -11,6 +11,7 @@ import trimaran
 from tests.encryption.keys import SECRET, activate_new_key, add_key, cli, encrypted, files_in, flags
 from tests.servers import running
 from tests.servers import trimaran as server
+from trimaran.disk import paced
 from trimaran.hooks.loader import PluginError
 from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError
 from trimaran.runtime import wrappers
@@ -128,7 +129,8 @@ def test_snapshots_between_members_are_spooled_encrypted(tmp_path, key_file, mon
     spools = tmp_path / "spools"
     spools.mkdir()
     numbers = iter(range(1000))
-    monkeypatch.setattr(wrappers, "TemporaryFile", lambda dir: (spools / str(next(numbers))).open("w+b"))
+    for module in (paced, wrappers):  # the sender's file, and the receiver's
+        monkeypatch.setattr(module, "TemporaryFile", lambda **_: (spools / str(next(numbers))).open("w+b"))
 
     async def main():
         async with open_cluster(1, tmp_path / "cluster", storage="sqlite", **encrypted(key_file)) as cluster:
