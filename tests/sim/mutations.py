@@ -221,7 +221,7 @@ MUTATIONS: Final = (
     ),
     Mutation(
         "a member that stops says that what it has proposed was surely not done",
-        Turn.take,
+        Turn._take,
         "errors.Stopped()",
         "errors.NoLeader()",
     ),

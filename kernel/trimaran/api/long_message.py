@@ -47,10 +47,11 @@ class LongMessage:
                 self.size += size
                 pieces, size = [], 0
                 self._parts.append(pieces)
-            head = kv_head(len(wire))
+            length = len(wire)
+            head = _HEADS[length] if length < _USUAL_BYTES else kv_head(length)
             pieces.append(head)
             pieces.append(wire)
-            size += len(head) + len(wire)
+            size += len(head) + length
         self.size += size
         self._last_bytes = size
 
