@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from trimaran.api.errors import (
@@ -187,6 +187,7 @@ def test_change_survives_the_log(
 
 
 @given(st.binary(max_size=20))
+@example(b"\x01" + bytes(14))  # a valid header, and a malformed member
 def test_broken_change_raises_value_error(context: bytes) -> None:
     try:
         decode_change(context)

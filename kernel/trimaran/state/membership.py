@@ -15,6 +15,8 @@ from hashlib import sha1
 from struct import Struct
 from typing import Final, NamedTuple
 
+from google.protobuf.message import DecodeError
+
 from trimaran.api import messages as pb
 from trimaran.api.errors import (
     ApiError,
@@ -120,7 +122,10 @@ def decode_change(context: bytes) -> MemberChange:
     version, kind, request_id, learners_max = _CHANGE.unpack_from(context)
     if version != _CHANGE_VERSION:
         raise ValueError(f"member change of version {version}; this member reads version {_CHANGE_VERSION}")
-    member = pb.Member.FromString(context[_CHANGE.size :])
+    try:
+        member = pb.Member.FromString(context[_CHANGE.size :])
+    except DecodeError as error:
+        raise ValueError(f"member change with a malformed member: {error}") from error
     return MemberChange(ChangeKind(kind), request_id, member_info(member), learners_max)
 
 
