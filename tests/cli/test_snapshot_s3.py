@@ -152,24 +152,29 @@ def test_staged_object_is_kept_if_it_is_the_only_verified_copy(s3, member, prefi
     assert f"the verified snapshot remains at {prefix.url}{staged}" in result.stderr
 
 
-def test_staged_object_is_kept_if_a_signal_interrupts_the_targets_verification(s3, member, prefix, tmp_path):
-    verifying, signalled = threading.Event(), threading.Event()
+def interrupt_save(s3, stop, is_held, *arguments):
+    """Send the signal `stop` while a request that matches `is_held` is waiting. The save must fail."""
+    waiting, signalled = threading.Event(), threading.Event()
 
     def hold(method, path):
-        if method == "GET" and path.endswith("latest.db"):
-            verifying.set()
+        if is_held(method, path):
+            waiting.set()
             signalled.wait(60)
             return "drop"
         return None
 
-    with (
-        faulty_proxy(s3, hold) as url,
-        saving(member, f"{prefix.url}latest.db", tmp_path, AWS_ENDPOINT_URL=url) as process,
-    ):
-        assert verifying.wait(60)
-        process.terminate()
+    with faulty_proxy(s3, hold) as url, saving(*arguments, AWS_ENDPOINT_URL=url) as process:
+        assert waiting.wait(60)
+        process.send_signal(stop)
         signalled.set()
         assert process.wait(60) != 0
+
+
+def test_staged_object_is_kept_if_a_signal_interrupts_the_targets_verification(s3, member, prefix, tmp_path):
+    def is_verifying(method, path):
+        return method == "GET" and path.endswith("latest.db")
+
+    interrupt_save(s3, signal.SIGTERM, is_verifying, member, f"{prefix.url}latest.db", tmp_path)
     assert [name.rpartition(".")[2] for name in prefix.names()] == ["db", "part"]
 
 
@@ -214,23 +219,9 @@ def test_failed_upload_neither_replaces_nor_prunes(message, named, s3, member, p
 )
 def test_upload_interrupted_by_a_signal_leaves_the_backups_alone(stop, during, s3, member, prefix, tmp_path):
     prefix.put(*OLD)
-    uploading, signalled = threading.Event(), threading.Event()
-
-    def hold(method, path):
-        if during in f"{method} {path}":
-            uploading.set()
-            signalled.wait(60)
-            return "drop"
-        return None
-
-    with (
-        faulty_proxy(s3, hold) as url,
-        saving(member, prefix.url, tmp_path, "--keep", "1", AWS_ENDPOINT_URL=url) as process,
-    ):
-        assert uploading.wait(60)
-        process.send_signal(stop)
-        signalled.set()
-        assert process.wait(60) != 0
+    interrupt_save(
+        s3, stop, lambda method, path: during in f"{method} {path}", member, prefix.url, tmp_path, "--keep", "1"
+    )
     assert prefix.names() == OLD
     if stop == signal.SIGTERM:
         assert not list(tmp_path.iterdir())

@@ -14,15 +14,14 @@ from pathlib import Path
 from urllib.request import urlopen
 
 import pytest
-from click.testing import CliRunner
 
 import trimaran
 from tests.cluster.harness import wait_for
+from tests.encryption.keys import cli
 from tests.servers import child_environment, running
 from tests.servers import trimaran as server
 from trimaran.hooks.storage import StorageForeignError
 from trimaran.runtime.config import ConfigError
-from trimaran_cli import main
 from trimaran_settings.logs import make_logger
 from trimaran_support.log_output import BACKLOG_MAX, LogOutput, drain_outputs, dropped_lines
 from trimaran_testing.recording import KeptLog
@@ -30,12 +29,6 @@ from trimaran_tools.ownership import keeping_owner
 
 only_root = pytest.mark.skipif(os.geteuid() != 0, reason="changes the owner of files")
 USER = 4321
-
-
-def cli(*words, exit_code=0):
-    result = CliRunner().invoke(main, list(map(str, words)), catch_exceptions=False)
-    assert result.exit_code == exit_code, result.output
-    return result
 
 
 def test_soft_limit_of_open_files_is_raised(tmp_path):

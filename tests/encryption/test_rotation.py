@@ -1,6 +1,7 @@
 """Key rotation: what members report, `encryption status` and `reencrypt`, and operators' mistakes."""
 
 import json
+import os
 import subprocess
 import sys
 from contextlib import ExitStack
@@ -105,6 +106,18 @@ def test_member_warns_of_a_key_that_was_removed_too_early_and_can_be_saved(membe
     ask("reencrypt", server)
     server.close()
     assert members.open("server", **encrypted(key_file)).get("k").value == SECRET
+
+
+def test_full_disk_fails_the_reencryption_and_keeps_the_old_key_needed(members, key_file, monkeypatch):
+    old, server = active_id(key_file), members.open("server", **encrypted(key_file))
+    server.put("k", SECRET)
+    activate_new_key(key_file)
+    with monkeypatch.context() as full:
+        full.setattr(os, "statvfs", lambda _path: os.statvfs_result((4096, 4096, 1000, 0, 0, 0, 0, 0, 0, 255)))
+        found, unneeded = ask("reencrypt", server, exit_code=1)
+    assert "not enough disk space" in found["server"]["problem"]
+    assert (old in found["server"]["needs"], unneeded) == (True, [])
+    assert ask("reencrypt", server)[1] == [old]
 
 
 def test_removed_key_can_be_restored(members, key_file):
@@ -261,8 +274,8 @@ def test_shared_log_needs_the_keys_of_its_snapshot_and_of_later_batches():
     use.saved(13, "d")
     assert use.needed() == {"d"}
     use.loaded(5, "a")
-    use.told(13, "d")
+    use.saved_by_peer(13, "d")
     assert use.needed() == {"a"}, "the database was restored from a backup, which the other member has not noticed"
     use.viewed(6)
-    use.told(6, "e")
+    use.saved_by_peer(6, "e")
     assert use.needed() == {"e"}

@@ -72,7 +72,11 @@ def mark_removed(data_dir: Path) -> None:
 
 def is_marked_removed(data_dir: Path) -> bool:
     """The file must exist."""
-    return _REMOVED in (data_dir / _FILE).read_text(encoding="ascii").splitlines()
+    return _REMOVED in _lines(data_dir)
+
+
+def _lines(data_dir: Path) -> list[str]:
+    return (data_dir / _FILE).read_text(encoding="ascii").splitlines()
 
 
 def check_not_deleted(data_dir: Path, members: Membership, own_id: int) -> None:
@@ -93,7 +97,7 @@ def check_not_deleted(data_dir: Path, members: Membership, own_id: int) -> None:
 
 def check_not_restored(data_dir: Path) -> None:
     """For data that has been served. Raises StorageForeignError if the file is from a newly restored directory."""
-    if _RESTORED in (data_dir / _FILE).read_text(encoding="ascii").splitlines():
+    if _RESTORED in _lines(data_dir):
         raise _replaced(data_dir)
 
 
@@ -119,7 +123,7 @@ def warn_if_replaced(data_dir: Path, log: Logger) -> None:
 def _read(data_dir: Path) -> tuple[Identity | None, int]:
     path = data_dir / _FILE
     try:
-        lines = dict(line.split(" ", 1) for line in path.read_text(encoding="ascii").splitlines())
+        lines = dict(line.split(" ", 1) for line in _lines(data_dir))
         return Identity(int(lines["member"], 16), int(lines["cluster"], 16)), int(lines.get("incarnation", "0"), 16)
     except FileNotFoundError:
         return None, 0

@@ -1,4 +1,4 @@
-"""Lets a command remove its temporary files and objects when it is told to stop."""
+"""Lets a command remove its temporary files and objects on SIGTERM or SIGHUP."""
 
 from __future__ import annotations
 

@@ -66,7 +66,7 @@ class Encryption(Wrapper):
     def learn(self, other: KeyReport) -> None:
         """Another member may know of a newer snapshot in the shared log."""
         if self._shared is not None and other.has_shared_log:
-            self._shared.use.told(other.snapshot_index, other.snapshot_key)
+            self._shared.use.saved_by_peer(other.snapshot_index, other.snapshot_key)
 
     def _log_keys(self) -> list[Key]:
         return [] if self._log is None else self._keys.keys_in_use(self._log.loaded_with)

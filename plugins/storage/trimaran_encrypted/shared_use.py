@@ -8,7 +8,7 @@ import threading
 class SharedKeyUse:
     """Thread-safe. Keys are named by their IDs.
 
-    A member sees every batch, but not the snapshots that others save. Until it is told of one, it reports too many keys.
+    A member sees every batch, but not the snapshots that others save. Until a peer reports one, it lists too many keys.
     """
 
     def __init__(self) -> None:
@@ -35,8 +35,8 @@ class SharedKeyUse:
         with self._lock:
             self.snapshot = max(self.snapshot, (index, key))
 
-    def told(self, index: int, key: str) -> None:
-        """Another member knows this snapshot. One beyond the log's end may have been lost when the log was restored."""
+    def saved_by_peer(self, index: int, key: str) -> None:
+        """A peer reports this snapshot. One beyond the log's end may have been lost when the log was restored."""
         if index <= self._log_end:
             self.saved(index, key)
 

@@ -306,7 +306,8 @@ def bind_file(path: str, backlog: int, mode: int = 0o600) -> socket.socket:
     release_in_children(bound)
     try:
         bound.bind(path)
-        os.chmod(path, mode)  # nobody can connect before `listen`; the umask would affect the program's other threads
+        # Clients cannot connect before `listen`. Changing the umask instead would affect the process's other threads.
+        os.chmod(path, mode)
         bound.listen(backlog)
         bound.setblocking(False)
     except BaseException:

@@ -12,11 +12,11 @@ import trio
 
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
-from trimaran_cli.ctl.endpoint import cluster_flag, endpoints_of
+from trimaran_cli.ctl.endpoint import client_urls, cluster_flag, cluster_members
 from trimaran_cli.ctl.exits import EXIT_ERROR, Failed
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.gotext import duration
-from trimaran_cli.ctl.member_keys import members_of, rewrite_state
+from trimaran_cli.ctl.member_keys import rewrite_state
 from trimaran_cli.ctl.progress import working
 from trimaran_cli.ctl.session import call, for_long_calls, run, text_of
 from trimaran_cli.storage_flags import data_flags, member_name_flag, stopped_member
@@ -55,12 +55,13 @@ def defrag(
     async def work(client: RemoteClient) -> int:
         failures = 0
         patient = client if settings.command_timeout_given else client.using(timeout_s=None)
-        for endpoint in await endpoints_of(client, settings, cluster):
+        members = await cluster_members(client) if cluster else []
+        for endpoint in client_urls(members) if cluster else settings.endpoints:
             with working(f"defragmenting {endpoint}"):
                 request, url = pb.DefragmentRequest(), settings.url(endpoint)
                 job = call(patient, "Maintenance/Defragment", request, pb.DefragmentResponse, endpoint=url)
                 failures += await _defragment(endpoint, job)
-        for member in await members_of(client) if cluster else ():
+        for member in members:
             if member.name and not member.clientURLs:  # a member without a name has never started
                 with working(f"defragmenting {member.name}"):
                     failures += await _defragment(member.name, rewrite_state(client, member.ID))

@@ -22,7 +22,7 @@ from trimaran_cli.ctl.gotext import boolean, duration, quote, size
 from trimaran_cli.ctl.grammar import CtlGroup, flag
 from trimaran_cli.ctl.printer import Table, emit, show_json, show_table, unsupported
 from trimaran_cli.ctl.printer_fields import fields_of
-from trimaran_cli.ctl.session import call, run, text_of
+from trimaran_cli.ctl.session import call, members_of, run, text_of
 from trimaran_cli.ctl.values import Int64
 from trimaran_client.remote.connecting import RemoteClient
 
@@ -53,15 +53,19 @@ def endpoint() -> None:
 
 async def endpoints_of(client: RemoteClient, settings: Settings, cluster: bool) -> list[str]:
     """The endpoints of `--endpoints`, or the client URLs of all members."""
-    if not cluster:
-        return list(settings.endpoints)
+    return client_urls(await cluster_members(client)) if cluster else list(settings.endpoints)
+
+
+async def cluster_members(client: RemoteClient) -> list[pb.Member]:
+    """The members for `--cluster`. Raises Failed, with etcdctl's message."""
     try:
-        response = await call(
-            client, "Cluster/MemberList", pb.MemberListRequest(linearizable=True), pb.MemberListResponse
-        )
+        return await members_of(client)
     except ApiError as error:
         raise Failed(f"failed to fetch endpoints from etcd cluster member list: {text_of(error)}") from error
-    return [url for member in response.members for url in member.clientURLs]
+
+
+def client_urls(members: list[pb.Member]) -> list[str]:
+    return [url for member in members for url in member.clientURLs]
 
 
 # -- health

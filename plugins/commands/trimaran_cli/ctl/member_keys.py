@@ -11,19 +11,13 @@ from typing import Final
 import trio
 from google.protobuf.struct_pb2 import Struct
 
-from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, DeadlineExceeded, Timeout, TimeoutDueToConnectionLost
-from trimaran_cli.ctl.session import call, text_of
+from trimaran_cli.ctl.session import text_of
 from trimaran_client.client import Client
 from trimaran_support.key_report import DONE, REENCRYPT_PATH, RUNNING, STATUS_PATH, KeyReport
 
 _POLL_S: Final = 0.2
 _BRIEFLY_S: Final = 5.0
-
-
-async def members_of(client: Client) -> list[pb.Member]:
-    request = pb.MemberListRequest(linearizable=True)
-    return list((await call(client, "Cluster/MemberList", request, pb.MemberListResponse)).members)
 
 
 async def report_of(client: Client, member: int | None = None, path: str = STATUS_PATH) -> KeyReport:

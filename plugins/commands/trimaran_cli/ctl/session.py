@@ -14,6 +14,7 @@ import trio
 from google.protobuf.message import Message
 
 from trimaran.api import errors
+from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
 from trimaran.failures import failures_of
 from trimaran_cli.ctl.exits import EXIT_BAD_ARGS, EXIT_BAD_CONNECTION, EXIT_ERROR, Failed
@@ -128,6 +129,11 @@ async def call(client: Client, method: str, request: Message, response: type[M],
     """Call a method of the API, such as "KV/Range"; returns the whole message with its header."""
     path = f"/etcdserverpb.{method}"
     return response.FromString(await client.backend.call(path, request.SerializeToString(), endpoint=endpoint))
+
+
+async def members_of(client: Client) -> list[pb.Member]:
+    request = pb.MemberListRequest(linearizable=True)
+    return list((await call(client, "Cluster/MemberList", request, pb.MemberListResponse)).members)
 
 
 def ask(settings: Settings, method: str, request: Message, response: type[M], exit_code: int = EXIT_ERROR) -> M:
