@@ -16,6 +16,7 @@ _COMMANDS = (
         "trimaran_cli.check:check",
     ),
     Command("snapshot", "Save, inspect and restore trimaran or etcd snapshots.", "trimaran_cli.snapshot:snapshot"),
+    Command("backup", "Show what a continuous backup can restore.", "trimaran_cli.backup:backup"),
     Command(
         "keygen",
         "Create a member's secret key in FILE (mode 0600), and print its public key.",

@@ -1,7 +1,8 @@
-"""The click types for the syntax of settings (trimaran_settings.syntax)."""
+"""The click types for the syntax of settings (trimaran_settings.syntax), and for times."""
 
 from __future__ import annotations
 
+import time
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -10,6 +11,7 @@ from trimaran_settings import syntax
 from trimaran_settings.syntax import Syntax
 from trimaran_settings.syntax import parse_duration as parse_duration
 from trimaran_settings.syntax import parse_retention as parse_retention
+from trimaran_support.times import parse_time
 
 if TYPE_CHECKING:
     ParamType = click.ParamType[Any]  # generic only for the type checker, in newer releases of click
@@ -58,3 +60,21 @@ class Urls(Parsed):
 class PluginOption(Parsed):
     def __init__(self) -> None:
         super().__init__(syntax.OPTIONS)
+
+
+class TimeType(ParamType):
+    """Unix seconds, by this machine's clock. With `as_text`, the validated text, to be resolved by a member's clock."""
+
+    name = "time"
+
+    def __init__(self, *, as_text: bool = False) -> None:
+        self._as_text = as_text
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if not isinstance(value, str):
+            return value
+        try:
+            second = parse_time(value, time.time())
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
+        return value if self._as_text else second
