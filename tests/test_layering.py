@@ -28,7 +28,8 @@ LIBRARIES = {
     "trimaran_encrypted": {"trimaran_testing", "trimaran_tools", "trimaran_cli"},
     "trimaran_shared_log": {"trimaran_tools", "trimaran_testing"},
     "trimaran_tools": {"trimaran_client", "trimaran_testing", "trimaran_cli"},
-    "trimaran_client": {"trimaran_testing", "trimaran_cli"},
+    "trimaran_client": {"trimaran_testing", "trimaran_cli", "trimaran_tasks", "trimaran_backup"},
+    "trimaran_maintenance": {"trimaran_tasks"},
     "trimaran_testing": {"trimaran_cli"},
 }
 #: Packages that are built on the kernel's internals. All others use only PUBLIC.
@@ -47,6 +48,8 @@ INSIDERS = {
     "trimaran_cli",
     "trimaran_etcd",
     "trimaran_raft",
+    "trimaran_tasks",
+    "trimaran_backup",
 }
 PUBLIC = ("api", "hooks", "disk", "order", "mvcc.batch", "mvcc.revision", "failures", "moved")
 WORLD = {

@@ -37,6 +37,7 @@ SAMPLES = {
     syntax.TEXT: "sample",
     syntax.INTEGER: "77",
     syntax.DURATION: "1m30s",
+    syntax.LONG_DURATION: "1d12h",
     syntax.SECONDS: "90",
     syntax.MILLISECONDS: "150",
     syntax.DIRECTORY: "some/where",
@@ -54,6 +55,7 @@ VALUES = {
     "distributed_tracing_sampling_rate": "5",
 }
 NEEDS = {
+    **{name: {"backup_url": "archive"} for name in SETTINGS if name.startswith("backup_") and name != "backup_url"},
     "client_cert_auth": {"trusted_ca_file": "ca"},
     "order_option": {"order": "postgresql"},
     "learner_promote_lag": {"learner_mode": "standby"},

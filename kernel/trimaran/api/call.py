@@ -61,6 +61,13 @@ class Internal(InProcess):
     __slots__ = ()
 
 
+class AsTask:
+    """Mixin for the calls of a task (hooks/tasks.py). They need no credentials, and have the permissions of `user`."""
+
+    __slots__ = ()
+    user: str
+
+
 class OnBehalf:
     """Mixin for a request that a service makes for its caller. `origin` is the service's own call."""
 

@@ -12,7 +12,7 @@ from trimaran.api.keyrange import KeyRange, prefix_end
 
 
 class Principal(NamedTuple):
-    """The caller. `method` is how it was authenticated: token, connection (as by a certificate), embedded or none.
+    """The caller. `method` is how it was authenticated: token, connection (as by a certificate), task, embedded or none.
 
     Observers also see member, for the expiry of a lease. `name` is empty for the last three.
     Names are arbitrary text, and their case matters. `address` is the client's, usually host:port.

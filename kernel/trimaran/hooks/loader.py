@@ -25,6 +25,7 @@ from trimaran.hooks.pages import PAGES_API_VERSION, PagesPlugin
 from trimaran.hooks.policy import POLICY_API_VERSION, AdmissionPlugin, AuthorizerPlugin, ObserverPlugin
 from trimaran.hooks.services import SERVICES_API_VERSION, ServicesPlugin
 from trimaran.hooks.storage import STORAGE_API_VERSION, StoragePlugin
+from trimaran.hooks.tasks import TASKS_API_VERSION, TaskPlugin
 from trimaran.hooks.transport import TRANSPORT_API_VERSION, TransportPlugin
 from trimaran.hooks.wrapper import WRAPPER_API_VERSION, WrapperPlugin
 
@@ -39,6 +40,7 @@ SERVICES: Final = PluginKind("services", ServicesPlugin, SERVICES_API_VERSION)
 AUTHORIZER: Final = PluginKind("authorizer", AuthorizerPlugin, POLICY_API_VERSION)
 ADMISSION: Final = PluginKind("admission", AdmissionPlugin, POLICY_API_VERSION)
 OBSERVER: Final = PluginKind("observer", ObserverPlugin, POLICY_API_VERSION)
+TASKS: Final = PluginKind("tasks", TaskPlugin, TASKS_API_VERSION)
 KINDS: Final[Sequence[PluginKind]] = (
     STORAGE,
     WRAPPER,
@@ -51,6 +53,7 @@ KINDS: Final[Sequence[PluginKind]] = (
     PAGES,
     ORDER,
     SERVICES,
+    TASKS,
     COMMANDS,
 )
 

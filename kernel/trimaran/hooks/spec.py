@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from trimaran.hooks.policy import AdmissionPlugin, AuthorizerPlugin, ObserverPlugin
     from trimaran.hooks.services import ServicesPlugin
     from trimaran.hooks.storage import StoragePlugin
+    from trimaran.hooks.tasks import TaskPlugin
     from trimaran.hooks.transport import TransportPlugin
     from trimaran.hooks.wrapper import WrapperPlugin
 
@@ -82,6 +83,11 @@ def trimaran_order() -> OrderPlugin:  # type: ignore[empty-body]
 @hookspec(firstresult=True)
 def trimaran_services() -> ServicesPlugin:  # type: ignore[empty-body]
     """Declare RPC services (entry-point group `trimaran.services`). See trimaran.hooks.services."""
+
+
+@hookspec(firstresult=True)
+def trimaran_tasks() -> TaskPlugin:  # type: ignore[empty-body]
+    """Declare a background task (entry-point group `trimaran.tasks`). See trimaran.hooks.tasks."""
 
 
 @hookspec(firstresult=True)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
-from trimaran.api.call import Call, InProcess
+from trimaran.api.call import AsTask, Call, InProcess
 from trimaran.api.errors import ApiError, AuthOldRevision, InvalidAuthToken, PermissionDenied
 from trimaran.api.policy import Principal
 from trimaran.member.auth_port import AuthPort
@@ -67,7 +67,7 @@ class CallerResolver:
         field = _token_field(call)
         if field is not None:
             return self._verify(field, call.peer).who
-        user = self.port.identify(call)
+        user = call.user if isinstance(call, AsTask) else self.port.identify(call)
         return NOBODY if not user else Who(_short(user), auth.revision)
 
     def principal(self, call: Call) -> Principal:
@@ -77,6 +77,8 @@ class CallerResolver:
         field = _token_field(call)
         if field is not None:
             return self._verify(field, call.peer).principal
+        if isinstance(call, AsTask):
+            return Principal(call.user, _NO_GROUPS, "task", call.peer)
         user = self.port.identify(call)
         if not user:
             return Principal("", _NO_GROUPS, "none", call.peer)

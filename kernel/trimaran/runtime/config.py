@@ -33,6 +33,7 @@ from trimaran.hooks.policy import (
 )
 from trimaran.hooks.services import ServicesPlugin
 from trimaran.hooks.storage import StoragePlugin
+from trimaran.hooks.tasks import Task, TaskFunction, TaskPlugin
 from trimaran.hooks.transport import PeerTlsFiles, TransportPlugin
 from trimaran.hooks.wrapper import WrapperPlugin
 from trimaran.member.config import QUOTA_BYTES, AutoCompactionMode, MemberConfig, SharedSettings
@@ -155,6 +156,8 @@ class NodeConfig(SharedSettings):
     auto_defragment: bool = _MEMBER.auto_defragment
     auto_disarm_nospace: bool = _MEMBER.auto_disarm_nospace
     snapshot_catchup_entries: int = _MEMBER.catch_up_entries
+    #: Background tasks: names, declarations or async functions.
+    tasks: Sequence[str | TaskPlugin | TaskFunction | Task] = ()
 
     def __post_init__(self) -> None:
         if not self.authorization:

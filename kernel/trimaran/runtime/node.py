@@ -11,10 +11,10 @@ retried, all waiting requests get an error, and `run` raises.
 from __future__ import annotations
 
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
 
 import trio
 
@@ -66,6 +66,17 @@ _STOP_S = 5.0
 _QUORUM_ADVICE = "this member waits for a quorum: start the other members"
 
 
+class Tasks(Protocol):
+    """The host of a node's tasks (hooks/tasks.py), an optional part."""
+
+    def start(self, nursery: trio.Nursery) -> None: ...
+    async def stop(self) -> None: ...
+    def metrics(self) -> Iterable[Family]: ...
+
+
+MakeTasks = Callable[["Node", StoreWork], Tasks]
+
+
 class Node(Failures):
     """Created by `open_node`; runs entirely on the trio thread that created it."""
 
@@ -77,6 +88,7 @@ class Node(Failures):
         services: Sequence[ServiceMethod],
         policies: Policies,
         auth: OpenedPlugins | PluginError,
+        make_tasks: MakeTasks | None = None,
     ) -> None:
         """Raises PluginError if auth plugins are needed and missing."""
         config, stores, host, log = resources.config, resources.stores, resources.host, resources.host.log
@@ -114,6 +126,7 @@ class Node(Failures):
         self.versions = VersionKeeper(member)
         self.versions.on_change = lambda version: log.info("cluster_version", version=str(version))
         self.writes = WriteMonitor(member, self._writes_changed)
+        self.tasks = None if make_tasks is None else make_tasks(self, store_work)
 
     @property
     def metrics(self) -> MemberMetrics:
@@ -159,7 +172,7 @@ class Node(Failures):
         return Condition(alarms, member.has_leader, member.is_learner, stopped, self._write_problem())
 
     def figures(self) -> Sequence[Family]:
-        return [*self._collect_metrics(self), *self._policies.metrics()]
+        return [*self._collect_metrics(self), *self._policies.metrics(), *(self.tasks.metrics() if self.tasks else ())]
 
     def follow(self) -> RequestTraces:
         return self.member.start_tracing(time.time_ns)
@@ -406,6 +419,7 @@ async def open_node(
     engine = _engine(config, order)
     config = engine.configure(config, log)
     services = open_services(config, plugins, log)
+    make_tasks = optional_part("tasks")(config, plugins, log) if config.tasks else None
     async with open_policies(config, plugins, log) as policies:
         warn_if_replaced(config.data_dir, log)
         stores = open_stores(config, plugins, log, to_serve=True)
@@ -419,7 +433,7 @@ async def open_node(
             try:
                 host = TrioHost(config, log)
                 resources = Resources(config, order, stores, peers, host, host.system.random)
-                async with _running(resources, engine, plugins, auth, services, policies) as node:
+                async with _running(resources, engine, plugins, auth, services, policies, make_tasks) as node:
                     yield node
             finally:
                 peers.close()
@@ -436,13 +450,14 @@ async def _running(
     auth: OpenedPlugins | PluginError,
     services: Sequence[ServiceMethod],
     policies: Policies,
+    make_tasks: MakeTasks | None,
 ) -> AsyncIterator[Node]:
     config, peers, log = resources.config, resources.peers, resources.host.log
     try:
         async with trio.open_nursery() as nursery, engine.start(resources, nursery) as member:
             # Data that arrives in a snapshot has been verified already.
             has_old_data = engine.stores_data and member.machine.applied_index > 0
-            node = Node(resources, engine, member, services, policies, auth)
+            node = Node(resources, engine, member, services, policies, auth, make_tasks)
             begin_duties(member, node.corruption, node.versions)
             node.writes.start()
             node.reclaimer.start()
@@ -459,7 +474,13 @@ async def _running(
                     await node.check_own_hash()
                 for frontend in node.frontends:
                     nursery.start_soon(frontend.serve)
-                yield node
+                if node.tasks is not None:
+                    node.tasks.start(nursery)
+                try:
+                    yield node
+                finally:
+                    if node.tasks is not None:
+                        await node.tasks.stop()
                 with trio.CancelScope(shield=True):
                     await node.stop()
                 nursery.cancel_scope.cancel()

@@ -249,7 +249,7 @@ class Policies:
             yield Family("trimaran_policy_rules_info", FamilyKind.GAUGE, text, ("plugin", "digest"), samples)
         for plugin, collect in self.collectors:
             try:
-                families = [_checked(family) for family in collect()]
+                families = [checked_family(family) for family in collect()]
             except BaseException as error:
                 self.failed(plugin, error)
             else:
@@ -272,7 +272,7 @@ def _is_deferred(function: Any) -> bool:
     return any(is_kind(function) for is_kind in kinds)
 
 
-def _checked(family: Family) -> Family:
+def checked_family(family: Family) -> Family:
     """Raises for a counter or gauge that would break all of /metrics."""
     if not all(re.fullmatch("[a-zA-Z_][a-zA-Z0-9_]*", name) for name in (family.name, *family.labels)):
         raise ValueError(f"{family.name!r} or one of its labels is not a valid metric name")

@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 
 from google.protobuf.message import Message
 
-from trimaran.api.call import Access, InProcess, Internal, Method, OnBehalf, OnLearners
+from trimaran.api.call import Access, AsTask, InProcess, Internal, Method, OnBehalf, OnLearners
 from trimaran.api.errors import ApiError, AuthOldRevision, StatusCode, StatusError, from_status, is_valid_status
 from trimaran.api.messages import RangeRequest, ResponseHeader
 from trimaran.api.needs import Needs
@@ -237,7 +237,7 @@ class HandlerCall:
 
     def _request(self, message: Message) -> Waiting[Any]:
         while True:
-            inner = (_TrustedCall if isinstance(self._call.outer, InProcess) else _InnerCall)(self._call, message)
+            inner = _inner_call(self._call, message)
             try:
                 result = yield _Wait(partial(inner.start, self._methods))
             finally:
@@ -338,6 +338,20 @@ class _InnerCall(OnBehalf):
 
 class _TrustedCall(_InnerCall, InProcess):
     """For a service that the embedding program has called."""
+
+
+class _TaskCall(_InnerCall, AsTask):
+    """For a service that a task has called."""
+
+    def __init__(self, outer: ServedCall, message: Message, user: str) -> None:
+        super().__init__(outer, message)
+        self.user = user
+
+
+def _inner_call(call: ServedCall, message: Message) -> _InnerCall:
+    if isinstance(call.outer, AsTask):
+        return _TaskCall(call, message, call.outer.user)
+    return (_TrustedCall if isinstance(call.outer, InProcess) else _InnerCall)(call, message)
 
 
 class _CleanUpCall(_InnerCall, Internal):

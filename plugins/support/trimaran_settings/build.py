@@ -10,7 +10,7 @@ from typing import Any, Final
 from trimaran.api.learner_policy import LearnerMode, LearnerPolicy
 from trimaran.member.config import AutoCompactionMode
 from trimaran.runtime.config import DEFAULT_PEER_URL, ConfigError, NodeConfig
-from trimaran_settings.model import SETTINGS
+from trimaran_settings.model import BACKUP, SETTINGS
 from trimaran_settings.plugin_options import PluginOptions, checked_tables, merged, with_option, with_option_flags
 from trimaran_settings.syntax import MILLISECONDS, parse_retention
 from trimaran_settings.targets import DEFAULTS, Field, Option
@@ -45,6 +45,7 @@ def node_config(
     arguments = _fields(values | _computed(values, default_peer_urls))
     arguments["learner_policy"] = _learner_policy(*(values[name] for name in LEARNER_SETTINGS))
     arguments["plugin_options"] = _all_plugin_options(checked_tables(plugin_options), values)
+    _check_backup(values, arguments["plugin_options"])
     return NodeConfig(**(arguments | dict(overrides or {})))
 
 
@@ -67,6 +68,9 @@ def _computed(values: Mapping[str, Any], default_peer_urls: tuple[str, ...]) -> 
     observers, listen = values["observers"], values["listen_peer_urls"]
     if values["audit_log"] and "audit" not in observers:
         observers += ("audit",)
+    tasks = values["tasks"]
+    if values["backup_url"] and "backup" not in tasks:
+        tasks += ("backup",)
     if listen is None:
         listen = default_peer_urls if not own or _is_default_cluster(values) else own
     return {
@@ -76,7 +80,17 @@ def _computed(values: Mapping[str, Any], default_peer_urls: tuple[str, ...]) -> 
         "auto_compaction_mode": AutoCompactionMode(values["auto_compaction_mode"]),
         "auto_compaction_retention": _retention(values["auto_compaction_retention"], values["auto_compaction_mode"]),
         "observers": observers,
+        "tasks": tasks,
     }
+
+
+def _check_backup(values: Mapping[str, Any], options: PluginOptions) -> None:
+    """An operator who sets how to back up must not believe that there is a backup."""
+    if "backup" in values["tasks"] and options.get(BACKUP, {}).get("url"):
+        return
+    for setting in SETTINGS.values():
+        if setting.name.startswith("backup_") and values[setting.name] not in (None, ""):
+            raise ConfigError(f"--{setting.key} needs --backup-url: the directory or s3:// prefix to back up to")
 
 
 def _own_peer_urls(values: Mapping[str, Any]) -> tuple[str, ...]:

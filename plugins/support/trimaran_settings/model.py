@@ -29,6 +29,7 @@ from trimaran.hooks.policy import (
 )
 from trimaran.hooks.services import ServicesPlugin
 from trimaran.hooks.storage import StoragePlugin
+from trimaran.hooks.tasks import Task, TaskFunction, TaskPlugin
 from trimaran.hooks.transport import PeerTlsFiles, TransportPlugin
 from trimaran.hooks.wrapper import WrapperPlugin
 from trimaran.member.config import AutoCompactionMode
@@ -43,6 +44,7 @@ Text = Annotated[str | PathLike[str] | Sequence[str], syntax.TEXT]
 Integer = Annotated[int | str, syntax.INTEGER]
 Boolean = Annotated[bool | str, syntax.BOOLEAN]
 Duration = Annotated[float | str | timedelta, syntax.DURATION]
+LongDuration = Annotated[float | str | timedelta, syntax.LONG_DURATION]
 Seconds = Annotated[float | str | timedelta, syntax.SECONDS]
 Milliseconds = Annotated[int | str | timedelta, syntax.MILLISECONDS]
 Directory = Annotated[str | PathLike[str], syntax.DIRECTORY]
@@ -62,6 +64,8 @@ LOG_LEVELS: Final = {
 }
 #: The default of the target field; None if there is no such field.
 DERIVED: Final = object()
+#: The option table of the task that the --backup-* settings configure.
+BACKUP: Final = "tasks.backup"
 _FRONTEND: Final = Option("frontend.etcd")
 
 
@@ -379,6 +383,30 @@ class NodeSettings(_PythonOnly, total=False):
     ]
     audit_log: Annotated[
         Text, Help("File for the audit log. Enables the observer `audit`.", ""), Option("observer.audit", "file")
+    ]
+    tasks: Annotated[
+        PluginList[TaskPlugin | TaskFunction | Task], Help("Comma-separated plugins that run in the background.")
+    ]
+    backup_url: Annotated[
+        Text,
+        Help("Shared directory or s3://BUCKET/PREFIX for continuous backup. Enables the task `backup`.", ""),
+        Option(BACKUP, "url"),
+    ]
+    backup_interval: Annotated[
+        Duration, Help("How far the backup may lag behind the cluster.", shown="10s"), Option(BACKUP, "interval_s")
+    ]
+    backup_retention: Annotated[
+        LongDuration, Help("How far back the backup can be restored.", shown="7d"), Option(BACKUP, "retention_s")
+    ]
+    backup_snapshot_interval: Annotated[
+        LongDuration,
+        Help("Time between the backup's full snapshots.", shown="24h"),
+        Option(BACKUP, "snapshot_interval_s"),
+    ]
+    backup_key_file: Annotated[
+        Text,
+        Help("File with the keys that encrypt the backup.", "", shown="the store's key file, if it is encrypted"),
+        Option(BACKUP, "key_file"),
     ]
     bcrypt_cost: Annotated[
         Integer, Help("Accepted for compatibility with etcd; the cost is an option of the --auth-passwords plugin.", 10)

@@ -22,6 +22,7 @@ from trimaran.runtime.policy import open_policies
 from trimaran.runtime.services import open_services
 from trimaran.runtime.stores import storage_plugins
 from trimaran.runtime.wrappers import open_wrappers
+from trimaran_settings.model import BACKUP
 from trimaran_settings.plain_listeners import ignored_certificates
 from trimaran_settings.syntax import suggestion
 
@@ -38,6 +39,7 @@ _SELECTED_BY: Final = {
     "authorizer": "--authorization",
     "admission": "--admission",
     "observer": "--observers",
+    "tasks": "--tasks",
 }
 #: Without such a plugin, or such an option of the frontend, the member would be less protected than its operator thinks.
 _PROTECTING_KINDS: Final = ("wrapper", "authorizer", "admission", "observer")
@@ -83,6 +85,7 @@ def _selected(config: NodeConfig, plugins: Plugins, kind: str) -> list[Any]:
         "authorizer": config.authorization,
         "admission": config.admission,
         "observer": config.observers,
+        "tasks": config.tasks,
     }
     return list(chosen[kind])
 
@@ -122,7 +125,11 @@ def _report_unused(config: NodeConfig, table: str, report: OptionsReport) -> Non
         found, why = report.invalid, f"no such plugin is installed.{suggestion(name, known)}"
     text = f"the options of {table} ({', '.join(options) or 'none'}) have no effect: {why}"
     restricts_clients = kind == "frontend" and config.listen_client_urls
-    if kind in _PROTECTING_KINDS or (restricts_clients and any(map(options.get, _PROTECTING_OPTIONS))):
+    if (
+        kind in _PROTECTING_KINDS
+        or table == BACKUP
+        or (restricts_clients and any(map(options.get, _PROTECTING_OPTIONS)))
+    ):
         raise ConfigError(text)
     found.append(text)
 
@@ -140,6 +147,8 @@ async def check_plugins(config: NodeConfig, plugins: Plugins, log: Logger) -> No
         make_options(plugins.load(_KINDS["observer"], str(name)), config.plugin_options.get(f"observer.{name}", {}))
     open_wrappers(config, plugins, log)
     open_services(config, plugins, log)
+    if config.tasks:
+        optional_part("tasks")(config, plugins, log)
     open_plugins(config, plugins, log)
     async with open_policies(replace(config, observers=()), plugins, log):
         pass

@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 
 _UNITS_S: Final = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
 _PART: Final = re.compile(r"(\d+(?:\.\d+)?)(ns|us|µs|ms|s|m|h)")
+_DAYS: Final = re.compile(r"(\d+(?:\.\d+)?)d(\d.*)?")
 _BOOLEANS: Final = {
     **dict.fromkeys(("1", "true", "t", "yes", "y", "on"), True),
     **dict.fromkeys(("0", "false", "f", "no", "n", "off"), False),
@@ -98,6 +99,12 @@ def _duration(value: Any) -> float:
     if isinstance(value, timedelta):
         return value.total_seconds()
     return float(value) if _is_number(value) else parse_duration(str(value))
+
+
+def _long_duration(value: Any) -> float:
+    """A duration that may begin with days, as in 7d or 1d12h."""
+    days = _DAYS.fullmatch(value) if isinstance(value, str) else None
+    return _duration(value) if days is None else float(days[1]) * 86_400 + parse_duration(days[2] or "0")
 
 
 def _seconds(value: Any) -> float:
@@ -202,6 +209,7 @@ TEXT: Final = Syntax("TEXT", _text)
 INTEGER: Final = Syntax("INTEGER", _integer)
 BOOLEAN: Final = Syntax("BOOLEAN", _boolean)
 DURATION: Final = Syntax("DURATION", _duration, format=_format_duration)
+LONG_DURATION: Final = Syntax("DURATION", _long_duration, format=_format_duration)
 SECONDS: Final = Syntax("SECONDS", _seconds, format=_format_duration)
 MILLISECONDS: Final = Syntax("MILLISECONDS", _milliseconds, format=lambda seconds: round(seconds * 1000))
 DIRECTORY: Final = Syntax("DIRECTORY", _path)

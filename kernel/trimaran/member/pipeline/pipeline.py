@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 from google.protobuf.json_format import MessageToDict
 
 from trimaran.api import errors
-from trimaran.api.call import Call, InProcess, Internal, Method, OnBehalf, OnLearners, StreamHandler
+from trimaran.api.call import AsTask, Call, InProcess, Internal, Method, OnBehalf, OnLearners, StreamHandler
 from trimaran.api.errors import ApiError
 from trimaran.api.keyrange import KeyRange
 from trimaran.api.learner_policy import LearnerMode
@@ -327,7 +327,7 @@ def _require_leader(call: ServedCall) -> None:
 
 
 def _check_learner(call: ServedCall) -> None:
-    """Clients can turn to another member. The embedding program cannot, so a learner serves it as a follower does."""
+    """Clients can turn to another member. Tasks and the embedding program cannot, so a learner serves them too."""
     served_on = call.spec.learners_for(call.request)
     is_embedded = isinstance(call.outer, InProcess) and (
         isinstance(call.outer, OnBehalf) or not isinstance(call.outer, Internal)
@@ -335,7 +335,7 @@ def _check_learner(call: ServedCall) -> None:
     is_served = served_on is OnLearners.ALL or (
         served_on is OnLearners.READ_ONLY and call.member.learner_mode is LearnerMode.READ_ONLY
     )
-    if not is_served and not is_embedded:
+    if not is_served and not is_embedded and not isinstance(call.outer, AsTask):
         raise errors.NotSupportedForLearner
 
 

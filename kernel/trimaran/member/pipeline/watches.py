@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any, Final, Protocol
 
 from trimaran.api import errors
-from trimaran.api.call import InProcess
+from trimaran.api.call import AsTask, InProcess
 from trimaran.api.errors import ApiError, StatusCode, StatusError
 from trimaran.api.needs import WATCH, Needs
 from trimaran.api.policy import Action, Event, Outcome, Principal, Request
@@ -244,7 +244,7 @@ class _Guard:
 
     def _restart_expiry(self) -> None:
         member = self._call.member
-        if not member.config.stream_max_age_s or isinstance(self._call.outer, InProcess):
+        if not member.config.stream_max_age_s or isinstance(self._call.outer, (InProcess, AsTask)):
             return
         if self._expiry is not None:
             self._expiry.cancel()

@@ -42,13 +42,15 @@ class EmbeddedCalls:
         reads: the number of reads so far; every READS_PER_YIELDth lets other tasks run.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, methods: Mapping[str, Method] | None = None, *, takes_turns: bool = True) -> None:
+        """`methods` replace the node's. Without `takes_turns`, the member's turn never runs inside a caller's task."""
         self.member: Member = node.member
         self.closed: ApiError | None = None
         self.open: set[LocalCall] = set()
         self.holds: set[LeaseKeeper] = set()
         self.reads = 0
-        self._methods = node.methods
+        self._methods = node.methods if methods is None else methods
+        self._takes_turns = takes_turns
         self.with_turn = node.with_turn
         self.arrive = node.arrive
         self.follow = node.follow
@@ -95,7 +97,7 @@ class EmbeddedCalls:
 
         True if this task also made the last write, and no other task waits.
         """
-        if self._waiting:
+        if self._waiting or not self._takes_turns:
             self._writer = None
             return False
         before, self._writer = self._writer, trio.lowlevel.current_task()

@@ -1,0 +1,168 @@
+"""The life of one task on one member: when it runs, how it is restarted, and how it is stopped.
+
+Invariants: a member has at most one run of a task at a time. No exception of a task reaches the member, except
+KeyboardInterrupt. When a run has ended, its client is closed.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import trio
+
+from trimaran.hooks.tasks import RunsOn
+from trimaran.runtime.node import Node
+from trimaran_client.client import Client
+from trimaran_client.embedded.backend import EmbeddedBackend
+from trimaran_client.embedded.calls import EmbeddedCalls
+from trimaran_tasks.calls import close_calls, open_calls
+from trimaran_tasks.opening import OpenedTask
+from trimaran_tasks.reports import Reports
+from trimaran_tasks.stalls import Stalls
+
+#: The delay before a restart doubles from the first to the longest. A run that lasts for the longest resets it.
+FIRST_DELAY_S: Final = 0.25
+LONGEST_DELAY_S: Final = 30.0
+#: How long a cancelled task can still use its client. With the member's own stop, it fits into Kubernetes's 30 s.
+GRACE_S: Final = 5.0
+_STUCK_ADVICE: Final = (
+    "a cancelled task must end within 5 s: give its shielded scopes a deadline, and never catch Cancelled"
+)
+
+
+class _Run:
+    def __init__(self, calls: EmbeddedCalls) -> None:
+        self.calls = calls
+        #: Shielded, so that a Cancelled never leaves the run together with the task's own errors.
+        self.scope = trio.CancelScope(shield=True)
+        self.ended = trio.Event()
+        self.error: BaseException | None = None
+
+
+class Runner:
+    """`done` is set once the member need not wait for the task any longer: it has ended, or its grace has."""
+
+    def __init__(self, opened: OpenedTask, node: Node, stalls: Stalls) -> None:
+        self.name = opened.plugin.name
+        self.task = opened.task
+        self.reports = Reports(node, self.name)
+        self.is_running = False
+        self.done = trio.Event()
+        self._leader_only = opened.plugin.runs_on is RunsOn.ONE_MEMBER
+        self._node = node
+        self._stalls = stalls
+        self._is_stopping = False
+        self._is_stuck = False
+        #: Cancels the current wait, when the task should no longer run here.
+        self._waiting = trio.CancelScope()
+        self._is_dismissed = False
+
+    def stop(self) -> None:
+        self._is_stopping = True
+        self._dismiss()
+        if self._is_stuck:
+            self.done.set()
+
+    def _dismiss(self) -> None:
+        self._is_dismissed = True
+        self._waiting.cancel()
+
+    def _until_dismissed(self) -> trio.CancelScope:
+        self._waiting = trio.CancelScope()
+        if self._is_dismissed:
+            self._waiting.cancel()
+        return self._waiting
+
+    async def serve(self) -> None:
+        try:
+            if self._leader_only:
+                while not self._is_stopping:
+                    await self._serve_one_term()
+            else:
+                await self._keep_running()
+        finally:
+            self.done.set()
+
+    async def _serve_one_term(self) -> None:
+        member, self._is_dismissed = self._node.member, False
+        with self._until_dismissed():
+            while not member.is_leader:
+                await self._node.host.wait_for_role_change()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._dismiss_after, member.order.term)
+            await self._keep_running()
+            with self._until_dismissed():
+                await trio.sleep_forever()
+            nursery.cancel_scope.cancel()
+
+    async def _dismiss_after(self, term: int) -> None:
+        member = self._node.member
+        while member.is_leader and member.order.term == term:
+            await self._node.host.wait_for_role_change()
+        self._dismiss()
+
+    async def _keep_running(self) -> None:
+        """Until the task returns or is dismissed."""
+        log, delay_s = self._node.log, FIRST_DELAY_S
+        while not self._is_dismissed:
+            began = trio.current_time()
+            log.info("task_started", task=self.name)
+            error = await self._run_once()
+            if error is None:
+                log.info("task_stopped" if self._is_dismissed else "task_finished", task=self.name)
+                return
+            if self._is_dismissed:
+                self.reports.failed(error)
+                return
+            if trio.current_time() - began >= LONGEST_DELAY_S:
+                delay_s = FIRST_DELAY_S
+            self.reports.failed(error, restart_in_s=delay_s)
+            with self._until_dismissed():
+                await trio.sleep(delay_s)
+            delay_s = min(2 * delay_s, LONGEST_DELAY_S)
+
+    async def _run_once(self) -> BaseException | None:
+        run = _Run(open_calls(self._node, self.reports.user, self.reports.call_failed))
+        with self._stalls.watching():
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._call, run, name=self.reports.user)
+                try:
+                    with self._until_dismissed():
+                        await run.ended.wait()
+                    run.scope.cancel()
+                    await self._wait_for_grace(run)
+                finally:  # if the node itself is cancelled, no call would get a response, so there is no grace
+                    run.scope.cancel()
+                    close_calls(run.calls)
+                    with trio.CancelScope(shield=True):
+                        await self._wait_for_end(run)
+        return run.error
+
+    async def _call(self, run: _Run) -> None:
+        self.is_running = True
+        self._stalls.adopt(self.name)
+        try:
+            with run.scope:
+                await self.task(Client(EmbeddedBackend(run.calls)))
+        except BaseException as error:
+            if BaseExceptionGroup("", [error]).subgroup(KeyboardInterrupt) is not None:
+                raise
+            run.error = error
+        finally:
+            self.is_running = False
+            run.ended.set()
+
+    async def _wait_for_end(self, run: _Run) -> None:
+        """Trio cannot abandon a task. So the member stops without it, and the log says what the process waits for."""
+        self._is_stuck = not run.ended.is_set()
+        if self._is_stuck and self._is_stopping:
+            self.done.set()
+        while not run.ended.is_set():
+            await self._wait_for_grace(run)
+        self._is_stuck = False
+
+    async def _wait_for_grace(self, run: _Run) -> None:
+        with trio.move_on_after(GRACE_S):
+            await run.ended.wait()
+        if not run.ended.is_set():
+            self._node.log.error("task_not_stopping", task=self.name, next_step=_STUCK_ADVICE)
