@@ -115,6 +115,7 @@ HOT = (
     "trimaran/api/put.py",
     "trimaran/api/range.py",
     "trimaran/api/transaction.py",
+    "trimaran/state/times.py",
     "trimaran/state/txn.py",
     "trimaran_audit/records.py",
     "trimaran_policy/index.py",

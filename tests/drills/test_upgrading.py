@@ -20,7 +20,7 @@ pytestmark = pytest.mark.long
 
 PAGE = "docs/upgrading.md"
 THREE = HOSTS[:3]
-NEWER = "3.7.2"
+NEWER = "3.7.3"
 
 
 @pytest.fixture

@@ -24,9 +24,13 @@ def _fields(logged: LoggedRequest) -> tuple[Kind, int, bytes, int, bytes]:
     return logged.kind, logged.request_id, logged.user, logged.auth_revision, logged.body
 
 
-@given(st.sampled_from(Kind), _U64, st.binary(), st.binary(max_size=300), _U64)
-def test_entry_survives_the_log(kind: Kind, request_id: int, body: bytes, user: bytes, auth_revision: int) -> None:
-    payload = encode_entry(kind, request_id, body, user=user, auth_revision=auth_revision)
+_REQUEST_KINDS = st.sampled_from([kind for kind in Kind if kind is not Kind.TIMED])
+
+
+@given(_REQUEST_KINDS, _U64, st.binary(), st.binary(max_size=300), _U64, st.integers(0, 2**40))
+def test_entry_survives_the_log(kind, request_id, body, user, auth_revision, second) -> None:
+    payload = encode_entry(kind, request_id, body, user=user, auth_revision=auth_revision, second=second)
+    assert decode_entry(payload).second == second
     assert _fields(decode_entry(payload)) == (kind, request_id, user, auth_revision, body)
 
 

@@ -22,7 +22,7 @@ class MemberHost(Protocol):
         ...
 
     def unix_time_s(self) -> int:
-        """The time of day, used to make ids unique, never to order events."""
+        """The time of day, used for the times of revisions and to make ids unique, never to order events."""
         ...
 
     def role_changed(self, role: Role, leader: int, term: int) -> None:

@@ -103,6 +103,8 @@ class Member(MemberCore):
         self.replication: Replication = replication or LocalLog(order, config)
         self.hub = WatchHub(machine.store)
         self.listeners: list[MemberListener] = []
+        #: Called with the entries that have just been applied, for code that keeps a copy of the log.
+        self.on_applied: Callable[[Sequence[Entry]], None] | None = None
         self.stored_bytes = 0
         #: Whether this member is a learner, which does not vote; learners.py says what it serves.
         self.is_learner = False
@@ -454,6 +456,8 @@ class Member(MemberCore):
                 finished.append((waiting[2], outcome))
         last = entries[-1]
         self.order.applied_to(last.index)
+        if self.on_applied is not None:
+            self.on_applied(entries)
         if not machine.lessor.primary and self.is_leader:
             take_over_leases(self.leader_requests)
         self._publish()

@@ -18,6 +18,7 @@ from trimaran.order import ProposalDropped
 from trimaran.state.auth import MEMBER, Who
 from trimaran.state.entry import SINCE, Kind, encode_entry
 from trimaran.state.machine import ApplyResult
+from trimaran.state.times import SKEW_MAX_S
 
 #: Proposals that may wait concurrently. Further ones get "too many requests", as in etcd when it is 5,000 entries
 #: behind. The limit is higher here because one turn may bring the requests of hundreds of connections.
@@ -25,6 +26,7 @@ PROPOSALS_MAX = 20_000
 #: Bytes of proposals that may wait concurrently; the number alone would allow 30 GB. Enough for 42 of the largest. Each
 #: is in memory twice until it is written (here, and in the log's tail).
 PROPOSAL_BYTES_MAX = 64 * 1024 * 1024
+_WARNING_INTERVAL_S = 600.0
 
 Done = Callable[[ApplyResult], None]
 
@@ -41,6 +43,7 @@ class Proposals:
         #: How many of this member's proposals have been applied.
         self.applied = 0
         self._alarm_asked = False
+        self._next_warning_at = 0.0
 
     def add(self, kind: Kind, body: bytes, done: Done, added_bytes: int, who: Who, head: bytes) -> None:
         """See Member.propose. `head` precedes the body in the entry, and does not count against the size limit."""
@@ -53,9 +56,29 @@ class Proposals:
         if member.traces is not None:
             member.traces.proposed(request_id)
         self.entries[request_id] = encode_entry(
-            kind, request_id, head + body if head else body, user=who.user.encode(), auth_revision=who.revision
+            kind,
+            request_id,
+            head + body if head else body,
+            user=who.user.encode(),
+            auth_revision=who.revision,
+            second=self._second(),
         )
         member.host.wake()
+
+    def _second(self) -> int:
+        """The time for an entry; 0 if the cluster's version has no times."""
+        member = self._member
+        if not member.machine.version.is_timed:
+            return 0
+        second, last = member.host.unix_time_s(), member.machine.times.last
+        if second < last - SKEW_MAX_S and member.timers.now >= self._next_warning_at:
+            self._next_warning_at = member.timers.now + _WARNING_INTERVAL_S
+            member.host.warn(
+                "clock_behind_revisions",
+                seconds=last - second,
+                next_step="check the clocks of all members: new revisions get a time in the future (docs/undo.md)",
+            )
+        return second
 
     def _refusal(self, kind: Kind, body: bytes, added_bytes: int) -> ApiError | None:
         member = self._member

@@ -60,12 +60,14 @@ class ClusterVersion:
     """Attributes:
     current: the cluster's version.
     target: the target of a downgrade in progress; None without one.
+    is_timed: `allows(Kind.TIMED)`, which each proposal needs.
     understood: the versions that this build supports, ascending; the last is its own.
     """
 
     def __init__(self, understood: Sequence[Version] = VERSIONS) -> None:
         self.understood = understood
         self.current = understood[0]
+        self.is_timed = self.allows(Kind.TIMED)
         self.target: Version | None = None
 
     @property
@@ -81,9 +83,13 @@ class ClusterVersion:
     def load(self, current: bytes | None, target: bytes | None) -> None:
         """Raises EntryError."""
         if current is not None:
-            self.current = decode_version(current)
+            self._move_to(decode_version(current))
         if target is not None:
             self.target = decode_version(target)
+
+    def _move_to(self, version: Version) -> None:
+        self.current = version
+        self.is_timed = self.allows(Kind.TIMED)
 
     def objection(self, version: Version) -> str:
         """Why this build cannot join a cluster at `version`; "" if it can."""
@@ -95,14 +101,14 @@ class ClusterVersion:
 
     def begin_at_own(self, batch: WriteBatch) -> None:
         """For the first state of a cluster that this member founds alone."""
-        self.current = self.own
+        self._move_to(self.own)
         batch.put(meta.BUCKET, VERSION_KEY, encode_version(self.own))
 
     def step(self, step: Step, batch: WriteBatch) -> None:
         """Apply a step. Every member decides the same; the caller has checked `objection`."""
         asked_for = step.after == self.target if step.after < step.before else self.target is None
         if step.before == self.current and asked_for:
-            self.current = step.after
+            self._move_to(step.after)
             batch.put(meta.BUCKET, VERSION_KEY, encode_version(step.after))
 
     def begin_downgrade(self, target: Version, batch: WriteBatch) -> None:

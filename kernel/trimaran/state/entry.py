@@ -20,6 +20,8 @@ ENTRY_VERSION: Final = 1
 
 _HEADER: Final = Struct(">BBQQH")  # version, kind, request id, auth revision, length of the user's name
 _HEADER_BYTES: Final = _HEADER.size
+_TIMED_HEADER: Final = Struct(">BBQQHQB")  # the same with the kind TIMED, then the second and the request's kind
+_TIMED_HEADER_BYTES: Final = _TIMED_HEADER.size
 _EXPIRY: Final = Struct(">QI")  # term of the proposing leader, number of leases
 _LEASE_ID: Final = Struct(">q")
 _LEADER_ONLY: Final = Struct(">QQB")  # term of the proposing leader, sequence number, kind
@@ -55,6 +57,7 @@ class Kind(IntEnum):
     INCARNATION = 17  # Member: ID, incarnation
     LEASE_REVOKE_IF = 18  # the digest of the keys that the lease must have (leases.digest), then a LeaseRevokeRequest
     IF_LEASE_KEYS = 19  # a LeaseCondition (lease_condition.py), then a PutRequest or a TxnRequest
+    TIMED = 20  # only in the header of an entry with a time, which also has the request's own kind
     AUTH_ENABLE = 64  # AuthEnableRequest
     AUTH_DISABLE = 65  # AuthDisableRequest
     USER_ADD = 66  # AuthUserAddRequest with the hash instead of the password
@@ -69,16 +72,22 @@ class Kind(IntEnum):
 
 
 class LoggedRequest:
-    """A decoded payload. `user` and `auth_revision` are those of the proposer's permission check (state.auth.Who)."""
+    """A decoded payload. `user` and `auth_revision` are those of the proposer's permission check (state.auth.Who).
 
-    __slots__ = ("auth_revision", "body", "kind", "request_id", "user")
+    `second` is the Unix time of the proposal, 0 for an entry without one.
+    """
 
-    def __init__(self, kind: Kind, request_id: int, user: bytes, auth_revision: int, body: bytes) -> None:
+    __slots__ = ("auth_revision", "body", "kind", "request_id", "second", "user")
+
+    def __init__(
+        self, kind: Kind, request_id: int, user: bytes, auth_revision: int, body: bytes, second: int = 0
+    ) -> None:
         self.kind = kind
         self.request_id = request_id
         self.user = user
         self.auth_revision = auth_revision
         self.body = body
+        self.second = second
 
 
 #: The first version that has a kind, for kinds newer than the first of VERSIONS.
@@ -87,30 +96,43 @@ SINCE: Final[dict[Kind, Version]] = {
     Kind.INCARNATION: Version(3, 7, 1),
     Kind.LEASE_REVOKE_IF: Version(3, 7, 1),
     Kind.IF_LEASE_KEYS: Version(3, 7, 2),
+    Kind.TIMED: Version(3, 7, 3),
 }
 
-_KINDS: Final[dict[int, Kind]] = {int(kind): kind for kind in Kind}
+_KINDS: Final[dict[int, Kind]] = {int(kind): kind for kind in Kind if kind is not Kind.TIMED}
+_TIMED: Final = int(Kind.TIMED)
 
 
-def encode_entry(kind: Kind, request_id: int, body: bytes, *, user: bytes = b"", auth_revision: int = 0) -> bytes:
+def encode_entry(
+    kind: Kind, request_id: int, body: bytes, *, user: bytes = b"", auth_revision: int = 0, second: int = 0
+) -> bytes:
+    if second > 0:
+        head: bytes = _TIMED_HEADER.pack(ENTRY_VERSION, _TIMED, request_id, auth_revision, len(user), second, kind)
+        return head + user + body
     return _HEADER.pack(ENTRY_VERSION, kind, request_id, auth_revision, len(user)) + user + body
 
 
 def decode_entry(payload: bytes) -> LoggedRequest:
     """Decode a payload, which must not be empty. Raises EntryError."""
-    if len(payload) < _HEADER_BYTES:
-        raise EntryError(f"entry of {len(payload)} bytes, shorter than its header of {_HEADER_BYTES}")
+    is_timed = len(payload) > 1 and payload[1] == _TIMED
+    header_bytes = _TIMED_HEADER_BYTES if is_timed else _HEADER_BYTES
+    if len(payload) < header_bytes:
+        raise EntryError(f"entry of {len(payload)} bytes, shorter than its header of {header_bytes}")
     user_bytes: int
-    version, number, request_id, auth_revision, user_bytes = _HEADER.unpack_from(payload)
+    second = 0
+    if is_timed:
+        version, _, request_id, auth_revision, user_bytes, second, number = _TIMED_HEADER.unpack_from(payload)
+    else:
+        version, number, request_id, auth_revision, user_bytes = _HEADER.unpack_from(payload)
     if version != ENTRY_VERSION:
         raise EntryError(f"entry of version {version}; this member reads version {ENTRY_VERSION}: upgrade it")
     kind = _KINDS.get(number)
     if kind is None:
         raise UnknownKindError(f"entry of unknown kind {number}: upgrade this member")
-    start = _HEADER_BYTES + user_bytes
+    start = header_bytes + user_bytes
     if len(payload) < start:
         raise EntryError(f"entry of {len(payload)} bytes, shorter than the user name of {user_bytes} it announces")
-    return LoggedRequest(kind, request_id, payload[_HEADER_BYTES:start], auth_revision, payload[start:])
+    return LoggedRequest(kind, request_id, payload[header_bytes:start], auth_revision, payload[start:], second)
 
 
 def request_id_of(payload: bytes) -> int:

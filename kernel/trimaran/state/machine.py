@@ -32,7 +32,7 @@ from trimaran.mvcc.store import Store
 from trimaran.mvcc.txn import WriteTxn
 from trimaran.mvcc.view import RevisionView
 from trimaran.order.types import ConfState
-from trimaran.state import alarms, auth, cluster_version, kv, leases, membership, meta, txn
+from trimaran.state import alarms, auth, cluster_version, kv, leases, membership, meta, times, txn
 from trimaran.state.alarms import Alarms
 from trimaran.state.auth import AuthState, Who
 from trimaran.state.auth_checks import check_needs
@@ -42,6 +42,7 @@ from trimaran.state.entry import EntryError, Kind, LoggedRequest, decode_entry, 
 from trimaran.state.lease_condition import LeaseKeysChanged, decode_conditional
 from trimaran.state.leases import Lessor
 from trimaran.state.membership import ChangeKind, MemberChange, MemberInfo, Membership, decode_change, member_info
+from trimaran.state.times import RevisionTimes
 
 #: Keys attached to their leases between two yields of load_slices; about 1 ms.
 _LOAD_SLICE_KEYS: Final = 2_000
@@ -83,6 +84,7 @@ class Machine:
         self.members = Membership()
         self.version = ClusterVersion()
         self.auth = AuthState()
+        self.times = RevisionTimes()
         self.conf_state = ConfState()
         self.applied_index = 0
         self.applied_term = 0
@@ -153,6 +155,7 @@ class Machine:
             self._view.get(meta.BUCKET, cluster_version.VERSION_KEY),
             self._view.get(meta.BUCKET, cluster_version.TARGET_KEY),
         )
+        self.times.load(self._view.scan(times.BUCKET))
         self._load_place()
         interrupted = resume(self.store)
         if interrupted is not None:
@@ -203,6 +206,8 @@ class Machine:
         result = ApplyResult(self.store.revision, body, None, request.request_id)
         if len(self._changes) > unchanged:
             result.written = self._changes[-1]
+            if request.second > self.times.last and self.version.is_timed:  # a downgrade may have overtaken it
+                self.times.record(self._changes[unchanged].main, request.second, self.store.batch)
         if self._expired:
             result.expired, self._expired = self._expired, []
         return result
@@ -367,6 +372,7 @@ class Machine:
         except FutureRevision:
             raise FutureRev from None
         self._compactions.append(compaction)
+        self.times.compact(compaction.revision, logged.second, self.store.batch)
         return b""
 
     def _lease_grant(self, logged: LoggedRequest, _answered: bool) -> bytes:
@@ -403,7 +409,7 @@ class Machine:
         return self._apply_inner(logged, kind, body, answered)
 
     def _apply_inner(self, logged: LoggedRequest, kind: Kind, body: bytes, answered: bool) -> bytes:
-        inner = LoggedRequest(kind, logged.request_id, logged.user, logged.auth_revision, body)
+        inner = LoggedRequest(kind, logged.request_id, logged.user, logged.auth_revision, body, logged.second)
         return self._handlers[kind](inner, answered)
 
     def _lease_expire(self, logged: LoggedRequest, _answered: bool) -> bytes:
@@ -482,6 +488,8 @@ class Machine:
         # After a downgrade, the state must have nothing that older builds do not know.
         if not self.version.allows(Kind.INCARNATION):
             self.members.forget_incarnations(self.store.batch)
+        if not self.version.is_timed:
+            self.times.clear(self.store.batch)
         if not self.version.allows(Kind.LEADER_ONLY):
             self.leader_sequence = 0
             self.store.batch.delete(meta.BUCKET, meta.LEADER_SEQUENCE_KEY)

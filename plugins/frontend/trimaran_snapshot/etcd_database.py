@@ -21,12 +21,14 @@ from trimaran.api import messages as pb
 from trimaran.api.wire import encode_kv, encode_tombstone, read_varint
 from trimaran.mvcc import store
 from trimaran.mvcc.revision import Revision
-from trimaran.state import alarms, auth, leases
+from trimaran.state import alarms, auth, leases, times
 from trimaran.state.auth import AuthState
 from trimaran.state.dump import DumpError
 from trimaran_snapshot.bolt import BoltFile
 
 KEY_BUCKET: Final = b"key"
+#: Begins the keys in etcd's bucket "meta" that hold the times of revisions. etcd and older releases ignore them there.
+TIMES_PREFIX: Final = b"trimaranTimes/"
 #: Buckets and keys that belong to the old cluster or to etcd itself.
 _LEFT_BEHIND = frozenset({b"members", b"members_removed", b"cluster", b"test"})
 _COMPACTIONS = (store.SCHEDULED_COMPACT_KEY, store.FINISHED_COMPACT_KEY)
@@ -55,6 +57,8 @@ def read_parts(database: BoltFile) -> tuple[Pairs, Iterator[Revision]]:
             pairs[bucket] = sorted(_converted(database, name, convert))
         elif name not in _LEFT_BEHIND and name != KEY_BUCKET and any(database.pairs(name)):
             raise DumpError(f"bucket {name!r} does not exist in etcd 3.1 to 3.6: copy the keys with a mirror instead")
+    if b"meta" in database.buckets and (pages := list(_converted(database, b"meta", _times))):
+        pairs[times.BUCKET] = pages
     _check_auth(pairs)
     known = {_LEASE_KEY.unpack(key)[0] for key, _ in pairs.get(leases.BUCKET, ())}
     return pairs, _records(database, known)
@@ -123,6 +127,14 @@ def _meta(key: bytes, value: bytes) -> _Pair | None:
     if key not in _COMPACTIONS:
         return None
     revision_of(value)
+    return key, value
+
+
+def _times(key: bytes, value: bytes) -> _Pair | None:
+    if not key.startswith(TIMES_PREFIX):
+        return None
+    key = key.removeprefix(TIMES_PREFIX)
+    times.check_page(key, value)
     return key, value
 
 

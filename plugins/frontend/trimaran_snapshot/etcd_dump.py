@@ -25,11 +25,11 @@ from trimaran.api.wire import varint
 from trimaran.hooks.storage import StorageError
 from trimaran.mvcc import store
 from trimaran.mvcc.revision import revision_key
-from trimaran.state import alarms, auth, cluster_version, leases, membership, meta
+from trimaran.state import alarms, auth, cluster_version, leases, membership, meta, times
 from trimaran.state.dump import DumpError, DumpSource
 from trimaran_snapshot.bolt import BoltError
 from trimaran_snapshot.bolt_writer import BoltWriter, Piece
-from trimaran_snapshot.etcd_database import KEY_BUCKET
+from trimaran_snapshot.etcd_database import KEY_BUCKET, TIMES_PREFIX
 
 _ID = Struct(">Q")
 _LEASE = Struct(">qq")  # as stored by trimaran.state.leases: granted, remaining
@@ -59,28 +59,37 @@ def dump_database(source: DumpSource) -> Iterator[Piece]:
     Raises DumpError or BoltError for a state that etcd cannot store, and StorageError from `source`.
     """
     for bucket in source.buckets():
-        if bucket not in _BUCKETS and bucket not in _LEFT_BEHIND:
+        if bucket not in (meta.BUCKET, times.BUCKET, *_BUCKETS, *_LEFT_BEHIND):
             raise DumpError(f"bucket {bucket!r} cannot be stored in an etcd database")
     writer = BoltWriter()
     for bucket, (name, convert) in _BUCKETS.items():
         yield from writer.bucket(name, convert(source.scan(bucket)))
     for name in _EMPTY_BUCKETS:
         yield from writer.bucket(name, ())
-    yield from writer.bucket(KEY_BUCKET, _records(source))
+    revision = 1
+
+    def records() -> Iterator[_Pair]:
+        nonlocal revision
+        for record in source.revisions():
+            revision = record.main
+            yield revision_key(record.main, record.sub, record.tombstone), record.wire
+
+    yield from writer.bucket(KEY_BUCKET, records())
+    yield from writer.bucket(b"meta", _meta(source, revision))
     yield from writer.finish()
-
-
-def _records(source: DumpSource) -> Iterator[_Pair]:
-    for record in source.revisions():
-        yield revision_key(record.main, record.sub, record.tombstone), record.wire
 
 
 def _as_they_are(pairs: Iterable[_Pair]) -> Iterator[_Pair]:
     return iter(pairs)
 
 
-def _meta(pairs: Iterable[_Pair]) -> Iterator[_Pair]:
-    return iter(sorted(chain(_VERSION, *(_meta_pairs(key, value) for key, value in pairs))))
+def _meta(source: DumpSource, last_revision: int) -> Iterator[_Pair]:
+    stored = dict(source.scan(meta.BUCKET))
+    compacted = int.from_bytes(stored.get(store.SCHEDULED_COMPACT_KEY, b"")[:8])
+    # etcd keeps these keys, so revisions that it adds must not appear to have the last time.
+    pages = times.interrupted(list(source.scan(times.BUCKET)), max(last_revision, compacted))
+    own = [(TIMES_PREFIX + key, page) for key, page in pages]
+    return iter(sorted(chain(_VERSION, own, *(_meta_pairs(key, value) for key, value in stored.items()))))
 
 
 def _meta_pairs(key: bytes, value: bytes) -> Iterator[_Pair]:
@@ -130,7 +139,6 @@ def _alarms(pairs: Iterable[_Pair]) -> Iterator[_Pair]:
 
 #: Our bucket: etcd's bucket, and the conversion of the pairs. In the order of writing.
 _BUCKETS: Final[dict[str, tuple[bytes, Callable[[Iterable[_Pair]], Iterator[_Pair]]]]] = {
-    meta.BUCKET: (b"meta", _meta),
     leases.BUCKET: (b"lease", _leases),
     alarms.BUCKET: (b"alarm", _alarms),
     auth.BUCKET: (b"auth", _as_they_are),
