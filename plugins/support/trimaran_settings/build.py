@@ -86,7 +86,7 @@ def _computed(values: Mapping[str, Any], default_peer_urls: tuple[str, ...]) -> 
 
 def _check_backup(values: Mapping[str, Any], options: PluginOptions) -> None:
     """An operator who sets how to back up must not believe that there is a backup."""
-    if "backup" in values["tasks"] and options.get(BACKUP, {}).get("url"):
+    if values["backup_url"] or ("backup" in values["tasks"] and options.get(BACKUP, {}).get("url")):
         return
     for setting in SETTINGS.values():
         if setting.name.startswith("backup_") and values[setting.name] not in (None, ""):
