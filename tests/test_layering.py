@@ -25,11 +25,12 @@ LIBRARIES = {
     "trimaran_settings": {"trimaran_client", "trimaran_testing", "trimaran_cli"},
     "trimaran_h2": {"trimaran_etcd", "trimaran_client"},
     "trimaran_snapshot": {"trimaran_maintenance", "trimaran_tools"},
-    "trimaran_encrypted": {"trimaran_testing", "trimaran_tools", "trimaran_cli"},
+    "trimaran_encrypted": {"trimaran_testing", "trimaran_tools", "trimaran_cli", "trimaran_backup"},
     "trimaran_shared_log": {"trimaran_tools", "trimaran_testing"},
-    "trimaran_tools": {"trimaran_client", "trimaran_testing", "trimaran_cli"},
+    "trimaran_tools": {"trimaran_client", "trimaran_testing", "trimaran_cli", "trimaran_backup"},
+    "trimaran_backup": {"trimaran_cli"},
     "trimaran_client": {"trimaran_testing", "trimaran_cli", "trimaran_tasks", "trimaran_backup"},
-    "trimaran_maintenance": {"trimaran_tasks"},
+    "trimaran_maintenance": {"trimaran_tasks", "trimaran_backup"},
     "trimaran_testing": {"trimaran_cli"},
 }
 #: Packages that are built on the kernel's internals. All others use only PUBLIC.

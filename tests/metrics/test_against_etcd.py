@@ -201,7 +201,14 @@ OWN = {
     "trimaran_order_info", "trimaran_writes_stalled",
 }  # fmt: skip
 #: Metrics of plugins that a default member does not use.
-PLUGIN_PREFIXES = ("trimaran_policy_", "trimaran_limits_", "trimaran_observer_", "trimaran_shared_log_")
+PLUGIN_PREFIXES = (
+    "trimaran_policy_",
+    "trimaran_limits_",
+    "trimaran_observer_",
+    "trimaran_shared_log_",
+    "trimaran_task_",
+    "trimaran_backup_",
+)
 #: Metrics of newer etcd versions that trimaran does not have.
 NOT_IN_34 = {
     "etcd_disk_wal_write_duration_seconds", "etcd_server_request_duration_seconds", "etcd_server_range_duration_seconds",

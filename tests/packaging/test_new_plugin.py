@@ -24,6 +24,7 @@ NAMES = {
     "admission": "numbers",
     "observer": "denials",
     "services": "counting",
+    "tasks": "tally",
     "pages": "notice",
     "commands": "count",
     "storage": "journal",

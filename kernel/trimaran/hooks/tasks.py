@@ -4,6 +4,9 @@ A task is an async callable that takes a `trimaran.client.Client`. It runs in th
 block. It starts once the member is ready to serve, and is cancelled before the member stops. Its calls are made as the
 user `task:NAME`, and are authorized, admitted and observed like a client's.
 
+The same callable is used for every run on a member. If it has a method `metrics() -> Sequence[Family]`, every member
+exports the result, also while the task is not running there. That method runs on the member's thread.
+
 Errors. A task that raises is logged and started again, with a new client, after a delay that grows up to 30 seconds. An
 exception from `open` aborts startup.
 """
@@ -13,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
+from functools import partial
 from typing import Any
 
 from trimaran.hooks.log import Logger
@@ -23,8 +27,7 @@ from trimaran.metrics.family import gauge as gauge
 #: Version of this interface. A plugin declares the version it was written for; any other is refused when it is loaded.
 TASKS_API_VERSION = 1
 
-#: Takes a Client. If it has a method `metrics() -> Sequence[Family]`, every member exports the result, also while the
-#: task is not running there. That method runs on the member's thread.
+#: Takes a Client.
 Task = Callable[[Any], Awaitable[object]]
 
 
@@ -77,6 +80,10 @@ class TaskFunction:
     function: Task
     name: str = ""
     runs_on: RunsOn = RunsOn.EVERY_MEMBER
+
+    def __post_init__(self) -> None:
+        function = self.function.func if isinstance(self.function, partial) else self.function
+        object.__setattr__(self, "name", self.name or getattr(function, "__name__", type(function).__name__))
 
 
 def on_one_member(function: Task, name: str = "") -> TaskFunction:

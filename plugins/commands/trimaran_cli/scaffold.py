@@ -60,6 +60,7 @@ SCAFFOLDS: Final[Mapping[str, Scaffold]] = {
     ),
     "observer": Scaffold("writes denied calls to a file", "trimaran serve --observers $name", interface="policy"),
     "services": Scaffold("an RPC that counts keys", "trimaran serve --services $name", test_needs=("grpcio>=1.60",)),
+    "tasks": Scaffold("counts the keys under a prefix", "trimaran serve --tasks $name"),
     "pages": Scaffold("a notice for users", "trimaran serve --pages console,$name"),
     "commands": Scaffold("a command that counts keys", "trimaran $name PREFIX", ("__init__.py", "command.py")),
 }

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import inspect
 import re
-from functools import partial
 from typing import Any, Final, NamedTuple
 
 from trimaran.hooks.loader import TASKS, PluginError, Plugins, make_options
@@ -46,14 +45,7 @@ def _declaration(given: Any, plugins: Plugins) -> TaskPlugin:
         loaded: TaskPlugin = plugins.load(TASKS, given)
         return loaded
     plain = given if isinstance(given, TaskFunction) else TaskFunction(given)
-    name = plain.name or _name_of(plain.function)
-    return TaskPlugin(name, "a function of the embedding program", lambda _: plain.function, plain.runs_on)
-
-
-def _name_of(function: Task) -> str:
-    while isinstance(function, partial):
-        function = function.func
-    return getattr(function, "__name__", type(function).__name__)
+    return TaskPlugin(plain.name, "a function of the embedding program", lambda _: plain.function, plain.runs_on)
 
 
 def _open(plugin: TaskPlugin, config: NodeConfig, log: Logger) -> Task:
@@ -71,10 +63,7 @@ def _open(plugin: TaskPlugin, config: NodeConfig, log: Logger) -> Task:
 
 def _check(name: str, task: Any) -> None:
     """A function that is not async would run to its end in the member's loop."""
-    inner = task
-    while isinstance(inner, partial):
-        inner = inner.func
-    if not inspect.iscoroutinefunction(inner) and not inspect.iscoroutinefunction(type(inner).__call__):
+    if not inspect.iscoroutinefunction(task) and not inspect.iscoroutinefunction(type(task).__call__):
         raise PluginError(f"task {name!r} must be an async function, or have an async __call__, but is {task!r}")
     try:
         inspect.signature(task).bind("client")

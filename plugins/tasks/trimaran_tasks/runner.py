@@ -20,9 +20,10 @@ from trimaran_tasks.opening import OpenedTask
 from trimaran_tasks.reports import Reports
 from trimaran_tasks.stalls import Stalls
 
-#: The delay before a restart doubles from the first to the longest. A run that lasts for the longest resets it.
+#: The delay before a restart doubles from the first to the longest. A run that lasts for STEADY_S resets it.
 FIRST_DELAY_S: Final = 0.25
 LONGEST_DELAY_S: Final = 30.0
+STEADY_S: Final = 30.0
 #: How long a cancelled task can still use its client. With the member's own stop, it fits into Kubernetes's 30 s.
 GRACE_S: Final = 5.0
 _STUCK_ADVICE: Final = (
@@ -114,7 +115,7 @@ class Runner:
             if self._is_dismissed:
                 self.reports.failed(error)
                 return
-            if trio.current_time() - began >= LONGEST_DELAY_S:
+            if trio.current_time() - began >= STEADY_S:
                 delay_s = FIRST_DELAY_S
             self.reports.failed(error, restart_in_s=delay_s)
             with self._until_dismissed():

@@ -20,6 +20,7 @@ from trimaran.hooks.log import Logger
 from trimaran_client.backend import Backend, CallOptions, LeaseHold, ResponseStream, Stage, WatchStream
 from trimaran_client.bounded import bounded
 from trimaran_client.client import Client
+from trimaran_client.embedded.aio_tasks import in_running_loop
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.embedded.opening import EmbeddedNode, NodeSettings, open_node
 from trimaran_client.embedded.posted import PostedBackend, PostedCalls
@@ -28,6 +29,7 @@ from trimaran_client.opening import Opening, OpeningBlock
 from trimaran_client.portal import Portal, Receiver, Undoable
 from trimaran_client.requests import WatchFrom
 from trimaran_client.values import LeaseGrant, WatchBatch
+from trimaran_settings import syntax
 
 T = TypeVar("T")
 
@@ -212,19 +214,32 @@ def open_node_asyncio(
     """`open_node` for asyncio. If a store fails, calls raise Stopped, and exiting the block raises NodeError.
 
     Raises TimeoutError if the node is not ready within `open_timeout_s`, for example without a quorum.
+    Functions in `tasks` run in the calling loop.
     """
-    return OpeningBlock(
-        _run_node(
-            partial(open_node, plugins=plugins, log=log, **settings), settings.get("name", "default"), open_timeout_s
-        )
-    )
+    return OpeningBlock(_run_node(partial(open_node, plugins=plugins, log=log), settings, open_timeout_s))
+
+
+def _backend(portal: Portal[Any], client: Client) -> AsyncioBackend:
+    inner = client.backend
+    assert isinstance(inner, EmbeddedBackend), "expected an embedded node"
+    return AsyncioBackend(portal, inner, PostedCalls(portal, inner.calls))
+
+
+def _with_tasks_in_this_loop(settings: NodeSettings) -> NodeSettings:
+    try:
+        given = syntax.PLUGINS.parse(settings.get("tasks") or ())
+    except ValueError:
+        return settings  # `open_node` reports it
+    tasks = [in_running_loop(each, lambda portal, client: Client(_backend(portal, client))) for each in given]
+    return {**settings, "tasks": tasks} if tasks else settings
 
 
 @asynccontextmanager
 async def _run_node(
-    opening: Callable[[], Opening[EmbeddedNode]], name: str, timeout_s: float | None
+    opening: Callable[..., Opening[EmbeddedNode]], settings: NodeSettings, timeout_s: float | None
 ) -> AsyncIterator[AsyncioNode]:
-    portal = Portal(opening, name)
+    name = settings.get("name", "default")
+    portal = Portal(partial(opening, **_with_tasks_in_this_loop(settings)), name)
     ready = portal.start()
     try:
         opened = asyncio.wrap_future(ready)
@@ -234,9 +249,7 @@ async def _run_node(
             if not opened.cancelled():
                 raise
             raise TimeoutError(f"node {name} was not ready within {timeout_s:g} s: is a majority running?") from error
-        inner = node.backend
-        assert isinstance(inner, EmbeddedBackend), "expected an embedded node"
-        yield AsyncioNode(AsyncioBackend(portal, inner, PostedCalls(portal, inner.calls)), node.client_urls)
+        yield AsyncioNode(_backend(portal, node), node.client_urls)
     finally:
         # Shielded, so that the node stops even if the task is cancelled again.
         with anyio.CancelScope(shield=True):
