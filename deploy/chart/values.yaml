@@ -58,28 +58,38 @@ jwt:
   signMethod: EdDSA
 
 backup:
+  # The recommended backup: the leader archives every change, so that any second can be restored.
+  # With auth, the user task:backup needs the role root. deploy/README.md has the commands.
+  continuous:
+    # Turns it on: s3://BUCKET/PREFIX/, or a directory in extraVolumeMounts that all members share.
+    url: ""
+    # Durations. If empty: at most 10s behind, restorable for 7d, and a full snapshot every 24h.
+    interval: ""
+    retention: ""
+    snapshotInterval: ""
+  # A CronJob that saves snapshots, in addition or instead. Continuous backup needs none of these four.
   enabled: false
   schedule: "17 * * * *"
   # s3://BUCKET/PREFIX/
   url: ""
   keep: 48
-  # A Secret whose entries become environment variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL,
-  # and ETCDCTL_USER (root:PASSWORD) if auth is enabled.
+  # A Secret whose entries become environment variables of the jobs and, with continuous backup to S3, of the members:
+  # AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL. With auth, the CronJob needs ETCDCTL_USER (root:PASSWORD).
   envSecretName: ""
   # A Secret whose ca.crt signs the S3 server's certificate, if the system's CAs do not.
   caSecretName: ""
-  # For a cloud identity instead of access keys. Defaults to the members' account.
+  # For the jobs' cloud identity, instead of access keys. Defaults to the members' account, which continuous backup uses.
   serviceAccountName: ""
-  # A Secret with tls.crt and tls.key. Required with tls.client.requireClientCertificate.
+  # For the CronJob: a Secret with tls.crt and tls.key. Required with tls.client.requireClientCertificate.
   clientCertificateSecretName: ""
   timeoutSeconds: 3000
   resources: {}
 
 # Installs a Raft cluster from a backup, with the credentials of `backup`. deploy/README.md has the two steps.
 restore:
-  # s3://BUCKET/PREFIX/ for the newest backup, or the URL of one.
+  # The URL of a continuous backup, s3://BUCKET/PREFIX/ for the CronJob's newest snapshot, or the URL of one snapshot.
   url: ""
-  # More flags for `trimaran snapshot restore`, such as --bump-revision.
+  # More flags for `trimaran snapshot restore`, such as --to=2027-01-31T09:30:00Z or --bump-revision.
   extraArgs: []
 
 # Continues from one member's data after the loss of a quorum. deploy/README.md has the steps.

@@ -24,6 +24,7 @@ LOAD_DEPENDENT = {
     "TrimaranDatabaseSlow",
     "TrimaranFrequentLeaderChanges",
     "TrimaranRequestsFailing",
+    "TrimaranTaskStalling",
 }
 
 

@@ -25,6 +25,7 @@ from tests.servers import REPOSITORY
 
 pytestmark = pytest.mark.long
 
+CONTINUOUS = {"url": "s3://backups/archive/", "interval": "5s", "retention": "1d12h", "snapshotInterval": "6h"}
 CUSTOMIZED = {
     "image": {"repository": "registry:5000/trimaran", "tag": "1", "pullSecrets": [{"name": "registry"}]},
     "antiAffinity": "preferred",
@@ -48,7 +49,7 @@ CUSTOMIZED = {
         "metrics": [{"namespaceSelector": {"matchLabels": {"name": "monitoring"}}}],
     },
     "tls": SECURED["tls"] | {"client": SECURED["tls"]["client"] | {"caSecretName": "client-ca"}},
-    "backup": SECURED["backup"] | {"caSecretName": "s3-ca"},
+    "backup": SECURED["backup"] | {"caSecretName": "s3-ca", "continuous": CONTINUOUS},
 }
 RECOVERY = {"recovery": {"survivor": "trimaran-1", "id": "first"}}
 RESTORE = {"restore": {"url": "s3://backups/cluster/"}}
@@ -175,6 +176,15 @@ def test_a_restore_keeps_its_claim_and_never_touches_an_existing_cluster(api):
         ({"backend": "mysql"}, "backend"),
         ({"replicaCount": 5}, "replicaCount"),
         ({"backup": {"enabled": True}}, "backup.url is required"),
+        ({"backup": {"continuous": {"retention": "7d"}}}, "retention needs backup.continuous.url"),
+        ({"backup": {"continuous": CONTINUOUS | {"retention": "a week"}}}, "retention"),
+        ({"backup": {"continuous": {"url": "/var/lib/trimaran/archive"}}}, "must be in extraVolumeMounts"),
+        (
+            CUSTOMIZED | {"backup": {"continuous": {"url": "/var/log/trimaran2"}}, "tls": {}},
+            "must be in extraVolumeMounts",
+        ),
+        ({"backup": {"enabled": True, "url": CONTINUOUS["url"], "continuous": CONTINUOUS}}, "their own prefix"),
+        ({"backup": {"continuous": CONTINUOUS}, "config": 'backup-key-file = "k"'}, "must not set backup-key-file"),
         ({"tls": {"client": {"requireClientCertificate": True}}}, "needs tls.client.secretName"),
         (SECURED | {"backup": {"enabled": True, "url": "s3://b/"}}, "clientCertificateSecretName is required"),
     ],
@@ -199,6 +209,24 @@ def test_values_reused_from_a_chart_without_the_newer_ones_render_the_same():
     """`helm upgrade --reuse-values` omits the new chart's defaults, as null does."""
     newer = "config files extraVolumes extraVolumeMounts recovery networkPolicy serviceAccount podLabels openshift"
     assert render(SECURED | dict.fromkeys(newer.split())) == render(SECURED)
+    assert render(SECURED | {"backup": SECURED["backup"] | {"continuous": None}}) == render(SECURED)
+
+
+def test_members_get_the_s3_credentials_only_for_continuous_backup_to_s3():
+    def member(continuous):
+        values = CUSTOMIZED | {"backup": CUSTOMIZED["backup"] | {"continuous": continuous}}
+        return pod_template(only(render(values), "StatefulSet"))["spec"]["containers"][0]
+
+    assert member(CONTINUOUS)["envFrom"] == [{"secretRef": {"name": "s3"}}]
+    assert [each for each in member(CONTINUOUS)["args"] if each.startswith("--backup")] == [
+        "--backup-url=s3://backups/archive/",
+        "--backup-interval=5s",
+        "--backup-retention=1d12h",
+        "--backup-snapshot-interval=6h",
+    ]
+    for continuous in ({}, {"url": "/var/log/trimaran"}):
+        assert "envFrom" not in member(continuous)
+        assert "s3-ca" not in json.dumps(member(continuous))
 
 
 def test_a_plugins_option_in_config_may_have_the_name_of_a_reserved_setting():
@@ -228,6 +256,7 @@ def test_members_and_jobs_get_the_labels_the_account_and_no_fixed_ids_on_openshi
     [
         (SECURED | {"backup": SECURED["backup"] | {"caSecretName": "ca"}}, "CronJob", "AWS_CA_BUNDLE"),
         (RESTORE | {"backup": {"caSecretName": "ca"}}, "Job", "AWS_CA_BUNDLE"),
+        ({"backup": {"continuous": CONTINUOUS, "caSecretName": "ca"}}, "StatefulSet", "AWS_CA_BUNDLE"),
         (POSTGRESQL | {"postgresql": {"secretName": "db", "caSecretName": "ca"}}, "Deployment", "PGSSLROOTCERT"),
     ],
 )

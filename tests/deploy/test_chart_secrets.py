@@ -1,5 +1,8 @@
 """The chart's rendered commands with TLS, encryption and signed tokens, with backup and restore on a real S3 server."""
 
+import json
+import re
+import urllib.request
 from functools import partial
 
 import pytest
@@ -59,3 +62,43 @@ def test_a_secured_cluster_is_backed_up_and_restored(tmp_path, s3):
         stored = [path for path in tmp_path.glob("volumes/data-*/**/*") if path.is_file()]
         assert len({path.parent for path in stored if path.match("state-*.mdb")}) == 3
     assert [path for path in stored if path.exists() and b"confidential" in path.read_bytes()] == []
+
+
+def test_continuous_backup_with_auth_and_encryption_is_restored_to_a_revision(tmp_path, s3):
+    run("encryption", "add-key", tmp_path / "data.key")
+    secrets = {"encryption": {"data.key": (tmp_path / "data.key").read_text()}, "s3": environment(s3.url)}
+    url = f"s3://{BUCKET}/archive/"
+    values = {
+        "encryption": {"secretName": "encryption"},
+        "backup": {"continuous": {"url": url, "interval": "1s", "retention": "7d"}, "envSecretName": "s3"},
+    }
+    with Release(tmp_path, secrets) as release:
+
+        def client(pod, *arguments):
+            return run(*arguments, "--endpoints", release.address(pod, 2379))
+
+        def put(value):
+            response = client("trimaran-0", "put", "key", value, "--user", "root:secret", "-w", "json")
+            return json.loads(response)["header"]["revision"]
+
+        def archived():
+            with urllib.request.urlopen(f"http://{release.address('trimaran-0', 2381)}/metrics") as response:
+                found = re.search(r"^trimaran_backup_newest_revision (\S+)", response.read().decode(), re.MULTILINE)
+            return float(found[1]) if found else 0
+
+        release.apply(values | {"replicas": 1})
+        client("trimaran-0", "user", "add", "task:backup", "--no-password")
+        client("trimaran-0", "user", "grant-role", "task:backup", "root")
+        release.wait_until("trimaran-0", archived)
+        enable_auth(partial(client, "trimaran-0"))
+        wanted, mistake = put("a confidential value"), put("a mistake")
+        release.wait_until("trimaran-0", lambda: archived() >= mistake)
+        release.uninstall_and_delete_claims()
+        with s3.client() as storage:
+            for each in storage.list_objects_v2(Bucket=BUCKET, Prefix="archive/")["Contents"]:
+                assert b"confidential" not in storage.get_object(Bucket=BUCKET, Key=each["Key"])["Body"].read()
+
+        release.apply(values | {"restore": {"url": url, "extraArgs": [f"--to-rev={wanted}"]}})
+        release.run_job()
+        release.apply(values)
+        assert "a confidential value" in client("trimaran-2", "get", "key", "--user", "root:secret")

@@ -71,6 +71,45 @@ groups:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors."
           description: Raise the limit, or find the client that leaks connections.
 
+  # These apply only to members with tasks. Continuous backup (--backup-url) is one.
+  - name: trimaran-tasks
+    rules:
+      - alert: TrimaranBackupBehind
+        # Raise the threshold if --backup-interval is longer than a few minutes.
+        expr: time() - max by (job) (trimaran_backup_newest_timestamp_seconds{job=~".*trimaran.*"}) > 300
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: The backup of {{ $labels.job }} lacks the changes of the last 5 minutes or more.
+          description: The leader's log gives the cause. Check the destination, its credentials, and the role of the user task:backup.
+      - alert: TrimaranBackupNotRunning
+        expr: max by (job) (trimaran_backup_active{job=~".*trimaran.*"}) == 0
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: No member of {{ $labels.job }} is running the backup.
+          description: Only the leader runs it, so every member needs --backup-url. Look for task_failed in the leader's log.
+      - alert: TrimaranBackupGap
+        expr: sum by (job) (increase(trimaran_backup_gaps_total{job=~".*trimaran.*"}[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: The backup of {{ $labels.job }} has a new gap, whose points in time cannot be restored.
+          description: It continues from a new full snapshot. Run trimaran backup status to see what can be restored.
+      - alert: TrimaranTaskFailing
+        expr: increase(trimaran_task_failures_total{job=~".*trimaran.*"}[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The task {{ $labels.task }} keeps failing on {{ $labels.instance }}.
+          description: The task_failed event in its log gives the cause.
+      - alert: TrimaranTaskStalling
+        expr: increase(trimaran_task_stalls_total{job=~".*trimaran.*"}[10m]) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The task {{ $labels.task }} keeps blocking {{ $labels.instance }}.
+          description: This delays requests and can cause elections. Look for task_stalled and task_blocking in its log.
+
   - name: trimaran-raft
     rules:
       - alert: TrimaranQuorumLost

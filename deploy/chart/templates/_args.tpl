@@ -31,8 +31,32 @@
 {{- if .Values.jwt.secretName }}
 - --auth-token=jwt,priv-key=/etc/trimaran/jwt/jwt.key,sign-method={{ .Values.jwt.signMethod }}
 {{- end }}
+{{- include "trimaran.backupArgs" . }}
 {{- range .Values.extraArgs }}
 - {{ quote . }}
+{{- end }}
+{{- end }}
+
+{{- define "trimaran.backupArgs" -}}
+{{- $continuous := .Values.backup.continuous | default dict }}
+{{- with $url := $continuous.url }}
+{{- $reachable := hasPrefix "s3://" $url }}
+{{- range $.Values.extraVolumeMounts }}
+{{- $reachable = or $reachable (hasPrefix (printf "%s/" (clean .mountPath)) (printf "%s/" (clean $url))) }}
+{{- end }}
+{{- if not $reachable }}
+{{- fail "backup.continuous.url is a directory, so it must be in extraVolumeMounts, on a volume that all members share" }}
+{{- end }}
+{{- if and $.Values.backup.enabled (hasPrefix $url $.Values.backup.url) }}
+{{- fail "backup.url must be outside backup.continuous.url: give the snapshots their own prefix" }}
+{{- end }}
+- {{ printf "--backup-url=%s" $url | quote }}
+{{- end }}
+{{- range $name := list "interval" "retention" "snapshotInterval" }}
+{{- with get $continuous $name }}
+{{- $_ := required (printf "backup.continuous.%s needs backup.continuous.url" $name) $continuous.url }}
+- --backup-{{ kebabcase $name }}={{ . }}
+{{- end }}
 {{- end }}
 {{- end }}
 

@@ -2,7 +2,8 @@
 {{- define "trimaran.member" -}}
 {{- $raft := eq .Values.backend "raft" -}}
 {{- $secrets := dict "client-tls" .Values.tls.client.secretName "peer-tls" (ternary .Values.tls.peer.secretName "" $raft) "encryption" .Values.encryption.secretName "jwt" .Values.jwt.secretName -}}
-{{- $authorities := dict "client-ca" .Values.tls.client.caSecretName "postgresql-ca" (ternary "" .Values.postgresql.caSecretName $raft) -}}
+{{- $s3 := ternary .Values.backup dict (hasPrefix "s3://" ((.Values.backup.continuous).url | default "")) -}}
+{{- $authorities := dict "s3-ca" $s3.caSecretName "client-ca" .Values.tls.client.caSecretName "postgresql-ca" (ternary "" .Values.postgresql.caSecretName $raft) -}}
 {{- $annotations := deepCopy (.Values.podAnnotations | default dict) -}}
 {{- if or .Values.config .Values.files }}
 {{- /* Members read most files only at startup, so a change must restart them. */}}
@@ -55,6 +56,10 @@ spec:
       {{- end }}
       args:
         {{- include "trimaran.args" . | nindent 8 }}
+      {{- with $s3.envSecretName }}
+      envFrom:
+        - secretRef: {name: {{ quote . }}}
+      {{- end }}
       env:
         - name: POD_NAME
           valueFrom:
@@ -72,6 +77,9 @@ spec:
         - {name: PGSSLROOTCERT, value: /etc/trimaran/postgresql-ca/ca.crt}
         - {name: PGSSLMODE, value: verify-full}
         {{- end }}
+        {{- end }}
+        {{- if $s3.caSecretName }}
+        - {name: AWS_CA_BUNDLE, value: /etc/trimaran/s3-ca/ca.crt}
         {{- end }}
         {{- range .Values.extraEnv }}
         - {{ toJson . }}

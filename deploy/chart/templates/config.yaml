@@ -1,6 +1,10 @@
 {{- if or .Values.config .Values.files }}
 {{- /* The chart's flags would override these. TLS has its own values, because it changes the URLs and the jobs too. */}}
 {{- $reserved := list "cert-file" "key-file" "auto-tls" "client-cert-auth" "trusted-ca-file" "peer-cert-file" "peer-key-file" "peer-auto-tls" "peer-client-cert-auth" "peer-trusted-ca-file" "members" "force-new-cluster" }}
+{{- if (.Values.backup.continuous).url }}
+{{- /* The restore job reads the file too, and these are errors without the members' --backup-url. */}}
+{{- $reserved = concat $reserved (list "backup-interval" "backup-retention" "backup-snapshot-interval" "backup-key-file") }}
+{{- end }}
 {{- range include "trimaran.args" . | fromYamlArray | rest }}
 {{- $reserved = append $reserved (splitList "=" . | first | trimPrefix "--") }}
 {{- end }}
