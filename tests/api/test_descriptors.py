@@ -75,7 +75,8 @@ BEYOND_ETCD = {
 def test_declarations_match_etcd_exactly() -> None:
     """etcd 3.7 api/*/*.proto, v3lock.proto, v3election.proto; grpc health/v1/health.proto."""
     golden = Path(__file__).with_name("etcd_3_7_wire.txt").read_text(encoding="utf-8").splitlines()
-    declared = set(_declarations(descriptors.FILE_SET))
+    etcds = FileDescriptorSet(file=[file for file in descriptors.FILE_SET.file if file.package != "trimaran"])
+    declared = set(_declarations(etcds))
     assert declared - set(golden[1:]) == BEYOND_ETCD
     assert not set(golden[1:]) - declared
 

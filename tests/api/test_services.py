@@ -40,7 +40,7 @@ def test_streaming_rpcs_are_the_expected_ones() -> None:
 
 def test_every_rpc_of_etcd_has_one_level() -> None:
     assert len(_IN_LEVELS) == len(set(_IN_LEVELS))
-    assert set(_IN_LEVELS) == {path for path in RPCS if not path.startswith("/grpc.")}
+    assert set(_IN_LEVELS) == {path for path in RPCS if not path.startswith(("/grpc.", "/trimaran."))}
 
 
 def test_paths_begin_with_their_service() -> None:

@@ -40,7 +40,9 @@ SAFE = {
         InvalidDowngradeTargetVersion DowngradeInProcess NoInflightDowngrade
     """,
     "while the alarm is on, entries are rejected instead of applied": "Corrupt",
-    "it is returned only for reads": "ElectionNoLeader RangeStreamSorted RangeStreamFiltered WatchCompacted OrderingViolation",
+    "it is returned only for reads": """
+        ElectionNoLeader RangeStreamSorted RangeStreamFiltered WatchCompacted OrderingViolation HistoryCompacted TimesUnavailable
+    """,
     "no server has acted on it": "NotSent OldCluster",
 }
 UNKNOWN = {

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import grpc
@@ -33,8 +33,8 @@ def world() -> Iterator[World]:
             world.close()
 
 
-def run(world: World, drill: str) -> str:
-    said = world.run(PAGE, drill)
+def run(world: World, drill: str, change: Callable[[str], str] = str) -> str:
+    said = world.run(PAGE, drill, change)
     assert "Traceback" not in said
     return said
 
@@ -85,6 +85,18 @@ def test_failed_backup_leaves_no_file(world: World) -> None:
     world.shell("ssh m4 systemctl start trimaran-backup", fails=True)
     assert not list((world.directory / "m4/var/backups/trimaran").iterdir())
     assert sorted((world.directory / "m1/var/backups/trimaran").iterdir()) == before
+
+
+def test_deleted_keys_are_brought_back(world: World) -> None:
+    put(world, b"/app/a", b"1")
+    put(world, b"/app/b", b"2")
+    world.shell("trimaran del /app/ --prefix")
+    put(world, b"/app/c", b"after the mistake")
+    listed = world.shell("trimaran history /app/ --prefix")
+    (mistake,) = re.findall(r"(\d+)  \S+  delete 2 keys that begin with /app/", listed)
+    said = run(world, "deleted-keys", lambda block: block.replace("1233", str(int(mistake) - 1)))
+    assert "Reverted 2 keys." in said
+    assert keys(world, "m2").items() >= {(b"/app/a", b"1"), (b"/app/b", b"2"), (b"/app/c", b"after the mistake")}
 
 
 def test_lost_member_is_replaced(world: World) -> None:
@@ -166,4 +178,4 @@ def test_snapshot_is_restored_to_new_members(world: World, backed_up: str) -> No
 
 
 def test_every_documented_drill_is_run() -> None:
-    assert drills(PAGE) == re.findall(r'run\(world, "([a-z-]+)"\)', Path(__file__).read_text())
+    assert drills(PAGE) == re.findall(r'run\(world, "([a-z-]+)"', Path(__file__).read_text())

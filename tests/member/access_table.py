@@ -96,6 +96,7 @@ TABLE: list[tuple[str, Any, tuple[str, ...]]] = [
     ),
     (AUTH + "RoleRevokePermission", pb.AuthRoleRevokePermissionRequest(role="read", key=b"y"), ROOT),
     ("/etcdserverpb.Watch/Watch", pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"k1")), READ),
+    ("/trimaran.History/Times", pb.TimesRequest(second=1, revisions=[1]), USER),
     (LOCK + "Lock", pb.LockRequest(name=b"k", lease=ID), READ_AND_WRITE),
     (LOCK + "Unlock", pb.UnlockRequest(key=b"k/1"), WRITE),
     (ELECTION + "Campaign", pb.CampaignRequest(name=b"k", lease=ID), READ_AND_WRITE),

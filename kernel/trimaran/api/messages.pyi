@@ -3104,6 +3104,82 @@ class HealthListResponse(_message.Message):
 Global___HealthListResponse: _TypeAlias = HealthListResponse
 
 @_typing.final
+class TimesRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SECOND_FIELD_NUMBER: _builtins.int
+    REVISIONS_FIELD_NUMBER: _builtins.int
+    second: _builtins.int
+    """Find the last revision that was made before this second began."""
+    @_builtins.property
+    def revisions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Find the times of these revisions, at most 1,000."""
+
+    def __init__(
+        self,
+        *,
+        second: _builtins.int = ...,
+        revisions: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revisions", b"revisions", "second", b"second"]
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TimesRequest: _TypeAlias = TimesRequest
+
+@_typing.final
+class TimesResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    SECONDS_FIELD_NUMBER: _builtins.int
+    RECORDING_FIELD_NUMBER: _builtins.int
+    NOW_FIELD_NUMBER: _builtins.int
+    OLDEST_REVISION_FIELD_NUMBER: _builtins.int
+    OLDEST_SECOND_FIELD_NUMBER: _builtins.int
+    NEWEST_SECOND_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
+    """For the request's `second`; 0 if it is unknown or compacted."""
+    recording: _builtins.bool
+    """False while the cluster version is below 3.7.3."""
+    now: _builtins.int
+    """The member's clock."""
+    oldest_revision: _builtins.int
+    """The oldest readable revision."""
+    oldest_second: _builtins.int
+    """The first second for which a revision is found."""
+    newest_second: _builtins.int
+    """The latest recorded time. It is after `now` if a member's clock was ahead."""
+    @_builtins.property
+    def header(self) -> Global___ResponseHeader: ...
+    @_builtins.property
+    def seconds(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """One for each of the request's `revisions`; 0 for a compacted or future one."""
+
+    def __init__(
+        self,
+        *,
+        header: Global___ResponseHeader | None = ...,
+        revision: _builtins.int = ...,
+        seconds: _abc.Iterable[_builtins.int] | None = ...,
+        recording: _builtins.bool = ...,
+        now: _builtins.int = ...,
+        oldest_revision: _builtins.int = ...,
+        oldest_second: _builtins.int = ...,
+        newest_second: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "newest_second", b"newest_second", "now", b"now", "oldest_revision", b"oldest_revision", "oldest_second", b"oldest_second", "recording", b"recording", "revision", b"revision", "seconds", b"seconds"]
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TimesResponse: _TypeAlias = TimesResponse
+
+@_typing.final
 class LockRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

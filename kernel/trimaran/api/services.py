@@ -149,6 +149,8 @@ _ROWS = (
     _row("Auth/RoleGrantPermission", _ROOT, 0, "auth/role/grant"),
     _row("Auth/RoleRevokePermission", _ROOT, 0, "auth/role/revoke"),
 
+    _row("History/Times", _USER, None, "history/times", on_learners=_READ_ONLY, retryable=True),
+
     # Services plugins serve these. A member takes their access and their learners from the plugin's declaration.
     _row("Lock/Lock", _SERVICE, 2, "lock/lock"),
     _row("Lock/Unlock", _SERVICE, 2, "lock/unlock"),
@@ -164,7 +166,7 @@ _ROWS = (
 # fmt: on
 #: {path: row} for every RPC in RPCS.
 SPECS: Mapping[str, RpcSpec] = MappingProxyType({spec.path: spec for spec in _ROWS})
-#: {N: paths of the RPCs that etcd 3.N added}. 3.6 added only fields. gRPC's health service belongs to no level.
+#: {N: paths of the RPCs that etcd 3.N added}. 3.6 added only fields. Services that are not etcd's have no level.
 LEVELS: Mapping[int, Collection[str]] = MappingProxyType(
     {
         minor: [spec.path for spec in _ROWS if spec.since == minor]

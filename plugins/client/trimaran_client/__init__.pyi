@@ -39,6 +39,14 @@ from trimaran_client.requests import Op as Op
 from trimaran_client.requests import Put as Put
 from trimaran_client.requests import Txn as Txn
 from trimaran_client.snapshot import Snapshot as Snapshot
+from trimaran_client.undo.history import Change as Change
+from trimaran_client.undo.history import History as History
+from trimaran_client.undo.revert import Revert as Revert
+from trimaran_client.undo.revert import RevertPreview as RevertPreview
+from trimaran_client.undo.steps import RevertAction as RevertAction
+from trimaran_client.undo.steps import RevertStep as RevertStep
+from trimaran_client.undo.writer import RevertResult as RevertResult
+from trimaran_client.undo.writer import SkipReason as SkipReason
 from trimaran_client.values import DeleteResult as DeleteResult
 from trimaran_client.values import Event as Event
 from trimaran_client.values import EventKind as EventKind

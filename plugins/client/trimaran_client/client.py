@@ -7,10 +7,13 @@ Every method may be cancelled. A write that was cancelled after it started may s
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from dataclasses import replace
+from datetime import datetime
 from typing import TypeVar, overload
 
 from trimaran.api.errors import EmptyKey
+from trimaran.api.keyrange import KeyRange
 from trimaran_client.auth import Auth
 from trimaran_client.backend import Backend, CallOptions
 from trimaran_client.cluster import Cluster
@@ -37,6 +40,10 @@ from trimaran_client.requests import (
     range_bounds,
 )
 from trimaran_client.scanning import Scan
+from trimaran_client.undo import times
+from trimaran_client.undo.history import History
+from trimaran_client.undo.revert import Revert, RevertRequest
+from trimaran_client.undo.times import TimeLike
 from trimaran_client.values import (
     DeleteResult,
     KeyValue,
@@ -99,11 +106,13 @@ class Client:
 
     # -- reads
 
-    async def get(self, key: KeyLike, *, revision: int = 0, serializable: bool = False) -> KeyValue | None:
-        """Read one key, at `revision` or at the newest one. Returns None if the key does not exist."""
-        if not revision and not serializable:
+    async def get(
+        self, key: KeyLike, *, revision: int = 0, serializable: bool = False, at: TimeLike | None = None
+    ) -> KeyValue | None:
+        """Read one key: the newest version, or that at `revision` or at the time `at`. None if it does not exist."""
+        if not revision and not serializable and at is None:
             return await self.backend.get(encode_key(key))
-        page = await self.backend.range(Get(key, revision=revision, serializable=serializable))
+        page = await self._range_at(Get(key, revision=revision, serializable=serializable), at)
         return page.kvs[0] if page.kvs else None
 
     async def get_range(
@@ -118,13 +127,14 @@ class Client:
         keys_only: bool = False,
         count_only: bool = False,
         serializable: bool = False,
+        at: TimeLike | None = None,
     ) -> RangePage:
         """Read the keys in [start, end). With `end` None, read from `start` to the last key."""
         low, high = range_bounds(start, end)
         request = Get(
             low, high, limit, revision, sort_by, order, serializable, keys_only=keys_only, count_only=count_only
         )
-        return await self.backend.range(request)
+        return await self._range_at(request, at)
 
     async def get_prefix(
         self,
@@ -137,12 +147,20 @@ class Client:
         keys_only: bool = False,
         count_only: bool = False,
         serializable: bool = False,
+        at: TimeLike | None = None,
     ) -> RangePage:
         """Read all keys that start with `prefix`."""
         low, high = prefix_bounds(prefix)
         request = Get(
             low, high, limit, revision, sort_by, order, serializable, keys_only=keys_only, count_only=count_only
         )
+        return await self._range_at(request, at)
+
+    async def _range_at(self, request: Get, at: TimeLike | None) -> RangePage:
+        if at is not None:
+            if request.revision:
+                raise ValueError("pass either `at` or `revision`, not both")
+            request = replace(request, revision=await self.revision_at(at))
         return await self.backend.range(request)
 
     def scan(self, prefix: KeyLike, *, page_size: int = 1_000, revision: int = 0) -> Scan:
@@ -192,6 +210,55 @@ class Client:
     async def compact(self, revision: int, *, physical: bool = False) -> int:
         """Delete the history before `revision`. With `physical`, wait until its disk space is reclaimed."""
         return await self.backend.compact(revision, physical=physical)
+
+    # -- the past
+
+    async def revision_at(self, time: TimeLike) -> int:
+        """The last revision before a time: text such as "10m" or "2026-03-14T09:26:53Z", a datetime, or an age.
+
+        Times are rounded down to the second. Ages count from the member's clock. Raises HistoryCompacted,
+        TimesUnavailable, FutureRev, or ValueError for invalid text.
+        """
+        return await times.revision_at(self.backend, time)
+
+    async def time_of(self, revision: int) -> datetime | None:
+        """The second in which a revision was made, in UTC; None if it was not recorded.
+
+        Raises HistoryCompacted, TimesUnavailable, FutureRev.
+        """
+        return await times.time_of(self.backend, revision)
+
+    def history(
+        self, key: KeyLike, *, prefix: bool = False, since: TimeLike | None = None, start_revision: int = 0
+    ) -> History:
+        """The changes of a key or prefix: `async with client.history("k") as history: async for change in history:`.
+
+        It begins with the oldest retained revision, unless `since` or `start_revision` is given. Raises HistoryCompacted.
+        """
+        keys = _key_or_prefix(key, prefix)
+        return History(self.backend, keys.start, keys.end or None, since, start_revision)
+
+    def revert(
+        self,
+        key: KeyLike,
+        *,
+        prefix: bool = False,
+        to: TimeLike | None = None,
+        to_revision: int = 0,
+        source: Iterable[KeyValue] | None = None,
+        deleted_only: bool = False,
+        without_lease: bool = False,
+        on_progress: Callable[[int], None] | None = None,
+    ) -> Revert:
+        """Undo changes of a key or prefix: `async with client.revert("k", to="10m") as revert: await revert.apply()`.
+
+        The keys become what they were at the time `to` or at `to_revision`, or what `source` has, in key order.
+        `deleted_only` only restores missing keys. A key whose lease has ended is skipped, or with `without_lease` is
+        put without one; all leases of `source` count as ended. `on_progress` gets the number of keys compared for the
+        preview. Raises HistoryCompacted.
+        """
+        request = RevertRequest(_key_or_prefix(key, prefix), to, to_revision, source, deleted_only, without_lease)
+        return Revert(self.backend, request, on_progress)
 
     # -- watches
 
@@ -288,3 +355,9 @@ class Client:
     def typed(self, codec: Codec[V]) -> CodecView[V]:
         """Return a view of this client that converts values with `codec`: `client.typed(JSON)`."""
         return CodecView(self, codec)
+
+
+def _key_or_prefix(key: KeyLike, prefix: bool) -> KeyRange:
+    if not prefix and not encode_key(key):
+        raise EmptyKey
+    return prefix_bounds(key) if prefix else KeyRange(encode_key(key))

@@ -80,4 +80,6 @@ from trimaran.api.errors import WrongDowngradeVersionFormat as WrongDowngradeVer
 from trimaran_client.leasing import LeaseLost as LeaseLost
 from trimaran_client.remote.failures import ConnectionLost as ConnectionLost
 from trimaran_client.remote.failures import NotSent as NotSent
+from trimaran_client.undo.times import HistoryCompacted as HistoryCompacted
+from trimaran_client.undo.times import TimesUnavailable as TimesUnavailable
 from trimaran_client.values import WatchCompacted as WatchCompacted

@@ -38,6 +38,8 @@ _COMMANDS = (
     Command("txn", "Run a transaction, read from standard input.", "trimaran_cli.ctl.txn:txn"),
     Command("compaction", "Compact the history up to REVISION.", "trimaran_cli.ctl.compaction:compaction"),
     Command("watch", "Watch KEY, or the keys in [KEY, RANGE_END), until Ctrl-C.", "trimaran_cli.ctl.watch:watch"),
+    Command("history", "Show when and how KEY changed, oldest first.", "trimaran_cli.ctl.history:history"),
+    Command("revert", "Undo the changes of KEY since a time or revision.", "trimaran_cli.ctl.revert:revert"),
     Command("lease", "Manage leases.", "trimaran_cli.ctl.lease:lease"),
     Command(
         "lock", "Acquire the lock NAME and hold it until Ctrl-C, or while PROGRAM runs.", "trimaran_cli.ctl.lock:lock"

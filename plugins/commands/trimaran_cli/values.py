@@ -21,6 +21,7 @@ else:
 #: How Go writes booleans.
 TRUE = ("1", "t", "T", "TRUE", "true", "True")
 FALSE = ("0", "f", "F", "FALSE", "false", "False")
+TIME_HELP = "ISO 8601, which is local time without a zone, or an age such as 10m, 1h30m or 2d."
 
 
 class Parsed(ParamType):

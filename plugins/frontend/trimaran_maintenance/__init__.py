@@ -53,6 +53,7 @@ from trimaran.state.machine import ApplyResult
 from trimaran.state.version import Version, parse_version
 from trimaran_maintenance.keys import KeyService
 from trimaran_maintenance.store_port import SnapshotFile, StorePort
+from trimaran_maintenance.times import TIMES_PATH, times
 from trimaran_snapshot.etcd_dump import write_database
 
 SERVICE = "/etcdserverpb.Maintenance/"
@@ -85,7 +86,7 @@ def handlers(pipeline: Pipeline, port: StorePort) -> Mapping[str, Handler]:
         "MoveLeader": service.move_leader,
         "Downgrade": service.downgrade,
     }
-    return {SERVICE + name: handle for name, handle in named.items()}
+    return {SERVICE + name: handle for name, handle in named.items()} | {TIMES_PATH: times}
 
 
 class MaintenanceService:

@@ -1,7 +1,7 @@
 """Points in time as people write them, and as the commands print them.
 
 A time without a zone is local time, as for git and journalctl. Printed times are local too, with their offset, so
-one that is retyped without the offset keeps its meaning. console/static/times.js has the same syntax for browsers.
+one that is retyped without the offset keeps its meaning.
 """
 
 from __future__ import annotations

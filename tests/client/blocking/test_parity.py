@@ -38,6 +38,7 @@ FOR_OTHER_MODULES = {
     "Election": {"what"},
     "Cache": {"counted", "change", "wait_change"},
     "Scan": {"next_page"},
+    "History": {"next_page"},
     "Watch": {"next_steps"},
     "Transaction": {"commit", "keys_read", "keys_written"},
 }

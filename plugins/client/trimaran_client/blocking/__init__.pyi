@@ -2,6 +2,8 @@ from trimaran_client.blocking.client import BlockingClient as BlockingClient
 from trimaran_client.blocking.client import BlockingCodecView as BlockingCodecView
 from trimaran_client.blocking.opening import BlockingRemoteClient as BlockingRemoteClient
 from trimaran_client.blocking.opening import connect_blocking as connect_blocking
+from trimaran_client.blocking.undoing import BlockingHistory as BlockingHistory
+from trimaran_client.blocking.undoing import BlockingRevert as BlockingRevert
 from trimaran_client.blocking.watching import BlockingHeldLease as BlockingHeldLease
 from trimaran_client.blocking.watching import BlockingScan as BlockingScan
 from trimaran_client.blocking.watching import BlockingWatch as BlockingWatch

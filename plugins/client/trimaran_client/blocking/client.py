@@ -12,6 +12,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 from trimaran_client.blocking.adapters import Adapter, blocking, deriving, entering
 from trimaran_client.blocking.operating import BlockingAuth, BlockingCluster, BlockingMaintenance
 from trimaran_client.blocking.sessions import BlockingElection, BlockingMutex, BlockingSession
+from trimaran_client.blocking.undoing import BlockingHistory, BlockingRevert
 from trimaran_client.blocking.waiting import call_in, may_be_lost
 from trimaran_client.blocking.watching import BlockingHeldLease, BlockingScan, BlockingWatch
 from trimaran_client.client import Client
@@ -122,6 +123,13 @@ class BlockingClient(Adapter[Client]):
     def do(self, op: Op) -> OpResult:
         """Run one operation: a Put, Get, Delete or Txn."""
         return self.run(_do, op)
+
+    # -- the past
+
+    revision_at = blocking(Client.revision_at)
+    time_of = blocking(Client.time_of)
+    history = entering(Client.history, BlockingHistory)
+    revert = entering(Client.revert, BlockingRevert)
 
     # -- watches and leases
 

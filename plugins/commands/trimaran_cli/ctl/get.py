@@ -7,14 +7,18 @@ from typing import Any
 import click
 
 from trimaran.api import messages as pb
+from trimaran.api.errors import Compacted
 from trimaran_cli.ctl.exits import EXIT_BAD_FEATURE, Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.grammar import flag
 from trimaran_cli.ctl.printer import show
 from trimaran_cli.ctl.printer_keys import kv_lines, kv_table
 from trimaran_cli.ctl.ranges import key_range
-from trimaran_cli.ctl.session import ask
+from trimaran_cli.ctl.session import call, next_step, run
 from trimaran_cli.ctl.values import Int64
+from trimaran_cli.values import TIME_HELP, TimeType
+from trimaran_client.client import Client
+from trimaran_client.undo.times import compaction_error
 
 _ORDERS = {
     "": pb.RangeRequest.NONE,
@@ -44,6 +48,7 @@ _TARGETS = {
 @flag("--prefix", help="Match all keys that begin with KEY.")
 @flag("--from-key", help="Match all keys greater than or equal to KEY.")
 @click.option("--rev", type=Int64(), default=0, help="Read at this revision.")
+@click.option("--at", type=TimeType(as_text=True), help=f"Read at this time: {TIME_HELP}")
 @flag("--keys-only", help="Print only the keys.")
 @flag("--count-only", help="Print only the number of keys; requires --write-out=fields.")
 @flag("--print-value-only", help="Print only the values; requires --write-out=simple.")
@@ -53,7 +58,11 @@ _TARGETS = {
 @click.option("--max-mod-rev", type=Int64(), default=0, help="Maximum mod revision.")
 def get(settings: Settings, words: tuple[str, ...], **flags: Any) -> None:
     """Get KEY, or the keys in [KEY, RANGE_END)."""
-    response = ask(settings, "KV/Range", range_request(words, flags), pb.RangeResponse)
+    at = flags.pop("at")
+    if at is not None and flags["rev"]:
+        bad_args("`--at` and `--rev` cannot be set at the same time, choose one")
+    request = range_request(words, flags)
+    response = run(settings, lambda client: _read(client, request, at))
     if flags["count_only"] and settings.write_out != "fields":
         bad_args("--count-only is only for `--write-out=fields`")
     value_only = flags["print_value_only"]
@@ -67,7 +76,19 @@ def get(settings: Settings, words: tuple[str, ...], **flags: Any) -> None:
     )
 
 
+async def _read(client: Client, request: pb.RangeRequest, at: str | None) -> pb.RangeResponse:
+    if at is not None:
+        request.revision = await client.revision_at(at)
+    try:
+        return await call(client, "KV/Range", request, pb.RangeResponse)
+    except Compacted as error:  # etcdctl's message comes first
+        details = await compaction_error(client.backend, request.key)
+        raise Failed(error.text, next_step=f"{details.text}; {next_step(details)}") from error
+
+
 def range_request(words: tuple[str, ...], flags: dict[str, Any]) -> pb.RangeRequest:
+    if flags.get("at") is not None:
+        bad_args("`--at` is not supported in a transaction: use `--rev`")
     if not words:
         bad_args("get command needs one argument as key and an optional argument as range_end")
     if flags["keys_only"] and flags["count_only"]:

@@ -60,3 +60,15 @@ def key_text(settings: Settings, text: bytes) -> str:
     except UnicodeDecodeError:
         return quote(text)
     return plain if plain.isprintable() else quote(text)
+
+
+def short_text(settings: Settings, text: bytes, bytes_max: int = 60) -> str:
+    """Like `key_text`, but truncated, and with quotes if it is empty."""
+    if len(text) <= bytes_max:
+        return key_text(settings, text) or '""'
+    end = next((end for end in range(bytes_max, bytes_max - 4, -1) if text[end] & 0xC0 != 0x80), bytes_max)
+    return f"{key_text(settings, text[:end])}... ({len(text):,} bytes)"
+
+
+def counted(number: int, noun: str = "key") -> str:
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"

@@ -25,3 +25,12 @@ def key_range(words: tuple[str, ...], *, prefix: bool, from_key: bool) -> tuple[
     if from_key or (prefix and not key):
         return key or b"\0", END_OF_KEYS
     return (key, prefix_range(key).end) if prefix else (key, b"")
+
+
+def one_key(command: str, words: tuple[str, ...], *, prefix: bool) -> bytes:
+    """The argument of a command that takes `KEY [--prefix]`."""
+    if len(words) != 1:
+        bad_args(f"{command} needs one argument: a key, or with --prefix a prefix")
+    if not words[0] and not prefix:
+        bad_args("the key is empty: add --prefix to match all keys")
+    return key_bytes(words[0])

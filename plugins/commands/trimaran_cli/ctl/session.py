@@ -23,6 +23,7 @@ from trimaran_client.client import Client
 from trimaran_client.remote.backend import RemoteBackend
 from trimaran_client.remote.connecting import RemoteClient, connect
 from trimaran_client.remote.failures import ConnectionLost, NotSent
+from trimaran_client.undo.times import HistoryCompacted, TimesUnavailable
 
 T = TypeVar("T")
 M = TypeVar("M", bound=Message)
@@ -42,6 +43,8 @@ _NEXT: tuple[tuple[type[ApiError], str], ...] = (
         "see which rule decides: trimaran auth can-i; or the stored roles: trimaran user get NAME --detail",
     ),
     (errors.NoSpace, "free up space: see trimaran usage, delete keys or compact, then trimaran alarm disarm"),
+    (HistoryCompacted, "older keys are in the backups: see docs/backup.md, and trimaran revert --from URL"),
+    (TimesUnavailable, "use a revision instead of a time; trimaran history KEY lists the revisions"),
     (errors.Compacted, "this revision was compacted: use a newer one"),
     (errors.RootUserNotExist, "create the user first: trimaran user add root"),
     (

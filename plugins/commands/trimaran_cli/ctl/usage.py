@@ -22,13 +22,11 @@ from trimaran_cli.ctl.ranges import key_bytes
 from trimaran_cli.ctl.session import run
 from trimaran_client.client import Client
 from trimaran_client.requests import prefix_bounds
-from trimaran_client.values import EventKind, KeyValue, WatchCompacted
+from trimaran_client.scanning import Pages
+from trimaran_client.undo.times import oldest_revision
+from trimaran_client.values import EventKind, KeyValue
 from trimaran_client.watching import Watch
 
-#: Pages aim at this size. The first is short, because values may have megabytes.
-_PAGE_BYTES: Final = 4 * 1024 * 1024
-_FIRST_PAGE_KEYS: Final = 16
-_PAGE_KEYS_MAX: Final = 10_000
 #: After this long without events, the server is asked whether the history has ended.
 _SILENCE_S: Final = 5.0
 
@@ -80,21 +78,15 @@ class Survey:
         self._progress(self._records)
 
     async def read_live(self, client: Client) -> None:
-        start, end = prefix_bounds(self._prefix)
-        limit = _FIRST_PAGE_KEYS
-        while True:
-            page = await client.get_range(start, end, limit=limit, revision=self.revision)
-            self.revision = self.revision or page.revision
+        pages = Pages(client.backend, prefix_bounds(self._prefix))
+        while page := await pages.next_page():
+            pages.revision = pages.revision or pages.store_revision
             for kv in page:
                 usage = self._usage_of(kv.key)
                 usage.keys += 1
                 usage.live_bytes += _size(kv)
             self._read(len(page))
-            if not page.more:
-                return
-            start = page.kvs[-1].key + b"\0"
-            fitting = _PAGE_BYTES * len(page) // sum(map(_size, page))
-            limit = max(1, min(fitting, 4 * limit, _PAGE_KEYS_MAX))
+        self.revision = pages.revision or pages.store_revision
 
     async def read_history(self, client: Client) -> None:
         """Each retained change has replaced one version, and a deletion also leaves its key behind.
@@ -102,7 +94,7 @@ class Survey:
         All keys are watched: only then does an event mark the last revision. etcd 3.4 answers a progress request too
         early while a watch catches up.
         """
-        first = await _compact_revision(client) + 1
+        first = await oldest_revision(client.backend, b"\0") + 1
         if first > self.revision:
             return
         async with client.watch_prefix(b"", start_revision=first, prev_kv=True) as watch:
@@ -120,19 +112,6 @@ class Survey:
             self._read(len(events))
             return
         await watch.request_progress()  # a restored store may have no event at its revision
-
-
-async def _compact_revision(client: Client) -> int:
-    """The oldest readable revision."""
-    try:
-        await client.get(b"\0", revision=1)
-    except Compacted:
-        try:
-            async with client.watch_prefix(b"", start_revision=1) as watch:
-                await watch.next_batch()
-        except WatchCompacted as compacted:
-            return compacted.compact_revision
-    return 1
 
 
 def _size(kv: KeyValue) -> int:

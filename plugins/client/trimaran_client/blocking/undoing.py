@@ -1,0 +1,48 @@
+"""Histories and reverts for threads."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from trimaran_client.blocking.adapters import Adapter, IteratorAdapter
+from trimaran_client.blocking.pulling import PullSeveral
+from trimaran_client.portal import Portal
+from trimaran_client.undo.history import Change, History
+from trimaran_client.undo.revert import Revert, RevertPreview
+from trimaran_client.undo.steps import RevertStep
+from trimaran_client.undo.writer import RevertResult
+
+
+class BlockingHistory(IteratorAdapter[Change], Adapter[History]):
+    def __init__(self, portal: Portal[Any], inner: History) -> None:
+        super().__init__(portal, inner)
+        self._items = PullSeveral(portal, inner.next_page)
+
+    @property
+    def first_revision(self) -> int:
+        return self.inner.first_revision
+
+    @property
+    def last_revision(self) -> int:
+        return self.inner.last_revision
+
+
+class BlockingRevert(Adapter[Revert]):
+    """For one thread at a time. Progress callbacks and a `source` run in the client's thread."""
+
+    @property
+    def preview(self) -> RevertPreview:
+        return self.inner.preview
+
+    @property
+    def result(self) -> RevertResult:
+        return self.inner.result
+
+    def steps(self) -> Iterator[RevertStep]:
+        """The preview key by key, in key order."""
+        return self.inner.steps()
+
+    def apply(self, on_progress: Callable[[RevertResult], None] | None = None) -> RevertResult:
+        """Same as Revert.apply: makes the writes of the preview."""
+        return self.run(Revert.apply, on_progress)

@@ -1,0 +1,159 @@
+"""The writes of a revert: transactions that compare each key with the preview, as large as the server allows.
+
+The API does not reveal the server's limits, so a transaction that exceeds one is split.
+Invariant: a key is written only by a transaction that has compared its mod revision.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from enum import Enum
+from typing import Final
+
+from trimaran.api.errors import ApiError, LeaseNotFound, RequestTooLarge, StatusCode, TooManyOps
+from trimaran_client.backend import Backend
+from trimaran_client.requests import Compare, Delete, Get, Put, Relation, Target, Txn
+from trimaran_client.undo.steps import RevertAction, RevertStep
+from trimaran_client.values import RangePage
+
+#: The default of --max-txn-ops, and two thirds of that of --max-request-bytes.
+_TXN_STEPS: Final = 128
+_TXN_BYTES: Final = 1024 * 1024
+_SKIPPED_LISTED_MAX: Final = 100
+
+
+class SkipReason(Enum):
+    """Why a key of the preview was not written."""
+
+    CHANGED = "it changed after the preview"
+    LEASE_ENDED = "its lease ended after the preview"
+    TOO_LARGE = "it exceeds the server's size limit"
+
+
+@dataclass(frozen=True, slots=True)
+class RevertResult:
+    """What a revert has done so far.
+
+    Attributes:
+        written: the number of keys that were put or deleted.
+        skipped: the number of the preview's writes that were not made. `skipped_keys` has the first 100.
+        undo_revision: the revision before the first write, to which a second revert can return; 0 without writes.
+    """
+
+    written: int = 0
+    skipped: int = 0
+    skipped_keys: tuple[tuple[bytes, SkipReason], ...] = ()
+    undo_revision: int = 0
+
+
+class Writer:
+    """Reports the result after each change of it."""
+
+    def __init__(self, backend: Backend, report: Callable[[RevertResult], None], *, without_lease: bool) -> None:
+        self._backend = backend
+        self._report = report
+        self._without_lease = without_lease
+        self._result = RevertResult()
+        self._steps_max = _TXN_STEPS
+        self._ended_lease = 0
+
+    def skip(self, step: RevertStep, reason: SkipReason) -> None:
+        listed = self._result.skipped_keys
+        if len(listed) < _SKIPPED_LISTED_MAX:
+            listed += ((step.key, reason),)
+        self._result = replace(self._result, skipped=self._result.skipped + 1, skipped_keys=listed)
+        self._report(self._result)
+
+    async def write(self, steps: Sequence[RevertStep]) -> None:
+        for batch in self._batches(steps):
+            await self._write_batch(batch)
+
+    def _batches(self, steps: Sequence[RevertStep]) -> Iterator[list[RevertStep]]:
+        batch: list[RevertStep] = []
+        size = 0
+        for step in steps:
+            step_bytes = 3 * len(step.key) + len(step.value)
+            if batch and (len(batch) >= self._steps_max or size + step_bytes > _TXN_BYTES):
+                yield batch
+                batch, size = [], 0
+            batch.append(step)
+            size += step_bytes
+        if batch:
+            yield batch
+
+    async def _write_batch(self, batch: list[RevertStep]) -> None:
+        batch = self._without_ended_lease(batch)
+        try:
+            while batch:
+                batch = await self._commit(batch)
+        except ApiError as error:
+            if not isinstance(error, TooManyOps | LeaseNotFound) and not _is_too_large(error):
+                raise
+            await self._refused(batch, error)
+
+    async def _refused(self, batch: list[RevertStep], error: ApiError) -> None:
+        half = (len(batch) + 1) // 2
+        if len(batch) > 1:
+            if isinstance(error, TooManyOps):
+                self._steps_max = half
+            await self.write(batch[:half])
+            await self.write(batch[half:])
+        elif isinstance(error, LeaseNotFound) and batch[0].lease:
+            self._ended_lease = batch[0].lease
+            await self._write_batch(batch)
+        elif _is_too_large(error):
+            self.skip(batch[0], SkipReason.TOO_LARGE)
+        else:
+            raise error
+
+    def _without_ended_lease(self, batch: list[RevertStep]) -> list[RevertStep]:
+        kept = []
+        for step in batch:
+            if not step.lease or step.lease != self._ended_lease:
+                kept.append(step)
+            elif self._without_lease:
+                kept.append(step._replace(lease=0))
+            else:
+                self.skip(step, SkipReason.LEASE_ENDED)
+        return kept
+
+    async def _commit(self, batch: list[RevertStep]) -> list[RevertStep]:
+        """Returns the steps to try again: if some keys have changed, the others."""
+        outcome = await self._backend.txn(_transaction(batch))
+        if outcome.succeeded:
+            written, undo = self._result.written + len(batch), self._result.undo_revision or outcome.revision - 1
+            self._result = replace(self._result, written=written, undo_revision=undo)
+            self._report(self._result)
+            return []
+        if len(batch) == 1:
+            self.skip(batch[0], SkipReason.CHANGED)
+            return []
+        unchanged = []
+        for step, found in zip(batch, outcome.results, strict=True):
+            assert isinstance(found, RangePage)
+            if step.mod_revision == (found.kvs[0].mod_revision if found.kvs else 0):
+                unchanged.append(step)
+            else:
+                self.skip(step, SkipReason.CHANGED)
+        return unchanged
+
+
+def _transaction(batch: Sequence[RevertStep]) -> Txn:
+    """If a comparison fails, it reads the keys to tell which. A single step needs no read, and may need the space."""
+    return Txn(
+        tuple([Compare(step.key, None, Target.MOD, Relation.EQUAL, step.mod_revision) for step in batch]),
+        tuple([_operation(step) for step in batch]),
+        tuple([Get(step.key, keys_only=True) for step in batch]) if len(batch) > 1 else (),
+    )
+
+
+def _operation(step: RevertStep) -> Put | Delete:
+    return Delete(step.key) if step.action is RevertAction.DELETE else Put(step.key, step.value, step.lease)
+
+
+def _is_too_large(error: ApiError) -> bool:
+    """The limit may be the member's, or that of gRPC on either side."""
+    return isinstance(error, RequestTooLarge) or (
+        error.code is StatusCode.RESOURCE_EXHAUSTED and "larger than max" in error.text
+    )

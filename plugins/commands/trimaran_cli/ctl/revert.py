@@ -1,0 +1,188 @@
+"""`trimaran revert`: shows what undoing the changes of a key or prefix would write, asks, and writes it."""
+
+from __future__ import annotations
+
+import errno
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack
+from dataclasses import dataclass
+from itertools import islice
+from typing import Any, Final, NamedTuple
+
+import click
+import trio
+
+from trimaran.api.errors import ApiError, NoSpace
+from trimaran_cli.ctl.exits import EXIT_ERROR, EXIT_INTERRUPTED, Failed, bad_args
+from trimaran_cli.ctl.flags import Settings, command
+from trimaran_cli.ctl.grammar import flag
+from trimaran_cli.ctl.printer import emit, unsupported
+from trimaran_cli.ctl.printer_keys import counted, key_text, short_text
+from trimaran_cli.ctl.progress import counting
+from trimaran_cli.ctl.ranges import one_key
+from trimaran_cli.ctl.session import next_step, run, text_of, until_signal
+from trimaran_cli.values import TIME_HELP, TimeType
+from trimaran_client.client import Client
+from trimaran_client.undo.revert import Revert, RevertPreview
+from trimaran_client.undo.steps import RevertAction, RevertStep
+from trimaran_client.undo.times import known_times
+from trimaran_client.undo.writer import RevertResult
+from trimaran_client.values import KeyValue
+from trimaran_support.times import format_time
+
+_STEPS_SHOWN: Final = 20
+#: The usual advice, to compact everything, would destroy the keys that are still to be restored.
+_NO_SPACE: Final = (
+    "raise the quota or free up space, but do not compact beyond revision {}, and run trimaran alarm disarm"
+)
+
+
+class Backup(NamedTuple):
+    """The keys to revert, as a backup has them at its own `revision`. `second` is None if the time is unknown."""
+
+    keys: Iterable[KeyValue]
+    revision: int
+    second: float | None
+
+
+@dataclass(frozen=True, slots=True)
+class Job:
+    """One run of the command."""
+
+    settings: Settings
+    key: bytes
+    prefix: bool
+    to: str | None
+    to_rev: int | None
+    deleted_only: bool
+    without_lease: bool
+    yes: bool
+    dry_run: bool
+
+    async def run(self, client: Client, backup: Backup | None = None) -> None:
+        with ExitStack() as bar:
+            async with self._plan(client, backup, bar.enter_context(counting("keys compared"))) as plan:
+                bar.close()
+                revision = plan.preview.revision if backup is None else backup.revision
+                emit([await _heading(client, revision, backup)])
+                self._show(plan, is_foreign=backup is not None)
+                if plan.preview.writes and not self.dry_run:
+                    await self._confirm()
+                    await self._apply(plan, revision)
+
+    def _plan(self, client: Client, backup: Backup | None, progress: Callable[[int], None]) -> Revert:
+        return client.revert(
+            self.key,
+            prefix=self.prefix,
+            to=None if backup else self.to,
+            to_revision=0 if backup else self.to_rev or 0,
+            source=backup.keys if backup else None,
+            deleted_only=self.deleted_only,
+            without_lease=self.without_lease,
+            on_progress=progress,
+        )
+
+    def _show(self, plan: Revert, *, is_foreign: bool) -> None:
+        steps = plan.steps()
+        while lines := [self._line(step) for step in islice(steps, _STEPS_SHOWN)]:
+            emit(lines)
+            if not self.dry_run:
+                break
+        if next(steps, None) is not None:
+            emit(["  ... and more: --dry-run lists all"])
+        emit(self._summary(plan.preview, is_foreign=is_foreign))
+
+    def _line(self, step: RevertStep) -> str:
+        line = f"  {step.action.value:<9}  {key_text(self.settings, step.key)}"
+        if step.action in (RevertAction.RESTORE, RevertAction.OVERWRITE):
+            line += f" = {short_text(self.settings, step.value)}"
+        return line + ("  (had a lease)" if step.lease_ended else "")
+
+    def _summary(self, preview: RevertPreview, *, is_foreign: bool) -> Iterator[str]:
+        if preview.writes:
+            yield f"{counted(preview.restore)} to restore, {preview.overwrite:,} to overwrite, {preview.delete:,} to delete."
+        else:
+            yield "Nothing to change."
+        if preview.lease_ended:
+            had = f"{counted(preview.lease_ended)} had a lease{'' if is_foreign else ' that has ended'}"
+            if self.without_lease:
+                yield f"{had}, and will be put without one: such keys never expire."
+            else:
+                yield f"{had}, and will be skipped. --without-lease puts such keys without a lease."
+
+    async def _confirm(self) -> None:
+        if self.yes:
+            return
+        if not sys.stdin.isatty():
+            raise Failed("nothing was changed: there is no terminal to ask for confirmation", EXIT_ERROR, "add --yes")
+        click.echo("Apply these changes? [y/N] ", nl=False, err=True)
+        await trio.lowlevel.wait_readable(sys.stdin)  # the connection's pings continue meanwhile
+        if sys.stdin.buffer.readline().strip().lower() not in (b"y", b"yes"):
+            raise Failed("nothing was changed: the revert was not confirmed")
+
+    async def _apply(self, plan: Revert, revision: int) -> None:
+        again = f"run the command again with --to-rev {revision}{' instead of --to' if self.to else ''}"
+
+        async def write() -> None:
+            try:
+                with counting("keys written", plan.preview.writes) as progress:
+                    await plan.apply(lambda result: progress(result.written + result.skipped))
+            except ApiError as error:
+                remedy = _NO_SPACE.format(revision) if isinstance(error, NoSpace) else next_step(error)
+                steps = "; then ".join(filter(None, (remedy, f"to finish, {again}")))
+                raise Failed(text_of(error), EXIT_ERROR, steps) from error
+            finally:
+                emit(self._outcome(plan.result, plan.preview))
+
+        if await until_signal(write):
+            raise Failed(
+                "interrupted; the last transaction may have been applied", EXIT_INTERRUPTED, f"to finish, {again}"
+            )
+        if plan.result.skipped:
+            raise Failed(f"skipped {counted(plan.result.skipped)}", EXIT_ERROR, f"for a new preview, {again}")
+
+    def _outcome(self, result: RevertResult, preview: RevertPreview) -> Iterator[str]:
+        for key, reason in result.skipped_keys:
+            yield f"Skipped {key_text(self.settings, key)}: {reason.value}."
+        undo = f" To undo this, revert with --to-rev {result.undo_revision}." if result.written else ""
+        part = "" if result.written == preview.writes else f"{result.written:,} of "
+        yield f"Reverted {part}{counted(preview.writes)}.{undo}"
+
+
+async def _heading(client: Client, revision: int, backup: Backup | None) -> str:
+    if backup is None:
+        (made,) = await known_times(client.backend, [revision])
+        second, whose = None if made is None else made.timestamp(), ""
+    else:
+        second, whose = backup.second, " of the backup"
+    return f"Revert to revision {revision}{whose}" + (f" (made at {format_time(second)}):" if second else ":")
+
+
+@command("revert", words="KEY")
+@flag("--prefix", help="Match all keys that begin with KEY.")
+@click.option("--to", type=TimeType(as_text=True), help=f"Undo the changes from this time on: {TIME_HELP}")
+@click.option("--to-rev", type=click.IntRange(1, 2**63 - 1), metavar="N", help="Undo the changes after this revision.")
+@flag("--deleted-only", help="Only restore missing keys; leave all existing keys as they are.")
+@flag("--without-lease", help="Put keys whose lease has ended without a lease, instead of skipping them.")
+@flag("-y", "--yes", help="Do not ask for confirmation.")
+@flag("--dry-run", help="List all changes, and write nothing.")
+def revert(settings: Settings, words: tuple[str, ...], **flags: Any) -> None:
+    """Undo the changes of KEY since a time or revision.
+
+    It restores deleted keys, overwrites changed ones and deletes newer ones, after showing a preview. These are ordinary
+    writes, in several transactions. A key that changes after the preview is skipped, and the exit code is then 1.
+    """
+    job = Job(settings, one_key("revert", words, prefix=flags["prefix"]), **flags)
+    if job.to is not None and job.to_rev is not None:
+        bad_args("`--to` and `--to-rev` cannot be set at the same time, choose one")
+    if settings.write_out != "simple":
+        raise unsupported(settings.write_out)
+    if job.to is None and job.to_rev is None:
+        bad_args("revert needs --to TIME or --to-rev N; trimaran history KEY lists both")
+    try:
+        run(settings, job.run)
+    except OSError as error:
+        if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+            raise
+        raise Failed(str(error), EXIT_ERROR, "a large preview is kept in a temporary file: set TMPDIR") from error

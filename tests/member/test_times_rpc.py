@@ -1,0 +1,84 @@
+"""The Times RPC on a member with a manual clock, and what the client makes of its responses."""
+
+from datetime import UTC, datetime
+
+import pytest
+import trio
+
+from tests.member.plain import PlainMember
+from trimaran import errors
+from trimaran.api import messages as pb
+from trimaran.state.cluster_version import Step
+from trimaran.state.entry import Kind
+from trimaran.state.version import VERSIONS
+from trimaran_client import Client
+from trimaran_maintenance.times import TIMES_PATH
+
+
+class PlainBackend:
+    def __init__(self, plain):
+        self.plain = plain
+
+    async def call(self, path, request):
+        return self.plain.call(path, pb.TimesRequest.FromString(request)).SerializeToString()
+
+
+def put_at(plain, second):
+    plain.member.host.unix_time_s = lambda: second
+    plain.run(1)
+    return plain.call("/etcdserverpb.KV/Put", pb.PutRequest(key=b"k")).header.revision
+
+
+def revision_at(plain, when):
+    return trio.run(Client(PlainBackend(plain)).revision_at, when)
+
+
+def test_compacted_and_future_revisions_have_no_time():
+    plain = PlainMember()
+    assert [put_at(plain, second) for second in (1000, 2000, 3000)] == [2, 3, 4]
+    plain.call("/etcdserverpb.KV/Compact", pb.CompactionRequest(revision=3))
+    found = plain.call(TIMES_PATH, pb.TimesRequest(second=2000, revisions=[-1, 2, 3, 4, 5]))
+    assert list(found.seconds) == [0, 0, 2000, 3000, 0]
+    assert (found.revision, found.oldest_revision, found.oldest_second, found.newest_second) == (0, 3, 2001, 3000)
+    assert plain.call(TIMES_PATH, pb.TimesRequest(second=2**63 - 1)).revision == 4
+    assert "at most 1000" in plain.fails(TIMES_PATH, pb.TimesRequest(revisions=[1] * 1001))[1]
+
+
+def test_a_member_without_a_leader_does_not_respond():
+    plain = PlainMember(elect=False)
+    call = plain.start(TIMES_PATH, pb.TimesRequest())
+    plain.settle()
+    assert not call.sent
+
+
+def test_ages_count_from_the_clock_of_the_member():
+    plain = PlainMember()
+    revisions = [put_at(plain, second) for second in (1000, 2000, 3000)]
+    assert [revision_at(plain, age) for age in ("1000s", "999s")] == revisions[:2]
+
+
+def test_the_client_warns_after_a_clock_was_ahead(caplog):
+    plain = PlainMember()
+    before = put_at(plain, 1000)
+    revision_at(plain, "1s")
+    assert not caplog.text
+    put_at(plain, 90_000)
+    put_at(plain, 2000)
+    assert revision_at(plain, datetime.fromtimestamp(90_000, UTC)) == before
+    assert "a clock is or was wrong" in caplog.text
+
+
+def test_times_before_the_upgrade_are_unavailable_but_not_compacted():
+    plain = PlainMember(newest=False)
+    put = pb.PutRequest(key=b"k")
+    for _ in range(3):
+        plain.call("/etcdserverpb.KV/Put", put)
+    with pytest.raises(errors.TimesUnavailable, match="cluster version"):
+        revision_at(plain, "1s")
+    plain.call("/etcdserverpb.KV/Compact", pb.CompactionRequest(revision=2))
+    plain.member.propose(
+        Kind.CLUSTER_VERSION, Step(plain.machine.version.current, VERSIONS[-1]).encode(), lambda _: None
+    )
+    put_at(plain, 2000)
+    with pytest.raises(errors.TimesUnavailable, match=r"the oldest available time is .*the oldest revision is 2"):
+        revision_at(plain, "1m")
