@@ -33,7 +33,7 @@ READS: Final = frozenset(
         "Auth/RoleList",
         "Auth/RoleGet",
     )
-)
+) | {"/trimaran.History/Times"}
 #: This RPC both lists and changes alarms.
 ALARM: Final = "/etcdserverpb.Maintenance/Alarm"
 

@@ -41,6 +41,10 @@ export function count(value) {
   return BigInt(value ?? 0).toLocaleString("en");
 }
 
+export function counted(number, noun) {
+  return `${count(number)} ${noun}${Number(number) === 1 ? "" : "s"}`;
+}
+
 export function size(value) {
   let left = Number(value ?? 0);
   for (const unit of ["B", "KiB", "MiB", "GiB"]) {

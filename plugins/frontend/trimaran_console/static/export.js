@@ -1,6 +1,7 @@
 // Export: downloads keys with their values as one JSON file, in the format of a Range response.
 
 import { h } from "./dom.js";
+import { refusal } from "./problem.js";
 import { matcher, scan } from "./search.js";
 
 /** The file is built in the browser's memory. */
@@ -21,8 +22,7 @@ export async function exportKeys(prefix, revision, query, signal) {
       length += lines.at(-1).length;
     }
     if (length > LIMIT_MIB * 2 ** 20) {
-      throw Object.assign(new Error(`the file would exceed ${LIMIT_MIB} MiB`),
-        { advice: "Choose a longer prefix, or use `trimaran snapshot save`." });
+      throw refusal(`the file would exceed ${LIMIT_MIB} MiB`, "Choose a longer prefix, or use `trimaran snapshot save`.");
     }
   }
   const head = `{"header":{"revision":"${read}"},"count":"${lines.length}","kvs":[`;

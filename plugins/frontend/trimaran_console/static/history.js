@@ -12,12 +12,25 @@ const WINDOW = 32n;
 
 /** The oldest readable revision. `key` must be readable for the user; any key if auth is off. */
 export async function oldestRevision(key, signal) {
-  for await (const message of watched(key, 1n, signal)) {
+  for await (const message of watched({ key: toBase64(key) }, 1n, signal)) {
     if (message.canceled && !message.compact_revision) throw new ApiError(7, message.cancel_reason || "watch refused");
     if (message.canceled) return BigInt(message.compact_revision);
     if (!message.created) return 1n;
   }
   return 1n;
+}
+
+/** The keys of a range, in base64, that were deleted after a revision, as far as that history is retained. */
+export async function deletedSince(range, revision, signal) {
+  const deleted = new Set();
+  // From the revision itself, because a watch of a future revision gets no progress response.
+  for await (const message of watched({ ...range, filters: ["NOPUT"] }, revision, signal)) {
+    if (message.canceled && !message.compact_revision) throw new ApiError(7, message.cancel_reason || "watch refused");
+    if (message.canceled) return new Set([...deleted, ...await deletedSince(range, BigInt(message.compact_revision), signal)]);
+    if (!message.created && !message.events) break;
+    for (const { kv } of message.events ?? []) if (BigInt(kv.mod_revision) > revision) deleted.add(kv.key);
+  }
+  return deleted;
 }
 
 /** The known history of a key. `more` is true until the oldest revision is reached. */
@@ -60,7 +73,7 @@ export class History {
     for (;;) {
       const found = [];
       let again = false;
-      for await (const message of watched(this.key, compacted ?? start, signal)) {
+      for await (const message of watched({ key: toBase64(this.key) }, compacted ?? start, signal)) {
         if (message.canceled) {
           if (!message.compact_revision) throw new ApiError(7, message.cancel_reason || "watch refused");
           compacted = BigInt(message.compact_revision);
@@ -77,13 +90,13 @@ export class History {
   }
 }
 
-/** A watch of one key that immediately requests its progress: that response comes after all earlier events. */
-async function* watched(key, start, signal) {
+/** A watch that immediately requests its progress: that response comes after all earlier events. */
+async function* watched(range, start, signal) {
   const ended = new AbortController();
   const end = () => ended.abort();
   signal.addEventListener("abort", end, { once: true });
   try {
-    const create = { key: toBase64(key), start_revision: String(start) };
+    const create = { ...range, start_revision: String(start) };
     yield* stream("watch", [{ create_request: create }, { progress_request: {} }], ended.signal);
   } finally {
     signal.removeEventListener("abort", end);

@@ -6,13 +6,16 @@ import { diff } from "./diff.js";
 import { button, count, h, hex, row, table } from "./dom.js";
 import { History } from "./history.js";
 import { guarded } from "./problem.js";
+import { revertPanel } from "./revert.js";
 import { fragment } from "./route.js";
+import { timesOf } from "./times.js";
 
 const ENTRIES = 20;
 const FORMS = { text: "text", hex: "hex", base64: "base64" };
 
-/** Fill `place`. `revision` is the one to show, "0" for the newest; `changed()` is called after a write. */
-export function keyPanel(place, key, revision, { signal, write }, changed) {
+/** Fill `place`. `revision` is the one to show, "0" for the newest; `changed()` is called after a write, `reverted()` after a revert. */
+export function keyPanel(place, key, revision, { signal, write }, changed, reverted) {
+  const revert = () => revertPanel(place, { key, isPrefix: false }, revision, { signal, write }, reverted);
   const current = h("div", {}, h("p", { class: "quiet" }, "Reading…"));
   const past = h("div", {});
   const notice = h("div", {});
@@ -24,7 +27,8 @@ export function keyPanel(place, key, revision, { signal, write }, changed) {
     const response = await call("kv/range", { key: toBase64(key), revision }, { signal });
     const kv = response.kvs?.[0];
     current.replaceChildren(...(kv ? valueOf(kv) : [h("p", { class: "quiet" }, "There is no such key at this revision.")]),
-      ...(write && revision === "0" ? writing(key, kv, notice, changed) : []));
+      ...(write && revision === "0" ? writing(key, kv, notice, changed) : []),
+      revision === "0" ? "" : h("p", {}, button("Revert this key…", revert)));
     await guarded(past, "History", () => historyOf(past, new History(key, response.header.revision), signal));
   });
 }
@@ -65,10 +69,12 @@ async function historyOf(place, history, signal) {
       place.replaceChildren(h("h3", {}, "History"), h("p", { class: "quiet" }, "No history is available."));
       return;
     }
+    const added = entries.filter(({ time }) => time === undefined);
+    (await timesOf(added.map(({ revision }) => revision), signal)).forEach((time, at) => { added[at].time = time; });
     from = Math.min(from, entries.length - 1);
     place.replaceChildren(h("h3", {}, "History"),
       table(`${entries.length} changes${history.more ? " so far" : ""}`,
-        ["From", "To", { name: "Revision", number: true }, "What", { name: "Version", number: true }, "Value"],
+        ["From", "To", { name: "Revision", number: true }, "What", { name: "Version", number: true }, "Value", "Time"],
         entries.map(entryRow)),
       h("div", { class: "bar" }, history.more ? button("Older", () => guarded(difference, "History", more)) : ""),
       difference);
@@ -84,7 +90,7 @@ async function historyOf(place, history, signal) {
       { number: count(entry.revision) },
       h("span", { class: entry.deleted ? "bad" : null }, entry.deleted ? "delete" : entry.version === "1" ? "create" : "put"),
       { number: entry.deleted ? "" : count(entry.version) },
-      entry.deleted ? "" : shown(entry.value, { line: true, bytes_max: 120 })], { "data-revision": entry.revision });
+      entry.deleted ? "" : shown(entry.value, { line: true, bytes_max: 120 }), h("time", {}, entry.time)], { "data-revision": entry.revision });
   }
 
   function compare() {

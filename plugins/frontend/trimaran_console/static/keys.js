@@ -1,15 +1,17 @@
-// Keys: browse by prefix or search, at any revision that is kept. The URL holds the prefix, search, key and revision.
+// Keys: browse by prefix or search, at any revision or time that is kept. The URL holds the prefix, search, key and revision.
 
 import { asText, equal, shown, typed, untyped } from "./bytes.js";
 import { createForm } from "./create.js";
-import { button, count, h, hex, link, row, table } from "./dom.js";
+import { button, count, counted, h, hex, link, row, table } from "./dom.js";
 import { exportKeys } from "./export.js";
 import { oldestRevision } from "./history.js";
 import { keyPanel } from "./key.js";
 import { bounds, page } from "./listing.js";
 import { guarded } from "./problem.js";
+import { revertPanel } from "./revert.js";
 import { remember } from "./route.js";
 import { searchPage } from "./search.js";
+import { revisionAt, timesOf } from "./times.js";
 
 const SETTLE_MS = 120;
 const EMPTY = new Uint8Array();
@@ -35,6 +37,10 @@ export function keys(place, context) {
   const number = h("input", { type: "number", name: "revision-number", min: 1, "aria-label": "Revision, as a number" });
   const now = button("Now", () => look("0"), { disabled: revision === "0" });
   const seen = h("span", { class: "quiet", role: "status", id: "seen" });
+  const time = h("input", { name: "time", required: true, spellcheck: "false", autocomplete: "off", placeholder: "10m, or 2026-03-14 09:26" });
+  const made = h("span", { class: "quiet", id: "made" });
+  const timeNotice = h("div", { id: "time-notice" });
+  const reverting = button("Revert this prefix…", revert, { disabled: revision === "0" });
   const exporting = button("Export", download);
   const exported = h("div", { role: "status", id: "exported" });
   const list = h("div", {});
@@ -87,6 +93,7 @@ export function keys(place, context) {
   }
 
   function create() {
+    newPanel();
     createForm(panel, prefix, (key) => {
       if (signal.aborted) return;
       selected = key;
@@ -96,10 +103,41 @@ export function keys(place, context) {
 
   function look(at, { replace = true } = {}) {
     revision = at;
-    now.disabled = at === "0";
+    now.disabled = reverting.disabled = at === "0";
+    timeNotice.replaceChildren();
     updateUrl({ replace });
     restart();
     if (selected) select(selected);
+    else closeRevert();
+  }
+
+  async function lookAtTime(event) {
+    event.preventDefault();
+    await guarded(timeNotice, "Time", async () => {
+      const found = await revisionAt(time.value, signal);
+      number.value = ""; // the slider's range is loaded again
+      look(found.revision, { replace: false });
+      if (found.warning) timeNotice.append(h("p", { class: "problem", role: "alert" }, found.warning));
+    });
+  }
+
+  function revert() {
+    revertPanel(panel, { key: prefix, isPrefix: true }, revision, { ...context, signal: newPanel() }, reverted);
+  }
+
+  /** A preview for another revision than the one that is shown would mislead. */
+  function closeRevert() {
+    if (!panel.querySelector("#revert")) return;
+    newPanel();
+    panel.replaceChildren(h("p", { class: "quiet" }, "Choose a key."));
+  }
+
+  /** The list returns to the present, and the panel keeps the outcome. */
+  function reverted() {
+    revision = "0";
+    now.disabled = reverting.disabled = true;
+    updateUrl();
+    restart();
   }
 
   /** While the slider is being dragged, load only the revision where it stops. */
@@ -121,6 +159,8 @@ export function keys(place, context) {
       show(got);
       if (revision === "0") await span(got.revision, stop);
       else if (!number.value) await span((await page(prefix, null, "0", false, stop)).revision, stop);
+      const [when] = revision === "0" ? [] : await timesOf([revision], stop);
+      made.textContent = when ? `made at ${when}` : "";
     });
   }
 
@@ -156,18 +196,23 @@ export function keys(place, context) {
         { class: "folder" });
     }
     const chosen = selected !== null && equal(key, selected);
-    const made = row([link(shown(key, { line: true, bytes_max: 300 }), () => { select(key); updateUrl(); }), { number: count(kv.version) },
+    const line = row([link(shown(key, { line: true, bytes_max: 300 }), () => { select(key); updateUrl(); }), { number: count(kv.version) },
       { number: count(kv.mod_revision) }, kv.lease ? hex(kv.lease) : ""], { class: chosen ? "marked" : null });
-    return Object.assign(made, { key });
+    return Object.assign(line, { key });
   }
 
   let reading = new AbortController();
+  /** Stops what the panel is doing; returns the signal for its next content. */
+  function newPanel() {
+    reading.abort();
+    reading = new AbortController();
+    return reading.signal;
+  }
+
   function select(key) {
     selected = key;
     for (const each of list.querySelectorAll("tr")) each.classList.toggle("marked", each.key !== undefined && equal(each.key, key));
-    reading.abort();
-    reading = new AbortController();
-    keyPanel(panel, key, revision, { ...context, signal: reading.signal }, () => { load(); select(key); });
+    keyPanel(panel, key, revision, { ...context, signal: newPanel() }, () => { load(); select(key); }, reverted);
   }
   signal.addEventListener("abort", () => reading.abort());
 
@@ -185,7 +230,10 @@ export function keys(place, context) {
       h("label", {}, inValues, "In values too"), h("button", { type: "submit" }, "Show")),
     h("div", { class: "bar" }, up, h("label", {}, folders, "Folders"), write ? button("New key", create) : null, exporting, exported,
       h("span", { id: "prefix-hint", class: "quiet" }, "Type \\xHH for bytes that are not text.")),
-    h("div", { class: "bar", role: "group", "aria-label": "Revision" }, h("span", {}, "Revision"), slider, number, now, seen),
+    h("div", { class: "bar", role: "group", "aria-label": "Revision" }, h("span", {}, "Revision"), slider, number, now, seen, made),
+    h("div", { class: "bar" },
+      h("form", { onsubmit: lookAtTime }, h("label", {}, "Time", time), h("button", { type: "submit" }, "Go")), reverting),
+    timeNotice,
     h("div", { class: "split" }, list, panel));
   restart();
   if (selected) select(selected);
@@ -194,8 +242,4 @@ export function keys(place, context) {
 /** The prefix without its last part, up to the previous "/". */
 function parent(prefix) {
   return prefix.slice(0, prefix.subarray(0, -1).lastIndexOf(0x2f) + 1);
-}
-
-function counted(number, noun) {
-  return `${count(number)} ${noun}${Number(number) === 1 ? "" : "s"}`;
 }

@@ -18,3 +18,8 @@ export async function guarded(place, doing, act) {
     return undefined;
   }
 }
+
+/** An error of the console's own, with its next step. */
+export function refusal(message, advice) {
+  return Object.assign(new Error(message), { advice });
+}

@@ -1,0 +1,145 @@
+// A revert: the writes that make a key or prefix what it was at a revision. The rules are those of trimaran_client/undo.
+//
+// A step is {action, key, value, lease, seen}, with key and value in base64. It is written only if the key's mod revision
+// is still `seen`, which is "0" for a missing key.
+
+import { call } from "./api.js";
+import { toBase64 } from "./bytes.js";
+import { deletedSince } from "./history.js";
+import { bounds } from "./listing.js";
+import { refusal } from "./problem.js";
+import { scan } from "./search.js";
+
+/** The steps are kept in the browser's memory. */
+const STEPS_MAX = 50_000;
+const LIMIT_MIB = 64;
+/** The default of --max-txn-ops, and two thirds of that of --max-request-bytes. */
+const TXN_STEPS = 128;
+const TXN_LENGTH = 2 ** 20;
+const TOO_LARGE = /too large|larger than max/;
+
+/**
+ * Resolves to {steps, previewed}. `keys` is {key, isPrefix}; `options` is {deletedOnly, withoutLease}.
+ * `previewed` is the store's revision when it began.
+ */
+export async function plan(keys, revision, options, signal) {
+  const { header } = await call("kv/range", { key: range(keys).key, count_only: true }, { signal });
+  const leases = new Map();
+  const exists = async (ID) => {
+    if (!leases.has(ID)) leases.set(ID, (await call("lease/timetolive", { ID }, { signal })).TTL !== "-1");
+    return leases.get(ID);
+  };
+  const steps = [];
+  let length = 0;
+  for await (const [wanted, current] of pairs(read(keys, revision, signal), read(keys, header.revision, signal))) {
+    const step = await stepFor(wanted, current, options, exists);
+    if (!step) continue;
+    length += step.key.length + step.value.length;
+    if (steps.push(step) > STEPS_MAX || length * 0.75 > LIMIT_MIB * 2 ** 20) {
+      throw refusal("this revert is too large for the console", "Choose a longer prefix, or use `trimaran revert`.");
+    }
+  }
+  return { steps, previewed: header.revision };
+}
+
+function range({ key, isPrefix }) {
+  if (!isPrefix) return { key: toBase64(key) };
+  const [first, end] = bounds(key);
+  return { key: toBase64(first), range_end: toBase64(end) };
+}
+
+async function* read(keys, revision, signal) {
+  if (keys.isPrefix) {
+    for await (const { kvs } of scan(keys.key, null, revision, true, signal)) yield* kvs;
+  } else {
+    yield* (await call("kv/range", { ...range(keys), revision }, { signal })).kvs ?? [];
+  }
+}
+
+/** Joins two sequences in key order. In each pair, one side may be undefined. */
+async function* pairs(left, right) {
+  let [one, other] = [(await left.next()).value, (await right.next()).value];
+  while (one || other) {
+    const takesOne = !other || (one && atob(one.key) <= atob(other.key));
+    const takesOther = !one || (other && atob(other.key) <= atob(one.key));
+    yield [takesOne ? one : undefined, takesOther ? other : undefined];
+    if (takesOne) one = (await left.next()).value;
+    if (takesOther) other = (await right.next()).value;
+  }
+}
+
+async function stepFor(wanted, current, { deletedOnly, withoutLease }, exists) {
+  if (current && deletedOnly) return null;
+  const seen = current?.mod_revision ?? "0";
+  if (!wanted) return { action: "delete", key: current.key, value: "", seen };
+  const step = { action: current ? "overwrite" : "restore", key: wanted.key, value: wanted.value ?? "", seen };
+  const hasValue = current && current.value === wanted.value;
+  if (hasValue && current.lease === wanted.lease) return null;
+  if (!wanted.lease || await exists(wanted.lease)) return { ...step, lease: wanted.lease };
+  if (hasValue) return null; // its owner has put it again, with a new lease
+  return { ...step, action: withoutLease ? step.action : "skip", leaseEnded: true };
+}
+
+/** Makes the writes of a plan. `result` is {written, skipped: [{key, reason}], undo}, and is kept up to date. */
+export async function apply(keys, { steps, previewed }, { withoutLease }, result, progress, signal) {
+  const skip = ({ key }, reason) => result.skipped.push({ key, reason });
+
+  /** A transaction that fails is split, until the step that is the cause is alone. */
+  async function write(batch) {
+    const reason = await commit(batch, result, signal);
+    if (reason && batch.length > 1) {
+      await write(batch.slice(0, batch.length >> 1));
+      await write(batch.slice(batch.length >> 1));
+    } else if (reason === LEASE_ENDED && withoutLease) {
+      await write([{ ...batch[0], lease: undefined }]);
+    } else if (reason) {
+      skip(batch[0], reason);
+    }
+  }
+
+  // Only the history shows that a missing key was created and deleted again; a comparison cannot.
+  const deleted = await deletedSince(range(keys), BigInt(previewed), signal);
+  const writes = steps.filter(({ action }) => action !== "skip");
+  for (const step of writes.filter(({ key }) => deleted.has(key))) skip(step, CHANGED);
+  for (const batch of batches(writes.filter(({ key }) => !deleted.has(key)))) {
+    await write(batch);
+    progress();
+  }
+}
+
+const CHANGED = "it changed after the preview";
+const LEASE_ENDED = "its lease ended after the preview";
+
+function* batches(steps) {
+  let [batch, length] = [[], 0];
+  for (const step of steps) {
+    const added = 2 * step.key.length + step.value.length;
+    if (batch.length === TXN_STEPS || (batch.length && length + added > TXN_LENGTH)) {
+      yield batch;
+      [batch, length] = [[], 0];
+    }
+    batch.push(step);
+    length += added;
+  }
+  if (batch.length) yield batch;
+}
+
+/** Resolves to the reason why nothing was written, or to "". */
+async function commit(batch, result, signal) {
+  const request = {
+    compare: batch.map(({ key, seen }) => ({ key, target: "MOD", result: "EQUAL", mod_revision: seen })),
+    success: batch.map(({ action, key, value, lease }) =>
+      (action === "delete" ? { request_delete_range: { key } } : { request_put: { key, value, lease } })),
+  };
+  try {
+    const { succeeded, header } = await call("kv/txn", request, { signal });
+    if (!succeeded) return CHANGED;
+    result.written += batch.length;
+    result.undo ??= BigInt(header.revision) - 1n;
+    return "";
+  } catch (error) {
+    if (error.message.includes("lease not found")) return LEASE_ENDED;
+    if (TOO_LARGE.test(error.message) || error.message.includes("too many operations")) return "it exceeds the server's size limit";
+    throw error;
+  }
+}
