@@ -29,6 +29,7 @@ LIBRARIES = {
     "trimaran_shared_log": {"trimaran_tools", "trimaran_testing"},
     "trimaran_tools": {"trimaran_client", "trimaran_testing", "trimaran_cli", "trimaran_backup"},
     "trimaran_backup": {"trimaran_cli"},
+    "trimaran_sqlite": {"trimaran_backup"},
     "trimaran_client": {"trimaran_testing", "trimaran_cli", "trimaran_tasks", "trimaran_backup"},
     "trimaran_maintenance": {"trimaran_tasks", "trimaran_backup"},
     "trimaran_testing": {"trimaran_cli"},

@@ -15,6 +15,8 @@ from tests.order.memory import ThreadedLog
 from trimaran.hooks.order import OrderPlugin
 from trimaran.metrics.family import Family
 
+_ARCHIVING = "trimaran_backup_newest_timestamp_seconds"
+
 
 def metrics() -> Iterator[str]:
     with tempfile.TemporaryDirectory() as name:
@@ -33,6 +35,7 @@ def metrics() -> Iterator[str]:
                 "plugin_options": {"admission.limits": {"requests_per_second": 1000}},
                 "audit_log": folder / "audit.log",
             },
+            "With tasks and continuous backup": {"backup_url": folder / "archive"},
         }
         yield from _section("With etcd's names", [each for each in default if not each.name.startswith("trimaran_")])
         yield from _section("Specific to trimaran", [each for each in default if each.name.startswith("trimaran_")])
@@ -44,7 +47,12 @@ def metrics() -> Iterator[str]:
 
 async def _families(settings: dict[str, Any]) -> list[Family]:
     async with trimaran.open_node(listen_client_urls="http://127.0.0.1:0", **settings) as node:
-        return list(node.node.frontends[0].figures())
+        frontend = node.node.frontends[0]
+        # Most metrics of the backup appear once its task is running.
+        with trio.fail_after(60):
+            while "backup_url" in settings and _ARCHIVING not in [each.name for each in frontend.figures()]:
+                await trio.sleep(0.01)
+        return list(frontend.figures())
 
 
 def _section(title: str, families: list[Family]) -> Iterator[str]:

@@ -108,6 +108,19 @@ async def test_one_member_task_moves_when_its_member_stops_over_postgresql():
             stops[other].set()
 
 
+@under_trio
+async def test_one_member_task_does_not_run_while_the_database_is_down():
+    lender = Lender()
+    with one_postgres() as postgres:
+        settings = {"order": "postgresql", "order_option": {"dsn": postgres.dsn()}}
+        async with trimaran.open_node(tasks=[on_one_member(lender)], **settings) as node:
+            await lender.client()
+            await trio.to_thread.run_sync(postgres.kill)
+            await until(lambda: not metric(node.node, "trimaran_task_running", "probe"))
+            await trio.to_thread.run_sync(postgres.start)
+            await until(lambda: len(lender.clients) > 1)
+
+
 @pytest.fixture
 def example(tmp_path, monkeypatch):
     """The names that the page's example defines."""
