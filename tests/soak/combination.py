@@ -68,6 +68,8 @@ class SoakedCluster(Cluster):
     def _shared_flags(self, directory):
         combination, features, files = self.combination, self.combination.features, self._files
         flags = ["--snapshot-count", "50", "--snapshot-catchup-entries", "10"]
+        flags += ["--backup-url", str(directory / "archive"), "--backup-interval", "1s"]
+        flags += ["--backup-snapshot-interval", "20s"]
         if self.database is not None:
             flags += ["--order", "postgresql", "--order-option", f"dsn={self.database.dsn()}"]
         else:
@@ -81,6 +83,9 @@ class SoakedCluster(Cluster):
             key = Key(secrets.token_bytes(KEY_BYTES))
             write_key_file(directory / "keys", KeyFile(key, (key,)))
             flags += ["--wrappers", "encrypted", "--plugin-option", f"wrapper.encrypted.key_file={directory / 'keys'}"]
+            key = Key(secrets.token_bytes(KEY_BYTES))
+            write_key_file(directory / "backup.key", KeyFile(key, (key,)))
+            flags += ["--backup-key-file", str(directory / "backup.key")]
         if features.auth:  # tokens that stay valid when members restart
             (directory / "jwt.key").write_text(secrets.token_hex(32))
             flags += ["--auth-token", f"jwt,sign-method=HS256,priv-key={directory / 'jwt.key'},ttl=1h"]
@@ -118,6 +123,8 @@ class SoakedCluster(Cluster):
             ("UserAdd", pb.AuthUserAddRequest(name="root", password="soak")),
             ("RoleAdd", pb.AuthRoleAddRequest(name="root")),
             ("UserGrantRole", pb.AuthUserGrantRoleRequest(user="root", role="root")),
+            ("UserAdd", pb.AuthUserAddRequest(name="task:backup", options=pb.UserAddOptions(no_password=True))),
+            ("UserGrantRole", pb.AuthUserGrantRoleRequest(user="task:backup", role="root")),
             ("AuthEnable", pb.AuthEnableRequest()),
         ):
             client.call(f"Auth/{name}", request, getattr(pb, f"Auth{name.removeprefix('Auth')}Response"), 30)

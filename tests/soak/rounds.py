@@ -6,6 +6,7 @@ from random import Random
 from tests.cluster.history import Load
 from tests.soak.combination import cluster_with, draw
 from tests.soak.operations import BALLAST, BALLAST_END, BALLAST_KEYS, OPERATIONS, abandon_lists, write_ballast
+from tests.soak.restores import check_restores, sampled_hashes
 from tests.soak.usage import highest_usage, wait_for_baseline
 
 
@@ -22,14 +23,16 @@ def run_round(seed, report):
             # Now, because later operations restart the members.
             wait_for_baseline(cluster, baseline, ["memory_mib"], within_s=5)
             load.compacts = True
-            for operation in chance.sample(OPERATIONS, len(OPERATIONS)):
-                began = time.monotonic()
-                operation(load, chance)
-                load.progress(50)
-                report(f"{operation.__name__}: {time.monotonic() - began:.1f} s")
+            with sampled_hashes(load, Random(seed)) as samples:
+                for operation in chance.sample(OPERATIONS, len(OPERATIONS)):
+                    began = time.monotonic()
+                    operation(load, chance)
+                    load.progress(50)
+                    report(f"{operation.__name__}: {time.monotonic() - began:.1f} s")
             load.judge()
         for name in cluster.names:
             kvs = cluster.client(name).range(BALLAST, BALLAST_END, timeout_s=30).kvs
             assert [kv.value[:1] for kv in kvs] == [b"n"] * BALLAST_KEYS
         cluster.disconnect()
         report(f"{load.answered} responses; {baseline} is now {wait_for_baseline(cluster, baseline)}")
+        report(check_restores(cluster, samples, chance))

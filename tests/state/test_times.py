@@ -48,7 +48,8 @@ def test_times_match_a_model_after_a_compaction_and_a_restart(steps, data):
     world, clock, model = timed_world(), NOON, {}
     for step in steps:
         clock += step
-        model[send(world, clock)] = max(clock, model.get(world.revision - 1, 0))
+        revision = send(world, clock)
+        model[revision] = max(clock, model.get(revision - 1, 0))
     compacted = data.draw(st.integers(2, world.revision))
     send(world, model[world.revision], pb.CompactionRequest(revision=compacted))
     world.restart()

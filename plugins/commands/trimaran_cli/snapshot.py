@@ -12,40 +12,26 @@ from trimaran.hooks.loader import PluginError
 from trimaran.hooks.order import AwayError, SharedLogError
 from trimaran.hooks.storage import StorageError
 from trimaran.runtime.config import DEFAULT_NAME, ConfigError, NodeConfig
+from trimaran_backup.catalog import Target
+from trimaran_backup.errors import ArchiveError
+from trimaran_backup.recovery import restore_archive
+from trimaran_cli.backup import names_archive
 from trimaran_cli.ctl import gotext
-from trimaran_cli.ctl.flags import global_options
-from trimaran_cli.ctl.grammar import CtlGroup, to_click_syntax
+from trimaran_cli.ctl.grammar import CtlGroup
 from trimaran_cli.ctl.printer import Table, show_table
-from trimaran_cli.interrupts import unwinding_on_signals
+from trimaran_cli.ctl.progress import counting
 from trimaran_cli.into_log import target_directory
 from trimaran_cli.new_member import new_member_flags
+from trimaran_cli.offline import OfflineCommand
 from trimaran_cli.snapshot_save import key_file_flag, save
 from trimaran_cli.snapshot_source import SnapshotSource, local_file
+from trimaran_cli.values import TimeType
 from trimaran_tools.new_directory import check_target
 from trimaran_tools.restore import run_restore
 from trimaran_tools.s3_url import S3Url
 from trimaran_tools.snapshot_file import RestoreError, keyring_of, snapshot_status, snapshot_version
 
 _COLUMNS = ("HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION")
-
-
-class _OfflineCommand(click.Command):
-    """Accepts and ignores the connection flags, as etcdctl does: scripts pass the same ones to every command."""
-
-    def __init__(self, *args: Any, **kwargs: Any) -> None:
-        super().__init__(*args, **kwargs)
-        own = {name for param in self.params for name in param.opts}
-        for option in global_options():
-            if own.isdisjoint(option.opts):
-                option.hidden, option.expose_value, option.envvar = True, False, None
-                self.params.append(option)
-
-    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        return super().parse_args(ctx, to_click_syntax(self.params, args))
-
-    def invoke(self, ctx: click.Context) -> Any:
-        with unwinding_on_signals():
-            return super().invoke(ctx)
 
 
 @click.group(cls=CtlGroup)
@@ -56,7 +42,7 @@ def snapshot() -> None:
 snapshot.add_command(save)
 
 
-@snapshot.command(cls=_OfflineCommand, context_settings={"show_default": True})
+@snapshot.command(cls=OfflineCommand, context_settings={"show_default": True})
 @click.argument("file", type=SnapshotSource())
 @click.option(
     "-w", "--write-out", type=click.Choice(["simple", "json", "table"]), default="simple", help="Output format."
@@ -85,8 +71,10 @@ def status(file: Path | S3Url, write_out: str, encryption_key_file: Path | None)
             show_table(Table(_COLUMNS, (cells,)))
 
 
-@snapshot.command(cls=_OfflineCommand, context_settings={"show_default": True})
-@click.argument("file", type=SnapshotSource())
+@snapshot.command(cls=OfflineCommand, context_settings={"show_default": True})
+@click.argument("file", type=SnapshotSource(dir_okay=True))
+@click.option("--to", type=TimeType(), help="With a continuous backup: restore the state just before this time.")
+@click.option("--to-rev", type=click.IntRange(min=1), help="With a continuous backup: restore this revision.")
 @click.option("--name", default=DEFAULT_NAME, help="Name of the member.")
 @click.option(
     "--data-dir",
@@ -114,7 +102,15 @@ def status(file: Path | S3Url, write_out: str, encryption_key_file: Path | None)
     is_flag=True,
     help="Mark the history up to the bumped revision as compacted. Required with --bump-revision.",
 )
-def restore(file: Path | S3Url, skip_hash_check: bool, bump_revision: int, mark_compacted: bool, **flags: Any) -> None:
+def restore(
+    file: Path | S3Url,
+    to: float | None,
+    to_rev: int | None,
+    skip_hash_check: bool,
+    bump_revision: int,
+    mark_compacted: bool,
+    **flags: Any,
+) -> None:
     """Create a data directory from FILE, for a member of a new cluster with the same keys.
 
     FILE is a trimaran or etcd snapshot. Revisions, leases, users and history are those of the snapshot. Cluster and
@@ -122,7 +118,13 @@ def restore(file: Path | S3Url, skip_hash_check: bool, bump_revision: int, mark_
     of the old cluster, unless that cluster no longer exists.
 
     FILE may be - for standard input, or an s3:// URL; one that ends in / means the newest backup there.
+
+    FILE may also be the --backup-url of a continuous backup. Its latest point is restored, unless --to or --to-rev names
+    another. Restore the same point on every member.
     """
+    if to is not None and to_rev is not None:
+        raise click.UsageError("--to and --to-rev cannot be combined")
+    target = Target(to_rev, None if to is None else int(to))
     if bump_revision and not mark_compacted:
         raise click.UsageError(f"--bump-revision {bump_revision} requires --mark-compacted")
     if mark_compacted and not bump_revision:
@@ -146,13 +148,17 @@ def restore(file: Path | S3Url, skip_hash_check: bool, bump_revision: int, mark_
             )
             keys = keyring_of(flags["encryption_key_file"])
             check_target(config.data_dir)  # before a long download
-            with local_file(file) as path:
-                restored = run_restore(
-                    path, config, skip_hash_check=skip_hash_check, bump_revision=bump_revision, keys=keys
-                )
+            if names_archive(file, target):
+                with counting("replaying files") as progress:
+                    restored = restore_archive(str(file), target, config, keys, bump_revision, progress)
+            else:
+                with local_file(file) as path:
+                    restored = run_restore(
+                        path, config, skip_hash_check=skip_hash_check, bump_revision=bump_revision, keys=keys
+                    )
     except ConfigError as error:
         raise click.UsageError(str(error)) from error
-    except (RestoreError, StorageError, PluginError, SharedLogError, AwayError) as error:
+    except (RestoreError, ArchiveError, StorageError, PluginError, SharedLogError, AwayError) as error:
         raise click.ClickException(str(error)) from error
     if keys is not None and not config.wrappers:
         click.echo("Warning: the snapshot is encrypted, but the restored data is not: see --wrappers", err=True)

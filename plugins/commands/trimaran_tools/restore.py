@@ -9,11 +9,12 @@ Source: etcd etcdutl/snapshot/v3_snapshot.go (behaviour); snapshot_file.py reads
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO, NamedTuple
+from typing import NamedTuple
 
 import trio
 
@@ -25,8 +26,9 @@ from trimaran.runtime.config import NodeConfig
 from trimaran.runtime.identity import Identity, write_identity
 from trimaran.runtime.initial_cluster import checked_initial_cluster
 from trimaran.runtime.stores import Stores, open_stores
-from trimaran.state import cluster_version, membership, meta
+from trimaran.state import cluster_version, membership, meta, times
 from trimaran.state.dump import DumpError
+from trimaran.state.entry import SINCE, Kind
 from trimaran_encrypted.files import Decrypter
 from trimaran_snapshot.bolt import BoltError
 from trimaran_tools.new_directory import NewDirectory, check_target
@@ -47,11 +49,23 @@ OWN_META = frozenset(
         membership.CLUSTER_ID_KEY,
         meta.APPLIED_KEY,
         meta.CONF_STATE_KEY,
+        meta.INSTALLED_KEY,
         meta.LEADER_SEQUENCE_KEY,
         cluster_version.VERSION_KEY,
         cluster_version.TARGET_KEY,
     }
 )
+
+#: Reads a state from its beginning: the buckets at once, and the records during iteration.
+ReadState = Callable[[], tuple[Pairs, Iterator[Revision]]]
+
+
+class StateSource(NamedTuple):
+    """`check` runs before anything is created. `open` gets a folder for temporary files, on the target's disk."""
+
+    name: str
+    open: Callable[[Path], AbstractContextManager[ReadState]]
+    check: Callable[[], None] = lambda: None
 
 
 class Restored(NamedTuple):
@@ -79,19 +93,36 @@ async def restore_snapshot(
     whose name begins with a dot. Blocks the loop meanwhile.
     Raises RestoreError, ConfigError, StorageError, PluginError; then there is no new directory.
     """
+
+    def check() -> None:
+        check_kind(source, keys)
+        if not skip_hash_check:
+            verify_hash(source, keys)
+
+    @contextmanager
+    def opened(_scratch: Path) -> Iterator[ReadState]:
+        with open_snapshot(source, keys) as file:
+            yield partial(read_snapshot, file)
+
+    return await restore_state(StateSource(str(source), opened, check), config, bump_revision, plugins)
+
+
+async def restore_state(
+    source: StateSource, config: NodeConfig, bump_revision: int = 0, plugins: Plugins | None = None
+) -> Restored:
+    """`restore_snapshot` for any source."""
     target = config.data_dir
     check_target(target)
     await checked_initial_cluster(config)
     try:
-        check_kind(source, keys)
-        if not skip_hash_check:
-            verify_hash(source, keys)
+        source.check()
         with NewDirectory(target, "restore", config.wal_dir) as new:
             made = new.folder / "data"
-            restored = await _fill(source, keys, replace(config, data_dir=made), plugins or Plugins(), bump_revision)
+            with source.open(new.folder) as read:
+                restored = await _fill(read, replace(config, data_dir=made), plugins or Plugins(), bump_revision)
             new.put_in_place(made)
     except (OSError, DumpError, BoltError) as error:
-        raise RestoreError(f"cannot restore {source} into {target}: {error}") from error
+        raise RestoreError(f"cannot restore {source.name} into {target}: {error}") from error
     return restored
 
 
@@ -118,7 +149,7 @@ def run_restore(
     )
 
 
-async def _fill(source: Path, keys: Decrypter | None, config: NodeConfig, plugins: Plugins, bump: int) -> Restored:
+async def _fill(read: ReadState, config: NodeConfig, plugins: Plugins, bump: int) -> Restored:
     stores = open_stores(config, plugins)
     try:
         if stores.data_dir is None:
@@ -130,8 +161,7 @@ async def _fill(source: Path, keys: Decrypter | None, config: NodeConfig, plugin
             raise RestoreError(
                 f"the store already has data ({stores.summary}): choose another location in the plugin's options"
             )
-        with open_snapshot(source, keys) as file:
-            restored = _install(stores, file, config, bump)
+        restored = _install(stores, read, config, bump)
         # So that startup detects if this data is gone, or if the storage options point elsewhere.
         write_identity(config.data_dir, Identity(restored.member_id, restored.cluster_id), restored=True)
         return restored
@@ -140,11 +170,10 @@ async def _fill(source: Path, keys: Decrypter | None, config: NodeConfig, plugin
             await stores.close()
 
 
-def _install(stores: Stores, file: BinaryIO, config: NodeConfig, bump: int) -> Restored:
+def _install(stores: Stores, read: ReadState, config: NodeConfig, bump: int) -> Restored:
     urls: dict[str, Sequence[str]] = {name: tuple(urls) for name, urls in config.initial_peer_urls().items()}
     initial = membership.initial_members(urls, config.initial_cluster_token)
     cluster = membership.cluster_id(member.id for member in initial)
-    read = partial(read_snapshot, file)
     pairs, revisions = read_bumped(read, bump) if bump else read()
     counted = _Counted(revisions)
     # The log first: a log without its state is rejected, but not every store detects a state without its log.
@@ -163,6 +192,8 @@ def _buckets(pairs: Pairs, initial: Sequence[membership.MemberInfo], cluster: in
     conf = ConfState(voters=tuple(sorted(member.id for member in initial)))
     batch.put(meta.BUCKET, meta.CONF_STATE_KEY, meta.encode_conf_state(conf))
     batch.put(meta.BUCKET, meta.APPLIED_KEY, meta.encode_applied(RESTORED_INDEX, _ENTRY_TERM))
+    if kept.get(times.BUCKET):  # older releases must refuse this state
+        batch.put(meta.BUCKET, cluster_version.VERSION_KEY, cluster_version.encode_version(SINCE[Kind.TIMED]))
     for bucket, changed in batch.pairs.items():
         kept.setdefault(bucket, []).extend((key, value) for key, value in changed.items() if value is not None)
     return {bucket: sorted(held) for bucket, held in kept.items()}

@@ -15,6 +15,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, closing, contextmanager
 from pathlib import Path
+from typing import Any
 
 from trimaran_tools.s3_url import BACKUP_NAME, S3Error, S3Url
 
@@ -26,20 +27,25 @@ _READ_BYTES = 1 << 20
 _SILENCE_S = 60.0
 
 
+def new_client() -> Any:
+    """The endpoint and the credentials come from boto3's usual sources. Raises S3Error."""
+    try:
+        import boto3
+        from botocore.config import Config
+    except ImportError as error:
+        raise S3Error(f"s3:// URLs need boto3 ({error}): install the extra s3; see docs/installing.md") from error
+    with reported("configure the S3 client"):
+        # boto3 itself reads only AWS_DEFAULT_REGION. As in the AWS CLI, AWS_REGION overrides that.
+        session = boto3.Session(region_name=os.environ.get("AWS_REGION") or None)
+        return session.client("s3", config=Config(connect_timeout=_SILENCE_S, read_timeout=_SILENCE_S))
+
+
 class S3Store:
-    """The endpoint and the credentials come from boto3's usual sources. All methods raise S3Error."""
+    """All methods raise S3Error."""
 
     def __init__(self, progress: Progress) -> None:
-        try:
-            import boto3
-            from botocore.config import Config
-        except ImportError as error:
-            raise S3Error(f"s3:// URLs need boto3 ({error}): install the extra s3; see docs/installing.md") from error
         self._progress = progress
-        with _reported("configure the S3 client"):
-            # boto3 itself reads only AWS_DEFAULT_REGION. As in the AWS CLI, AWS_REGION overrides that.
-            session = boto3.Session(region_name=os.environ.get("AWS_REGION") or None)
-            self._client = session.client("s3", config=Config(connect_timeout=_SILENCE_S, read_timeout=_SILENCE_S))
+        self._client = new_client()
 
     def save(self, file: Path, target: S3Url) -> S3Url:
         """Upload and verify the file. Returns its URL, which has a timestamped name if `target` is a prefix."""
@@ -63,7 +69,7 @@ class S3Store:
         return target
 
     def download(self, source: S3Url, file: Path) -> None:
-        with _reported(f"download {source}"):
+        with reported(f"download {source}"):
             try:
                 size = self._client.head_object(Bucket=source.bucket, Key=source.key)["ContentLength"]
             except self._client.exceptions.ClientError as error:
@@ -99,11 +105,11 @@ class S3Store:
         return [backup for backup in backups[:-keep] if backup < saved]
 
     def delete(self, url: S3Url) -> None:
-        with _reported(f"delete {url}"):
+        with reported(f"delete {url}"):
             self._client.delete_object(Bucket=url.bucket, Key=url.key)
 
     def _backups(self, prefix: S3Url) -> list[S3Url]:
-        with _reported(f"list {prefix}"):
+        with reported(f"list {prefix}"):
             pages = self._client.get_paginator("list_objects_v2").paginate(
                 Bucket=prefix.bucket, Prefix=prefix.key, Delimiter="/"
             )
@@ -144,7 +150,7 @@ class S3Store:
 
     def _copy(self, source: S3Url, target: S3Url) -> bool:
         """False if the server refuses. Some lack CopyObject or UploadPartCopy, and their error codes vary."""
-        with _reported(f"copy {source} to {target}"):
+        with reported(f"copy {source} to {target}"):
             try:
                 self._client.copy({"Bucket": source.bucket, "Key": source.key}, target.bucket, target.key)
             except (self._client.exceptions.ClientError, KeyError):  # KeyError: the response lacks CopyPartResult
@@ -153,7 +159,7 @@ class S3Store:
 
     def _upload(self, file: Path, url: S3Url) -> None:
         """S3 creates or replaces an object only when its upload is complete."""
-        with _reported(f"upload {url}"), self._transfer("uploading", file.stat().st_size) as advance:
+        with reported(f"upload {url}"), self._transfer("uploading", file.stat().st_size) as advance:
             self._client.upload_file(str(file), url.bucket, url.key, Callback=advance)
 
     def _upload_verified(self, file: Path, url: S3Url) -> None:
@@ -163,7 +169,7 @@ class S3Store:
 
     def _matches(self, file: Path, url: S3Url) -> bool:
         stored = hashlib.sha256()
-        with _reported(f"verify the uploaded {url}"), self._transfer("verifying", file.stat().st_size) as advance:
+        with reported(f"verify the uploaded {url}"), self._transfer("verifying", file.stat().st_size) as advance:
             with closing(self._client.get_object(Bucket=url.bucket, Key=url.key)["Body"]) as body:
                 for chunk in body.iter_chunks(_READ_BYTES):
                     stored.update(chunk)
@@ -187,7 +193,7 @@ class S3Store:
 
 
 @contextmanager
-def _reported(action: str) -> Iterator[None]:
+def reported(action: str) -> Iterator[None]:
     from boto3.exceptions import Boto3Error
     from botocore.exceptions import BotoCoreError, ClientError, NoCredentialsError
 

@@ -1,0 +1,107 @@
+"""The messages of the journal service (trimaran_maintenance.journal), through which a task reads a member's log.
+
+Requests and responses are a google.protobuf.BytesValue with the layouts below. Pure.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from enum import IntEnum
+from struct import Struct
+from typing import Final, NamedTuple
+
+import google_crc32c
+
+from trimaran.order import Entry, EntryKind
+
+#: Takes a Query. Responds with a Report, and the entries after the query's point.
+READ_PATH: Final = "/trimaran.Journal/Read"
+#: Takes a Query. Streams SnapshotResponses, whose blobs are a Report, the state as in state/dump.py, and a SHA-256 of both.
+SNAPSHOT_PATH: Final = "/trimaran.Journal/Snapshot"
+
+_ENTRY: Final = Struct(">QBI")  # term, kind, bytes of the payload
+_QUERY: Final = Struct(">QQQId")
+_REPORT: Final = Struct(">QQQIQB")
+REPORT_BYTES: Final = _REPORT.size
+
+
+class Point(NamedTuple):
+    """A position in a cluster's log, with the store's revision and the Unix time.
+
+    `fingerprint` is that of the entry at `index`; 0 if unknown. The changes before `second` are all included.
+    """
+
+    index: int  # type: ignore[assignment]  # Raft's term for it
+    revision: int
+    second: int
+    fingerprint: int
+
+
+class Link(IntEnum):
+    """How a member's log relates to a point."""
+
+    CONTINUES = 1
+    """It has all entries after the point."""
+    GAP = 2
+    """It no longer has them."""
+    DIVERGES = 3
+    """The point is from another history, for example from before a restore."""
+
+
+class Query(NamedTuple):
+    """A read waits for `wait_s`, unless many entries have accumulated."""
+
+    after: Point
+    wait_s: float = 0.0
+
+    def encode(self) -> bytes:
+        return _QUERY.pack(*self.after, self.wait_s)
+
+    @staticmethod
+    def decode(data: bytes) -> Query:
+        """Raises struct.error."""
+        *point, wait_s = _QUERY.unpack(data)
+        return Query(Point(*point), wait_s)
+
+
+class Report(NamedTuple):
+    """`reached` is the point after the entries or the state that follow. Without entries, it is the member's own."""
+
+    reached: Point
+    cluster_id: int
+    link: Link
+
+    def encode(self) -> bytes:
+        return _REPORT.pack(*self.reached, self.cluster_id, self.link)
+
+    @staticmethod
+    def decode(data: bytes) -> Report:
+        *point, cluster_id, link = _REPORT.unpack_from(data)
+        return Report(Point(*point), cluster_id, Link(link))
+
+
+def encode_entries(entries: Iterable[Entry]) -> bytes:
+    pack = _ENTRY.pack
+    return b"".join([pack(entry.term, entry.kind, len(entry.data)) + entry.data for entry in entries])
+
+
+def decode_entries(data: bytes, first_index: int) -> Iterator[Entry]:
+    at, index = 0, first_index
+    while at < len(data):
+        term, kind, size = _ENTRY.unpack_from(data, at)
+        at += _ENTRY.size + size
+        yield Entry(term, index, EntryKind(kind), data[at - size : at])
+        index += 1
+
+
+def offset_after(data: bytes | bytearray, count: int) -> int:
+    """Where the first `count` of the encoded entries end."""
+    at = 0
+    for _ in range(count):
+        at += _ENTRY.size + _ENTRY.unpack_from(data, at)[2]
+    return at
+
+
+def fingerprint(entry: Entry) -> int:
+    """Never 0. A request has a random ID, so the entries of two histories differ even if their requests are the same."""
+    return google_crc32c.value(encode_entries([entry])) or 1

@@ -1,0 +1,77 @@
+"""The names of an archive's folders and files. They hold all that planning a restore needs, so one listing is enough.
+
+Pure. A name is covered by its file's checksum (files.py), so it cannot be changed unnoticed.
+"""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, datetime
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+from trimaran_support.journal import Point
+
+#: A small file that is replaced at every interval. It has the name that a file with the newest point would have.
+HEAD: Final = "head"
+
+_FOLDER: Final = re.compile(r"(\d{3,9})-([0-9a-f]{1,16})-([0-9a-f]{8})/", re.ASCII)
+_FILE: Final = re.compile(
+    r"(\d{8}T\d{6}Z)-(snapshot|changes|head)-(\d{1,20})-(\d{1,20})-r(\d{1,20})-([0-9a-f]{8})-([0-9a-f]{8})"
+    r"(?:\.key-([0-9a-f]{8}))?",
+    re.ASCII,
+)
+
+
+class Timeline(NamedTuple):
+    """The folder for one unbroken history of one cluster. `id` is random."""
+
+    number: int
+    cluster_id: int
+    id: str
+
+    def __str__(self) -> str:
+        return f"{self.number:03}-{self.cluster_id:x}-{self.id}/"
+
+    @staticmethod
+    def parse(name: str) -> Timeline | None:
+        found = _FOLDER.fullmatch(name)
+        timeline = found and Timeline(int(found[1]), int(found[2], 16), found[3])
+        return timeline if timeline and str(timeline) == name else None
+
+
+class FileKind(StrEnum):
+    SNAPSHOT = "snapshot"
+    CHANGES = "changes"
+    HEAD = "head"
+
+
+class ArchiveFile(NamedTuple):
+    """A file with the entries from `first_index` up to `end`, or with the state at `end`.
+
+    `key_id` names its encryption key, and is empty if it is not encrypted.
+    """
+
+    kind: FileKind
+    first_index: int
+    end: Point
+    timeline_id: str
+    key_id: str = ""
+
+    def __str__(self) -> str:
+        end, key = self.end, f".key-{self.key_id}" if self.key_id else ""
+        time = f"{datetime.fromtimestamp(end.second, UTC):%Y%m%dT%H%M%SZ}"
+        return f"{time}-{self.kind}-{self.first_index}-{end.index}-r{end.revision}-{end.fingerprint:08x}-{self.timeline_id}{key}"
+
+    @staticmethod
+    def parse(name: str) -> ArchiveFile | None:
+        found = _FILE.fullmatch(name)
+        if found is None:
+            return None
+        time, kind, first, last, revision, fingerprint, timeline_id, key_id = found.groups("")
+        try:
+            second = int(datetime.fromisoformat(time).timestamp())
+        except ValueError:
+            return None
+        end = Point(int(last), int(revision), second, int(fingerprint, 16))
+        return ArchiveFile(FileKind(kind), int(first), end, timeline_id, key_id)

@@ -1,0 +1,26 @@
+"""The options of the task `backup`."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+_INTERVAL_MIN_S: Final = 0.1
+
+
+@dataclass(frozen=True, slots=True)
+class BackupOptions:
+    """`url` is a directory or an s3:// prefix. The archive is at most `interval_s` behind, can restore the last
+    `retention_s`, and gets a full snapshot every `snapshot_interval_s`. `key_file` defaults to that of an encrypted store.
+    """
+
+    url: str
+    interval_s: float = 10.0
+    retention_s: float = 7 * 86400.0
+    snapshot_interval_s: float = 86400.0
+    key_file: str = ""
+
+    def __post_init__(self) -> None:
+        for name in ("interval_s", "retention_s", "snapshot_interval_s"):
+            if not _INTERVAL_MIN_S <= getattr(self, name) < float("inf"):
+                raise ValueError(f"{name} must be at least {_INTERVAL_MIN_S} seconds, not {getattr(self, name)}")

@@ -1,0 +1,95 @@
+"""Reads a point of an archive: into a new data directory, or key by key. Everything here blocks.
+
+The point is first rebuilt in a temporary SQLite file, which is encrypted if the archive is. That takes as much memory and
+disk as a member with this state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import trio
+
+from trimaran.hooks.storage import StateSnapshot, StateStore
+from trimaran.mvcc.batch import WriteBatch
+from trimaran.mvcc.revision import Revision
+from trimaran.mvcc.store import Store
+from trimaran.runtime.config import NodeConfig
+from trimaran.state import times
+from trimaran_backup.catalog import Catalog, Plan, only_catalog
+from trimaran_backup.catalog import Target as Target
+from trimaran_backup.destination import open_destination
+from trimaran_backup.replay import replay
+from trimaran_encrypted import Encryption, Keyring
+from trimaran_sqlite import SqliteState
+from trimaran_tools.restore import ReadState, Restored, StateSource, restore_state
+from trimaran_tools.snapshot_file import Pairs
+
+Progress = Callable[[int], None]
+
+
+def _no_progress(_files: int) -> None:
+    return
+
+
+class RecoveredPoint:
+    """`second` is the time of `revision`; None if it has none."""
+
+    def __init__(self, state: StateStore) -> None:
+        self._store = Store(state, WriteBatch())
+        self._store.load()
+        self.revision = self._store.revision
+        kept = times.RevisionTimes()
+        kept.load(state.scan(times.BUCKET))
+        self.second = kept.second_of(self.revision)
+
+    def key_values(self, key: bytes, range_end: bytes) -> Iterator[bytes]:
+        """Serialized KeyValues in key order; the bounds are those of a RangeRequest."""
+        for part in self._store.range_slices(key, range_end):
+            yield from part
+
+
+@contextmanager
+def recover(url: str, target: Target, keys: Keyring | None = None) -> Iterator[RecoveredPoint]:
+    """Raises ArchiveError, StorageError."""
+    catalog = only_catalog(open_destination(url))
+    with _rebuilt(catalog, catalog.plan(target), target, keys, None, _no_progress) as state:
+        yield RecoveredPoint(state)
+
+
+def restore_archive(
+    url: str,
+    target: Target,
+    config: NodeConfig,
+    keys: Keyring | None = None,
+    bump_revision: int = 0,
+    progress: Progress = _no_progress,
+) -> Restored:
+    """Like trimaran_tools.restore.run_restore, and also raises ArchiveError."""
+    catalog = only_catalog(open_destination(url))
+    plan = catalog.plan(target)
+
+    @contextmanager
+    def opened(scratch: Path) -> Iterator[ReadState]:
+        with _rebuilt(catalog, plan, target, keys, scratch, progress) as state, ExitStack() as snapshots:
+            yield lambda: _parts(snapshots.enter_context(closing(state.snapshot())))
+
+    return trio.run(restore_state, StateSource(url, opened), config, bump_revision)
+
+
+def _parts(snapshot: StateSnapshot) -> tuple[Pairs, Iterator[Revision]]:
+    return {bucket: list(snapshot.scan(bucket)) for bucket in snapshot.buckets()}, snapshot.revisions()
+
+
+@contextmanager
+def _rebuilt(
+    catalog: Catalog, plan: Plan, target: Target, keys: Keyring | None, scratch: Path | None, progress: Progress
+) -> Iterator[StateStore]:
+    with TemporaryDirectory(prefix="trimaran-", dir=scratch) as folder:
+        plain = SqliteState(Path(folder, "state.db"))
+        with closing(plain if keys is None else Encryption(keys).wrap_state(plain)) as state:
+            replay(catalog, plan, target, keys, state, progress)
+            yield state

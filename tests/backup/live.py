@@ -1,0 +1,72 @@
+"""Members that archive, in this process, and the commands that read their archives."""
+
+import re
+import time
+from urllib.request import urlopen
+
+from click.testing import CliRunner
+
+from tests.cluster.harness import wait_for
+from trimaran_backup.catalog import catalogs
+from trimaran_backup.destination import open_destination
+from trimaran_backup.errors import ArchiveError
+from trimaran_backup.names import FileKind
+from trimaran_cli import main
+from trimaran_client import open_node_blocking
+
+
+def archiving(data_dir, url, **settings):
+    defaults = {"backup_url": str(url), "backup_interval": "0.2s", "listen_client_urls": "http://127.0.0.1:0"}
+    return open_node_blocking(data_dir=data_dir, **defaults | settings)
+
+
+def metrics(node):
+    with urlopen(f"{node.client_urls[0]}/metrics") as response:
+        found = re.findall(r"^trimaran_backup_(\w+) (\S+)$", response.read().decode(), re.MULTILINE)
+    return {name: float(value) for name, value in found}
+
+
+def newest_catalog(url):
+    try:
+        return catalogs(open_destination(str(url)))[-1]
+    except ArchiveError:
+        return None
+
+
+def snapshots(catalog):
+    return [file for file in catalog.files if file.kind is FileKind.SNAPSHOT]
+
+
+def archived(url, within_s=90):
+    """Wait until everything up to now can be restored. Returns the catalog."""
+    second = int(time.time()) + 1
+
+    def complete():
+        catalog = newest_catalog(url)
+        return catalog if catalog and catalog.is_complete and catalog.tip.second >= second else None
+
+    return wait_for("a complete archive", complete, within_s)
+
+
+def cli(*arguments, exit_code=0):
+    result = CliRunner().invoke(main, [str(each) for each in arguments], catch_exceptions=False)
+    assert result.exit_code == exit_code, result.output
+    return result
+
+
+def observed(client):
+    """What a restore must reproduce, as a client sees it."""
+    page, hashed = client.get_prefix(""), client.maintenance.hash_kv()
+    granted = {lease: client.lease_time_to_live(lease).granted_ttl_s for lease in client.leases()}
+    users = {name: client.auth.user_get(name) for name in client.auth.user_list()}
+    return page.revision, list(page.kvs), hashed.hash, granted, users, client.auth.role_list()
+
+
+def restored(url, data_dir, *flags, **settings):
+    cli("snapshot", "restore", url, "--data-dir", data_dir, *flags)
+    with open_node_blocking(data_dir=data_dir, **settings) as node:
+        return observed(node)
+
+
+def logged(caplog, event):
+    return [record.getMessage() for record in caplog.records if f": {event} " in record.getMessage()]

@@ -1,0 +1,268 @@
+"""The task in a running member, and `snapshot restore` and `backup status` on what it writes."""
+
+import json
+import shutil
+import threading
+import time
+
+import pytest
+
+from tests.backup.live import archived, archiving, cli, logged, metrics, newest_catalog, observed, restored, snapshots
+from tests.cluster.harness import wait_for
+from trimaran import StartupError, errors
+from trimaran_backup import directory
+from trimaran_backup.errors import ArchiveError
+from trimaran_client import open_node_blocking
+from trimaran_maintenance import journal, recent_entries
+from trimaran_support.times import format_time
+
+
+@pytest.fixture
+def url(tmp_path):
+    return tmp_path / "back ups" / "of m1"
+
+
+def test_restore_gives_the_keys_hash_leases_users_and_times_of_a_point(tmp_path, url):
+    with archiving(tmp_path / "data", url) as node:
+        archived(url)
+        node.put("a", b"1")
+        node.put("held", b"2", lease=node.lease_grant(600).id)
+        node.auth.role_add("team")
+        node.auth.user_add("ann", "secret")
+        node.auth.user_grant_role("ann", "team")
+        node.compact(node.put("a", b"3").revision)
+        early, early_time = observed(node), node.time_of(4)
+        before_mistake = archived(url).tip.second
+        node.delete_prefix("")
+        node.auth.user_delete("ann")
+        node.put("expires", b"4", lease=node.lease_grant(1).id)
+        wait_for("the expiry", lambda: node.get("expires") is None)
+        archived(url)
+        late = observed(node)
+    assert restored(url, tmp_path / "latest") == late
+    assert restored(url, tmp_path / "by-revision", "--to-rev", early[0]) == early
+    assert restored(url, tmp_path / "by-time", "--to", format_time(before_mistake)) == early
+    with open_node_blocking(data_dir=tmp_path / "by-time") as node:
+        assert node.time_of(4) == early_time
+    bumped = restored(url, tmp_path / "bumped", "--to-rev", 4, "--bump-revision", 1000, "--mark-compacted")
+    assert bumped[:2] == (1004, early[1])
+    cli("check", tmp_path / "bumped")
+
+
+def test_stop_archives_the_last_changes_and_restart_continues_without_a_snapshot(tmp_path, url):
+    for round_ in range(2):
+        with archiving(tmp_path / "data", url, backup_interval="1h") as node:
+            wait_for("the first snapshot", lambda: metrics(node).get("newest_revision"))
+            node.put("k", b"v", lease=node.lease_grant(600).id)  # the stop logs a checkpoint after the last upload
+            state = observed(node)
+        assert restored(url, tmp_path / f"restored-{round_}") == state
+    assert len(snapshots(newest_catalog(url))) == 1
+
+
+def test_gap_is_reported_and_starts_a_full_snapshot(tmp_path, url, caplog, monkeypatch):
+    monkeypatch.setattr(recent_entries, "BYTES_MAX", 500_000)
+    with archiving(tmp_path / "data", url):
+        archived(url)
+    with open_node_blocking(data_dir=tmp_path / "data") as node:
+        for _ in range(10):
+            node.put("k", bytes(100_000))
+    with archiving(tmp_path / "data", url) as node:
+        assert len(archived(url).ranges) == 2
+        wait_for("the metrics", lambda: metrics(node)["newest_revision"] == 11)
+        assert (metrics(node)["gaps_total"], metrics(node)["oldest_revision"]) == (1, 1)
+        state = observed(node)
+    assert len(logged(caplog, "backup_gap")) == 1
+    assert "\n  gap\n  restores revisions 11 to 11" in cli("backup", "status", url).stdout
+    assert restored(url, tmp_path / "restored") == state
+    refused = cli("snapshot", "restore", url, "--to-rev", 5, "--data-dir", tmp_path / "no", exit_code=1)
+    assert "cannot restore revision 5" in refused.output
+    assert not (tmp_path / "no").exists()
+
+
+def test_destination_that_hangs_or_fails_delays_no_write_and_loses_no_change(tmp_path, url, caplog, monkeypatch):
+    monkeypatch.setattr(journal, "READ_BYTES", 300_000)
+    hanging, released = threading.Event(), threading.Event()
+
+    def hang(*_):
+        hanging.set()
+        released.wait()
+        raise ArchiveError("the server has gone")
+
+    with archiving(tmp_path / "data", url) as node:
+        archived(url)
+        with monkeypatch.context() as patch:
+            patch.setattr(directory.Directory, "create", hang)
+            try:
+                assert hanging.wait(30)
+                for number in range(20):
+                    node.put(f"k{number}", bytes(100_000))
+                assert metrics(node)["newest_revision"] == 1
+            finally:
+                released.set()
+            wait_for("a failure", lambda: metrics(node)["failures_total"])
+        catalog, state = archived(url), observed(node)
+    assert len(catalog.ranges) == len(snapshots(catalog)) == 1
+    assert len(catalog.files) > 5, "the backlog is split"
+    assert "the server has gone" in logged(caplog, "backup_failed")[0]
+    assert restored(url, tmp_path / "restored") == state
+
+
+def test_member_stops_while_the_destination_hangs(tmp_path, url, monkeypatch):
+    hanging, released = threading.Event(), threading.Event()
+    monkeypatch.setattr(directory.Directory, "names", lambda _: hanging.set() or released.wait())
+    try:
+        with archiving(tmp_path / "data", url) as node:
+            assert hanging.wait(30)
+            assert (metrics(node)["active"], metrics(node)["newest_timestamp_seconds"]) == (1, 0)
+    finally:
+        released.set()
+
+
+def test_full_destination_is_reported_and_leaves_no_partial_file(tmp_path, url, caplog, monkeypatch):
+    with archiving(tmp_path / "data", url) as node:
+        archived(url)
+        with monkeypatch.context() as patch:
+            patch.setattr(directory, "RESERVE_BYTES", 2**60)
+            node.put("k", b"v")
+            wait_for("a failure", lambda: logged(caplog, "backup_failed"))
+        assert archived(url).tip.revision == 2
+    assert "nearly full" in logged(caplog, "backup_failed")[0]
+    assert not list(url.glob("*/.part*"))
+
+
+def test_deleted_archive_is_begun_again(tmp_path, url):
+    with archiving(tmp_path / "data", url) as node:
+        node.put("k", b"v")
+        archived(url)
+        url.rename(tmp_path / "moved")
+        archived(url)
+        state = observed(node)
+    assert restored(url, tmp_path / "restored") == state
+
+
+@pytest.mark.parametrize("method", ["restore", "copy"])
+def test_cluster_with_the_same_id_and_another_history_gets_its_own_folder(tmp_path, url, caplog, method):
+    data, other = tmp_path / "data", tmp_path / "other"
+    with archiving(data, url) as node:
+        archived(url)
+        node.put("k", b"common")
+    if method == "copy":
+        shutil.copytree(data, other)
+    with archiving(data, url) as node:
+        node.put("k", b"first")
+        archived(url)
+        first = observed(node)
+    if method == "restore":
+        cli("snapshot", "restore", url, "--to-rev", 2, "--data-dir", other)
+    with open_node_blocking(data_dir=other) as node:
+        for _ in range(20):  # beyond the end of the archive
+            node.put("k", b"second")
+    with archiving(other, url) as node:
+        archived(url)
+        second = observed(node)
+    assert len(logged(caplog, "backup_new_history")) == 1
+    assert "several histories" in cli("snapshot", "restore", url, "--data-dir", tmp_path / "no", exit_code=1).output
+    folders = sorted(url.iterdir())
+    assert [restored(each, tmp_path / each.name) for each in folders] == [first, second]
+
+
+def test_retention_deletes_old_files_and_keeps_the_rest_restorable(tmp_path, url):
+    with archiving(tmp_path / "data", url, backup_retention="1s", backup_snapshot_interval="1s") as node:
+        first = snapshots(archived(url))[0]
+        wait_for("an expiry", lambda: node.put("k", b"v") and first not in newest_catalog(url).files)
+        wait_for("the metrics", lambda: metrics(node)["oldest_revision"] > 1)
+        archived(url)
+        state = observed(node)
+    assert restored(url, tmp_path / "restored") == state
+
+
+@pytest.mark.parametrize("own_key", [False, True])
+def test_archive_of_an_encrypted_store_is_encrypted_and_follows_a_rotation(tmp_path, url, own_key):
+    store_key, backup_key = tmp_path / "store.key", tmp_path / ("backup.key" if own_key else "store.key")
+    for key_file in {store_key, backup_key}:
+        cli("encryption", "add-key", key_file)
+    settings = {"wrappers": "encrypted", "plugin_options": {"wrapper.encrypted": {"key_file": str(store_key)}}}
+    with archiving(
+        tmp_path / "data", url, **settings, **{"backup_key_file": str(backup_key)} if own_key else {}
+    ) as node:
+        node.put("k", b"plaintext")
+        old = archived(url).files[0].key_id
+        node.put("k", b"plaintext")
+        new = cli("encryption", "add-key", backup_key).stdout.strip()
+        cli("encryption", "activate-key", backup_key, new)
+        wait_for("a new snapshot", lambda: snapshots(newest_catalog(url))[-1].key_id == new)
+        node.put("k", b"plaintext")
+        archived(url)
+        state = observed(node)
+    assert not [path for path in url.glob("*/*") if b"plaintext" in path.read_bytes()]
+    assert json.loads(cli("backup", "status", url, "-w", "json").stdout)[0]["keys"] == sorted([old, new])
+    cli("backup", "status", url, "--verify", "--encryption-key-file", backup_key)
+    cli("encryption", "remove-key", backup_key, old)
+    assert restored(url, tmp_path / "restored", "--encryption-key-file", backup_key) == state
+
+
+def test_with_auth_the_archive_waits_for_its_user_and_then_has_no_gap(tmp_path, url, caplog):
+    with archiving(tmp_path / "data", url) as node:
+        archived(url)
+        node.auth.role_add("root")
+        for user in ("root", "task:backup"):
+            node.auth.user_add(user, no_password=True)
+        node.auth.user_grant_role("root", "root")
+        node.auth.enable()
+        wait_for("a denial", lambda: metrics(node)["failures_total"])
+        node.put("k", b"v")
+        assert newest_catalog(url).tip.revision == 1
+        node.auth.user_grant_role("task:backup", "root")
+        assert [(each.start.revision, each.end.revision) for each in archived(url).ranges] == [(1, 2)]
+
+
+def test_policy_that_hides_keys_denies_the_log_too(tmp_path, url, caplog):
+    policy = tmp_path / "policy.toml"
+    policy.write_text(
+        '[roles.backup]\nusers = ["task:backup"]\nadmin = true\ndeny = [{ prefix = "secret/", access = "read" }]\n'
+    )
+    with archiving(tmp_path / "data", url, authorization="policy", policy_file=str(policy)) as node:
+        wait_for("a denial", lambda: metrics(node)["failures_total"])
+    assert errors.PermissionDenied.text in logged(caplog, "task_failed")[0]
+    assert not url.exists()
+
+
+@pytest.mark.parametrize(
+    ("settings", "message"),
+    [
+        ({"backup_url": "gs://bucket/x"}, "must be the path of a directory, or s3://"),
+        ({"backup_url": "s3://user:password@host/x"}, "expected s3://BUCKET"),
+        ({"backup_url": "x", "backup_key_file": "missing.key"}, "missing.key"),
+    ],
+)
+def test_invalid_settings_stop_the_start(tmp_path, settings, message):
+    with pytest.raises(StartupError, match=message), open_node_blocking(data_dir=tmp_path / "data", **settings):
+        pass
+    assert not (tmp_path / "data").exists()
+
+
+def test_status_shows_the_range_and_finds_damage(tmp_path, url):
+    began = int(time.time())
+    with archiving(tmp_path / "data", url) as node:
+        archived(url)
+        node.put("k", b"v")
+        archived(url)
+    [shown] = json.loads(cli("backup", "status", url, "-w", "json", "--verify").stdout)
+    [covered] = shown["ranges"]
+    assert (shown["complete"], covered["oldest"]["revision"], covered["newest"]["revision"]) == (True, 1, 2)
+    assert began < covered["oldest"]["time"] <= covered["newest"]["time"]
+    [changes] = url.glob("*/*-changes-*")
+    changes.write_bytes(changes.read_bytes()[:-1])
+    assert f"{changes} is damaged" in cli("backup", "status", url, "--verify", exit_code=1).output
+    changes.unlink()
+    assert "files are missing" in cli("backup", "status", url, exit_code=1).output
+
+
+def test_what_is_not_an_archive_is_refused(tmp_path):
+    file = tmp_path / "backup.db"
+    file.write_bytes(b"x")
+    assert "has no continuous backup" in cli("backup", "status", tmp_path, exit_code=1).output
+    restore = ("snapshot", "restore", "--data-dir", tmp_path / "new")
+    assert "has no continuous backup" in cli(*restore, tmp_path, exit_code=1).output
+    assert "is a single snapshot" in cli(*restore, file, "--to", "10m", exit_code=1).output
+    assert "cannot be combined" in cli(*restore, tmp_path, "--to", "1m", "--to-rev", 1, exit_code=2).output

@@ -1,0 +1,29 @@
+"""Continuous backup in a cluster of real processes, whose leader changes."""
+
+import pytest
+
+from tests.backup.live import archived, restored, snapshots
+from tests.cluster.history import eventually
+from tests.soak.combination import Combination, cluster_with
+from trimaran_testing.sim.plan import Features
+
+pytestmark = pytest.mark.long
+
+
+@pytest.mark.parametrize("replication", ["raft", "postgresql"])
+def test_new_leader_continues_the_archive_of_a_killed_one_without_a_gap(tmp_path, replication):
+    with cluster_with(Combination(replication, "sqlite+segments", "tcp", False, Features())) as cluster:
+        url = cluster.directory / "archive"
+        first = snapshots(archived(url))[0]
+        for _ in range(3):
+            leader = cluster.wait_leader()
+            client = cluster.client(leader)
+            for number in range(100):  # the log is truncated meanwhile, and the last ones are not archived yet
+                revision = eventually("a write", lambda c=client, n=number: c.put(b"k%d" % n, b"v")).header.revision
+            cluster.kill(leader)
+            assert archived(url).tip.revision == revision
+            cluster.heal()
+        [covered] = archived(url).ranges
+        assert (covered.snapshots[0], covered.end.revision) == (first, revision)
+        _, hashed = cluster.client(cluster.wait_leader()).hash_kv(revision)
+        assert restored(url, tmp_path / "restored")[0:3:2] == (revision, hashed)

@@ -1,0 +1,94 @@
+"""Continuous backup to a real S3 server."""
+
+import os
+import uuid
+from contextlib import closing
+
+import pytest
+
+from tests.backup.live import archived, archiving, cli, logged, metrics, newest_catalog, observed, restored
+from tests.cli.s3_server import BUCKET, environment, faulty_proxy, seaweedfs
+from tests.cluster.harness import wait_for
+from trimaran_backup import s3 as s3_destination
+from trimaran_backup.destination import open_destination
+from trimaran_client import open_node_blocking
+
+pytestmark = pytest.mark.long
+
+PART_BYTES = 5 * 1024 * 1024
+
+
+@pytest.fixture(scope="module", autouse=True)
+def s3(tmp_path_factory):
+    server = seaweedfs(tmp_path_factory.mktemp("s3"))
+    with pytest.MonkeyPatch.context() as patch:
+        for name in [name for name in os.environ if name.startswith("AWS_")]:
+            patch.delenv(name)
+        for name, value in {**environment(server.url), "AWS_MAX_ATTEMPTS": "1"}.items():
+            patch.setenv(name, value)
+        patch.setattr(s3_destination, "PART_BYTES", PART_BYTES)
+        server.start()
+        try:
+            yield server
+        finally:
+            server.kill()
+
+
+@pytest.fixture
+def url():
+    return f"s3://{BUCKET}/{uuid.uuid4().hex}/my cluster"
+
+
+def test_archive_with_a_multipart_snapshot_is_restored(tmp_path, url):
+    with open_node_blocking(data_dir=tmp_path / "data") as node:
+        for number in range(12):
+            node.put(f"k{number}", os.urandom(1_000_000))
+    with archiving(tmp_path / "data", url) as node:
+        archived(url)
+        node.put("k", b"v")
+        early = observed(node)
+        node.delete_prefix("")
+        archived(url)
+        late = observed(node)
+    cli("backup", "status", url, "--verify")
+    assert restored(url, tmp_path / "latest") == late
+    assert restored(url + "/", tmp_path / "early", "--to-rev", early[0]) == early
+
+
+@pytest.mark.parametrize("failing", ["-changes-", "/head", "-snapshot-"])
+def test_failed_uploads_are_repeated_without_a_gap(s3, tmp_path, url, monkeypatch, caplog, failing):
+    caplog.set_level("INFO", "trimaran")
+    faults = ["drop"] * 3
+
+    def fault(method, path):
+        return faults.pop() if faults and method == "PUT" and failing in path else None
+
+    with faulty_proxy(s3, fault) as proxy:
+        monkeypatch.setenv("AWS_ENDPOINT_URL", proxy)
+        with archiving(tmp_path / "data", url) as node:
+            wait_for("the faults", lambda: node.put("k", b"v") and not faults)
+            assert len(archived(url).ranges) == 1
+            assert metrics(node)["failures_total"] == 3
+            state = observed(node)
+        assert restored(url, tmp_path / "restored") == state
+    assert logged(caplog, "backup_resumed")
+
+
+def test_retention_deletes_only_its_own_objects(s3, tmp_path, url):
+    with archiving(tmp_path / "data", url, backup_retention="1s", backup_snapshot_interval="1s") as node:
+        catalog = archived(url)
+        with closing(catalog.folder.create("notes.txt")) as upload:
+            upload.commit()
+        wait_for("an expiry", lambda: node.put("k", b"v") and catalog.files[0] not in newest_catalog(url).files)
+    assert "notes.txt" in catalog.folder.names()
+
+
+def test_abandoned_upload_leaves_no_parts(s3, url):
+    folder = open_destination(url)
+    with s3.client() as client:
+        with closing(folder.create("large")) as upload:
+            for _ in range(2):
+                upload.write(bytes(PART_BYTES))
+            assert client.list_multipart_uploads(Bucket=BUCKET).get("Uploads")
+        assert not client.list_multipart_uploads(Bucket=BUCKET).get("Uploads")
+    assert folder.names() == []
