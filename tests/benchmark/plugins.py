@@ -1,4 +1,4 @@
-"""`python -m tests.benchmark.plugins`: what access control and encryption cost, as ratios of Put rates in one run."""
+"""`python -m tests.benchmark.plugins`: what access control, encryption and backup cost, as ratios of Put rates in one run."""
 
 from __future__ import annotations
 
@@ -41,6 +41,7 @@ def deployments(folder: Path) -> dict[str, list[str]]:
         "policy, 10,000 rules": policy_flags(folder, 10_000),
         "policy and audit": [*policy_flags(folder, 10), "--audit-log", str(folder / "audit.log")],
         "encrypted": ["--wrappers", "encrypted", "--plugin-option", f"wrapper.encrypted.key_file={key}"],
+        "continuous backup": ["--backup-url", str(folder / "archive")],
     }
 
 
