@@ -220,6 +220,8 @@ def test_invalid_arguments_are_reported(member):
         "revert '' --to-rev 1": "the key is empty",
         "revert a b --to-rev 1": "needs one argument",
         "revert k --to-rev 1 -w json": "not supported",
+        "revert k --to-rev 1 --encryption-key-file f": "only for `--from`",
+        "revert k --from ''": "is empty",
         "history": "needs one argument",
         "history k --since 1m --rev 1": "choose one",
         "get k --at 1m --rev 1": "choose one",

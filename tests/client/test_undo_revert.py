@@ -1,5 +1,8 @@
 """`Client.revert`, against an embedded node, trimaran and etcd."""
 
+import os
+from contextlib import closing
+
 import anyio
 import pytest
 
@@ -225,3 +228,16 @@ async def test_transactions_shrink_to_the_limits_of_the_server(server, tmp_path)
                 result = await revert.apply()
             assert result.skipped_keys == ((b"l", SkipReason.TOO_LARGE),)
             assert await contents(client) == wanted | {b"m": b""}
+
+
+def test_the_temporary_file_has_no_plaintext(monkeypatch):
+    monkeypatch.setattr(spool, "MEMORY_BYTES", 1)
+    pages = [[b"secret" * 100]] * 2
+    with closing(spool.Spool()) as kept:
+        for page in pages:
+            kept.append(page)
+        assert list(kept.pages()) == pages
+        stored = os.pread(kept._file.fileno(), 10_000, 0)
+    assert len(stored) > 1200
+    assert b"secret" not in stored
+    assert stored[: len(stored) // 2] != stored[len(stored) // 2 :]

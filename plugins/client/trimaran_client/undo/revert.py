@@ -1,4 +1,7 @@
-"""A revert: makes a range of keys what it was, with a preview first and ordinary writes after it."""
+"""A revert: makes a range of keys what it was, with a preview first and ordinary writes after it.
+
+The steps of the preview are kept, so the writes are exactly those, and a compaction meanwhile takes nothing away.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain
 from types import TracebackType
+from typing import Any, TypeAlias
 
 import anyio.lowlevel
 
@@ -22,6 +26,9 @@ from trimaran_client.undo.steps import Differences, Leases, RevertAction, Revert
 from trimaran_client.undo.times import HistoryCompacted, TimeLike
 from trimaran_client.undo.writer import RevertResult, SkipReason, Writer
 from trimaran_client.values import EventKind, KeyValue
+
+#: Its rows are RevertSteps as plain tuples.
+_Steps: TypeAlias = Spool[tuple[Any, ...]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +81,7 @@ class Revert:
         self._backend = backend
         self._request = request
         self._on_progress = on_progress
-        self._spool: Spool | None = None
+        self._spool: _Steps | None = None
         #: The store's revision when the preview began.
         self._previewed = 0
         self._applied = False
@@ -82,7 +89,7 @@ class Revert:
     async def __aenter__(self) -> Revert:
         if self._previewed:
             raise RuntimeError("a revert can be entered only once; create another for a new preview")
-        spool = Spool()
+        spool: _Steps = Spool()
         try:
             await self._compare(spool)
         except BaseException:
@@ -99,7 +106,7 @@ class Revert:
 
     def steps(self) -> Iterator[RevertStep]:
         """The preview key by key, in key order."""
-        return chain.from_iterable(self._entered().pages())
+        return chain.from_iterable(_pages(self._entered()))
 
     async def apply(self, on_progress: Callable[[RevertResult], None] | None = None) -> RevertResult:
         """Make the writes of the preview, in several transactions. Keys that have changed since are skipped.
@@ -118,7 +125,7 @@ class Revert:
 
         writer = Writer(self._backend, report, without_lease=self._request.without_lease)
         deleted = await self._deleted_since_preview() if self.preview.restore else set()
-        for page in spool.pages():
+        for page in _pages(spool):
             writes = [step for step in page if step.action is not RevertAction.SKIP]
             for step in writes:
                 if step.key in deleted:
@@ -126,7 +133,7 @@ class Revert:
             await writer.write([step for step in writes if step.key not in deleted])
         return self.result
 
-    def _entered(self) -> Spool:
+    def _entered(self) -> _Steps:
         if self._spool is None:
             raise RuntimeError("use the revert inside its block: async with client.revert(...) as revert")
         return self._spool
@@ -134,7 +141,7 @@ class Revert:
     async def _current_revision(self) -> int:
         return (await self._backend.range(Get(self._request.keys.start, count_only=True))).revision
 
-    async def _compare(self, spool: Spool) -> None:
+    async def _compare(self, spool: _Steps) -> None:
         request = self._request
         revision = request.to_revision if request.to is None else await times.revision_at(self._backend, request.to)
         self._previewed = await self._current_revision()
@@ -142,7 +149,7 @@ class Revert:
         counts: Counter[RevertAction] = Counter()
         lease_ended = 0
         while (steps := await self._next_steps(differences)) is not None:
-            spool.append(steps)
+            spool.append([(step.action.value, *step[1:]) for step in steps])
             counts.update(step.action for step in steps)
             lease_ended += sum(step.lease_ended for step in steps)
             if self._on_progress is not None:
@@ -182,3 +189,8 @@ class Revert:
             except HistoryCompacted as error:  # the comparisons still protect every value
                 first = max(first + 1, error.oldest_revision)
         return deleted
+
+
+def _pages(spool: _Steps) -> Iterator[list[RevertStep]]:
+    for rows in spool.pages():
+        yield [RevertStep(RevertAction(action), *rest) for action, *rest in rows]

@@ -4,23 +4,26 @@ from __future__ import annotations
 
 import errno
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import islice
-from typing import Any, Final, NamedTuple
+from pathlib import Path
+from typing import Any, Final
 
 import click
 import trio
 
 from trimaran.api.errors import ApiError, NoSpace
+from trimaran.api.keyrange import KeyRange, prefix_range
 from trimaran_cli.ctl.exits import EXIT_ERROR, EXIT_INTERRUPTED, Failed, bad_args
-from trimaran_cli.ctl.flags import Settings, command
+from trimaran_cli.ctl.flags import Settings, command, credentials
 from trimaran_cli.ctl.grammar import flag
 from trimaran_cli.ctl.printer import emit, unsupported
 from trimaran_cli.ctl.printer_keys import counted, key_text, short_text
 from trimaran_cli.ctl.progress import counting
 from trimaran_cli.ctl.ranges import one_key
+from trimaran_cli.ctl.revert_source import Backup, read_backup, second_of
 from trimaran_cli.ctl.session import next_step, run, text_of, until_signal
 from trimaran_cli.values import TIME_HELP, TimeType
 from trimaran_client.client import Client
@@ -28,7 +31,6 @@ from trimaran_client.undo.revert import Revert, RevertPreview
 from trimaran_client.undo.steps import RevertAction, RevertStep
 from trimaran_client.undo.times import known_times
 from trimaran_client.undo.writer import RevertResult
-from trimaran_client.values import KeyValue
 from trimaran_support.times import format_time
 
 _STEPS_SHOWN: Final = 20
@@ -36,14 +38,6 @@ _STEPS_SHOWN: Final = 20
 _NO_SPACE: Final = (
     "raise the quota or free up space, but do not compact beyond revision {}, and run trimaran alarm disarm"
 )
-
-
-class Backup(NamedTuple):
-    """The keys to revert, as a backup has them at its own `revision`. `second` is None if the time is unknown."""
-
-    keys: Iterable[KeyValue]
-    revision: int
-    second: float | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,7 +147,7 @@ class Job:
 async def _heading(client: Client, revision: int, backup: Backup | None) -> str:
     if backup is None:
         (made,) = await known_times(client.backend, [revision])
-        second, whose = None if made is None else made.timestamp(), ""
+        second, whose = None if made is None else int(made.timestamp()), ""
     else:
         second, whose = backup.second, " of the backup"
     return f"Revert to revision {revision}{whose}" + (f" (made at {format_time(second)}):" if second else ":")
@@ -167,7 +161,19 @@ async def _heading(client: Client, revision: int, backup: Backup | None) -> str:
 @flag("--without-lease", help="Put keys whose lease has ended without a lease, instead of skipping them.")
 @flag("-y", "--yes", help="Do not ask for confirmation.")
 @flag("--dry-run", help="List all changes, and write nothing.")
-def revert(settings: Settings, words: tuple[str, ...], **flags: Any) -> None:
+@click.option(
+    "--from",
+    "url",
+    metavar="URL",
+    help="Read the old keys from this continuous backup. Without --to or --to-rev, its latest point is used.",
+)
+@click.option(
+    "--encryption-key-file",
+    "key_file",
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="Key file with which the backup is encrypted.",
+)
+def revert(settings: Settings, words: tuple[str, ...], url: str | None, key_file: Path | None, **flags: Any) -> None:
     """Undo the changes of KEY since a time or revision.
 
     It restores deleted keys, overwrites changed ones and deletes newer ones, after showing a preview. These are ordinary
@@ -178,11 +184,29 @@ def revert(settings: Settings, words: tuple[str, ...], **flags: Any) -> None:
         bad_args("`--to` and `--to-rev` cannot be set at the same time, choose one")
     if settings.write_out != "simple":
         raise unsupported(settings.write_out)
-    if job.to is None and job.to_rev is None:
+    if url is None and key_file is not None:
+        bad_args("`--encryption-key-file` is only for `--from`")
+    if url is None and job.to is None and job.to_rev is None:
         bad_args("revert needs --to TIME or --to-rev N; trimaran history KEY lists both")
     try:
-        run(settings, job.run)
+        if url is None:
+            run(settings, job.run)
+        else:
+            _run_from_backup(job, url, key_file)
     except OSError as error:
         if error.errno not in (errno.ENOSPC, errno.EDQUOT):
             raise
         raise Failed(str(error), EXIT_ERROR, "a large preview is kept in a temporary file: set TMPDIR") from error
+
+
+def _run_from_backup(job: Job, url: str, key_file: Path | None) -> None:
+    if not url:
+        bad_args("`--from` is empty: pass the cluster's --backup-url")
+    # There are two connections, but only one prompt for the password.
+    user, password = credentials(job.settings.user, job.settings.password, "Password")
+    settings = replace(job.settings, user=user, password=password) if password else job.settings
+    to = job.to
+    second = None if to is None else run(settings, lambda client: second_of(client, to))
+    keys = prefix_range(job.key) if job.prefix else KeyRange(job.key)
+    with read_backup(url, keys, job.to_rev, second, key_file) as backup:
+        run(settings, lambda client: job.run(client, backup))
