@@ -7,7 +7,8 @@ from datetime import UTC, datetime, timedelta
 import anyio
 import pytest
 
-from trimaran import Put, errors
+from trimaran import Put, errors, open_node
+from trimaran.hooks.policy import allow, deny
 
 pytestmark = pytest.mark.anyio
 
@@ -111,3 +112,15 @@ async def test_times_map_to_revisions_and_back(own_end):
             with pytest.raises(errors.HistoryCompacted, match="the oldest available time is") as caught:
                 await call
         assert await client.revision_at(caught.value.oldest_time) == mistake
+
+
+@pytest.mark.parametrize("anyio_backend", ["trio"])
+async def test_revisions_still_work_if_an_authorizer_allows_nothing_but_keys(tmp_path):
+    def only_keys(_principal, action):
+        return deny("no calls") if action.rpc.endswith("/Times") else allow()
+
+    async with open_node(data_dir=tmp_path, storage="memory", authorization=[only_keys]) as client:
+        revision = (await client.put("k", b"")).revision
+        assert await listed(client, "k") == [(revision, [("put", b"k")])]
+        with pytest.raises(errors.PermissionDenied):
+            await client.revision_at("1m")

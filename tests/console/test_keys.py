@@ -129,7 +129,7 @@ def test_a_history_extends_back_past_a_deletion(member: Server, gateway: Gateway
     page.until_text("6 changes", ".panel")
     shown = page.run("[...document.querySelectorAll('.panel tbody tr')].map((each) => each.dataset.revision)")
     assert [int(revision) for revision in shown[1:]] == revisions[::-1]
-    what = page.run("[...document.querySelectorAll('.panel tbody tr')].map((each) => each.cells[3].innerText)")
+    what = page.run("[...document.querySelectorAll('.panel tbody tr')].map((each) => each.cells[4].innerText)")
     assert what == ["create", "delete", "put", "create", "delete", "create"]
 
 

@@ -6,8 +6,10 @@ import pytest
 import trio
 
 from tests.member.plain import PlainMember
+from tests.member.plain_cluster import PlainCluster
 from trimaran import errors
 from trimaran.api import messages as pb
+from trimaran.api.learner_policy import LearnerMode, LearnerPolicy
 from trimaran.state.cluster_version import Step
 from trimaran.state.entry import Kind
 from trimaran.state.version import VERSIONS
@@ -49,6 +51,19 @@ def test_a_member_without_a_leader_does_not_respond():
     call = plain.start(TIMES_PATH, pb.TimesRequest())
     plain.settle()
     assert not call.sent
+
+
+def test_a_read_only_learner_knows_the_time_of_an_acknowledged_write():
+    cluster = PlainCluster(seed=1)
+    cluster.run(6.0)
+    add = pb.MemberAddRequest(peerURLs=["http://m4:2380"], isLearner=True)
+    added = cluster.call(cluster.leader, "/etcdserverpb.Cluster/MemberAdd", add).member.ID
+    learner = cluster.join("m4", added, LearnerPolicy(LearnerMode.READ_ONLY))
+    cluster.run(30.0)
+    revision = cluster.call(cluster.leader, "/etcdserverpb.KV/Put", pb.PutRequest(key=b"k")).header.revision
+    request = pb.TimesRequest(revisions=[revision])
+    found = [cluster.call(member, TIMES_PATH, request).seconds[0] for member in (learner, cluster.leader)]
+    assert found[0] == found[1] > 0
 
 
 def test_ages_count_from_the_clock_of_the_member():

@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Final, TypeAlias
 
 from trimaran.api import messages as pb
-from trimaran.api.errors import ApiError, Compacted, FutureRev, StatusCode
+from trimaran.api.errors import ApiError, Compacted, FutureRev, PermissionDenied, StatusCode
 from trimaran_client.backend import Backend
 from trimaran_client.requests import Get, WatchFrom
 from trimaran_client.values import WatchCompacted
@@ -54,8 +54,16 @@ class HistoryCompacted(Compacted):
         return HistoryCompacted, (self.oldest_revision, self.oldest_time)
 
 
-async def ask_times(backend: Backend, second: int = 0, revisions: Sequence[int] = ()) -> pb.TimesResponse | None:
-    """None if the server lacks the RPC, as etcd does."""
+async def ask_times(backend: Backend, revisions: Sequence[int] = ()) -> pb.TimesResponse | None:
+    """For work that can do without times. None with etcd, or with an authorizer that allows nothing but keys."""
+    try:
+        return await _call(backend, 0, revisions)
+    except PermissionDenied:
+        return None
+
+
+async def _call(backend: Backend, second: int, revisions: Sequence[int]) -> pb.TimesResponse | None:
+    """None if the server lacks the RPC."""
     request = pb.TimesRequest(second=second, revisions=revisions)
     try:
         return pb.TimesResponse.FromString(await backend.call(_PATH, request.SerializeToString()))
@@ -66,7 +74,7 @@ async def ask_times(backend: Backend, second: int = 0, revisions: Sequence[int] 
 
 
 async def _recorded(backend: Backend, second: int = 0, revisions: Sequence[int] = ()) -> pb.TimesResponse:
-    response = await ask_times(backend, second, revisions)
+    response = await _call(backend, second, revisions)
     if response is None or not response.recording:
         raise TimesUnavailable
     return response

@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from trimaran.api import messages as pb
-from trimaran.api.errors import Compacted
+from trimaran.api.errors import ApiError, Compacted
 from trimaran_cli.ctl.exits import EXIT_BAD_FEATURE, Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.grammar import flag
@@ -82,7 +82,10 @@ async def _read(client: Client, request: pb.RangeRequest, at: str | None) -> pb.
     try:
         return await call(client, "KV/Range", request, pb.RangeResponse)
     except Compacted as error:  # etcdctl's message comes first
-        details = await compaction_error(client.backend, request.key)
+        try:
+            details = await compaction_error(client.backend, request.key)
+        except ApiError:  # a serializable read also works on a learner, and without a leader
+            raise error from None
         raise Failed(error.text, next_step=f"{details.text}; {next_step(details)}") from error
 
 

@@ -74,7 +74,7 @@ async function historyOf(place, history, signal) {
     from = Math.min(from, entries.length - 1);
     place.replaceChildren(h("h3", {}, "History"),
       table(`${entries.length} changes${history.more ? " so far" : ""}`,
-        ["From", "To", { name: "Revision", number: true }, "What", { name: "Version", number: true }, "Value", "Time"],
+        ["From", "To", { name: "Revision", number: true }, "Time", "What", { name: "Version", number: true }, "Value"],
         entries.map(entryRow)),
       h("div", { class: "bar" }, history.more ? button("Older", () => guarded(difference, "History", more)) : ""),
       difference);
@@ -87,10 +87,10 @@ async function historyOf(place, history, signal) {
       onchange: () => { choose(); compare(); },
     });
     return row([pick("from", from, () => { from = at; }), pick("to", to, () => { to = at; }),
-      { number: count(entry.revision) },
+      { number: count(entry.revision) }, h("time", {}, entry.time),
       h("span", { class: entry.deleted ? "bad" : null }, entry.deleted ? "delete" : entry.version === "1" ? "create" : "put"),
       { number: entry.deleted ? "" : count(entry.version) },
-      entry.deleted ? "" : shown(entry.value, { line: true, bytes_max: 120 }), h("time", {}, entry.time)], { "data-revision": entry.revision });
+      entry.deleted ? "" : shown(entry.value, { line: true, bytes_max: 120 })], { "data-revision": entry.revision });
   }
 
   function compare() {

@@ -11,6 +11,7 @@ const ISO = /^(\d{4}-\d\d-\d\d)(?:[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(Z|[+-]\d
 /** The members' clocks may differ by this much without a warning. */
 const SKEW_S = 5;
 const REVISIONS_PER_CALL = 1000;
+const PERMISSION_DENIED = 7;
 
 /** Unix seconds of an age such as 1h30m, or of ISO 8601. */
 function parseTime(text, now) {
@@ -58,7 +59,11 @@ export async function revisionAt(text, signal) {
 export async function timesOf(revisions, signal) {
   const times = [];
   for (let at = 0; at < revisions.length; at += REVISIONS_PER_CALL) {
-    const { seconds } = await call("history/times", { revisions: revisions.slice(at, at + REVISIONS_PER_CALL).map(String) }, { signal });
+    const asked = revisions.slice(at, at + REVISIONS_PER_CALL).map(String);
+    const { seconds } = await call("history/times", { revisions: asked }, { signal }).catch((error) => {
+      if (error.code !== PERMISSION_DENIED) throw error;
+      return { seconds: asked.map(() => "0") }; // an authorizer may allow nothing but keys
+    });
     times.push(...seconds.map((second) => (second === "0" ? "" : formatTime(Number(second)))));
   }
   return times;
