@@ -10,6 +10,7 @@ from pathlib import Path
 import grpc
 import pytest
 
+from tests.backup.live import archived
 from tests.cluster.harness import real_disk, wait_for
 from tests.drills.world import HOSTS, World, drills
 from tests.servers import REPOSITORY
@@ -66,12 +67,22 @@ def same_everywhere(world: World) -> None:
 
 
 @pytest.fixture(scope="module")
+def archiving(world: World) -> str:
+    """Enable continuous backup for all later drills; returns the output."""
+    return run(world, "continuous-backup")
+
+
+@pytest.fixture(scope="module")
 def backed_up(world: World) -> str:
     """Run a backup between two writes; returns its output."""
     put(world, b"before the backup")
     said = run(world, "backup")
     put(world, b"after the backup")
     return said
+
+
+def test_continuous_backup_is_enabled(archiving: str) -> None:
+    assert "restores revisions " in archiving
 
 
 def test_backup_is_saved_verified_and_kept(world: World, backed_up: str) -> None:
@@ -175,6 +186,20 @@ def test_snapshot_is_restored_to_new_members(world: World, backed_up: str) -> No
     assert b"after the backup" not in keys(world, "m2")
     put(world, b"after the restore")
     same_everywhere(world)
+
+
+def test_continuous_backup_is_restored_to_new_members(world: World, archiving: str) -> None:
+    """The earlier drills may have begun several histories."""
+    put(world, b"before the disaster")
+    newest = archived(world.directory / "shared").folder
+    expected = keys(world, "m1")
+    world.shell("for host in m1 m2 m3; do ssh $host systemctl kill -s KILL trimaran; done")
+    world.shell("ssh m2 rm -rf /var/lib/trimaran/data")
+    run(world, "restore-archive", lambda block: block.replace("url=/mnt/trimaran-backup", f"url={newest}"))
+    same_everywhere(world)
+    assert keys(world, "m2") == expected
+    put(world, b"after the disaster")
+    assert str(archived(world.directory / "shared").folder) != str(newest)
 
 
 def test_every_documented_drill_is_run() -> None:

@@ -30,6 +30,7 @@ _SSH = """#!/bin/bash
 host=$1; shift
 root=$WORLD/$host; command=$*
 for path in /etc/trimaran /var/lib/trimaran /var/backups/trimaran /opt/trimaran; do command=${command//$path/$root$path}; done
+command=${command//\\/mnt\\/trimaran-backup/$WORLD/shared}
 export PATH=$root/bin:$root/opt/trimaran/bin:$PATH
 exec bash -euo pipefail -c "$command"
 """
