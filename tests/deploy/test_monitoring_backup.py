@@ -19,12 +19,12 @@ def test_every_query_has_data_and_an_unusable_destination_raises_an_alert(tmp_pa
     (mount := tmp_path / "mount").write_text("not a directory yet")
     flags = ("--backup-url", str(mount / "archive"), "--backup-interval", "1s")
     with cluster_of(2, *flags, memory=True) as cluster, scraping(cluster, tmp_path) as prometheus:
-        prometheus.wait_for_alerts("TrimaranBackupBehind", allowing=["TrimaranTaskFailing"])
+        prometheus.wait_for_alerts("TrimaranBackupBehind", "TrimaranBackupFailing", allowing=["TrimaranTaskFailing"])
         mount.unlink()
         gateway = Gateway(f"http://{cluster.members['m1'].address}")
         queries = [*dashboard_queries("Backup and tasks"), *alert_queries("trimaran-tasks")]
         prometheus.wait_for_data(queries, lambda: gateway.put(b"key", b"value"))
-        prometheus.wait_for_alerts(allowing=["TrimaranTaskFailing"])
+        prometheus.wait_for_alerts(allowing=["TrimaranBackupFailing", "TrimaranTaskFailing"])
 
 
 @contextmanager
@@ -52,6 +52,7 @@ def test_each_condition_raises_its_own_alert(tmp_path):
     metrics = {
         "trimaran_backup_active": 1,
         newest: time.time(),
+        "trimaran_backup_failures_total": 0,
         "trimaran_backup_gaps_total": 0,
         failures: 0,
         stalls: 0,
@@ -74,3 +75,17 @@ def test_each_condition_raises_its_own_alert(tmp_path):
         assert "feed" in prometheus.wait_for_alerts("TrimaranBackupGap", "TrimaranTaskFailing")["TrimaranTaskFailing"]
         stalling = 'ALERTS{alertname="TrimaranTaskStalling", task="feed"}'
         wait_for(stalling, lambda: prometheus.has_data(stalling), WITHIN_S)
+
+
+def test_gap_before_the_first_scrape_and_failures_of_an_advancing_backup_raise_alerts(tmp_path):
+    """A new member may lead immediately. Changes are still archived while snapshots or deletions fail."""
+    metrics = {
+        "trimaran_backup_active": 1,
+        "trimaran_backup_newest_timestamp_seconds": time.time(),
+        "trimaran_backup_failures_total": 0,
+        "trimaran_backup_gaps_total": 1,
+    }
+    with exporting(metrics) as cluster, scraping(cluster, tmp_path) as prometheus:
+        prometheus.wait_for_alerts("TrimaranBackupGap")
+        metrics["trimaran_backup_failures_total"] = 1
+        prometheus.wait_for_alerts("TrimaranBackupGap", "TrimaranBackupFailing")

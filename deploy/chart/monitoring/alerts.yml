@@ -89,8 +89,21 @@ groups:
         annotations:
           summary: No member of {{ $labels.job }} is running the backup.
           description: Only the leader runs it, so every member needs --backup-url. Look for task_failed in the leader's log.
+      - alert: TrimaranBackupFailing
+        # A failed snapshot or deletion is retried only every 10 minutes, and does not stop the changes from being archived.
+        expr: sum by (job) (increase(trimaran_backup_failures_total{job=~".*trimaran.*"}[20m])) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: The backup of {{ $labels.job }} keeps failing.
+          description: Look for backup_failed in the leader's log. Without new snapshots and deletions, the archive keeps growing.
       - alert: TrimaranBackupGap
-        expr: sum by (job) (increase(trimaran_backup_gaps_total{job=~".*trimaran.*"}[1h])) > 0
+        # A new member may count a gap before its first scrape, which increase() would miss.
+        expr: >-
+          sum by (job) (
+          (trimaran_backup_gaps_total{job=~".*trimaran.*"} unless trimaran_backup_gaps_total{job=~".*trimaran.*"} offset 1h)
+          or increase(trimaran_backup_gaps_total{job=~".*trimaran.*"}[1h])
+          ) > 0
         labels: {severity: warning}
         annotations:
           summary: The backup of {{ $labels.job }} has a new gap, whose points in time cannot be restored.
