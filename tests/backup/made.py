@@ -51,7 +51,7 @@ class Made:
         self.state = MemoryState()
         self.machine = loaded(self.state)
         self.entries, self.by_revision, self.by_second = [], {}, {}
-        self.second, self.archived = NOON, 0
+        self.second, self.archived, self.archiver_offset_s = NOON, 0, 0
         self.log(Kind.CLUSTER_VERSION, Step(VERSIONS[0], VERSIONS[-1]).encode())
         self.skip()
         self.snapshot()
@@ -87,7 +87,13 @@ class Made:
         self.by_second[self.second] = contents(self.state)
 
     def _file(self, kind, first_index):
-        end = Point(len(self.entries), self.machine.store.revision, self.second, fingerprint(self.entries[-1]))
+        end = Point(
+            len(self.entries),
+            self.machine.store.revision,
+            self.second + self.archiver_offset_s,
+            fingerprint(self.entries[-1]),
+            self.machine.times.last,
+        )
         key_id = self.key.id if self.key and kind is not FileKind.HEAD else ""
         return ArchiveFile(kind, first_index, end, self.timeline_id, key_id)
 

@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.backup.live import archived, restored, snapshots
+from tests.backup.live import archived, newest_catalog, restored, snapshots
+from tests.cluster.harness import cluster_of, wait_for
 from tests.cluster.history import eventually
 from tests.soak.combination import Combination, cluster_with
 from trimaran_testing.sim.plan import Features
@@ -27,3 +28,18 @@ def test_new_leader_continues_the_archive_of_a_killed_one_without_a_gap(tmp_path
         assert (covered.snapshots[0], covered.end.revision) == (first, revision)
         _, hashed = cluster.client(cluster.wait_leader()).hash_kv(revision)
         assert restored(url, tmp_path / "restored")[0:3:2] == (revision, hashed)
+
+
+@pytest.mark.parametrize("order", ["together", "followers first"])
+def test_clean_stop_of_all_members_archives_the_last_changes(tmp_path, order):
+    url = tmp_path / "archive"
+    with cluster_of(3, "--backup-url", str(url), "--backup-interval", "1h") as cluster:
+        wait_for("the first snapshot", lambda: (catalog := newest_catalog(url)) and catalog.is_complete)
+        leader = cluster.wait_leader()
+        revision = cluster.client(leader).put(b"k", b"v").header.revision
+        if order == "together":
+            for member in cluster.members.values():
+                member.server.process.terminate()
+        for name in sorted(cluster.names, key=lambda each: each == leader):
+            (cluster.wait_exit if order == "together" else cluster.terminate)(name)
+    assert restored(url, tmp_path / "restored")[0] == revision

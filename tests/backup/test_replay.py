@@ -94,13 +94,44 @@ def test_revision_inside_an_expiry_keeps_the_leases_that_expired_after_it(tmp_pa
         assert {lease.id: lease.keys for lease in machine.lessor.all()} == {each: {b"%d" % each} for each in left}
 
 
-def test_wrong_clock_of_a_proposer_does_not_move_its_entry_to_another_file(tmp_path):
+@pytest.mark.parametrize("seed", range(6))
+def test_time_gives_the_same_revision_as_the_cluster_whatever_the_clocks_do(tmp_path, seed):
+    made, chance = Made(tmp_path), Random(seed)
+    for step in range(60):
+        proposed = made.second + chance.choice([0, 0, 1, -1, 5, -3600])
+        if chance.random() < 0.7:
+            made.put(second=proposed)
+        else:
+            made.log(Kind.ROLE_ADD, pb.AuthRoleAddRequest(name=f"{step}").SerializeToString(), proposed)
+        made.archiver_offset_s = chance.choice([0, 0, -1, -30, 3600])
+        chance.choice([made.tick, made.tick, made.changes, made.changes, made.snapshot])()
+    made.archiver_offset_s = 0
+    made.rounds(8)
+    for second in range(NOON + 1, made.second + 1):
+        expected = made.machine.times.revision_at(second, made.machine.store.revision)
+        assert contents(replayed(tmp_path, Target(second=second)))[0] == expected, second
+
+
+def test_time_is_refused_while_a_clock_that_was_far_ahead_has_stopped_the_times(tmp_path):
     made = Made(tmp_path)
-    for second in (NOON + 9999, None, NOON - 9999):
-        made.put(second=second)
-        made.tick()
-        made.changes()
-    assert contents(replayed(tmp_path, Target(second=NOON + 2))) == made.by_second[NOON + 2]
+    made.rounds(1)
+    made.put(second=NOON + 9999)
+    made.changes()
+    made.rounds(3)
+    assert contents(replayed(tmp_path, Target(second=NOON + 1))) == made.by_second[NOON + 1]
+    with pytest.raises(ArchiveError, match="clock was wrong: revision 3 has the time"):
+        replayed(tmp_path, Target(second=NOON + 3))
+
+
+def test_clock_that_was_ahead_does_not_hide_a_gap(tmp_path):
+    made = Made(tmp_path)
+    made.archiver_offset_s = 3600
+    made.rounds(1)
+    made.put()
+    made.skip()
+    made.snapshot()
+    with pytest.raises(ArchiveError, match="cannot restore"):
+        replayed(tmp_path, Target(second=NOON + 10))
 
 
 def test_idle_time_is_restored_up_to_the_last_update_and_no_further(tmp_path):
@@ -204,8 +235,12 @@ def test_encrypted_archive_needs_its_key_and_accepts_no_unencrypted_file(tmp_pat
         replayed(archive, Target(), keyring(tmp_path / "other", new_key()))
     made.key = None
     made.rounds(1)
+    with pytest.raises(ArchiveError, match="restores revisions 1 to 3 "):
+        replayed(archive, Target(), keys)
+    made.snapshot()
     with pytest.raises(ArchiveError, match="is not encrypted"):
         replayed(archive, Target(), keys)
+    assert contents(replayed(archive, Target())) == contents(made.state)
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -214,10 +249,20 @@ def test_retention_keeps_every_later_second_at_each_step_of_its_deletions(tmp_pa
     made.snapshot()
     made.rounds(2)
     for second, state in made.by_second.items():
-        for file in Catalog.read(made.folder).expired(second):
+        for file in Catalog.read(made.folder).expired(made.second, made.second - second, 1):
             made.folder.delete(str(file))
             deleted += 1
             assert len(Catalog.read(made.folder).ranges) == 1
         assert contents(replayed(tmp_path, Target(second=second))) == state
     assert deleted > 10
     assert len(list(made.path.iterdir())) == 4  # the last snapshot, two files of changes, and the head
+
+
+def test_clock_that_jumps_ahead_does_not_expire_the_archive(tmp_path):
+    made, day = Made(tmp_path), 86400
+    for days in (1, 1, 1, 1, 1, 30):
+        made.rounds(1)
+        made.second += days * day
+        made.snapshot()
+    assert not Catalog.read(made.folder).expired(made.second, 7 * day, day)
+    assert Catalog.read(made.folder).expired(made.second + day, 7 * day, day), "the new time has lasted"

@@ -75,7 +75,7 @@ def test_all_revisions_of_an_expiry_get_its_time():
         last = send(world, NOON, pb.PutRequest(key=b"%d" % lease, lease=lease))
     expiry = encode_leader_only(1, 1, Kind.LEASE_EXPIRE, encode_expiry(1, [1, 2]))
     world.apply(encode_entry(Kind.LEADER_ONLY, 1, expiry, second=NOON + 60))
-    assert world.machine.times.marks(last, last + 2, 10) == [(2, NOON), (last + 1, NOON + 60)]
+    assert [world.machine.times.second_of(last + each) for each in range(3)] == [NOON, NOON + 60, NOON + 60]
 
 
 def test_compaction_deletes_the_pages_of_its_history():
@@ -147,6 +147,6 @@ def test_members_with_different_clocks_agree_and_write_nothing_while_idle():
     applied = cluster.leader.member.machine.applied_index
     cluster.run(30.0)
     for peer in peers:
-        assert peer.member.machine.times.marks(1, 5, 10) == [(2, NOON), (3, NOON + 3600)]
+        assert [peer.member.machine.times.second_of(each) for each in (2, 3, 5)] == [NOON, NOON + 3600, NOON + 3600]
         assert peer.member.machine.applied_index == applied
     assert warnings == ["clock_behind_revisions"]

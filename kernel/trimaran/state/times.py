@@ -112,12 +112,6 @@ class RevisionTimes:
         later = range(bisect_right(self._revisions, compact_revision), len(self._revisions))
         return next((found for found in map(self._second, later) if found is not None), None)
 
-    def marks(self, first: int, last: int, limit: int) -> list[tuple[int, int]]:
-        """Up to `limit` of the (first revision, second) that cover these revisions. The second is 0 if it is unknown."""
-        start = max(0, bisect_right(self._revisions, first) - 1)
-        end = min(bisect_right(self._revisions, last), start + limit)
-        return [(self._revisions[mark], self._second(mark) or 0) for mark in range(start, end)]
-
 
 def interrupted(pages: Sequence[tuple[bytes, bytes]], revision: int) -> list[tuple[bytes, bytes]]:
     """The pages of a state at `revision`, for a copy whose next revisions may be made without times."""

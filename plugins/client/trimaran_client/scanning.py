@@ -13,7 +13,8 @@ from trimaran_client.values import KeyValue
 #: Pages aim at this size. The first is short, because values may have megabytes.
 PAGE_BYTES: Final = 4 * 1024 * 1024
 _FIRST_PAGE_KEYS: Final = 16
-_PAGE_KEYS_MAX: Final = 10_000
+#: Large values may follow small ones.
+_PAGE_KEYS_MAX: Final = 1_000
 
 
 class Scan:

@@ -5,7 +5,6 @@ Source: etcd server/etcdserver/api/v3rpc/maintenance.go (behaviour).
 
 from __future__ import annotations
 
-import hashlib
 import re
 from collections.abc import Mapping
 from functools import partial
@@ -27,7 +26,6 @@ from trimaran.api.messages import (
     MoveLeaderRequest,
     MoveLeaderResponse,
     SnapshotRequest,
-    SnapshotResponse,
     StatusRequest,
     StatusResponse,
 )
@@ -42,9 +40,8 @@ from trimaran.member.services.base import (
     reply_now,
     run_for,
     when_current,
-    writable,
 )
-from trimaran.member.steps import Resume, Steps
+from trimaran.member.steps import Steps
 from trimaran.mvcc.hash import extend_hash
 from trimaran.order import Consensus
 from trimaran.state.cluster_version import encode_version
@@ -52,19 +49,16 @@ from trimaran.state.entry import Kind
 from trimaran.state.machine import ApplyResult
 from trimaran.state.version import Version, parse_version
 from trimaran_maintenance.keys import KeyService
-from trimaran_maintenance.store_port import SnapshotFile, StorePort
+from trimaran_maintenance.snapshots import SNAPSHOT_CHUNK_BYTES as SNAPSHOT_CHUNK_BYTES
+from trimaran_maintenance.snapshots import SNAPSHOTS_MAX as SNAPSHOTS_MAX
+from trimaran_maintenance.snapshots import SnapshotStreams
+from trimaran_maintenance.store_port import StorePort
 from trimaran_maintenance.times import TIMES_PATH, times
 from trimaran_snapshot.etcd_dump import write_database
 
 SERVICE = "/etcdserverpb.Maintenance/"
 #: A number with a limited count of digits: int() raises an error above 4,300.
 _ID = re.compile(r"[0-9]{1,20}")
-#: Bytes of one SnapshotResponse; etcd's snapshotSendBufferSize.
-SNAPSHOT_CHUNK_BYTES = 32 * 1024
-#: Bytes read from its file at a time: each read is a round trip to another thread.
-_SNAPSHOT_READ_BYTES = 8 * SNAPSHOT_CHUNK_BYTES
-#: Snapshots that may be open at a time. Each is a file as large as the state, kept until its client has read it.
-SNAPSHOTS_MAX = 4
 #: Defragmentations that may wait concurrently. Commits wait for each of them.
 DEFRAGMENTS_MAX = 4
 #: Metadata of a Status call: the id (decimal) of the member whose status is wanted. An extension: etcd's clients dial
@@ -94,7 +88,7 @@ class MaintenanceService:
         self._pipeline = pipeline
         self._member = pipeline.member
         self._port = port
-        self._snapshots = 0
+        self._snapshots = SnapshotStreams(pipeline.member, port)
         self._defragments = 0
 
     def alarm(self, call: ServedCall, request: AlarmRequest) -> None:
@@ -203,67 +197,7 @@ class MaintenanceService:
         run_for(call, steps())
 
     def snapshot(self, call: ServedCall, _request: SnapshotRequest) -> None:
-        run_for(call, self._snapshot(call), streaming=True)
-
-    def _snapshot(self, call: ServedCall) -> Steps:
-        if self._snapshots >= SNAPSHOTS_MAX:
-            raise errors.RequestTooManyRequests
-        self._snapshots += 1
-        try:
-            yield from self._stream_snapshot(call)
-        finally:
-            self._snapshots -= 1
-
-    def _stream_snapshot(self, call: ServedCall) -> Steps:
-        """Stream the snapshot, then its SHA-256 as one more blob: etcd's clients store both."""
-        opened: SnapshotFile | Exception = yield from self._take_snapshot()
-        if isinstance(opened, Exception):
-            call.fail(errors.ApiError(f"snapshot failed: {opened}"))
-            return
-        try:
-            digest = hashlib.sha256()
-            remaining = opened.size
-            while remaining:
-                data: bytes | Exception = yield lambda resume: opened.read(_SNAPSHOT_READ_BYTES, resume)
-                if isinstance(data, Exception) or not data:
-                    call.fail(errors.ApiError(f"snapshot failed: {data or 'its file is truncated'}"))
-                    return
-                digest.update(data)
-                version = str(self._member.saved_version)
-                for start in range(0, len(data), SNAPSHOT_CHUNK_BYTES):
-                    blob = data[start : start + SNAPSHOT_CHUNK_BYTES]
-                    remaining -= len(blob)
-                    part = SnapshotResponse(remaining_bytes=remaining, blob=blob, version=version)
-                    if not call.send(part.SerializeToString()):
-                        yield writable(call)
-            call.send(
-                SnapshotResponse(blob=digest.digest(), version=str(self._member.saved_version)).SerializeToString()
-            )
-            call.finish()
-        finally:
-            opened.close()
-
-    def _take_snapshot(self) -> Steps:
-        """Returns a SnapshotFile, which the caller must close, or the failure.
-
-        Closes one that comes after a cancellation.
-        """
-        given_up = False
-
-        def wait(resume: Resume) -> None:
-            def done(opened: SnapshotFile | Exception) -> None:
-                if not given_up:
-                    resume(opened)
-                elif not isinstance(opened, Exception):
-                    opened.close()
-
-            self._port.spool(write_database, done)
-
-        try:
-            return (yield wait)
-        except GeneratorExit:
-            given_up = True
-            raise
+        run_for(call, self._snapshots.send(call, write_database), streaming=True)
 
     def move_leader(self, call: ServedCall, request: MoveLeaderRequest) -> None:
         member = self._member

@@ -30,7 +30,6 @@ from trimaran.order import Entry, EntryKind
 from trimaran.runtime.spool import write_dump
 from trimaran.state import meta
 from trimaran.state.entry import decode_entry
-from trimaran.state.times import SKEW_MAX_S
 from trimaran_maintenance import recent_entries
 from trimaran_maintenance.recent_entries import RecentEntries
 from trimaran_maintenance.snapshots import SnapshotStreams
@@ -57,7 +56,8 @@ def _parse(data: bytes) -> Query:
         raise DecodeError(str(error)) from error
 
 
-def _like_snapshot(needs: Needs, _query: Query) -> None:
+def _like_snapshot(needs: Needs, query: Query) -> None:
+    needs.is_local = query.is_local
     needs.actions.append(Action(Verb.ADMIN, "/etcdserverpb.Maintenance/Snapshot"))
 
 
@@ -70,7 +70,9 @@ class Journal:
             consensus = member.consensus
             oldest = max(consensus.first_index - 1, consensus.index_before(recent_entries.BYTES_MAX // 2))
             if oldest < consensus.applied:
-                self._recent.add(consensus.tail(oldest, consensus.applied), member.store.revision)
+                self._recent.add(
+                    consensus.tail(oldest, consensus.applied), member.store.revision, member.machine.times.last
+                )
         member.on_applied = self._applied
 
     def _start_over(self, index: int) -> None:
@@ -81,7 +83,7 @@ class Journal:
     def _applied(self, entries: Sequence[Entry]) -> None:
         if self._machine is not self._member.machine:
             self._start_over(entries[0].index - 1)
-        self._recent.add(entries, self._member.store.revision)
+        self._recent.add(entries, self._machine.store.revision, self._machine.times.last)
 
     def read(self, call: ServedCall, query: Query) -> None:
         run_for(call, self._read(call, query))
@@ -91,19 +93,21 @@ class Journal:
         deadline = member.host.now() + query.wait_s
         while member.host.now() < deadline and self._recent.size_after(after.index) < READ_BYTES:
             yield later(member, 0.0)  # at the next tick
-        report: Report = yield from self._report(call, after)
+        report: Report = yield from self._report(call, query)
         parts, block = self._recent.after(after.index, READ_BYTES) if report.link is Link.CONTINUES else ([], None)
-        if block is not None and block.last.index < report.reached.index:
-            second = min(report.reached.second, max(after.second, _second_of(block.last)))
-            report = report._replace(reached=Point(block.last.index, block.revision, second, fingerprint(block.last)))
+        if block is not None and (block.last.index < report.reached.index or query.is_local):
+            # Later entries may exist, so the time is not the present.
+            second = min(report.reached.second, max(after.second, block.made, _second_of(block.last)))
+            end = Point(block.last.index, block.revision, second, fingerprint(block.last), block.made)
+            report = report._replace(reached=end)
         parts.insert(0, report.encode())
         call.reply(b"".join([b"\x0a", varint(sum(map(len, parts))), *parts]))  # a BytesValue, with one copy
 
-    def _report(self, call: ServedCall, after: Point) -> Steps:
+    def _report(self, call: ServedCall, query: Query) -> Steps:
         """Returns a Report of the member's point, once it has everything that was acknowledged before now."""
-        member = self._member
+        member, after = self._member, query.after
         second = member.host.unix_time_s()
-        error: ApiError | None = yield current(member)
+        error: ApiError | None = None if query.is_local else (yield current(member))
         if error is not None:
             raise error
         call.confirm()
@@ -111,7 +115,7 @@ class Journal:
             self._start_over(member.machine.applied_index)
         index = self._recent.last_index
         known = self._fingerprint(index) or (after.fingerprint if index == after.index else 0)
-        own = Point(index, member.store.revision, second, known)
+        own = Point(index, member.store.revision, second, known, member.machine.times.last)
         return Report(own, member.cluster_id, self._link(after, own))
 
     def _fingerprint(self, index: int) -> int:
@@ -127,14 +131,14 @@ class Journal:
         if after.index + 1 >= self._recent.first_index:
             return Link.CONTINUES
         # Without the entry, only the time can show that its revision was made again later.
-        made = self._member.machine.times.second_of(after.revision) or 0
-        return Link.DIVERGES if after.second + SKEW_MAX_S < made <= own.second else Link.GAP
+        made = self._member.machine.times.second_of(after.revision)
+        return Link.DIVERGES if made and after.made and made != after.made else Link.GAP
 
     def snapshot(self, call: ServedCall, query: Query) -> None:
         run_for(call, self._snapshot(call, query), streaming=True)
 
     def _snapshot(self, call: ServedCall, query: Query) -> Steps:
-        report: Report = yield from self._report(call, query.after)
+        report: Report = yield from self._report(call, query)
         yield from self._streams.send(call, partial(_write, report))
 
 

@@ -19,12 +19,13 @@ _BLOCK_BYTES: Final = 256 * 1024
 
 @dataclass(slots=True)
 class Block:
-    """Encoded entries, from `first_index` up to `last`. `revision` is the store's after them."""
+    """Encoded entries, from `first_index` up to `last`. `revision` and `made` are those of a Point after them."""
 
     first_index: int
     data: bytearray
     last: Entry
     revision: int
+    made: int
 
 
 class RecentEntries:
@@ -37,14 +38,14 @@ class RecentEntries:
     def first_index(self) -> int:
         return self._blocks[0].first_index if self._blocks else self.last_index + 1
 
-    def add(self, entries: Sequence[Entry], revision: int) -> None:
+    def add(self, entries: Sequence[Entry], revision: int, made: int) -> None:
         blocks, data, last = self._blocks, encode_entries(entries), entries[-1]
         if blocks and len(blocks[-1].data) < _BLOCK_BYTES:
             block = blocks[-1]
             block.data += data
-            block.last, block.revision = last, revision
+            block.last, block.revision, block.made = last, revision, made
         else:
-            blocks.append(Block(entries[0].index, bytearray(data), last, revision))
+            blocks.append(Block(entries[0].index, bytearray(data), last, revision, made))
         self.last_index = last.index
         self._size += len(data)
         while self._size > BYTES_MAX and len(blocks) > 1:

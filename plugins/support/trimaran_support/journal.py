@@ -20,21 +20,23 @@ READ_PATH: Final = "/trimaran.Journal/Read"
 SNAPSHOT_PATH: Final = "/trimaran.Journal/Snapshot"
 
 _ENTRY: Final = Struct(">QBI")  # term, kind, bytes of the payload
-_QUERY: Final = Struct(">QQQId")
-_REPORT: Final = Struct(">QQQIQB")
+_QUERY: Final = Struct(">QQQIQd?")
+_REPORT: Final = Struct(">QQQIQQB")
 REPORT_BYTES: Final = _REPORT.size
 
 
 class Point(NamedTuple):
     """A position in a cluster's log, with the store's revision and the Unix time.
 
-    `fingerprint` is that of the entry at `index`; 0 if unknown. The changes before `second` are all included.
+    `fingerprint` is that of the entry at `index`; 0 if unknown. The changes before `second`, by the archiving member's
+    clock, are all included. `made` is the newest time of a revision, by the cluster's record; 0 if there is none.
     """
 
     index: int  # type: ignore[assignment]  # Raft's term for it
     revision: int
     second: int
     fingerprint: int
+    made: int = 0
 
 
 class Link(IntEnum):
@@ -49,19 +51,23 @@ class Link(IntEnum):
 
 
 class Query(NamedTuple):
-    """A read waits for `wait_s`, unless many entries have accumulated."""
+    """A read waits for `wait_s`, unless many entries have accumulated.
+
+    With `is_local` it needs no quorum: it returns what this member has applied, and the member's own point may be outdated.
+    """
 
     after: Point
     wait_s: float = 0.0
+    is_local: bool = False
 
     def encode(self) -> bytes:
-        return _QUERY.pack(*self.after, self.wait_s)
+        return _QUERY.pack(*self.after, self.wait_s, self.is_local)
 
     @staticmethod
     def decode(data: bytes) -> Query:
         """Raises struct.error."""
-        *point, wait_s = _QUERY.unpack(data)
-        return Query(Point(*point), wait_s)
+        *point, wait_s, is_local = _QUERY.unpack(data)
+        return Query(Point(*point), wait_s, is_local)
 
 
 class Report(NamedTuple):

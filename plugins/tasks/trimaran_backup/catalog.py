@@ -40,7 +40,7 @@ class Range(NamedTuple):
     def start(self) -> Point:
         """A snapshot may have some changes of its own second, so the first second that it restores is the next."""
         first = self.snapshots[0].end
-        return first._replace(second=first.second + 1)
+        return first._replace(second=max(first.second, first.made) + 1)
 
     def __str__(self) -> str:
         start, end = self.start, self.end
@@ -62,7 +62,12 @@ class Catalog:
         self.files = sorted(files, key=lambda file: (file.first_index, file.end))
         points = [file.end for file in (*self.files, *([head] if head else []))]
         self.tip = max(points, default=None)
-        self.ranges = _ranges(self.files)
+        # One restore cannot read both encrypted and unencrypted files.
+        parts = [[file for file in self.files if bool(file.key_id) is is_encrypted] for is_encrypted in (False, True)]
+        self.ranges = sorted(
+            (each for part in parts for each in _ranges(part)),
+            key=lambda each: (each.end.index, each.snapshots[-1].end),
+        )
         if self.ranges and self.tip is not None and self.ranges[-1].end.index == self.tip.index:
             self.ranges[-1] = self.ranges[-1]._replace(end=self.tip)
 
@@ -88,9 +93,20 @@ class Catalog:
             self.check_latest()
         for each in reversed(self.ranges):
             usable = [snapshot for snapshot in each.snapshots if _is_before(snapshot.end, target)]
-            if usable and _reaches(each.end, target):
+            if usable and self._reaches(each.end, target):
                 return Plan(usable[-1], _needed(each.changes, usable[-1].end, target))
         raise ArchiveError(f"{self.folder} cannot restore {target}: {self._offer()}")
+
+    def _reaches(self, end: Point, target: Target) -> bool:
+        if target.revision is not None:
+            return end.revision >= target.revision
+        if target.second is None or end.made >= target.second:
+            return True
+        # Only the archiving member's clock says that nothing happened until then, unless a later file disagrees.
+        is_overtaken = any(
+            0 < file.end.made < target.second and file.end.revision > end.revision for file in self.files
+        )
+        return end.second >= target.second and not is_overtaken
 
     def check_origin(self) -> None:
         """Raises ArchiveError if the files are from several histories."""
@@ -121,9 +137,17 @@ class Catalog:
             return "it has no full snapshot"
         return f"with --to or --to-rev, it restores {', and '.join(map(str, self.ranges))}"
 
-    def expired(self, before_second: int) -> list[ArchiveFile]:
-        """The files that no point from this second on needs. Deleting them in order never leaves a gap."""
-        old = [file for file in self.files if file.kind is FileKind.SNAPSHOT and file.end.second < before_second]
+    def expired(self, now: int, retention_s: float, snapshot_interval_s: float) -> list[ArchiveFile]:
+        """The files that no point within the retention needs. Deleting them in order never leaves a gap.
+
+        A clock that jumps ahead must not expire everything, so the time counts only as far as the snapshots confirm it.
+        """
+        snapshots = [file for file in self.files if file.kind is FileKind.SNAPSHOT]
+        confirmed = max(
+            (file.end.second for file in snapshots if file.end.second <= now - snapshot_interval_s), default=0
+        )
+        oldest_s = min(now, confirmed + 2 * snapshot_interval_s) - retention_s
+        old = [file for file in snapshots if file.end.second < oldest_s]
         if not old:
             return []
         changes = [file for file in self.files if file.kind is FileKind.CHANGES and file.end.index <= old[-1].end.index]
@@ -161,13 +185,7 @@ def _ranges(files: list[ArchiveFile]) -> list[Range]:
 def _is_before(snapshot: Point, target: Target) -> bool:
     if target.revision is not None:
         return snapshot.revision <= target.revision
-    return target.second is None or snapshot.second < target.second
-
-
-def _reaches(end: Point, target: Target) -> bool:
-    if target.revision is not None:
-        return end.revision >= target.revision
-    return target.second is None or end.second >= target.second
+    return target.second is None or max(snapshot.second, snapshot.made) < target.second
 
 
 def _needed(changes: list[ArchiveFile], start: Point, target: Target) -> list[ArchiveFile]:
@@ -177,7 +195,7 @@ def _needed(changes: list[ArchiveFile], start: Point, target: Target) -> list[Ar
         if file.end.index > start.index:
             needed.append(file)
             is_past_revision = target.revision is not None and file.end.revision > target.revision
-            if is_past_revision or (target.second is not None and file.end.second >= target.second):
+            if is_past_revision or (target.second is not None and file.end.made >= target.second):
                 break
     return needed
 

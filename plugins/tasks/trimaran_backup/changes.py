@@ -13,7 +13,7 @@ from typing import Final
 import trio
 from google.protobuf.wrappers_pb2 import BytesValue
 
-from trimaran.api.errors import ApiError
+from trimaran.api.errors import ApiError, PermissionDenied, UserEmpty
 from trimaran.hooks.storage import StorageError
 from trimaran_backup.catalog import Catalog, timelines
 from trimaran_backup.errors import ArchiveError
@@ -53,37 +53,46 @@ class Changes:
                 except (ArchiveError, StorageError) as error:
                     self._failures.failed(error)
                     await trio.sleep(min(run.options.interval_s, _RETRY_MAX_S))
-        except trio.Cancelled:
-            with trio.move_on_after(_FLUSH_S) as scope:
-                scope.shield = True
+        except (trio.Cancelled, ApiError) as error:
+            if not isinstance(error, (PermissionDenied, UserEmpty)):
                 await self._flush()
             raise
 
     async def _flush(self) -> None:
-        """So that a planned stop leaves nothing unarchived. After a change of leader, the new one continues anyway."""
-        run = self._run
-        try:
-            while run.position is not None and not self._failures.count:
-                before = run.position
-                await self._step(before, 0.0)
-                if run.position.tip.index == before.tip.index:
-                    return
-        except (ArchiveError, StorageError, ApiError) as error:
-            run.log.warning("backup_not_flushed", error=str(error))
+        """So that a planned stop leaves nothing unarchived. The other members may have stopped, so it needs no quorum."""
+        problem = f"it took more than {_FLUSH_S:g} s"
+        with trio.move_on_after(_FLUSH_S) as scope:
+            scope.shield = True
+            try:
+                position = self._run.position or await self._find((await self._read(Query(_NOWHERE, is_local=True)))[0])
+                while position is not None:
+                    after = position.tip
+                    report, entries = await self._read(Query(after, is_local=True))
+                    if not entries:
+                        break
+                    position = position._replace(tip=report.reached)
+                    await self._run.in_thread(partial(self._write, position, after, entries))
+            except (ArchiveError, StorageError, ApiError) as error:
+                problem = str(error)
+            else:
+                return
+        self._run.log.warning("backup_not_flushed", error=problem, next_step="the next leader archives the rest")
 
-    async def _read(self, after: Point, wait_s: float = 0.0) -> tuple[Report, bytes]:
-        response = await self._run.client.backend.call(READ_PATH, request(Query(after, wait_s)))
-        data = BytesValue.FromString(response).value
+    async def _read(self, query: Query) -> tuple[Report, bytes]:
+        data = BytesValue.FromString(await self._run.client.backend.call(READ_PATH, request(query))).value
         return Report.decode(data), data[REPORT_BYTES:]
 
     async def _resume(self) -> Position:
-        """Where the archive of this cluster ends."""
+        own, _ = await self._read(Query(_NOWHERE))
+        return await self._find(own) or await self._new_timeline(own)
+
+    async def _find(self, own: Report) -> Position | None:
+        """Where the newest timeline of this cluster ends."""
         run = self._run
-        own, _ = await self._read(_NOWHERE)
         existing = timelines(await run.in_thread(run.destination.names))
         timeline = next((each for each in reversed(existing) if each.cluster_id == own.cluster_id), None)
         if timeline is None:
-            return await self._new_timeline(own)
+            return None
         folder = run.destination.folder(str(timeline))
         catalog = await run.in_thread(partial(Catalog.read, folder))
         # A snapshot may be ahead of the changes, which should not skip what is before it.
@@ -109,7 +118,7 @@ class Changes:
 
     async def _step(self, position: Position, wait_s: float) -> None:
         run, after = self._run, position.tip
-        report, entries = await self._read(after, wait_s)
+        report, entries = await self._read(Query(after, wait_s))
         self._read_at = trio.current_time()
         if report.link is Link.DIVERGES:
             position = await self._new_timeline(report)

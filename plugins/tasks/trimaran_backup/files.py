@@ -119,7 +119,10 @@ def _verified_size(plain: BinaryIO, name: bytes, path: str) -> int:
         digest.update(data)
         left -= len(data)
     if plain.read() != digest.digest():
-        raise ArchiveError(f"{path} is damaged or was renamed: use another copy, or restore a point before it")
+        raise ArchiveError(
+            f"{path} is damaged or was renamed: use another copy. Or move it away, and `trimaran backup status` shows "
+            "what the other files can restore"
+        )
     plain.seek(0)
     if plain.read(len(MAGIC)) != MAGIC:
         raise ArchiveError(f"{path} has an unknown format: restore it with the release that wrote it")

@@ -17,7 +17,7 @@ HEAD: Final = "head"
 
 _FOLDER: Final = re.compile(r"(\d{3,9})-([0-9a-f]{1,16})-([0-9a-f]{8})/", re.ASCII)
 _FILE: Final = re.compile(
-    r"(\d{8}T\d{6}Z)-(snapshot|changes|head)-(\d{1,20})-(\d{1,20})-r(\d{1,20})-([0-9a-f]{8})-([0-9a-f]{8})"
+    r"(\d{8}T\d{6}Z)-(snapshot|changes|head)-(\d{1,20})-(\d{1,20})-r(\d{1,20})-t(\d{1,20})-([0-9a-f]{8})-([0-9a-f]{8})"
     r"(?:\.key-([0-9a-f]{8}))?",
     re.ASCII,
 )
@@ -61,17 +61,18 @@ class ArchiveFile(NamedTuple):
     def __str__(self) -> str:
         end, key = self.end, f".key-{self.key_id}" if self.key_id else ""
         time = f"{datetime.fromtimestamp(end.second, UTC):%Y%m%dT%H%M%SZ}"
-        return f"{time}-{self.kind}-{self.first_index}-{end.index}-r{end.revision}-{end.fingerprint:08x}-{self.timeline_id}{key}"
+        point = f"{end.index}-r{end.revision}-t{end.made}-{end.fingerprint:08x}"
+        return f"{time}-{self.kind}-{self.first_index}-{point}-{self.timeline_id}{key}"
 
     @staticmethod
     def parse(name: str) -> ArchiveFile | None:
         found = _FILE.fullmatch(name)
         if found is None:
             return None
-        time, kind, first, last, revision, fingerprint, timeline_id, key_id = found.groups("")
+        time, kind, first, last, revision, made, fingerprint, timeline_id, key_id = found.groups("")
         try:
             second = int(datetime.fromisoformat(time).timestamp())
         except ValueError:
             return None
-        end = Point(int(last), int(revision), second, int(fingerprint, 16))
+        end = Point(int(last), int(revision), second, int(fingerprint, 16), int(made))
         return ArchiveFile(FileKind(kind), int(first), end, timeline_id, key_id)

@@ -26,6 +26,7 @@ from trimaran_backup.files import LINK_BYTES, open_file
 from trimaran_backup.names import ArchiveFile
 from trimaran_encrypted import Keyring
 from trimaran_support.journal import decode_entries, fingerprint
+from trimaran_support.times import format_time
 
 #: Files that are downloaded ahead: most are small, so the time goes to round trips.
 _AHEAD: Final = 8
@@ -76,7 +77,10 @@ def _bodies(catalog: Catalog, files: list[ArchiveFile], keys: Keyring | None) ->
 
 
 class _Replay:
-    """The state store has the result. The machine may be one entry further, whose changes are never committed."""
+    """The state store has the result. The machine may be further, with changes that are never committed.
+
+    Only applying an entry shows whether it makes a revision beyond the target, so everything before it is committed first.
+    """
 
     def __init__(self, catalog: Catalog, target: Target, state: StateStore) -> None:
         self._folder = catalog.folder
@@ -89,6 +93,8 @@ class _Replay:
         if reason := self._machine.version.objection(self._machine.version.current):
             raise EntryError(reason)
         self._fingerprint = 0
+        #: An entry from the target's second or later was applied. It counts only if an earlier revision follows it.
+        self._is_held = False
         self._revision = self._machine.store.revision
 
     def check(self, file: ArchiveFile) -> None:
@@ -121,28 +127,45 @@ class _Replay:
 
     def _apply(self, entry: Entry, file: ArchiveFile) -> bool:
         machine, (revision, second) = self._machine, self._target
-        if entry.kind is EntryKind.CONFIG:
-            machine.apply_config(entry.index, entry.term, ConfChange.decode(entry.data).context, machine.conf_state)
-            return True
-        if entry.data:
-            # An entry is not newer than its file, whatever its proposer's clock said.
-            if second is not None and file.end.second >= second and not 0 < decode_entry(entry.data).second < second:
-                self._commit()
-                return False
-            # Only applying an entry shows whether it goes beyond the revision.
-            if revision is not None and file.end.revision > revision and self._may_pass(entry, revision):
-                self._commit()
-        result = machine.apply(entry.index, entry.term, entry.data, answered=False)
-        if revision is not None and result.revision > revision:
-            if self._revision < revision:
-                self._commit_part(result, revision)
-            return False
         if entry.index % _COMMIT_ENTRIES == 0:
             self._commit()
+        if entry.kind is EntryKind.CONFIG:
+            machine.apply_config(entry.index, entry.term, ConfChange.decode(entry.data).context, machine.conf_state)
+        elif entry.data and second is not None:
+            return self._apply_before(entry, file, second)
+        elif entry.data and revision is not None and file.end.revision > revision:
+            return self._apply_up_to(entry, revision)
+        else:
+            machine.apply(entry.index, entry.term, entry.data, answered=False)
         return True
 
-    def _may_pass(self, entry: Entry, revision: int) -> bool:
-        return self._machine.store.revision == revision or decode_entry(entry.data).kind in _EXPIRIES
+    def _apply_before(self, entry: Entry, file: ArchiveFile, second: int) -> bool:
+        """The times of the revisions decide, as for `get --at`. An entry without a time has that of its file."""
+        machine, before = self._machine, self._machine.store.revision
+        proposed = decode_entry(entry.data).second or file.end.second
+        if proposed >= second:
+            self._commit()
+            self._is_held = True
+        if machine.apply(entry.index, entry.term, entry.data, answered=False).revision == before:
+            return True
+        if proposed >= second > file.end.second and proposed > file.end.second + times.SKEW_MAX_S:
+            raise ArchiveError(
+                f"cannot tell what happened before {format_time(second)}, because a member's clock was wrong: revision "
+                f"{before + 1} has the time {format_time(proposed)}, but was archived at {format_time(file.end.second)}. "
+                "Use --to-rev"
+            )
+        self._is_held = proposed >= second
+        return not self._is_held
+
+    def _apply_up_to(self, entry: Entry, revision: int) -> bool:
+        machine = self._machine
+        if machine.store.revision == revision or decode_entry(entry.data).kind in _EXPIRIES:
+            self._commit()
+        before = machine.store.revision
+        result = machine.apply(entry.index, entry.term, entry.data, answered=False)
+        if before < revision < result.revision:
+            self._commit_part(result, revision)
+        return result.revision <= revision
 
     def _commit_part(self, expiry: ApplyResult, revision: int) -> None:
         """An expiry makes a revision for each of its leases. Keep those up to `revision`, and the other leases."""
@@ -156,6 +179,8 @@ class _Replay:
 
     def _commit(self) -> None:
         machine = self._machine
+        if self._is_held:
+            return
         while True:
             batch = machine.take_batch()
             self._state.commit(batch)

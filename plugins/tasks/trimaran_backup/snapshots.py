@@ -63,7 +63,7 @@ class Snapshots:
         if _needs_snapshot(catalog, position, key, options.snapshot_interval_s):
             await self._save(position, key)
             catalog = await self._list(position)
-        if expired := catalog.expired(int(now - options.retention_s)):
+        if expired := catalog.expired(now, options.retention_s, options.snapshot_interval_s):
             for file in expired:
                 await run.in_thread(partial(position.folder.delete, str(file)))
             run.log.info("backup_expired", files=len(expired))
