@@ -57,6 +57,8 @@ HOT = (
     "trimaran/api/long_message.py",
     "trimaran/api/spans.py",
     "trimaran/api/wire.py",
+    "trimaran_support/journal.py",
+    "trimaran_maintenance/recent_entries.py",
     "trimaran_h2/budget.py",
     "trimaran_h2/client.py",
     "trimaran_h2/connection.py",

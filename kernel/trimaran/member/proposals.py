@@ -43,6 +43,8 @@ class Proposals:
         #: How many of this member's proposals have been applied.
         self.applied = 0
         self._alarm_asked = False
+        #: The time for new entries. It is read for the first entry of a turn, and at each tick.
+        self._second = 0
         self._next_warning_at = 0.0
 
     def add(self, kind: Kind, body: bytes, done: Done, added_bytes: int, who: Who, head: bytes) -> None:
@@ -55,17 +57,19 @@ class Proposals:
         request_id = self.expect(len(body), done)
         if member.traces is not None:
             member.traces.proposed(request_id)
+        if not self.entries:
+            self._second = self._read_clock()
         self.entries[request_id] = encode_entry(
             kind,
             request_id,
             head + body if head else body,
             user=who.user.encode(),
             auth_revision=who.revision,
-            second=self._second(),
+            second=self._second,
         )
         member.host.wake()
 
-    def _second(self) -> int:
+    def _read_clock(self) -> int:
         """The time for an entry; 0 if the cluster's version has no times."""
         member = self._member
         if not member.machine.version.is_timed:
@@ -140,6 +144,8 @@ class Proposals:
 
     def tick(self, now: float) -> None:
         """End requests that timed out. Deadlines are in order of arrival."""
+        if self.entries:  # they wait for a leader
+            self._second = self._read_clock()
         timed_out = []
         for request_id, (deadline, size, done) in self.pending.items():
             if deadline > now:

@@ -72,6 +72,8 @@ def load_command(command: Command) -> click.Command:
 
 
 def _starting_with(prefix: str, commands: dict[str, Command]) -> list[Command]:
+    """`r` means `role`, as in etcdctl and in the releases without `revert`."""
+    prefix = "role" if prefix == "r" else prefix
     return [command for name, command in commands.items() if name.startswith(prefix)]
 
 

@@ -92,14 +92,9 @@ class CtlGroup(click.Group):
         return super().get_command(ctx, expand_prefix(cmd_name, self.list_commands(ctx)))
 
 
-#: They must not make an abbreviation ambiguous that etcdctl and earlier releases accept, such as `r` for `role`.
-_NEWER_COMMANDS = frozenset({"backup", "history", "revert"})
-
-
 def expand_prefix(name: str, names: Sequence[str]) -> str:
     """The one of `names` that starts with `name`, as in etcdctl; `name` itself if none or several do."""
     found = [each for each in names if each.startswith(name)]
-    found = [each for each in found if each not in _NEWER_COMMANDS] or found
     return found[0] if name not in names and len(found) == 1 else name
 
 
