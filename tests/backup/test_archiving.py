@@ -130,6 +130,18 @@ def test_full_destination_is_reported_and_leaves_no_partial_file(tmp_path, url, 
     assert not list(url.glob("*/.part*"))
 
 
+def test_deleted_file_is_reported_and_followed_by_a_full_snapshot(tmp_path, url, caplog):
+    with archiving(tmp_path / "data", url, backup_interval="0.1s") as node:
+        archived(url)
+        node.put("k", b"v")
+        archived(url)
+        [changes] = url.glob("*/*-changes-*")
+        changes.unlink()
+        assert len(archived(url).ranges) == 2
+        assert metrics(node)["gaps_total"] == 1
+    assert "are missing" in logged(caplog, "backup_gap")[0]
+
+
 def test_deleted_archive_is_begun_again(tmp_path, url):
     with archiving(tmp_path / "data", url) as node:
         node.put("k", b"v")
@@ -198,6 +210,8 @@ def test_archive_of_an_encrypted_store_is_encrypted_and_follows_a_rotation(tmp_p
     assert json.loads(cli("backup", "status", url, "-w", "json").stdout)[0]["keys"] == sorted([old, new])
     cli("backup", "status", url, "--verify", "--encryption-key-file", backup_key)
     cli("encryption", "remove-key", backup_key, old)
+    unverified = cli("backup", "status", url, "--verify", "--encryption-key-file", backup_key, exit_code=1)
+    assert unverified.stderr.count(old) == 1
     assert restored(url, tmp_path / "restored", "--encryption-key-file", backup_key) == state
 
 
@@ -231,11 +245,14 @@ def test_policy_that_hides_keys_denies_the_log_too(tmp_path, url, caplog):
     ("settings", "message"),
     [
         ({"backup_url": "gs://bucket/x"}, "must be the path of a directory, or s3://"),
+        ({"backup_url": "s3:/bucket/x"}, "must be the path of a directory, or s3://"),
+        ({"backup_url": "data/backup"}, "inside the data directory"),
         ({"backup_url": "s3://user:password@host/x"}, "expected s3://BUCKET"),
         ({"backup_url": "x", "backup_key_file": "missing.key"}, "missing.key"),
     ],
 )
-def test_invalid_settings_stop_the_start(tmp_path, settings, message):
+def test_invalid_settings_stop_the_start(tmp_path, settings, message, monkeypatch):
+    monkeypatch.chdir(tmp_path)
     with pytest.raises(StartupError, match=message), open_node_blocking(data_dir=tmp_path / "data", **settings):
         pass
     assert not (tmp_path / "data").exists()
@@ -254,6 +271,7 @@ def test_status_shows_the_range_and_finds_damage(tmp_path, url):
     [changes] = url.glob("*/*-changes-*")
     changes.write_bytes(changes.read_bytes()[:-1])
     assert f"{changes} is damaged" in cli("backup", "status", url, "--verify", exit_code=1).output
+    assert "pass its folder" in cli("snapshot", "restore", changes, "--data-dir", tmp_path / "no", exit_code=1).output
     changes.unlink()
     assert "files are missing" in cli("backup", "status", url, exit_code=1).output
 

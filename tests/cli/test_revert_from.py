@@ -53,6 +53,7 @@ def test_a_prefix_is_recovered_by_time_by_revision_and_from_the_latest_point(bac
         said, keys = reverted("/app/", "--prefix", "--deleted-only", "--to", backup.before_mistake)
         assert said.startswith(f"Revert to revision {backup.good} of the backup (made at ")
         assert "1 key had a lease, and will be skipped." in said
+        assert said.endswith(", without --from and --deleted-only.\n")
         assert keys == mine | LARGE
         _, keys = reverted("/app/", "--prefix", "--to-rev", backup.good, "--without-lease")
         assert keys == LARGE | {b"/app/a": b"good", b"/app/held": b"", b"/other": b"mine"}

@@ -3,6 +3,7 @@
 import inspect
 import pickle
 import pkgutil
+from datetime import UTC, datetime
 from importlib import import_module
 
 import pytest
@@ -15,6 +16,7 @@ ARGUMENTS = {
     "int": 7,
     "str": "text",
     "str | None": "text",
+    "datetime | None": datetime(2026, 3, 14, tzinfo=UTC),
     "bool": True,
     "bytes": b"key",
     "Sequence[bytes]": [b"key"],

@@ -14,6 +14,7 @@ from trimaran_backup.catalog import Catalog, Target, catalogs, is_archive
 from trimaran_backup.destination import open_destination
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.files import open_file
+from trimaran_backup.names import ArchiveFile
 from trimaran_cli.ctl.grammar import CtlGroup
 from trimaran_cli.ctl.progress import counting
 from trimaran_cli.offline import OfflineCommand
@@ -37,7 +38,8 @@ def backup() -> None:
 def status(url: str, write_out: str, verify: bool, encryption_key_file: Path | None) -> None:
     """Show the revisions and times that the archive at URL can restore. URL is the cluster's --backup-url.
 
-    Needs no running cluster. Fails if the latest point of the newest history cannot be restored, or a file is damaged.
+    Needs no running cluster. Fails if the latest point of the newest history lacks a file; with --verify, also if any
+    file is damaged.
     """
     try:
         found = catalogs(open_destination(url))
@@ -89,6 +91,12 @@ def _verify(found: list[Catalog], key_file: Path | None) -> None:
     files = [(catalog.folder, file) for catalog in found for file in catalog.files]
     if keys is None and any(file.key_id for _, file in files):
         raise ArchiveError("the archive is encrypted: --verify needs --encryption-key-file")
+    if keys is not None:
+        missing = {file.key_id for _, file in files} - {"", *keys.file_status()[0]}
+        problems += [
+            f"files with key {each} were not verified, because {key_file} lacks it" for each in sorted(missing)
+        ]
+        files = [(folder, file) for folder, file in files if file.key_id not in missing]
     with counting("verifying files", len(files)) as progress:
         for done, (folder, file) in enumerate(files, 1):
             try:
@@ -104,6 +112,8 @@ def _verify(found: list[Catalog], key_file: Path | None) -> None:
 def names_archive(source: Path | S3Url, target: Target) -> bool:
     """Whether the argument of `snapshot restore` is a continuous backup, not a snapshot. Raises ArchiveError."""
     is_latest = target == Target()
+    if ArchiveFile.parse(str(source).rpartition("/")[2]):
+        raise ArchiveError(f"{source} is part of a continuous backup: pass its folder, with --to or --to-rev")
     if isinstance(source, Path):
         if not is_latest and not source.is_dir():
             raise ArchiveError(f"{source} is a single snapshot: --to and --to-rev need the --backup-url of a cluster")

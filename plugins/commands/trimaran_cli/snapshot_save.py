@@ -41,7 +41,7 @@ _UPDATE_S = 0.1
 key_file_flag = click.option(
     "--encryption-key-file",
     type=click.Path(dir_okay=False, path_type=Path),
-    help="Key file with which FILE is encrypted; see `trimaran encryption`.",
+    help="Key file with which the backup is encrypted; see `trimaran encryption`.",
 )
 
 

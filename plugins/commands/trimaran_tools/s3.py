@@ -27,7 +27,7 @@ _READ_BYTES = 1 << 20
 _SILENCE_S = 60.0
 
 
-def new_client() -> Any:
+def new_client(silence_s: float | None = None) -> Any:
     """The endpoint and the credentials come from boto3's usual sources. Raises S3Error."""
     try:
         import boto3
@@ -37,7 +37,8 @@ def new_client() -> Any:
     with reported("configure the S3 client"):
         # boto3 itself reads only AWS_DEFAULT_REGION. As in the AWS CLI, AWS_REGION overrides that.
         session = boto3.Session(region_name=os.environ.get("AWS_REGION") or None)
-        return session.client("s3", config=Config(connect_timeout=_SILENCE_S, read_timeout=_SILENCE_S))
+        silence_s = silence_s or _SILENCE_S
+        return session.client("s3", config=Config(connect_timeout=silence_s, read_timeout=silence_s))
 
 
 class S3Store:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -45,8 +46,9 @@ def node_config(
     arguments = _fields(values | _computed(values, default_peer_urls))
     arguments["learner_policy"] = _learner_policy(*(values[name] for name in LEARNER_SETTINGS))
     arguments["plugin_options"] = _all_plugin_options(checked_tables(plugin_options), values)
-    _check_backup(values, arguments["plugin_options"])
-    return NodeConfig(**(arguments | dict(overrides or {})))
+    config = NodeConfig(**(arguments | dict(overrides or {})))
+    _check_backup(values, config)
+    return config
 
 
 def _fields(values: Mapping[str, Any]) -> dict[str, Any]:
@@ -84,9 +86,12 @@ def _computed(values: Mapping[str, Any], default_peer_urls: tuple[str, ...]) -> 
     }
 
 
-def _check_backup(values: Mapping[str, Any], options: PluginOptions) -> None:
+def _check_backup(values: Mapping[str, Any], config: NodeConfig) -> None:
     """An operator who sets how to back up must not believe that there is a backup."""
-    if values["backup_url"] or ("backup" in values["tasks"] and options.get(BACKUP, {}).get("url")):
+    url = values["backup_url"]
+    if url and "://" not in url and Path(os.path.abspath(url)).is_relative_to(os.path.abspath(config.data_dir)):
+        raise ConfigError("--backup-url is inside the data directory, so the backup would be lost with the data")
+    if url or ("backup" in values["tasks"] and config.plugin_options.get(BACKUP, {}).get("url")):
         return
     for setting in SETTINGS.values():
         if setting.name.startswith("backup_") and values[setting.name] not in (None, ""):

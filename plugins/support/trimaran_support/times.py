@@ -54,7 +54,9 @@ def _age_s(text: str) -> float | None:
 
 def _absolute(text: str, now: float) -> float:
     if text.isdigit():  # a revision, Unix seconds, a duration or a compact date
-        raise ValueError(f"{text!r} is not a valid time; add a unit, as in {text}m, or write @{text} for Unix seconds")
+        raise ValueError(
+            f"{text!r} is not a valid time; add a unit, as in {text}m, write @{text} for Unix seconds, or a date as 2026-03-14"
+        )
     try:
         moment = _moment(_ZONE.sub(lambda zone: zone[1] or "Z", text.upper()), now)
         first, last = moment.timestamp(), moment.replace(fold=1).timestamp()

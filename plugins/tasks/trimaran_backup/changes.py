@@ -13,7 +13,7 @@ from typing import Final
 import trio
 from google.protobuf.wrappers_pb2 import BytesValue
 
-from trimaran.api.errors import ApiError, PermissionDenied, UserEmpty
+from trimaran.api.errors import ApiError, PermissionDenied, UserNotFound
 from trimaran.hooks.storage import StorageError
 from trimaran_backup.catalog import Catalog, timelines
 from trimaran_backup.errors import ArchiveError
@@ -54,7 +54,7 @@ class Changes:
                     self._failures.failed(error)
                     await trio.sleep(min(run.options.interval_s, _RETRY_MAX_S))
         except (trio.Cancelled, ApiError) as error:
-            if not isinstance(error, (PermissionDenied, UserEmpty)):
+            if not isinstance(error, (PermissionDenied, UserNotFound)):
                 await self._flush()
             raise
 

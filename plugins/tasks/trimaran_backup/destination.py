@@ -5,11 +5,15 @@ All methods block, and raise ArchiveError. Invariant: a file appears under its n
 
 from __future__ import annotations
 
-from typing import BinaryIO, Protocol
+import re
+from typing import BinaryIO, Final, Protocol
 
 from trimaran_backup.directory import Directory
 from trimaran_backup.errors import ArchiveError
 from trimaran_tools.s3_url import SCHEME
+
+#: Also a mistyped URL, such as s3:/bucket, which must not become a local directory.
+_HAS_SCHEME: Final = re.compile(r"\s*([a-z][a-z0-9+]*:/|s3:|s3//)", re.IGNORECASE)
 
 
 class Upload(Protocol):
@@ -58,6 +62,6 @@ def open_destination(url: str) -> Destination:
         from trimaran_backup.s3 import S3Prefix
 
         return S3Prefix.parse(url)
-    if not url or "://" in url:
+    if not url or _HAS_SCHEME.match(url):
         raise ArchiveError("the backup URL must be the path of a directory, or s3://BUCKET/PREFIX/")
     return Directory.parse(url)

@@ -34,6 +34,8 @@ class Directory:
         return os.path.join(self._path, "")
 
     def names(self) -> list[str]:
+        if os.path.isfile(self._path):
+            raise ArchiveError(f"{self._path} is a file, but a continuous backup is a directory")
         with _reported(f"list {self}"), suppress(FileNotFoundError), os.scandir(self._path) as found:
             return [each.name + "/" * each.is_dir() for each in found]
         return []

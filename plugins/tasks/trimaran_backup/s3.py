@@ -5,10 +5,10 @@ from __future__ import annotations
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
-from functools import cache
+from functools import cache, partial
 from importlib.util import find_spec
 from tempfile import TemporaryFile
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, Final
 
 from trimaran_backup.errors import ArchiveError
 from trimaran_tools.s3 import new_client, reported
@@ -16,6 +16,8 @@ from trimaran_tools.s3_url import S3Error, S3Url
 
 #: An upload has at most 10,000 parts, each of at least 5 MiB. So a file can have 156 GiB.
 PART_BYTES = 16 * 1024 * 1024
+#: An attempt at a request fails if the server is silent for this long. boto3 makes five by default.
+_SILENCE_S: Final = 10.0
 
 
 class S3Prefix:
@@ -33,7 +35,9 @@ class S3Prefix:
             url = S3Url.parse(text)
         except S3Error as error:
             raise ArchiveError(str(error)) from error
-        return S3Prefix(url if url.is_prefix else url._replace(key=url.key + "/"), cache(new_client))
+        return S3Prefix(
+            url if url.is_prefix else url._replace(key=url.key + "/"), cache(partial(new_client, _SILENCE_S))
+        )
 
     def __str__(self) -> str:
         return str(self._url)

@@ -24,7 +24,8 @@ from trimaran_client.backend import ResponseStream
 from trimaran_encrypted.cipher import Key
 from trimaran_support.journal import REPORT_BYTES, SNAPSHOT_PATH, Link, Query, Report
 
-#: The longest time between two listings, which also find files that someone has deleted.
+#: A listing finds files that someone has deleted. There is one after this many intervals, and at least one per hour.
+_REVIEW_INTERVALS: Final = 60
 _REVIEW_S: Final = 3600.0
 #: Each attempt may write the whole state to the member's disk, so the delay doubles up to this.
 _RETRY_MAX_S: Final = 600.0
@@ -72,7 +73,8 @@ class Snapshots:
         if not run.review.is_set():
             catalog.check_latest()
         due_in_s = options.snapshot_interval_s - _snapshot_age_s(catalog, now)
-        return max(options.interval_s, min(due_in_s if due_in_s > 0 else options.snapshot_interval_s, _REVIEW_S))
+        longest_s = min(options.snapshot_interval_s, _REVIEW_INTERVALS * options.interval_s, _REVIEW_S)
+        return max(options.interval_s, due_in_s if 0 < due_in_s < longest_s else longest_s)
 
     async def _list(self, position: Position) -> Catalog:
         run = self._run
@@ -83,6 +85,9 @@ class Snapshots:
             run.is_complete = False
             raise
         if not run.review.is_set():  # otherwise the listing is outdated
+            if run.is_complete and not catalog.is_complete:
+                run.counters.gaps += 1
+                run.log.warning("backup_gap", reason=f"files in {position.folder} are missing; a full snapshot follows")
             run.is_complete = catalog.is_complete
             run.oldest = catalog.ranges[0].start if catalog.ranges else None
             run.newest = catalog.ranges[-1].end if catalog.ranges else None

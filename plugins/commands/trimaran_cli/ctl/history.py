@@ -43,10 +43,14 @@ def history(settings: Settings, words: tuple[str, ...], prefix: bool, since: str
         async with client.history(key, prefix=prefix, since=since, start_revision=rev or 0) as changes:
             if since is None and rev is None and changes.first_revision > 1:
                 click.echo(f"The history before revision {changes.first_revision} has been compacted.", err=True)
+            is_empty = True
             async for change in changes:
+                is_empty = False
                 emit(
                     [json_text(_fields(settings, change)) if settings.write_out == "json" else _line(settings, change)]
                 )
+        if is_empty and not prefix:
+            click.echo("This exact key has no changes: --prefix includes the keys that begin with it.", err=True)
 
     run(settings, work)
 

@@ -63,7 +63,7 @@ class Job:
                 self._show(plan, is_foreign=backup is not None)
                 if plan.preview.writes and not self.dry_run:
                     await self._confirm()
-                    await self._apply(plan, revision)
+                    await self._apply(plan, revision, is_foreign=backup is not None)
 
     def _plan(self, client: Client, backup: Backup | None, progress: Callable[[int], None]) -> Revert:
         return client.revert(
@@ -98,6 +98,8 @@ class Job:
             yield f"{counted(preview.restore)} to restore, {preview.overwrite:,} to overwrite, {preview.delete:,} to delete."
         else:
             yield "Nothing to change."
+            if not self.prefix:
+                click.echo("Only this exact key was compared: --prefix includes the keys that begin with it.", err=True)
         if preview.lease_ended:
             had = f"{counted(preview.lease_ended)} had a lease{'' if is_foreign else ' that has ended'}"
             if self.without_lease:
@@ -115,7 +117,7 @@ class Job:
         if sys.stdin.buffer.readline().strip().lower() not in (b"y", b"yes"):
             raise Failed("nothing was changed: the revert was not confirmed")
 
-    async def _apply(self, plan: Revert, revision: int) -> None:
+    async def _apply(self, plan: Revert, revision: int, *, is_foreign: bool) -> None:
         again = f"run the command again with --to-rev {revision}{' instead of --to' if self.to else ''}"
 
         async def write() -> None:
@@ -127,7 +129,7 @@ class Job:
                 steps = "; then ".join(filter(None, (remedy, f"to finish, {again}")))
                 raise Failed(text_of(error), EXIT_ERROR, steps) from error
             finally:
-                emit(self._outcome(plan.result, plan.preview))
+                emit(self._outcome(plan.result, plan.preview, is_foreign=is_foreign))
 
         if await until_signal(write):
             raise Failed(
@@ -136,10 +138,13 @@ class Job:
         if plan.result.skipped:
             raise Failed(f"skipped {counted(plan.result.skipped)}", EXIT_ERROR, f"for a new preview, {again}")
 
-    def _outcome(self, result: RevertResult, preview: RevertPreview) -> Iterator[str]:
+    def _outcome(self, result: RevertResult, preview: RevertPreview, *, is_foreign: bool) -> Iterator[str]:
         for key, reason in result.skipped_keys:
             yield f"Skipped {key_text(self.settings, key)}: {reason.value}."
-        undo = f" To undo this, revert with --to-rev {result.undo_revision}." if result.written else ""
+        # With --from, the revision would be taken for one of the backup.
+        omitted = " and ".join(["--from"] * is_foreign + ["--deleted-only"] * self.deleted_only)
+        without = f", without {omitted}" if omitted else ""
+        undo = f" To undo this, revert with --to-rev {result.undo_revision}{without}." if result.written else ""
         part = "" if result.written == preview.writes else f"{result.written:,} of "
         yield f"Reverted {part}{counted(preview.writes)}.{undo}"
 
