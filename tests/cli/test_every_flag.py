@@ -219,7 +219,7 @@ def test_server_works_with_other_numbers(tmp_path: Path) -> None:
     """Compiled code checks types at run time: a float where an int is declared fails only there."""
     flags = list(other_numbers())
     assert {"--heartbeat-interval=200", "--corrupt-check-time=3600.5s", "--max-txn-ops=256"} <= set(flags)
-    in_a_pair(tmp_path, *flags)
+    in_a_pair(tmp_path, *flags, f"--backup-url={tmp_path / 'backup'}")
 
 
 def test_every_scenario_belongs_to_a_flag() -> None:
