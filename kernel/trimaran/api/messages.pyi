@@ -2780,6 +2780,613 @@ class RangeStreamResponse(_message.Message):
 Global___RangeStreamResponse: _TypeAlias = RangeStreamResponse
 
 @_typing.final
+class AskedMember(_message.Message):
+    """A member that was asked. If `error` is set, the response lacks its part."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    ID: _builtins.int
+    name: _builtins.str
+    error: _builtins.str
+    def __init__(
+        self,
+        *,
+        ID: _builtins.int = ...,
+        name: _builtins.str = ...,
+        error: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ID", b"ID", "error", b"error", "name", b"name"]
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AskedMember: _TypeAlias = AskedMember
+
+@_typing.final
+class TopRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MILLISECONDS_FIELD_NUMBER: _builtins.int
+    DEPTH_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    milliseconds: _builtins.int
+    """How long to count: at most 5,000. 0 means 2,000."""
+    depth: _builtins.int
+    """The most path segments in a prefix. 0 means 2, as in /registry/pods/."""
+    limit: _builtins.int
+    """Each table has at least this many leading rows for each measure: at most 100. 0 means 20."""
+    def __init__(
+        self,
+        *,
+        milliseconds: _builtins.int = ...,
+        depth: _builtins.int = ...,
+        limit: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["depth", b"depth", "limit", b"limit", "milliseconds", b"milliseconds"]
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TopRequest: _TypeAlias = TopRequest
+
+@_typing.final
+class TopRow(_message.Message):
+    """What one client, key or other subject did while the members counted."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    IS_REST_FIELD_NUMBER: _builtins.int
+    REQUESTS_FIELD_NUMBER: _builtins.int
+    ERRORS_FIELD_NUMBER: _builtins.int
+    RECEIVED_BYTES_FIELD_NUMBER: _builtins.int
+    SENT_BYTES_FIELD_NUMBER: _builtins.int
+    TOTAL_MICROSECONDS_FIELD_NUMBER: _builtins.int
+    WORK_MICROSECONDS_FIELD_NUMBER: _builtins.int
+    PLUGIN_MICROSECONDS_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    WATCHES_FIELD_NUMBER: _builtins.int
+    LEASES_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    RPC_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    RANGE_END_FIELD_NUMBER: _builtins.int
+    EXAMPLE_MICROSECONDS_FIELD_NUMBER: _builtins.int
+    name: _builtins.bytes
+    """Keys are cut to 256 bytes."""
+    is_rest: _builtins.bool
+    """The row stands for all subjects without a row of their own. Its name is empty."""
+    requests: _builtins.int
+    """Includes new watches and lease renewals."""
+    errors: _builtins.int
+    received_bytes: _builtins.int
+    sent_bytes: _builtins.int
+    """Includes watch events."""
+    total_microseconds: _builtins.int
+    """The sum of the requests' durations, and the parts of it spent working and waiting for plugins."""
+    work_microseconds: _builtins.int
+    plugin_microseconds: _builtins.int
+    events: _builtins.int
+    watches: _builtins.int
+    """Open watches, and existing leases that the subject granted or renewed last."""
+    leases: _builtins.int
+    address: _builtins.str
+    """The request with the most work, as an example."""
+    user: _builtins.str
+    rpc: _builtins.str
+    key: _builtins.bytes
+    range_end: _builtins.bytes
+    example_microseconds: _builtins.int
+    def __init__(
+        self,
+        *,
+        name: _builtins.bytes = ...,
+        is_rest: _builtins.bool = ...,
+        requests: _builtins.int = ...,
+        errors: _builtins.int = ...,
+        received_bytes: _builtins.int = ...,
+        sent_bytes: _builtins.int = ...,
+        total_microseconds: _builtins.int = ...,
+        work_microseconds: _builtins.int = ...,
+        plugin_microseconds: _builtins.int = ...,
+        events: _builtins.int = ...,
+        watches: _builtins.int = ...,
+        leases: _builtins.int = ...,
+        address: _builtins.str = ...,
+        user: _builtins.str = ...,
+        rpc: _builtins.str = ...,
+        key: _builtins.bytes = ...,
+        range_end: _builtins.bytes = ...,
+        example_microseconds: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "errors", b"errors", "events", b"events", "example_microseconds", b"example_microseconds", "is_rest", b"is_rest", "key", b"key", "leases", b"leases", "name", b"name", "plugin_microseconds", b"plugin_microseconds", "range_end", b"range_end", "received_bytes", b"received_bytes", "requests", b"requests", "rpc", b"rpc", "sent_bytes", b"sent_bytes", "total_microseconds", b"total_microseconds", "user", b"user", "watches", b"watches", "work_microseconds", b"work_microseconds"]
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TopRow: _TypeAlias = TopRow
+
+@_typing.final
+class TopResponse(_message.Message):
+    """Tables are sorted by work, descending, with the rest last."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    MEMBERS_FIELD_NUMBER: _builtins.int
+    MILLISECONDS_FIELD_NUMBER: _builtins.int
+    TOTAL_FIELD_NUMBER: _builtins.int
+    CLIENTS_FIELD_NUMBER: _builtins.int
+    HOSTS_FIELD_NUMBER: _builtins.int
+    USERS_FIELD_NUMBER: _builtins.int
+    PREFIXES_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    RPCS_FIELD_NUMBER: _builtins.int
+    PLUGINS_FIELD_NUMBER: _builtins.int
+    LAGGING_FIELD_NUMBER: _builtins.int
+    milliseconds: _builtins.int
+    @_builtins.property
+    def header(self) -> Global___ResponseHeader: ...
+    @_builtins.property
+    def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___AskedMember]: ...
+    @_builtins.property
+    def total(self) -> Global___TopRow: ...
+    @_builtins.property
+    def clients(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopRow]:
+        """By host and port."""
+
+    @_builtins.property
+    def hosts(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopRow]: ...
+    @_builtins.property
+    def users(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopRow]: ...
+    @_builtins.property
+    def prefixes(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopRow]: ...
+    @_builtins.property
+    def keys(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopRow]: ...
+    @_builtins.property
+    def rpcs(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopRow]: ...
+    @_builtins.property
+    def plugins(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopRow]:
+        """Authorizers and admission checks, with `requests` and `plugin_microseconds`; sorted by the latter."""
+
+    @_builtins.property
+    def lagging(self) -> _containers.RepeatedCompositeFieldContainer[Global___WatchInfo]:
+        """The watches that are furthest behind."""
+
+    def __init__(
+        self,
+        *,
+        header: Global___ResponseHeader | None = ...,
+        members: _abc.Iterable[Global___AskedMember] | None = ...,
+        milliseconds: _builtins.int = ...,
+        total: Global___TopRow | None = ...,
+        clients: _abc.Iterable[Global___TopRow] | None = ...,
+        hosts: _abc.Iterable[Global___TopRow] | None = ...,
+        users: _abc.Iterable[Global___TopRow] | None = ...,
+        prefixes: _abc.Iterable[Global___TopRow] | None = ...,
+        keys: _abc.Iterable[Global___TopRow] | None = ...,
+        rpcs: _abc.Iterable[Global___TopRow] | None = ...,
+        plugins: _abc.Iterable[Global___TopRow] | None = ...,
+        lagging: _abc.Iterable[Global___WatchInfo] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "total", b"total"]
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["clients", b"clients", "header", b"header", "hosts", b"hosts", "keys", b"keys", "lagging", b"lagging", "members", b"members", "milliseconds", b"milliseconds", "plugins", b"plugins", "prefixes", b"prefixes", "rpcs", b"rpcs", "total", b"total", "users", b"users"]
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TopResponse: _TypeAlias = TopResponse
+
+@_typing.final
+class ConnectionsRequest(_message.Message):
+    """In these requests, `client` is a host, an address or a user, and `key` and `range_end` are as in a RangeRequest; empty
+    fields match everything. `limit` is at most 1,000; 0 means 100. A response's `count` is the number of all matches.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLIENT_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    client: _builtins.str
+    limit: _builtins.int
+    def __init__(
+        self,
+        *,
+        client: _builtins.str = ...,
+        limit: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["client", b"client", "limit", b"limit"]
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ConnectionsRequest: _TypeAlias = ConnectionsRequest
+
+@_typing.final
+class ConnectionInfo(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MEMBER_ID_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    PROTOCOL_FIELD_NUMBER: _builtins.int
+    TLS_FIELD_NUMBER: _builtins.int
+    AGE_SECONDS_FIELD_NUMBER: _builtins.int
+    IDLE_SECONDS_FIELD_NUMBER: _builtins.int
+    CALLS_FIELD_NUMBER: _builtins.int
+    WATCHES_FIELD_NUMBER: _builtins.int
+    UNREAD_BYTES_FIELD_NUMBER: _builtins.int
+    member_id: _builtins.int
+    address: _builtins.str
+    user: _builtins.str
+    """The user of its watches or keepalives, or else the name in its certificate."""
+    protocol: _builtins.str
+    """Such as "h2" or "http/1.1"."""
+    tls: _builtins.bool
+    age_seconds: _builtins.int
+    idle_seconds: _builtins.int
+    calls: _builtins.int
+    watches: _builtins.int
+    unread_bytes: _builtins.int
+    """Responses that the client has not read yet."""
+    def __init__(
+        self,
+        *,
+        member_id: _builtins.int = ...,
+        address: _builtins.str = ...,
+        user: _builtins.str = ...,
+        protocol: _builtins.str = ...,
+        tls: _builtins.bool = ...,
+        age_seconds: _builtins.int = ...,
+        idle_seconds: _builtins.int = ...,
+        calls: _builtins.int = ...,
+        watches: _builtins.int = ...,
+        unread_bytes: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "age_seconds", b"age_seconds", "calls", b"calls", "idle_seconds", b"idle_seconds", "member_id", b"member_id", "protocol", b"protocol", "tls", b"tls", "unread_bytes", b"unread_bytes", "user", b"user", "watches", b"watches"]
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ConnectionInfo: _TypeAlias = ConnectionInfo
+
+@_typing.final
+class ConnectionsResponse(_message.Message):
+    """Sorted by unread bytes, then by calls and watches, descending."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    MEMBERS_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    CONNECTIONS_FIELD_NUMBER: _builtins.int
+    count: _builtins.int
+    @_builtins.property
+    def header(self) -> Global___ResponseHeader: ...
+    @_builtins.property
+    def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___AskedMember]: ...
+    @_builtins.property
+    def connections(self) -> _containers.RepeatedCompositeFieldContainer[Global___ConnectionInfo]: ...
+    def __init__(
+        self,
+        *,
+        header: Global___ResponseHeader | None = ...,
+        members: _abc.Iterable[Global___AskedMember] | None = ...,
+        count: _builtins.int = ...,
+        connections: _abc.Iterable[Global___ConnectionInfo] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["connections", b"connections", "count", b"count", "header", b"header", "members", b"members"]
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ConnectionsResponse: _TypeAlias = ConnectionsResponse
+
+@_typing.final
+class WatchesRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLIENT_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    RANGE_END_FIELD_NUMBER: _builtins.int
+    client: _builtins.str
+    limit: _builtins.int
+    key: _builtins.bytes
+    range_end: _builtins.bytes
+    def __init__(
+        self,
+        *,
+        client: _builtins.str = ...,
+        limit: _builtins.int = ...,
+        key: _builtins.bytes = ...,
+        range_end: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["client", b"client", "key", b"key", "limit", b"limit", "range_end", b"range_end"]
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WatchesRequest: _TypeAlias = WatchesRequest
+
+@_typing.final
+class WatchInfo(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MEMBER_ID_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    WATCH_ID_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    RANGE_END_FIELD_NUMBER: _builtins.int
+    LAG_FIELD_NUMBER: _builtins.int
+    IS_BLOCKED_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    member_id: _builtins.int
+    address: _builtins.str
+    user: _builtins.str
+    watch_id: _builtins.int
+    key: _builtins.bytes
+    range_end: _builtins.bytes
+    lag: _builtins.int
+    """Revisions of the store, with or without events for this watch, that have not been sent yet."""
+    is_blocked: _builtins.bool
+    """The client does not read its stream."""
+    events: _builtins.int
+    def __init__(
+        self,
+        *,
+        member_id: _builtins.int = ...,
+        address: _builtins.str = ...,
+        user: _builtins.str = ...,
+        watch_id: _builtins.int = ...,
+        key: _builtins.bytes = ...,
+        range_end: _builtins.bytes = ...,
+        lag: _builtins.int = ...,
+        is_blocked: _builtins.bool = ...,
+        events: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "events", b"events", "is_blocked", b"is_blocked", "key", b"key", "lag", b"lag", "member_id", b"member_id", "range_end", b"range_end", "user", b"user", "watch_id", b"watch_id"]
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WatchInfo: _TypeAlias = WatchInfo
+
+@_typing.final
+class WatchesResponse(_message.Message):
+    """Sorted by lag, descending."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    MEMBERS_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    WATCHES_FIELD_NUMBER: _builtins.int
+    count: _builtins.int
+    @_builtins.property
+    def header(self) -> Global___ResponseHeader: ...
+    @_builtins.property
+    def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___AskedMember]: ...
+    @_builtins.property
+    def watches(self) -> _containers.RepeatedCompositeFieldContainer[Global___WatchInfo]: ...
+    def __init__(
+        self,
+        *,
+        header: Global___ResponseHeader | None = ...,
+        members: _abc.Iterable[Global___AskedMember] | None = ...,
+        count: _builtins.int = ...,
+        watches: _abc.Iterable[Global___WatchInfo] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "header", b"header", "members", b"members", "watches", b"watches"]
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WatchesResponse: _TypeAlias = WatchesResponse
+
+@_typing.final
+class LeasesRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLIENT_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    RANGE_END_FIELD_NUMBER: _builtins.int
+    IDS_FIELD_NUMBER: _builtins.int
+    client: _builtins.str
+    limit: _builtins.int
+    key: _builtins.bytes
+    range_end: _builtins.bytes
+    @_builtins.property
+    def IDs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """If there are any, only these leases match."""
+
+    def __init__(
+        self,
+        *,
+        client: _builtins.str = ...,
+        limit: _builtins.int = ...,
+        key: _builtins.bytes = ...,
+        range_end: _builtins.bytes = ...,
+        IDs: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["IDs", b"IDs", "client", b"client", "key", b"key", "limit", b"limit", "range_end", b"range_end"]
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LeasesRequest: _TypeAlias = LeasesRequest
+
+@_typing.final
+class LeaseInfo(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    GRANTED_TTL_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    KEY_COUNT_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    CREATE_REVISION_FIELD_NUMBER: _builtins.int
+    MEMBER_ID_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    IS_RENEWED_FIELD_NUMBER: _builtins.int
+    IDLE_MILLISECONDS_FIELD_NUMBER: _builtins.int
+    ID: _builtins.int
+    granted_ttl: _builtins.int
+    ttl: _builtins.int
+    """-1 if the leader did not respond."""
+    key_count: _builtins.int
+    create_revision: _builtins.int
+    """With `key` in the request, the lowest create revision of those keys."""
+    member_id: _builtins.int
+    """The client that renewed it last, or else granted it, and that client's member. Empty if no running member knows."""
+    address: _builtins.str
+    user: _builtins.str
+    is_renewed: _builtins.bool
+    idle_milliseconds: _builtins.int
+    @_builtins.property
+    def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """Up to 10 of the keys that match."""
+
+    def __init__(
+        self,
+        *,
+        ID: _builtins.int = ...,
+        granted_ttl: _builtins.int = ...,
+        ttl: _builtins.int = ...,
+        key_count: _builtins.int = ...,
+        keys: _abc.Iterable[_builtins.bytes] | None = ...,
+        create_revision: _builtins.int = ...,
+        member_id: _builtins.int = ...,
+        address: _builtins.str = ...,
+        user: _builtins.str = ...,
+        is_renewed: _builtins.bool = ...,
+        idle_milliseconds: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ID", b"ID", "address", b"address", "create_revision", b"create_revision", "granted_ttl", b"granted_ttl", "idle_milliseconds", b"idle_milliseconds", "is_renewed", b"is_renewed", "key_count", b"key_count", "keys", b"keys", "member_id", b"member_id", "ttl", b"ttl", "user", b"user"]
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LeaseInfo: _TypeAlias = LeaseInfo
+
+@_typing.final
+class LeasesResponse(_message.Message):
+    """With `key`, sorted by create revision, so the holder of a lock comes first. Otherwise sorted by ID."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    MEMBERS_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    LEASES_FIELD_NUMBER: _builtins.int
+    count: _builtins.int
+    @_builtins.property
+    def header(self) -> Global___ResponseHeader: ...
+    @_builtins.property
+    def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___AskedMember]: ...
+    @_builtins.property
+    def leases(self) -> _containers.RepeatedCompositeFieldContainer[Global___LeaseInfo]: ...
+    def __init__(
+        self,
+        *,
+        header: Global___ResponseHeader | None = ...,
+        members: _abc.Iterable[Global___AskedMember] | None = ...,
+        count: _builtins.int = ...,
+        leases: _abc.Iterable[Global___LeaseInfo] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "header", b"header", "leases", b"leases", "members", b"members"]
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LeasesResponse: _TypeAlias = LeasesResponse
+
+@_typing.final
+class DescribeRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DescribeRequest: _TypeAlias = DescribeRequest
+
+@_typing.final
+class MemberDescription(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MEMBER_ID_FIELD_NUMBER: _builtins.int
+    JSON_FIELD_NUMBER: _builtins.int
+    member_id: _builtins.int
+    json: _builtins.str
+    """What `trimaran doctor` checks, as a JSON object. Its fields may change in any release."""
+    def __init__(
+        self,
+        *,
+        member_id: _builtins.int = ...,
+        json: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["json", b"json", "member_id", b"member_id"]
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MemberDescription: _TypeAlias = MemberDescription
+
+@_typing.final
+class DescribeResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    MEMBERS_FIELD_NUMBER: _builtins.int
+    DESCRIPTIONS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> Global___ResponseHeader: ...
+    @_builtins.property
+    def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___AskedMember]: ...
+    @_builtins.property
+    def descriptions(self) -> _containers.RepeatedCompositeFieldContainer[Global___MemberDescription]: ...
+    def __init__(
+        self,
+        *,
+        header: Global___ResponseHeader | None = ...,
+        members: _abc.Iterable[Global___AskedMember] | None = ...,
+        descriptions: _abc.Iterable[Global___MemberDescription] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["descriptions", b"descriptions", "header", b"header", "members", b"members"]
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DescribeResponse: _TypeAlias = DescribeResponse
+
+@_typing.final
 class CampaignRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

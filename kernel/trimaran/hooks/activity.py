@@ -1,0 +1,158 @@
+"""What a member is doing, as services plugins see it: `ServicesOptions.activity`.
+
+Use it only on the member's thread, and only `observe` and `serve_members` before `open` has returned. It shows the keys of
+all clients, so a method that reveals them should require `Access.ROOT`. It never shows values.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, NamedTuple, Protocol
+
+from trimaran.metrics.family import Family
+
+if TYPE_CHECKING:
+    from trimaran.runtime.config import NodeConfig
+
+#: Takes a request from a member, which may be this one, and returns the response. It may raise ApiError. In between, it
+#: yields the seconds to pause for; 0 only lets other work run.
+MemberHandler = Callable[[bytes], Generator[float, None, bytes]]
+
+
+class Waits(NamedTuple):
+    """Where a call's time went, in seconds. With the call's `work_s` and `plugin_s`, they add up to its duration.
+
+    `quorum_s` is the wait for other members, or for the shared log. `other_s` is mostly the work for other requests.
+    `plugin` is the authorizer or admission check that took longest meanwhile.
+    """
+
+    quorum_s: float
+    disk_s: float
+    other_s: float
+    plugin: str
+
+
+class FinishedCall(Protocol):
+    """A call that has ended. Of a Watch or LeaseKeepAlive stream, each message counts as one, without a duration.
+
+    Attributes:
+        key, range_end: the first range in the request; empty if it has none.
+        error: the text that the client got; empty for success. That of a rejection may quote a value.
+        work_s: the time for which it kept the member's thread busy, apart from network I/O.
+        plugin_s: the time that authorizers and admission checks took.
+    """
+
+    rpc: str
+    address: str
+    user: str
+    key: bytes
+    range_end: bytes
+    error: str
+    request_bytes: int
+    response_bytes: int
+    key_count: int
+    duration_s: float
+    work_s: float
+    plugin_s: float
+
+    def waits(self) -> Waits:
+        """Valid only while the call is being observed. Takes some microseconds."""
+        ...
+
+
+class OpenWatch(NamedTuple):
+    """`serial` is unique in this process. `lag` is in revisions. `is_blocked`: the client does not read its stream."""
+
+    serial: int
+    address: str
+    user: str
+    watch_id: int
+    key: bytes
+    range_end: bytes
+    lag: int
+    is_blocked: bool
+    events: int
+    sent_bytes: int
+
+
+class OpenLease(NamedTuple):
+    """`ttl_s` is -1 except on the leader. `keys` changes with the store.
+
+    The last four fields describe the latest renewal or grant through this member; `idle_s` is -1 if there was none.
+    """
+
+    id: int
+    granted_ttl_s: int
+    ttl_s: int
+    keys: Collection[bytes]
+    address: str
+    user: str
+    is_renewed: bool
+    idle_s: float
+
+
+class OpenConnection(NamedTuple):
+    """A frontend reports these by an optional method, `open_connections()`."""
+
+    address: str
+    common_name: str
+    protocol: str
+    is_tls: bool
+    age_s: float
+    idle_s: float
+    calls: int
+    unread_bytes: int
+
+
+class Activity(Protocol):
+    """The iterators may be continued in later turns; they skip what has been closed meanwhile."""
+
+    @property
+    def config(self) -> NodeConfig:
+        """The member's settings, including secrets."""
+        ...
+
+    @property
+    def member_id(self) -> int: ...
+
+    def members(self) -> Mapping[int, str]:
+        """The names of all members, by ID."""
+        ...
+
+    def now(self) -> float:
+        """A monotonic clock, in seconds."""
+        ...
+
+    def observe(
+        self,
+        call_ended: Callable[[FinishedCall], None],
+        longer_than_s: float = 0.0,
+        watch_ended: Callable[[OpenWatch], None] | None = None,
+    ) -> Callable[[], None]:
+        """Report calls that take at least this long, until the returned function is called. Faster calls cost nothing.
+
+        Unlike an observer plugin, this can begin at any time. The functions must not block. One that raises is removed.
+        """
+        ...
+
+    def serve_members(self, name: str, handle: MemberHandler) -> None:
+        """Respond to `ServiceCall.ask_members(name, ...)`. The asking member has authorized its caller."""
+        ...
+
+    def connections(self) -> Iterator[OpenConnection]: ...
+
+    def watches(self) -> Iterator[OpenWatch]: ...
+
+    def leases(self) -> Iterator[OpenLease]: ...
+
+    def create_revision(self, key: bytes) -> int:
+        """0 if the key does not exist."""
+        ...
+
+    def plugin_times(self) -> Mapping[str, tuple[int, float]]:
+        """The number of calls of each authorizer and admission check, and their total seconds."""
+        ...
+
+    def metrics(self) -> Sequence[Family]:
+        """The member's part of /metrics."""
+        ...
