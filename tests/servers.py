@@ -255,7 +255,7 @@ def _common(directory: Path, url: str) -> list[str]:
 
 def without_slowness(log: str) -> str:
     """The log without the warnings that depend on how busy the machine is."""
-    return re.sub(r"(?m)^.*\bslow_(turn|disk|network)\b.*\n?", "", log)
+    return re.sub(r"(?m)^.*\bslow_(turn|disk|network|request)\b.*\n?", "", log)
 
 
 def child_environment() -> dict[str, str]:

@@ -50,6 +50,7 @@ def argon2id_text(memory_kib: int, passes: int, lanes: int = 1) -> bytes:
 
 def test_the_parameters_are_stored_in_the_hash() -> None:
     assert re.match(rb"\$argon2id\$v=19\$m=16,t=3,p=1\$", passwords(opslimit=3, memlimit=16384).hash(b"x"))
+    assert b"$m=16,t=3," in passwords(opslimit="3", memlimit="16384").hash(b"x")  # as a flag gives them
 
 
 def test_the_default_cost_is_libsodiums_interactive_preset() -> None:

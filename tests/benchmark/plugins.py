@@ -1,4 +1,4 @@
-"""`python -m tests.benchmark.plugins`: what access control, encryption and backup cost, as ratios of Put rates in one run."""
+"""`python -m tests.benchmark.plugins`: what access control, encryption, backup and `top` cost, as ratios of Put rates in one run."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ import shutil
 import statistics
 import subprocess
 import sys
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import click
@@ -19,6 +20,7 @@ from trimaran.api.messages import AuthenticateRequest, AuthenticateResponse, Aut
 
 _AUTH = "/etcdserverpb.Auth/"
 _SHAPE = Shape(10, 10)
+_TOP = "trimaran top"
 
 
 def policy_flags(folder: Path, rules: int) -> list[str]:
@@ -41,8 +43,20 @@ def deployments(folder: Path) -> dict[str, list[str]]:
         "policy, 10,000 rules": policy_flags(folder, 10_000),
         "policy and audit": [*policy_flags(folder, 10), "--audit-log", str(folder / "audit.log")],
         "encrypted": ["--wrappers", "encrypted", "--plugin-option", f"wrapper.encrypted.key_file={key}"],
+        _TOP: [],
         "continuous backup": ["--backup-url", str(folder / "archive")],
     }
+
+
+@contextmanager
+def watched_by_top(server: Server) -> Iterator[None]:
+    command = [sys.executable, "-m", "trimaran", "top", "--endpoints", server.url]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, env=child_environment()) as top:
+        try:
+            yield
+            assert top.poll() is None, "top has ended"
+        finally:
+            top.terminate()
 
 
 def sign_in(server: Server) -> list[str]:
@@ -72,6 +86,7 @@ def main(rounds: int, requests: int, earlier: str | None, folder: Path) -> None:
             servers["earlier build"].environment["PYTHONPATH"] = earlier
         for server in servers.values():
             stack.enter_context(running(server))
+        stack.enter_context(watched_by_top(servers[_TOP]))
         headers = {name: sign_in(server) if "policy" in name else [] for name, server in servers.items()}
         rates = [
             {name: rate(server, PUT, _SHAPE, requests, folder, headers[name]) for name, server in servers.items()}

@@ -66,7 +66,8 @@ class Client:
         self.close()
 
     def call(self, path: str, request: Any, answer: Any, timeout_s: float = CALL_S) -> Any:
-        made = self._channel.unary_unary(f"/etcdserverpb.{path}", _serialize, answer.FromString)
+        full = path if path.startswith("/") else f"/etcdserverpb.{path}"
+        made = self._channel.unary_unary(full, _serialize, answer.FromString)
         return made(request, timeout=timeout_s, metadata=self._metadata)
 
     def snapshot(self, timeout_s: float = 60.0) -> Any:

@@ -186,6 +186,7 @@ SCRIPTS = {
 #: Endless streams, which test_streams.py covers; and LATER, the routes that etcd 3.4 does not have.
 ELSEWHERE = {"watch", "election/observe", "maintenance/snapshot"}
 LATER = {"auth/status", "maintenance/downgrade", "maintenance/hashkv", "history/times"}
+LATER |= {f"diagnostics/{name}" for name in ("top", "connections", "watches", "leases", "describe")}
 
 
 #: Fields that etcd 3.4 does not have, or not in these messages.
@@ -250,7 +251,7 @@ def test_every_route_is_tested() -> None:
 
 def test_routes_match_etcds_annotations() -> None:
     """etcd api/etcdserverpb/rpc.proto and the two services beside it have 51 paths."""
-    assert len(paths().keys() - {"/v3/history/times"}) == 51
+    assert len([path for path in paths() if not path.startswith(("/v3/history/", "/v3/diagnostics/"))]) == 51
 
 
 @pytest.mark.parametrize("path", sorted(LATER))

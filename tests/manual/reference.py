@@ -25,6 +25,7 @@ _INTERFACES = {
     "policy": (["authorizer", "admission", "observer"], ["trimaran.hooks.log"]),
     "frontend": (["frontend"], ["trimaran.api.call"]),
     "services": (["services"], []),
+    "activity": (["services"], []),
     "tasks": (["tasks"], []),
     "pages": (["pages"], []),
     "commands": (["commands"], []),

@@ -8,18 +8,24 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 import trimaran_concurrency
+import trimaran_diagnostics
 import trimaran_health
 from trimaran.api.call import StreamHandler
 from trimaran.api.services import RPCS
+from trimaran.hooks.log import QuietLog
+from trimaran.hooks.services import ServicesOptions
 from trimaran.member.config import MemberConfig
 from trimaran.member.log_write import LogWrite
 from trimaran.member.member import Member
 from trimaran.member.pipeline.pipeline import Pipeline
 from trimaran.raft import Config, ConfState, Entry, HardState, Raft
+from trimaran.runtime.activity import NodeActivity
+from trimaran.runtime.config import NodeConfig
 from trimaran.runtime.services import serve_all
 from trimaran.runtime.wrappers import NO_WRAPPERS
 from trimaran.state.machine import Machine
 from trimaran.state.membership import cluster_id, initial_members
+from trimaran_diagnostics.slow_log import SlowLogOptions
 from trimaran_memory.state import MemoryState
 
 M = TypeVar("M")
@@ -99,7 +105,13 @@ def serve(plain, port=None, extra=(), *, auth=None, plugins=None):
         auth = auth or plain.member.listeners.pop().callers.port
         plain.member.listeners.clear()
     plain.pipeline = Pipeline(plain.member, auth, plugins)
-    serve_all(plain.pipeline, port or NoPort(), [*trimaran_concurrency.METHODS, *trimaran_health.METHODS, *extra])
+    plain.activity = NodeActivity(NodeConfig())
+    diagnostics = trimaran_diagnostics.trimaran_services().open(
+        ServicesOptions(QuietLog(), SlowLogOptions(), plain.activity)
+    )
+    plain.activity.attach(plain.member, (), tuple)
+    methods = [*trimaran_concurrency.METHODS, *trimaran_health.METHODS, *diagnostics, *extra]
+    serve_all(plain.pipeline, port or NoPort(), methods)
     plain.methods = plain.pipeline.methods
 
 

@@ -287,4 +287,5 @@ def test_invalid_declaration_is_refused(declared, problem):
 
 def test_default_plugin_may_be_selected_again():
     once = open_services(NodeConfig(), Plugins(), QuietLog())
-    assert open_services(NodeConfig(services="health"), Plugins(), QuietLog()) == once
+    again = open_services(NodeConfig(services="health"), Plugins(), QuietLog())
+    assert [each.path for each in again] == [each.path for each in once]

@@ -72,6 +72,19 @@ def defragment(load, chance):
         )
 
 
+def diagnose(load, chance):
+    """`top` sees the load on all members, and `list` its watches."""
+    client = load.cluster.client(chance.choice(load.targets))
+
+    def complete(name, request, response):
+        found = client.call(f"/trimaran.Diagnostics/{name}", request, response, SLOW_S)
+        return None if any(each.error for each in found.members) else found
+
+    top = wait_for("all members count", lambda: complete("Top", pb.TopRequest(milliseconds=1_000), pb.TopResponse))
+    assert sum(row.requests for row in top.clients) == top.total.requests > 0
+    assert wait_for("all members list", lambda: complete("Watches", pb.WatchesRequest(), pb.WatchesResponse)).count
+
+
 def kill_leader(load, chance):
     cluster = load.cluster
     cluster.kill(cluster.wait_leader())
@@ -180,4 +193,13 @@ def _replace_by_hand(cluster, name, through):
     return new.name
 
 
-OPERATIONS = (back_up, defragment, kill_leader, disturb_database, install_snapshot, replace_member, rotate_key)
+OPERATIONS = (
+    back_up,
+    defragment,
+    kill_leader,
+    disturb_database,
+    install_snapshot,
+    replace_member,
+    rotate_key,
+    diagnose,
+)

@@ -2874,7 +2874,9 @@ class TopRow(_message.Message):
     plugin_microseconds: _builtins.int
     events: _builtins.int
     watches: _builtins.int
-    """Open watches, and existing leases that the subject granted or renewed last."""
+    """Open watches, and existing leases that the subject granted or renewed. A lease counts once for each member that
+    its client has used for it, except in the total.
+    """
     leases: _builtins.int
     address: _builtins.str
     """The request with the most work, as an example."""

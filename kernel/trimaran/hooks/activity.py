@@ -1,43 +1,39 @@
 """What a member is doing, as services plugins see it: `ServicesOptions.activity`.
 
-Use it only on the member's thread, and only `observe` and `serve_members` before `open` has returned. It shows the keys of
+Use it only on the member's thread. Within `open`, only `config`, `observe` and `serve_members` work. It shows the keys of
 all clients, so a method that reveals them should require `Access.ROOT`. It never shows values.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
+from trimaran.member.activity import OpenWatch as OpenWatch
+from trimaran.member.activity import Waits as Waits
 from trimaran.metrics.family import Family
-
-if TYPE_CHECKING:
-    from trimaran.runtime.config import NodeConfig
 
 #: Takes a request from a member, which may be this one, and returns the response. It may raise ApiError. In between, it
 #: yields the seconds to pause for; 0 only lets other work run.
 MemberHandler = Callable[[bytes], Generator[float, None, bytes]]
+#: Logs and reports show this much of a key.
+KEY_BYTES_SHOWN = 256
 
 
-class Waits(NamedTuple):
-    """Where a call's time went, in seconds. With the call's `work_s` and `plugin_s`, they add up to its duration.
-
-    `quorum_s` is the wait for other members, or for the shared log. `other_s` is mostly the work for other requests.
-    `plugin` is the authorizer or admission check that took longest meanwhile.
-    """
-
-    quorum_s: float
-    disk_s: float
-    other_s: float
-    plugin: str
+def key_text(key: bytes) -> str:
+    """The start of a key, for a log."""
+    return key[:KEY_BYTES_SHOWN].decode(errors="backslashreplace") + ("..." if len(key) > KEY_BYTES_SHOWN else "")
 
 
 class FinishedCall(Protocol):
     """A call that has ended. Of a Watch or LeaseKeepAlive stream, each message counts as one, without a duration.
 
+    Other streams and the RPCs of services may wait by design, so their duration is just `work_s` plus `plugin_s`.
+
     Attributes:
         key, range_end: the first range in the request; empty if it has none.
-        error: the text that the client got; empty for success. That of a rejection may quote a value.
+        error: the name of the gRPC status; empty for success.
+        key_count: the number of keys that a read has returned.
         work_s: the time for which it kept the member's thread busy, apart from network I/O.
         plugin_s: the time that authorizers and admission checks took.
     """
@@ -60,21 +56,6 @@ class FinishedCall(Protocol):
         ...
 
 
-class OpenWatch(NamedTuple):
-    """`serial` is unique in this process. `lag` is in revisions. `is_blocked`: the client does not read its stream."""
-
-    serial: int
-    address: str
-    user: str
-    watch_id: int
-    key: bytes
-    range_end: bytes
-    lag: int
-    is_blocked: bool
-    events: int
-    sent_bytes: int
-
-
 class OpenLease(NamedTuple):
     """`ttl_s` is -1 except on the leader. `keys` changes with the store.
 
@@ -92,10 +73,10 @@ class OpenLease(NamedTuple):
 
 
 class OpenConnection(NamedTuple):
-    """A frontend reports these by an optional method, `open_connections()`."""
+    """A frontend reports these by an optional method, `open_connections()`. It sets `user` to the certificate's name."""
 
     address: str
-    common_name: str
+    user: str
     protocol: str
     is_tls: bool
     age_s: float
@@ -108,12 +89,15 @@ class Activity(Protocol):
     """The iterators may be continued in later turns; they skip what has been closed meanwhile."""
 
     @property
-    def config(self) -> NodeConfig:
-        """The member's settings, including secrets."""
+    def config(self) -> Any:
+        """The member's NodeConfig, including secrets."""
         ...
 
     @property
     def member_id(self) -> int: ...
+
+    @property
+    def revision(self) -> int: ...
 
     def members(self) -> Mapping[int, str]:
         """The names of all members, by ID."""
@@ -122,6 +106,8 @@ class Activity(Protocol):
     def now(self) -> float:
         """A monotonic clock, in seconds."""
         ...
+
+    def unix_time(self) -> float: ...
 
     def observe(
         self,
@@ -143,7 +129,13 @@ class Activity(Protocol):
 
     def watches(self) -> Iterator[OpenWatch]: ...
 
-    def leases(self) -> Iterator[OpenLease]: ...
+    def lease_count(self) -> int: ...
+
+    def leases(self, step: int = 1) -> Iterator[OpenLease]:
+        """One in `step` leases."""
+        ...
+
+    def lease(self, lease_id: int) -> OpenLease | None: ...
 
     def create_revision(self, key: bytes) -> int:
         """0 if the key does not exist."""

@@ -108,7 +108,7 @@ class Served(Protocol):
 
 
 class Frontend(Protocol):
-    """A frontend with its listeners open."""
+    """A frontend with its listeners open. It may also have `open_connections()`; see hooks/activity.py."""
 
     #: The URLs it listens on, with the actual ports.
     urls: Sequence[str]

@@ -18,7 +18,9 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from trimaran.api.call import Access, OnLearners
+from trimaran.api.errors import ApiError
 from trimaran.api.policy import Action, Explanation, Principal
+from trimaran.hooks.activity import Activity
 from trimaran.hooks.log import Logger
 
 if TYPE_CHECKING:
@@ -90,6 +92,18 @@ class ServiceCall(Protocol):
         """The resolution is the heartbeat interval."""
         ...
 
+    def pause(self) -> Waiting[None]:
+        """Let other work run. Long work needs this every few milliseconds."""
+        ...
+
+    def ask_members(self, name: str, request: bytes, timeout_s: float) -> Waiting[Mapping[int, bytes | ApiError]]:
+        """Run the handler of this name (`Activity.serve_members`) on all members, including this one. Needs no leader.
+
+        Returns the response or the error of each, by member ID. The time is also limited by the request timeout, 7 s by
+        default. A request or response may have 3 MiB.
+        """
+        ...
+
 
 @dataclass(frozen=True, slots=True)
 class ServiceMethod:
@@ -113,6 +127,8 @@ class ServicesOptions:
 
     log: Logger
     options: Any = None
+    #: None only if a test has made these options.
+    activity: Activity | None = None
 
 
 @dataclass(frozen=True, slots=True)

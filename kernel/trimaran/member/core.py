@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from trimaran.api.errors import ApiError
+from trimaran.member.activity import MemberActivity
 from trimaran.member.config import MemberConfig
 from trimaran.member.host import ManualHost, MemberHost
 from trimaran.member.request_trace import RequestTraces
@@ -42,6 +43,7 @@ class MemberCore:
         self.random = random
         self.timers = Timers(now)
         self.host: MemberHost = host or ManualHost(self.timers)
+        self.activity = MemberActivity(self.host.stopwatch)
         #: Traces of single requests; None if requests are never traced.
         self.traces: RequestTraces | None = None
         #: Bytes in use at the last measurement of the state store, plus the cost of all proposals since then.

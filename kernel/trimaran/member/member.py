@@ -353,10 +353,15 @@ class Member(MemberCore):
         for _ in range(min(len(waiting), PIECES_PER_TURN)):
             waiting.popleft()(None)
         more = bool(waiting)
+        activity = self.activity
         if self._may_compact:
+            began = activity.stopwatch()
             more |= self.machine.compaction_step(2_000)
+            activity.ran("compaction", began, activity.stopwatch())
         if self.hub.behind:
+            began = activity.stopwatch()
             more |= self.hub.catch_up(2_000)
+            activity.ran("catching up watches", began, activity.stopwatch())
         return more
 
     @property
@@ -441,6 +446,7 @@ class Member(MemberCore):
         machine, proposals = self.machine, self.proposals
         finished: list[tuple[Callable[[ApplyResult], None], ApplyResult]] = []
         answered = bool(proposals.pending)
+        stopwatch, entry_began = self.activity.stopwatch, began
         for entry in entries:
             if entry.kind is EntryKind.CONFIG:
                 outcome = self._apply_config(entry)
@@ -450,6 +456,9 @@ class Member(MemberCore):
                     # A user who loses access to a key still gets its events up to this entry, and none after it.
                     self._publish()
                     self._auth_changed(machine.auth.take_dead_tokens())
+            if answered:
+                entry_ended = stopwatch()
+                outcome.apply_s, entry_began = entry_ended - entry_began, entry_ended
             waiting = proposals.pending.pop(outcome.request_id, None)
             if waiting is not None:
                 proposals.pending_bytes -= waiting[1]
@@ -461,7 +470,9 @@ class Member(MemberCore):
         if not machine.lessor.primary and self.is_leader:
             take_over_leases(self.leader_requests)
         self._publish()
-        if self.host.stopwatch() - began > SLOW_APPLY_S:
+        ended = stopwatch()
+        self.activity.ran("applying entries", began, ended)
+        if ended - began > SLOW_APPLY_S:
             self.metrics.slow_applies += 1
         if self.traces is not None:
             self.traces.applied(entries)

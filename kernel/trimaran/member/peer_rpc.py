@@ -35,6 +35,7 @@ class PeerMethod(IntEnum):
     POLICY_RULES = 10  # like POLICY, with the digests of the plugins' rules
     KEYS = 11  # the caller's id, 64 bits, and its KeyReport (trimaran_maintenance) -> the member's KeyReport
     REENCRYPT = 12  # like KEYS, after starting a re-encryption
+    SERVICE = 13  # the name of a services plugin's handler, a NUL, and its request -> its response
 
 
 class PeerRpc(NamedTuple):

@@ -85,10 +85,15 @@ class PeerRpcs:
             done(member.stopped)
         elif not member.has_leader:
             done(errors.NoLeader())
-        elif member.is_leader:
+        else:
+            self.call_any(member.id if member.is_leader else member.order.leader, method, body, done)
+
+    def call_any(self, to: int, method: PeerMethod, body: bytes, done: Done) -> None:
+        """Call a member, which may be this one."""
+        if to == self._member.id:
             self._handlers[method](body, done)
         else:
-            self.call(member.order.leader, method, body, done)
+            self.call(to, method, body, done)
 
     def receive(self, rpc: PeerRpc) -> None:
         """Handle a request or a response. Responses to calls that have ended are dropped."""

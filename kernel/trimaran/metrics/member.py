@@ -17,7 +17,7 @@ SNAPSHOT_S: Final = exponential(0.1, 2, 10)
 DEFRAGMENT_S: Final = exponential(0.1, 2, 13)
 DATABASE_S: Final = exponential(0.01, 2, 17)
 TTL_S: Final = exponential(1, 2, 24)
-#: trimaran's own bounds: for a turn of the loop, and for batch sizes.
+#: trimaran's own bounds: for a turn of the loop or a request, and for batch sizes.
 TURN_S: Final = exponential(0.000_1, 2, 16)
 BATCH: Final = exponential(1, 2, 16)
 #: A batch of entries that took longer than this to apply counts as slow; etcd's --warning-apply-duration for one entry.
@@ -53,12 +53,14 @@ class MemberMetrics:
         "puts",
         "ranges",
         "read_indexes_failed",
+        "read_s",
         "slow_applies",
         "slow_read_indexes",
         "state_batch_records",
         "turn_s",
         "txns",
         "watch_streams",
+        "write_s",
     )
 
     def __init__(self) -> None:
@@ -69,6 +71,9 @@ class MemberMetrics:
         self.deletes = 0
         self.txns = 0
         self.compacted_records = 0
+        # Durations of etcd's unary calls, without and with a proposal.
+        self.read_s = Histogram(TURN_S)
+        self.write_s = Histogram(TURN_S)
         # Watch streams that are open now.
         self.watch_streams = 0
         self.leases_granted = 0

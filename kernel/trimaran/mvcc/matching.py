@@ -45,9 +45,13 @@ class WatchSink(Protocol):
 
 
 class Watcher:
-    """Made by WatchHub.add. `next_revision` is the first revision not yet delivered (or passed over)."""
+    """Made by WatchHub.add. `next_revision` is the first revision not yet delivered (or passed over).
+
+    `serial`, `events` and `sent_bytes` are for its sink.
+    """
 
     __slots__ = (
+        "events",
         "group",
         "id",
         "key",
@@ -55,6 +59,8 @@ class Watcher:
         "no_delete",
         "no_put",
         "range_end",
+        "sent_bytes",
+        "serial",
         "sink",
         "start_revision",
         "state",
@@ -84,6 +90,7 @@ class Watcher:
         self.next_revision = start_revision
         self.state = State.UNSYNCED
         self.group: Group | None = None
+        self.serial = self.events = self.sent_bytes = 0
 
 
 class Group:

@@ -65,7 +65,7 @@ AUTH_TOKENS = "simple"
 AUTH_PASSWORDS = "argon2"
 AUTH_CALLERS = "certificate"
 AUTH_TOKEN_TTL_S = 300.0
-DEFAULT_SERVICES = ("concurrency", "health", "can_i")
+DEFAULT_SERVICES = ("concurrency", "health", "can_i", "diagnostics")
 #: The default authorizer.
 RBAC = "rbac"
 #: The default pages plugin.

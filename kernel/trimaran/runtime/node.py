@@ -40,6 +40,7 @@ from trimaran.member.write_monitor import WriteMonitor
 from trimaran.metrics.family import Family
 from trimaran.metrics.member import MemberMetrics
 from trimaran.order import SnapshotMeta
+from trimaran.runtime.activity import NodeActivity
 from trimaran.runtime.auth import OpenedPlugins, make_providers, open_plugins
 from trimaran.runtime.config import AUTO, NodeConfig
 from trimaran.runtime.debug_vars import raft_status
@@ -223,7 +224,7 @@ class Node(Failures):
         metrics = self.metrics
         metrics.lateness_s.observe(late_s)
         metrics.lateness_max_s = max(metrics.lateness_max_s, late_s)
-        if self.host.slowness.ticked(late_s, now) and self.member.is_leader:
+        if self.host.slowness.ticked(late_s, now, *self.member.activity.take_longest()) and self.member.is_leader:
             metrics.heartbeat_failures += 1
 
     # Used by the turn (turn.TurnOwner).
@@ -418,7 +419,8 @@ async def open_node(
     make_options(order, config.order_options)  # a mistake in them must not leave a data directory behind
     engine = _engine(config, order)
     config = engine.configure(config, log)
-    services = open_services(config, plugins, log)
+    activity = NodeActivity(config)
+    services = open_services(config, plugins, log, activity)
     make_tasks = optional_part("tasks")(config, plugins, log) if config.tasks else None
     async with open_policies(config, plugins, log) as policies:
         warn_if_replaced(config.data_dir, log)
@@ -433,7 +435,7 @@ async def open_node(
             try:
                 host = TrioHost(config, log)
                 resources = Resources(config, order, stores, peers, host, host.system.random)
-                async with _running(resources, engine, plugins, auth, services, policies, make_tasks) as node:
+                async with _running(resources, engine, plugins, auth, services, activity, policies, make_tasks) as node:
                     yield node
             finally:
                 peers.close()
@@ -449,6 +451,7 @@ async def _running(
     plugins: Plugins,
     auth: OpenedPlugins | PluginError,
     services: Sequence[ServiceMethod],
+    activity: NodeActivity,
     policies: Policies,
     make_tasks: MakeTasks | None,
 ) -> AsyncIterator[Node]:
@@ -458,6 +461,7 @@ async def _running(
             # Data that arrives in a snapshot has been verified already.
             has_old_data = engine.stores_data and member.machine.applied_index > 0
             node = Node(resources, engine, member, services, policies, auth, make_tasks)
+            activity.attach(member, node.frontends, node.figures)
             begin_duties(member, node.corruption, node.versions)
             node.writes.start()
             node.reclaimer.start()

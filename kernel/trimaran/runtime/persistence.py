@@ -18,6 +18,7 @@ from math import inf
 from typing import Final, Protocol
 
 from trimaran.hooks.storage import StorageError, StoreSize
+from trimaran.member.activity import SPAN_MIN_S
 from trimaran.member.log_write import LogWrite
 from trimaran.member.member import Member
 from trimaran.member.steps import Resume, Running, Steps
@@ -204,6 +205,12 @@ class Persistence:
         self._log_busy = False
         now = self._owner.now()
         self._owner.log_written(now - began, len(write.entries), now)
+        if now - began >= SPAN_MIN_S:
+            activity = self._member.activity
+            ended = activity.stopwatch()
+            activity.log_writes.add(ended - (now - began), ended, "")
+            if self._advancing:  # it ran on this thread
+                activity.held_up_by("a write to the log", now - began)
         if isinstance(result, Exception):
             self._fail("log", result)
         else:

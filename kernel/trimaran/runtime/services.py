@@ -33,6 +33,7 @@ from trimaran.member.services import cluster, kv, lease, watch
 from trimaran.member.services.base import later, run_for, writable
 from trimaran.member.steps import Future, Resume, Steps
 from trimaran.mvcc.watch import Watcher
+from trimaran.runtime.activity import NodeActivity, ask_members, check_size
 from trimaran.runtime.config import NodeConfig
 from trimaran.runtime.optional import optional_part
 from trimaran.runtime.stores import StoreWork
@@ -50,16 +51,19 @@ _UNARY: Final = {
 }
 
 
-def open_services(config: NodeConfig, plugins: Plugins, log: Logger) -> list[ServiceMethod]:
+def open_services(
+    config: NodeConfig, plugins: Plugins, log: Logger, activity: NodeActivity | None = None
+) -> list[ServiceMethod]:
     """The methods of the configured services plugins. Raises PluginError."""
     methods: dict[str, ServiceMethod] = {}
+    activity = activity or NodeActivity(config)
     extra = [config.services] if isinstance(config.services, str) else config.services
     for plugin in {
         plugin.name: plugin for plugin in map(plugins.services, (*config.default_services, *extra))
     }.values():
         values = config.plugin_options.get(f"services.{plugin.name}", {})
         try:
-            for method in plugin.open(ServicesOptions(log, make_options(plugin, values))):
+            for method in plugin.open(ServicesOptions(log, make_options(plugin, values), activity)):
                 _check(method, methods)
                 methods[method.path] = method
         except PluginError:
@@ -227,6 +231,21 @@ class HandlerCall:
 
     def sleep(self, seconds: float) -> Waiting[None]:
         return self._tracked("sleep", self._sleep(seconds))
+
+    def pause(self) -> Waiting[None]:
+        return self._tracked("pause", self._pause())
+
+    def _pause(self) -> Waiting[None]:
+        yield _Wait(self._member.next_turn)
+
+    def ask_members(self, name: str, request: bytes, timeout_s: float) -> Waiting[Mapping[int, bytes | ApiError]]:
+        return self._tracked("ask_members", self._ask_members(name, request, timeout_s))
+
+    def _ask_members(self, name: str, request: bytes, timeout_s: float) -> Waiting[Any]:
+        if not isinstance(name, str) or not isinstance(request, bytes):
+            raise TypeError("`ask_members` takes a str and bytes")
+        check_size(request)
+        return (yield _Wait(partial(ask_members, self._member, name, request, float(timeout_s))))
 
     def clean_up(self, message: Message) -> None:
         def ended(result: bytes | ApiError) -> None:

@@ -9,7 +9,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+from trimaran.hooks.activity import key_text
 from trimaran.hooks.log import Logger
+from trimaran.member.pipeline.call import ServedCall
 
 #: Minimum time between two warnings of one kind.
 QUIET_S: Final = 10.0
@@ -65,12 +67,15 @@ class Slowness:
                 "slow_network", now - sent, self._trip_max_s, peer=f"{peer:x}", next_step="raise --election-timeout"
             )
 
-    def ticked(self, late_s: float, now: float) -> bool:
-        """Note how late a tick came. Returns whether that is too late."""
+    def ticked(self, late_s: float, now: float, longest: object = None, longest_s: float = 0.0) -> bool:
+        """Note how late a tick came, and the longest work since the last one. Returns whether that is too late."""
         self._now = now
         too_late = late_s > self._late_max_s
         if too_late:
-            self._warn("slow_turn", late_s, self._late_max_s, next_step="give the process more CPU time")
+            advice = "find the busiest clients with `trimaran top`"
+            if 4 * longest_s < late_s:
+                advice += ", or give the process more CPU time"
+            self._warn("slow_turn", late_s, self._late_max_s, **_described(longest, longest_s), next_step=advice)
         return too_late
 
     def forget(self, peer: int) -> None:
@@ -98,3 +103,16 @@ class Slowness:
             **shown,
         )
         self._warnings[kind] = _Warnings(self._now)
+
+
+def _described(work: object, seconds: float) -> dict[str, object]:
+    if not isinstance(work, ServedCall):
+        return {} if work is None else {"ran": work, "ran_seconds": round(seconds, 3)}
+    call = work.new_report(work.request, 0)
+    shown = {
+        "address": call.address,
+        "user": call.user,
+        "key": key_text(call.key),
+        "range_end": key_text(call.range_end),
+    }
+    return {"ran": call.rpc, "ran_seconds": round(seconds, 3)} | {name: text for name, text in shown.items() if text}

@@ -69,6 +69,7 @@ class Lease:
         "checkpoint_sequence",
         "checkpointing",
         "clearing",
+        "client",
         "expiry",
         "expiry_due",
         "id",
@@ -99,6 +100,9 @@ class Lease:
         self.checkpoint_sequence = 0
         #: A renewal waits until its checkpoint is cleared. No new checkpoint may be taken before that.
         self.clearing = False
+        #: For operators, and local to this member: the address and user of the last grant or renewal through it, whether
+        #: that was a renewal, and its time.
+        self.client: tuple[str, str, bool, float] | None = None
 
     def sorted_keys(self) -> list[bytes]:
         """The caller must not change the list. It grows when a key is attached."""

@@ -59,16 +59,18 @@ class ApplyResult:
 
     `revision` is the store's after the entry; `body` the serialized response without its header (field 1), empty if
     there is an error. `request_id` is that of the entry, 0 for an entry without a request. For observers, `written` has
-    its changes of keys, and `expired` the leases that it has expired, each with its keys and its revision.
+    its changes of keys, and `expired` the leases that it has expired, each with its keys and its revision. The member
+    sets `apply_s` for its own requests.
     """
 
-    __slots__ = ("body", "error", "expired", "request_id", "revision", "written")
+    __slots__ = ("apply_s", "body", "error", "expired", "request_id", "revision", "written")
 
     def __init__(self, revision: int, body: bytes, error: ApiError | None = None, request_id: int = 0) -> None:
         self.revision = revision
         self.body = body
         self.error = error
         self.request_id = request_id
+        self.apply_s = 0.0
         self.written: WriteTxn | None = None
         self.expired: list[tuple[int, Sequence[bytes], int]] | None = None
 

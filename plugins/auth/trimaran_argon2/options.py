@@ -59,6 +59,8 @@ class Argon2Options:
 
 
 def _number(option: str, value: int | str, names: Mapping[str, int], least: int, most: int) -> int:
+    if isinstance(value, str) and value.isdecimal():  # from a flag or a variable
+        value = int(value)
     found = names.get(value) if isinstance(value, str) else value
     if isinstance(found, int) and not isinstance(found, bool) and least <= found <= most:
         return found

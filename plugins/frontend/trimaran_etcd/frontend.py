@@ -19,6 +19,7 @@ from typing import Final
 import trio
 
 from trimaran.disk.forks import release_in_children
+from trimaran.hooks.activity import OpenConnection
 from trimaran.hooks.frontend import Served
 from trimaran.hooks.pages import Pages
 from trimaran.metrics.family import Family, gauge
@@ -110,6 +111,9 @@ class EtcdFrontend:
     @property
     def connections(self) -> int:
         return len(self._wires)
+
+    def open_connections(self) -> Iterator[OpenConnection]:
+        return (wire.describe() for wire in list(self._wires) if wire in self._wires)
 
     async def serve(self) -> None:
         """Serve clients until cancelled, or until `drain` has finished. Closes the listeners in both cases.

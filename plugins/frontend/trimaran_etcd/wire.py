@@ -22,6 +22,7 @@ from typing import Final
 
 import trio
 
+from trimaran.hooks.activity import OpenConnection
 from trimaran_etcd.call import CallSession
 from trimaran_etcd.client_tls import ClientPipe, describe_tls_error
 from trimaran_etcd.context import CallContext
@@ -149,6 +150,7 @@ class ClientWire:
         "_http1",
         "_http1_seen",
         "_may_be_plain",
+        "_opened_at",
         "_paused",
         "_read_at",
         "_serves",
@@ -192,7 +194,7 @@ class ClientWire:
         self._broken = False
         self._ended = False
         self._half_closed = False
-        self._read_at = self._wrote_at = trio.current_time()
+        self._opened_at = self._read_at = self._wrote_at = trio.current_time()
         self._waiting = Wait.HANDSHAKE
         self.tick = 0
 
@@ -608,6 +610,16 @@ class ClientWire:
         if http1 is not None and http1.phase == "call":
             return float("inf")
         return self._read_at
+
+    def describe(self) -> OpenConnection:
+        http1, http2, now = self._http1, self.http2, trio.current_time()
+        protocol, calls, unread_bytes = "", 0, 0
+        if http2 is not None:
+            protocol, calls, unread_bytes = "h2", len(http2.streams), http2.unread_bytes
+        elif http1 is not None:
+            protocol, calls, unread_bytes = "http/1.1", int(http1.phase == "call"), http1.unread_bytes
+        age_s, idle_s, is_tls = now - self._opened_at, now - self._read_at, self._tls is not None
+        return OpenConnection(self.peer, self._common_name, protocol, is_tls, age_s, idle_s, calls, unread_bytes)
 
     def _wait_for(self, wait: Wait, since: float) -> None:
         """Replace the connection's timer."""

@@ -336,6 +336,9 @@ def _of_peers(
 
 def _loop(node: Node) -> Iterator[Family]:
     metrics = node.metrics
+    text = "Duration of etcd's unary calls, in seconds. Writes are those with an entry in the log."
+    durations = {"read": metrics.read_s, "write": metrics.write_s}
+    yield labelled(FamilyKind.HISTOGRAM, "trimaran_request_duration_seconds", text, "kind", durations)
     yield histogram(
         "trimaran_loop_turn_seconds",
         "Duration of a pass of the member's loop (apply, answer, hand over), in seconds.",

@@ -18,6 +18,8 @@ ALIASES = {
     "experimental-max-learners": "max-learners",
     "experimental-snapshot-catch-up-entries": "snapshot-catchup-entries",
     "experimental-snapshot-catchup-entries": "snapshot-catchup-entries",
+    "experimental-warning-apply-duration": "warning-apply-duration",
+    "experimental-warning-unary-request-duration": "warning-unary-request-duration",
     "experimental-watch-progress-notify-interval": "watch-progress-notify-interval",
     "log-output": "log-outputs",
 }
@@ -51,8 +53,7 @@ UNSUPPORTED = CRITICAL | frozenset(
     logger max-snapshots max-wals memory-mlock proxy proxy-dial-timeout proxy-failure-wait proxy-read-timeout
     proxy-refresh-interval proxy-write-timeout raft-read-timeout raft-write-timeout skip-client-san-verification
     socket-options socket-reuse-address socket-reuse-port
-    stop-grpc-service-on-defrag unsafe-no-fsync v2-deprecation warning-apply-duration
-    warning-unary-request-duration
+    stop-grpc-service-on-defrag unsafe-no-fsync v2-deprecation
     """.split()  # noqa: SIM905 - one name per line would take three screens
 )
 

@@ -408,6 +408,16 @@ class NodeSettings(_PythonOnly, total=False):
         Help("File with the keys that encrypt the backup.", "", shown="the store's key file, if it is encrypted"),
         Option(BACKUP, "key_file"),
     ]
+    warning_apply_duration: Annotated[
+        Duration,
+        Help("Log requests that keep the member busy for longer than this.", shown="100ms"),
+        Option("services.diagnostics", "work_s"),
+    ]
+    warning_unary_request_duration: Annotated[
+        Duration,
+        Help("Log requests that take longer than this, including their waits.", shown="300ms"),
+        Option("services.diagnostics", "duration_s"),
+    ]
     bcrypt_cost: Annotated[
         Integer, Help("Accepted for compatibility with etcd; the cost is an option of the --auth-passwords plugin.", 10)
     ]

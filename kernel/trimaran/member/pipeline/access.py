@@ -8,6 +8,7 @@ A member that lags behind may not know a new user or permission yet. So it check
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Final
 
 from trimaran.api import errors
@@ -74,7 +75,7 @@ class Authorization:
         who: the user to log the request with.
         lease_keys: the sorted keys of each lease in the needs, as the authorizers saw them.
         condition: what must still hold for these keys when the request is applied.
-        caught_up: it has waited for the member to catch up.
+        caught_up: it has waited for the member to catch up, for `catch_up_s`.
         principal: may be set to the caller, if its credentials were verified in this turn.
         wants_lease_keys: set this to get `lease_keys` even if the stored roles decide.
         is_contended: set this if an earlier condition of the request has failed. The next one is then as wide as possible.
@@ -89,6 +90,7 @@ class Authorization:
         self._checks_token = checks_token
         self._done = done
         self.caught_up = False
+        self.catch_up_s = 0.0
         self.principal: Principal | None = None
         self._prefixes: Sequence[bytes] = ()
         self.wants_lease_keys = self.is_contended = False
@@ -176,10 +178,11 @@ class Authorization:
         if self.caught_up or self.needs.is_local or member.is_current:
             return False
         self.caught_up, self.principal = True, None
-        member.read(self._caught_up_or_failed)
+        member.read(partial(self._caught_up_or_failed, member.activity.stopwatch()))
         return True
 
-    def _caught_up_or_failed(self, error: ApiError | None) -> None:
+    def _caught_up_or_failed(self, began: float, error: ApiError | None) -> None:
+        self.catch_up_s = self._access.member.activity.stopwatch() - began
         if error is None:
             self.begin()
         else:

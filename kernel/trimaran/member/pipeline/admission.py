@@ -92,26 +92,34 @@ class Admission:
             self._done(self)
             return
         check = self._checks[self._accepted]
+        began = self._call.member.activity.stopwatch()
         if not check.inline:
             job = partial(_on_thread, check, self._request)
-            self._port.run(check.name, job, check.timeout_s, partial(self._answered, check))
+            self._port.run(check.name, job, check.timeout_s, partial(self._answered, check, began))
             return
         result: Any
         try:
             result = [check.ask(self._request)]
         except BaseException as failure:
             result = failure
-        self._answered(check, result)
+        self._answered(check, began, result)
 
-    def _answered(self, check: Check, result: Any) -> None:
+    def _answered(self, check: Check, began: float, result: Any) -> None:
+        activity = self._call.member.activity
+        activity.plugin_called(check.name, began, check.inline)
         opinion = self._failed(check, result) if isinstance(result, BaseException) else result[0]
         if opinion is None:
             self._accepted += 1
         elif isinstance(opinion, ApiError):
             self.error, self.plugin = opinion, check.name
         else:
-            self._call.member.timers.call_after(float(opinion.seconds), self.advance)
+            resume = partial(self._delayed, check, activity.stopwatch())
+            self._call.member.timers.call_after(float(opinion.seconds), resume)
             return
+        self.advance()
+
+    def _delayed(self, check: Check, began: float) -> None:
+        self._call.member.activity.plugin_called(check.name, began, False)
         self.advance()
 
     def _failed(self, check: Check, failure: BaseException) -> ApiError:

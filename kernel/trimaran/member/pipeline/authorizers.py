@@ -124,11 +124,14 @@ class Chain:
     def _decide_inline(self, principal: Principal, action: Action) -> Verdict:
         """The usual case, without the lists of `_Deciding`."""
         verdict = Verdict()
+        activity = self.member.activity
         for link in self.links:
+            began = activity.stopwatch()
             try:
                 opinion = link.opinion(principal, action)
             except BaseException as error:
                 return self.failure(link, error)
+            activity.plugin_called(link.name, began, True)
             if opinion is not None:
                 verdict.allowed = verdict.take(link, opinion)
                 break
@@ -179,23 +182,27 @@ class _Deciding:
         while self._position < len(chain.links):
             link = chain.links[self._position]
             self._position += 1
+            began = chain.member.activity.stopwatch()
             if link.inline:
                 try:
                     opinions: list[Decision | None] | None = link.ask(self._principal, self._undecided)
                 except BaseException as error:
                     self._fail(link, error)
                     return
+                chain.member.activity.plugin_called(link.name, began, True)
             else:
                 opinions = link.cached(self._principal, self._undecided, chain.member.host.now())
             if opinions is None:
                 job = partial(link.ask, self._principal, self._undecided)
-                chain.port.run(link.name, job, link.timeout_s, partial(self._answered, link, chain.member.host.now()))
+                answered = partial(self._answered, link, chain.member.host.now(), began)
+                chain.port.run(link.name, job, link.timeout_s, answered)
                 return
             if self._settled_by(link, opinions):
                 return
         self._done(Verdict())
 
-    def _answered(self, link: Link, asked_at: float, result: Any) -> None:
+    def _answered(self, link: Link, asked_at: float, began: float, result: Any) -> None:
+        self._chain.member.activity.plugin_called(link.name, began, False)
         if isinstance(result, BaseException):
             self._fail(link, result)
         elif not self._is_outdated():

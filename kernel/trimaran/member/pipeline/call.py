@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, Final
 
 from trimaran.api import errors
-from trimaran.api.call import Call, InProcess, OnBehalf
+from trimaran.api.call import AsTask, Call, InProcess, Internal, OnBehalf
 from trimaran.api.errors import ApiError, StatusCode
 from trimaran.api.keyrange import KeyRange
 from trimaran.api.long_message import LongMessage, reply_long
@@ -20,9 +20,11 @@ from trimaran.api.needs import KeyLists, Needs, new_tuple
 from trimaran.api.policy import Change, Event, Outcome, Principal, Request
 from trimaran.api.rpc_spec import RpcSpec
 from trimaran.api.wire import NUMBER_OCTETS, read_length
+from trimaran.member.activity import CallTimer
 from trimaran.member.member import Member
 from trimaran.member.pipeline.access import AccessControl, Authorization
 from trimaran.member.pipeline.port import Observers
+from trimaran.member.pipeline.report import CallReport
 from trimaran.member.steps import Resume, Wait
 from trimaran.mvcc.txn import WriteTxn
 from trimaran.state.auth import MEMBER, NOBODY, Who
@@ -62,6 +64,12 @@ class ServedCall:
         self.who = NOBODY
         self.ended = False
         self.key_count = 0
+        self.timer = CallTimer(self.member.activity)
+        #: Whether authorizers or admission checks are deciding about it.
+        self.awaits_plugins = False
+        self._has_proposed = self._is_reported = False
+        self._sent_bytes = 0
+        self._user = ""
         self._needs: Needs | None = None
         self._generation = access.callers.generation
         self._on_cancel: Callable[[], None] | None = None
@@ -88,6 +96,22 @@ class ServedCall:
     @property
     def peer(self) -> str:
         return self.outer.peer
+
+    @property
+    def user(self) -> str:
+        """For operators: the caller's name, or else that in its certificate. A stream keeps it when its token expires."""
+        if not self._user:
+            if self.record is not None:
+                self._user = self.record.principal.name
+            elif self.access.identifies:
+                self._user = self.who.user or self.access.callers.principal_or_anonymous(self.outer).name
+        outer = self.outer
+        return self._user or (outer.user if isinstance(outer, AsTask) else getattr(outer, "common_name", None) or "")
+
+    @property
+    def address(self) -> str:
+        """For operators. Like `user`, it is read while entries are applied, so a frontend's mistake must not raise."""
+        return str(getattr(self.outer, "peer", ""))
 
     @property
     def cancelled(self) -> bool:
@@ -183,6 +207,7 @@ class ServedCall:
         if not self.ended and not self.shielded:
             self._release()
             self._end(Outcome.CANCELLED, "", b"", 0)
+            self._report(StatusCode.CANCELLED.name, 0)
 
     def _release(self) -> None:
         on_cancel, self._on_cancel = self._on_cancel, None
@@ -196,12 +221,16 @@ class ServedCall:
     ) -> None:
         """Put a request in the log on behalf of the caller. By default, its result is the response."""
         head = b""
+        self._has_proposed = True
+        self.timer.wait_for_cluster()
         if self.wrap is not None:
             kind, head = self.wrap(kind)
         self.member.proposals.add(kind, body, self.respond if done is None else done, added_bytes, self.who, head)
 
     def respond(self, result: ApplyResult) -> None:
         error = result.error
+        self.timer.apply_s = result.apply_s
+        self.member.activity.caused_by(self, result.apply_s)
         if error is None:
             if self.record is not None:
                 self.record.written = result.written
@@ -218,16 +247,20 @@ class ServedCall:
             self._acknowledge(partial(self.outer.reply, message))
         else:
             self.outer.reply(message)
+        self._report("", len(message))
 
     def reply_long(self, message: LongMessage) -> None:
         """For a read. The message must not be used afterwards."""
         self.key_count = message.key_count
-        self._end(_OK, "", b"" if self.record is None else message.start(), message.size)
+        size_bytes = message.size
+        self._end(_OK, "", b"" if self.record is None else message.start(), size_bytes)
         reply_long(self.outer, message)
+        self._report("", size_bytes)
 
     def send(self, message: bytes) -> bool:
         if self.record is not None:
             self.record.response_bytes += len(message)
+        self._sent_bytes += len(message)
         return self.outer.send(message)
 
     def finish(self) -> None:
@@ -235,11 +268,13 @@ class ServedCall:
             self._acknowledge(self.outer.finish)
         else:
             self.outer.finish()
+        self._report("", 0)
 
     def fail(self, error: ApiError) -> None:
         if not self.ended:
             self._end(_outcome_of(error) if self.record is None else self.record.failure(error), error.text, b"", 0)
             _fail(self.outer, error)
+            self._report(StatusCode(error.code).name, 0)
 
     def abort(self, error: ApiError) -> None:
         """End the call from outside its service."""
@@ -259,6 +294,30 @@ class ServedCall:
         if on_end is not None:
             on_end()
         return record is not None and record.end(self, outcome, error, response, size_bytes)
+
+    def _report(self, error: str, size_bytes: int) -> None:
+        """Tell the listeners of the member's activity. This follows the response, whose encoding is part of the work."""
+        spec, timer, member = self.spec, self.timer, self.member
+        if self._is_reported or spec.client_streaming:
+            return
+        self._is_reported = True
+        if self.awaits_plugins:
+            timer.plugins_done()
+        duration_s = timer.stop(self)
+        if spec.is_builtin and not spec.server_streaming:
+            (member.metrics.write_s if self._has_proposed else member.metrics.read_s).observe(duration_s)
+        else:  # it may wait by design
+            duration_s = timer.work_s + timer.plugin_s
+        if duration_s >= member.activity.longer_than_s and not isinstance(self.outer, Internal):
+            report = self.new_report(self.request, len(self.data))
+            report.error, report.response_bytes, report.key_count = error, self._sent_bytes + size_bytes, self.key_count
+            report.duration_s, report.work_s, report.plugin_s = duration_s, timer.work_s, timer.plugin_s
+            report.timer = timer
+            report.send(member.activity)
+
+    def new_report(self, request: Any, request_bytes: int) -> CallReport:
+        spec = self.spec
+        return CallReport(spec.path, self.address, self.user, request if spec.is_builtin else None, request_bytes)
 
     def _acknowledge(self, respond: Callable[[], None]) -> None:
         assert self.record is not None

@@ -147,10 +147,14 @@ class _Route:
                 _Passage(self, call).begin()
         except ApiError as error:
             call.fail(error)
+        if call.awaits_plugins:
+            call.timer.plugins_done()
+        call.timer.pause(call)
 
     def open(self, outer: Call) -> StreamHandler:
         """Each message of the stream is authorized on its own."""
         pipeline, call = self.pipeline, self._new_call(outer, b"")
+        call.timer.pause(call)
         if call.record is not None:
             call.record.needs = _stream_needs(self.spec)
         try:
@@ -218,6 +222,7 @@ class _Passage:
             if refusal is not None:
                 record.observers = None
                 raise refusal
+        call.awaits_plugins = call.access.enforces or bool(self._route.pipeline.checks)
         is_verified = record.origin is None and record.principal.method != "none"
         self._authorize(record.principal if is_verified else None)
         call.follow_client()
@@ -235,6 +240,7 @@ class _Passage:
         record = call.record
         if call.ended or (record is None and call.cancelled):
             return
+        call.timer.catch_up_s += result.catch_up_s
         if record is not None:
             if result.caught_up and record.principal.method == "none":  # its token may have arrived meanwhile
                 record.principal = _principal(call, record.origin)
@@ -308,11 +314,17 @@ class _Passage:
             # A login has no actions, and no effect once its client has gone.
             changes = call.needs.is_write and bool(call.needs.actions)
             call.shielded = changes and spec.is_builtin and not spec.server_streaming
+        is_resumed = call.timer.resume()
+        if call.awaits_plugins:
+            call.awaits_plugins = False
+            call.timer.plugins_done()
         try:
             call.confirm()
             self._route.handle(call, call.request)
         except ApiError as error:
             call.fail(error)
+        if is_resumed:
+            call.timer.pause(call)
 
 
 def _principal(call: ServedCall, origin: ServedCall | None) -> Principal:

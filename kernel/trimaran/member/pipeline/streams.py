@@ -43,6 +43,8 @@ class Messages:
         self._waiting_bytes = 0
         self._is_busy = self._is_draining = self._is_half_closed = False
         call.on_end = self.close
+        if not call.ended:
+            call.member.activity.streams[call] = service
 
     def on_message(self, message: bytes) -> None:
         call, size = self.call, len(message) + _OVERHEAD_BYTES
@@ -56,6 +58,7 @@ class Messages:
             self._drain()
 
     def close(self) -> None:
+        self.call.member.activity.streams.pop(self.call, None)
         self._waiting.clear()
         self._count(-self._waiting_bytes)
         self.request = None
@@ -108,6 +111,8 @@ class Messages:
         try:
             while self._waiting and not self._is_busy and not call.ended:
                 self.request = call.spec.decode(self._waiting[0])
+                if not call.member.activity.longer_than_s:
+                    call.new_report(self.request, len(self._waiting[0])).send(call.member.activity)
                 self._is_busy = True
                 self.process()
         except ApiError as error:

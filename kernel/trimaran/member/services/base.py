@@ -12,7 +12,7 @@ from trimaran.member.member import Member
 from trimaran.member.peer_rpc import PeerMethod
 from trimaran.member.peer_rpcs import Done
 from trimaran.member.pipeline.call import ServedCall
-from trimaran.member.steps import Resume, Steps, Wait, run
+from trimaran.member.steps import Resume, Running, Steps, Wait, run
 from trimaran.state.auth import MEMBER, Who
 from trimaran.state.entry import Kind
 
@@ -78,12 +78,15 @@ class Open:
 
 def when_current(call: ServedCall, handle: Callable[[], None]) -> None:
     """Run `handle` once reads are linearizable, if the caller is still allowed to. It may raise ApiError."""
+    call.timer.wait_for_cluster()
     call.member.read(partial(_current, call, handle))
 
 
 def _current(call: ServedCall, handle: Callable[[], None], error: ApiError | None) -> None:
     if call.cancelled:
         return
+    is_resumed = call.timer.resume()
+    call.timer.cluster_responded()
     try:
         if error is not None:
             raise error
@@ -91,6 +94,8 @@ def _current(call: ServedCall, handle: Callable[[], None], error: ApiError | Non
         handle()
     except ApiError as failure:
         call.fail(failure)
+    if is_resumed:
+        call.timer.pause(call)
 
 
 # Waits, for services written as steps.
@@ -196,6 +201,20 @@ def run_for(call: ServedCall, steps: Steps, *, streaming: bool = False) -> None:
     _CallSteps(call).start(steps, streaming)
 
 
+class _TimedSteps(Running):
+    """Counts as the work of a call."""
+
+    def __init__(self, steps: Steps, call: ServedCall) -> None:
+        super().__init__(steps)
+        self._call = call
+
+    def advance(self, value: Any) -> None:
+        is_resumed = self._call.timer.resume()
+        super().advance(value)
+        if is_resumed:
+            self._call.timer.pause(self._call)
+
+
 class _CallSteps:
     """A class, because compiled closures are reference cycles: they would keep what the steps have read."""
 
@@ -204,7 +223,8 @@ class _CallSteps:
         self._opened: Open | None = None
 
     def start(self, steps: Steps, streaming: bool) -> None:
-        running = run(self._guarded(steps))
+        running = _TimedSteps(self._guarded(steps), self._call)
+        running.advance(None)
         if self._call.cancelled:
             running.cancel()
         elif not running.done:

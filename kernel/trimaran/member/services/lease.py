@@ -80,7 +80,7 @@ class LeaseService:
         member = self._member
         decided = prepare_grant(request, member.config.min_lease_ttl_s, member.random.getrandbits(63))
         call.note("ID", str(decided.ID))
-        call.propose(Kind.LEASE_GRANT, decided.SerializeToString(), LEASE_OVERHEAD)
+        call.propose(Kind.LEASE_GRANT, decided.SerializeToString(), LEASE_OVERHEAD, partial(_granted, call, decided.ID))
 
     def revoke(self, call: ServedCall, request: LeaseRevokeRequest) -> None:
         call.propose(Kind.LEASE_REVOKE, request.SerializeToString())
@@ -107,6 +107,18 @@ class LeaseService:
         call.reply(member.header(member.store.revision) + member.machine.lessor.leases_body())
 
 
+def _granted(call: ServedCall, lease_id: int, result: ApplyResult) -> None:
+    if result.error is None:
+        _note_client(call, lease_id, False)
+    call.respond(result)
+
+
+def _note_client(call: ServedCall, lease_id: int, is_renewal: bool) -> None:
+    lease = call.member.machine.lessor.get(lease_id)
+    if lease is not None:
+        lease.client = (call.address, call.user, is_renewal, call.member.timers.now)
+
+
 class KeepAliveStream:
     """One LeaseKeepAlive call: one response per request, in order. TTL 0 means that the lease does not exist.
 
@@ -127,6 +139,7 @@ class KeepAliveStream:
         self._half_closed = False
 
     def handle(self, lease_id: int) -> None:
+        _note_client(self._call, lease_id, True)
         if not self._busy:
             self._generation = self._call.generation
             response = self._immediate_response(lease_id)

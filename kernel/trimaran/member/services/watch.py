@@ -19,6 +19,7 @@ from trimaran.api.errors import (
 )
 from trimaran.api.messages import WatchCreateRequest, WatchRequest
 from trimaran.api.wire import split_fields, varint
+from trimaran.member.activity import OpenWatch
 from trimaran.member.member import Member
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.pipeline import Handler
@@ -65,6 +66,7 @@ class ServedWatch:
         self._progress_timer: Timer | None = None
         self._progress_asked = False
         self._next_id = 0
+        self._user = ""
         # Watches are held while the client does not read (`_blocked`), and while they are authorized again.
         self._held = self._blocked = self._paused = False
         # Control responses since the client stopped reading.
@@ -124,6 +126,8 @@ class ServedWatch:
             sink=self,
         )
         self._watchers[watch_id] = watcher
+        self._member.activity.watch_serial += 1
+        watcher.serial, self._user = self._member.activity.watch_serial, self._call.user
         self._count(_units(key, end))
         if self._held:
             self._hub.hold(watcher)
@@ -151,9 +155,20 @@ class ServedWatch:
 
     def _forget(self, watch_id: int) -> None:
         watcher = self._watchers.pop(watch_id)
+        self._report_end(watcher)
         self._count(-_units(watcher.key, watcher.range_end))
         self._progress.pop(watch_id, None)
         self._fragmented.discard(watch_id)
+
+    def _report_end(self, watcher: Watcher) -> None:
+        for listener in self._member.activity.listeners:
+            if listener.watch_ended is not None:
+                listener.watch_ended(self.describe(watcher))
+
+    def describe(self, watcher: Watcher) -> OpenWatch:
+        lag = 0 if self._hub.synced(watcher) else max(self._member.store.revision + 1 - watcher.next_revision, 0)
+        where = (self._call.address, self._user, watcher.id, watcher.key, watcher.range_end)
+        return OpenWatch(watcher.serial, *where, lag, self._blocked, watcher.events, watcher.sent_bytes)
 
     # Called by the pipeline (pipeline/watches.py).
 
@@ -189,6 +204,8 @@ class ServedWatch:
     def deliver(self, watcher: Watcher, fields: bytes, count: int, revision: int) -> None:
         """Send events, encoded as `events` fields of WatchResponse; all events of a revision come together."""
         watch_id = watcher.id
+        watcher.events += count
+        watcher.sent_bytes += len(fields)
         if watch_id in self._progress:
             self._progress[watch_id] = False
         head = self._member.header(revision) + _watch_id(watch_id)
@@ -303,6 +320,7 @@ class ServedWatch:
             self._progress_timer.cancel()
         for watcher in self._watchers.values():
             self._hub.remove(watcher)
+            self._report_end(watcher)
         self._watchers.clear()
         self._count(-self._units)
         self._progress.clear()

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from trimaran.api import messages as pb
 from trimaran_client.requests import Get
 from trimaran_testing.sim.clients import Administrator, WatchingClient
+from trimaran_testing.sim.diagnosing import diagnose
 from trimaran_testing.sim.key_rotation import KeyRotation
 from trimaran_testing.sim.leader_churn import LeaderChurn
 from trimaran_testing.sim.links import peer_url
@@ -56,6 +57,7 @@ class Faults:
             "compact": self._compact,
             "care": self._care,
             "rotate key": self._rotate_key,
+            "diagnose": self._diagnose,
             "snapshots break": self._snapshots_break,
             "impatience": self._impatience,
             "short reigns": self._short_reigns,
@@ -314,6 +316,10 @@ class Faults:
             "status": ("Status", pb.StatusRequest()),
         }[fault.detail]
         self._ask(fault, self._host(fault), _MAINTENANCE + path, request)
+
+    def _diagnose(self, _fault: Fault) -> None:
+        for host in self._world.present:
+            diagnose(host)
 
     def _rotate_key(self, _fault: Fault) -> None:
         KeyRotation(self._world, self._world.features.key_file)

@@ -83,7 +83,13 @@ class InvariantObserver:
             )
         elif event in ("snapshot_begun", "snapshot_sent") and "peer" in values:
             self._snapshot_progress(host, values["peer"], delivered=event == "snapshot_sent")
-        elif event in ("policy_plugin_failed", "observer_failed", "auth_plugin_failed", "peer_misbehaved"):
+        elif event in (
+            "policy_plugin_failed",
+            "observer_failed",
+            "auth_plugin_failed",
+            "service_failed",
+            "peer_misbehaved",
+        ):
             raise Violation("no unexpected failure", f"{host} logs {event}: {values}")
         self._world.logged(host, event, values)
 

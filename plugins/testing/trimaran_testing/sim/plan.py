@@ -337,6 +337,9 @@ class _Faults:
         for each in self._rounds if features.encrypted else ():
             at_us = random.randrange(each.begin_us, each.quiet_us)
             self._add(at_us, at_us, "rotate key")
+        for each in self._rounds if random.random() < 0.3 else ():
+            at_us = random.randrange(each.begin_us, each.quiet_us)
+            self._add(at_us, at_us, "diagnose")
         self._made.sort(key=lambda fault: fault.at_us)
         return tuple(replace(fault, number=number) for number, fault in enumerate(self._made))
 

@@ -1,0 +1,41 @@
+"""The Describe RPC: each member's description, and how far its clock is from this member's."""
+
+from __future__ import annotations
+
+import json
+from typing import Final
+
+from trimaran.api import messages as pb
+from trimaran.hooks.activity import Activity
+from trimaran.hooks.services import ServiceCall, Waiting
+from trimaran_diagnostics.asking import Slices, ask, serve
+from trimaran_diagnostics.description import describe
+
+_DESCRIBE: Final = "diagnostics.describe"
+_READ_AT: Final = "clock_read_at"
+
+
+class Descriptions:
+    def __init__(self, activity: Activity) -> None:
+        self._activity = activity
+        serve(activity, _DESCRIBE, pb.DescribeRequest, self._own)
+
+    def handle(self, call: ServiceCall, request: pb.DescribeRequest) -> Waiting[pb.DescribeResponse]:
+        """A member has read its clock at some time between the request and the last response."""
+        activity, response = self._activity, pb.DescribeResponse()
+        asked_at, began = activity.unix_time(), activity.now()
+        parts = yield from ask(call, activity, _DESCRIBE, request, response)
+        error_s = (activity.now() - began) / 2
+        for each in (each for part in parts for each in part.descriptions):
+            fields = json.loads(each.json)
+            offset_s = fields.pop(_READ_AT) - asked_at - error_s
+            is_own = each.member_id == activity.member_id
+            fields |= {"clock_offset_s": 0.0 if is_own else offset_s, "clock_error_s": 0.0 if is_own else error_s}
+            response.descriptions.add(member_id=each.member_id, json=json.dumps(fields))
+        return response
+
+    def _own(self, _request: pb.DescribeRequest) -> Slices[pb.DescribeResponse]:
+        read_at = self._activity.unix_time()
+        yield 0.0
+        text = json.dumps(describe(self._activity) | {_READ_AT: read_at})
+        return pb.DescribeResponse(descriptions=[pb.MemberDescription(member_id=self._activity.member_id, json=text)])
