@@ -1,0 +1,47 @@
+"""The output of `trimaran doctor`, as lines and as JSON.
+
+Pure. Invariant: every line is escaped as a whole, so text from a server cannot control the terminal or add a line.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Sequence
+
+from trimaran_cli.checkup.facts import Facts
+from trimaran_cli.checkup.rules import Finding
+from trimaran_cli.ctl.printer_keys import counted
+
+#: Each with the name of its check.
+Findings = Sequence[tuple[str, Finding]]
+
+
+def escaped(text: str) -> str:
+    return "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text)
+
+
+def as_lines(facts: Facts, findings: Findings) -> list[str]:
+    return [escaped(line) for line in _lines(facts, findings)]
+
+
+def _lines(facts: Facts, findings: Findings) -> Iterator[str]:
+    for check, each in findings:
+        yield f"{each.severity.name}: {each.summary} [{check}]"
+        yield f"  Evidence: {each.evidence}"
+        yield f"  Next: {each.next_step}"
+        yield ""
+    if findings:
+        yield f"{counted(len(findings), 'problem')} found. See docs/troubleshooting.md."
+    else:
+        yield f"No problems found on {counted(len(facts.members), 'member')}."
+    for each_gap in facts.unchecked:
+        yield f"Not checked: {each_gap}"
+
+
+def as_json(facts: Facts, findings: Findings) -> str:
+    """Only ASCII, which also escapes the control characters that JSON allows."""
+    listed = [{"check": check, **each._asdict(), "severity": each.severity.name.lower()} for check, each in findings]
+    members = [{"id": f"{each.id:x}", "name": each.name, "responded": True} for each in facts.members]
+    members += [{"id": f"{each.id:x}", "name": each.name, "responded": False} for each in facts.absent]
+    value = {"healthy": not findings, "findings": listed, "members": members, "not_checked": facts.unchecked}
+    return json.dumps(value, separators=(",", ":"))

@@ -1,0 +1,328 @@
+"""The checks of `trimaran doctor`: facts in, findings out.
+
+Pure. A check is silent about what the facts lack. Thresholds are those of deploy/chart/monitoring/alerts.yml where it
+has one, and docs/troubleshooting.md lists them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from enum import IntEnum
+from typing import Final, NamedTuple
+
+from trimaran_cli.checkup.facts import RECENT_S, SLOW_SYNC_S, Certificate, Counters, Earlier, Facts, Member, Reading
+from trimaran_cli.ctl.gotext import size
+
+_LAG_ENTRIES: Final = 5000
+_LEADER_CHANGES: Final = 5
+#: The 99th percentile, but one or two slow syncs on an idle member are not a pattern.
+_SLOW_SYNCS_SHARE, _SLOW_SYNCS_MIN = 0.01, 3
+#: The difference at which etcd warns of clock drift.
+_SKEW_S: Final = 1.0
+_QUOTA_SHARE: Final = 0.8
+#: Old revisions that are worth compacting in any store, and in one that has used a quarter of its quota.
+_HISTORY_REVISIONS, _HISTORY_REVISIONS_IF_LARGE = 100_000, 100
+#: A certificate with a short life is reported in its last fifth: tools such as cert-manager renew with a third left.
+_EXPIRY_S, _EXPIRY_SHARE = 30 * 86400, 0.2
+_BACKUP_AGE_S, _BACKUP_INTERVALS = 300.0, 3
+
+
+class Severity(IntEnum):
+    """CRITICAL: requests fail, or data is unprotected, now."""
+
+    CRITICAL = 0
+    WARNING = 1
+
+
+class Finding(NamedTuple):
+    severity: Severity
+    summary: str
+    evidence: str
+    next_step: str
+
+
+def examine(facts: Facts, skipped: Collection[str] = ()) -> list[tuple[str, Finding]]:
+    """Each finding with the name of its check, by severity and then in the order of CHECKS."""
+    found = [(name, finding) for name, check in CHECKS.items() if name not in skipped for finding in check(facts)]
+    return sorted(found, key=lambda each: each[1].severity)
+
+
+# -- availability
+
+
+def _leader(facts: Facts) -> Iterator[Finding]:
+    """A member that had a leader in one of its readings only saw an election."""
+    without = [each for each in facts.members if each.first.has_leader is False and each.last.has_leader is False]
+    if not without:
+        return
+    evidence = f"no leader is known to {_names(without)}"
+    if without[0].last.order != "raft":
+        step = "check the database; order_not_reached in the member's log gives the cause"
+        yield Finding(Severity.CRITICAL, f"the database is unavailable to {_names(without)}", evidence, step)
+    elif any(each.last.has_leader for each in facts.members):
+        step = "check the peer URLs and the network; peer_unreachable and peer_refused in the logs give the cause"
+        yield Finding(Severity.CRITICAL, f"the leader is unreachable from {_names(without)}", evidence, step)
+    else:
+        evidence += f"; {len(facts.members)} of {len(facts.members) + len(facts.absent)} members responded"
+        step = "start or reconnect a majority of the members; if they are lost, see docs/disaster-recovery.md"
+        yield Finding(Severity.CRITICAL, "the cluster has no leader", evidence, step)
+
+
+def _alarms(facts: Facts) -> Iterator[Finding]:
+    names = {each.id: each.name for each in facts.members} | {each.id: each.name for each in facts.absent}
+    steps = {
+        "NOSPACE": "see trimaran usage; compact or delete keys, defragment, then trimaran alarm disarm",
+        "CORRUPT": "keep that member's data, and follow docs/disaster-recovery.md#data-corruption",
+    }
+    for kind in sorted({each.kind for each in facts.alarms}):
+        raised = sorted({names.get(id, f"{id:x}") for id, each in facts.alarms if each == kind})
+        summary = f"a {kind} alarm is active, so writes are rejected"
+        step = steps.get(kind, "see trimaran alarm list")
+        yield Finding(Severity.CRITICAL, summary, f"raised for {', '.join(raised)}", step)
+
+
+def _writes(facts: Facts) -> Iterator[Finding]:
+    if stalled := [each for each in facts.members if each.last.are_writes_stalled and each.last.has_leader]:
+        evidence = f"trimaran_writes_stalled is 1 on {_names(stalled)}"
+        step = "look for writes_stalled in the log; typical causes are a hung disk and a missing synchronous standby"
+        yield Finding(Severity.CRITICAL, "writes do not commit", evidence, step)
+
+
+def _down(facts: Facts) -> Iterator[Finding]:
+    for each in facts.absent:
+        if each.has_started:
+            step = "start it, or read its log; if its data is lost, see docs/disaster-recovery.md#a-member-is-lost"
+            yield Finding(Severity.WARNING, f"member {each.name} is down or unreachable", each.error, step)
+        else:
+            step = f"start it, or run trimaran member remove {each.id:x}"
+            yield Finding(Severity.WARNING, f"member {each.name} was added but has not started", each.error, step)
+
+
+def _endpoints(facts: Facts) -> Iterator[Finding]:
+    if len(set(facts.cluster_ids.values())) > 1:
+        evidence = _grouped((url, f"cluster ID {id:x}") for url, id in facts.cluster_ids.items())
+        step = "correct --endpoints; if these should be one cluster, stop the clients and compare the data"
+        yield Finding(Severity.CRITICAL, "the endpoints belong to different clusters", evidence, step)
+    for url, error in facts.dead_endpoints.items():
+        step = "start its member, or correct --endpoints"
+        yield Finding(Severity.WARNING, f"endpoint {url} does not respond", error, step)
+
+
+def _behind(facts: Facts) -> Iterator[Finding]:
+    """Compares with what the others had committed at the first reading, so that entries in flight do not count."""
+    for each in facts.members:
+        committed = max((other.first.committed or 0 for other in facts.members if other is not each), default=0)
+        if each.last.applied is None or each.last is each.first:
+            continue
+        lag, is_stuck = committed - each.last.applied, each.last.applied == each.first.applied
+        if lag > _LAG_ENTRIES or (lag > 0 and is_stuck):
+            evidence = f"it has applied {each.last.applied:,} of {committed:,} entries"
+            if is_stuck:
+                evidence += f", and none in the last {_span(each.last.at - each.first.at)}"
+            step = "check its disk and network, and look for snapshot_refused in its log"
+            yield Finding(Severity.WARNING, f"member {each.name} is behind", evidence, step)
+
+
+# -- recent events
+
+
+def _recent(member: Member) -> Earlier | None:
+    """The member's events in the longest known period of at most RECENT_S, and the length of that period."""
+    first, last = member.first, member.last
+    if last.counters is None:
+        return None
+    if last.uptime_s is not None and last.uptime_s <= RECENT_S:
+        return Earlier(last.uptime_s, last.counters)
+    age_s, then = last.earlier or Earlier(last.at - first.at, first.counters or last.counters)
+    return Earlier(age_s, Counters(*(now - before for now, before in zip(last.counters, then, strict=True))))
+
+
+def _syncs(facts: Facts) -> Iterator[Finding]:
+    for each in facts.members:
+        period_s, (_, syncs, slow) = _recent(each) or Earlier(0, Counters())
+        if slow < _SLOW_SYNCS_MIN or slow <= syncs * _SLOW_SYNCS_SHARE:
+            continue
+        evidence = f"{slow:,} of {syncs:,} in the last {_span(period_s)} took over {SLOW_SYNC_S * 1000:.0f} ms"
+        if each.last.order == "raft":
+            step = "move the data, or the log (--wal-dir), to a faster or less busy disk"
+            yield Finding(Severity.WARNING, f"disk syncs on {each.name} are slow", evidence, step)
+        else:
+            step = "check the load on the database, its disks and its synchronous standbys"
+            yield Finding(Severity.WARNING, f"database commits from {each.name} are slow", evidence, step)
+
+
+def _elections(facts: Facts) -> Iterator[Finding]:
+    seen = [
+        (recent.counters.leader_changes, recent.age_s, each.name) for each in facts.members if (recent := _recent(each))
+    ]
+    changes, period_s, name = max(seen, default=(0, 0.0, ""))
+    if changes > _LEADER_CHANGES:
+        evidence = f"{name} saw {changes:,} leader changes in the last {_span(period_s)}"
+        step = "look for restarts, and for slow_disk, slow_network and slow_turn in the logs"
+        yield Finding(Severity.WARNING, "the leader changes frequently", evidence, step)
+
+
+def _clocks(facts: Facts) -> Iterator[Finding]:
+    """The member with the median clock is taken to be right."""
+    clocks = sorted((each.last.clock, each.name) for each in facts.members if each.last.clock is not None)
+    for clock, name in clocks:
+        median, reference = clocks[(len(clocks) - 1) // 2]
+        skew_s, error_s = clock.offset_s - median.offset_s, clock.error_s + median.error_s
+        if abs(skew_s) - error_s > _SKEW_S:
+            direction = "ahead of" if skew_s > 0 else "behind"
+            evidence = f"it is {_span(abs(skew_s))} {direction} the clock of {reference}, to within {_span(error_s)}"
+            step = "synchronize the clocks with NTP; tokens, certificates and restoring to a time depend on them"
+            yield Finding(Severity.WARNING, f"the clock of {name} is off", evidence, step)
+
+
+# -- data
+
+
+def _quota_share(reading: Reading) -> float:
+    quota_bytes = reading.quota_bytes or 0
+    return (reading.size_bytes or 0) / quota_bytes if quota_bytes > 0 else 0.0
+
+
+def _quota(facts: Facts) -> Iterator[Finding]:
+    full = [each for each in facts.members if _quota_share(each.last) > _QUOTA_SHARE]
+    if not full:
+        return
+    fullest = max(full, key=lambda each: _quota_share(each.last))
+    stored, quota = fullest.last.size_bytes or 0, fullest.last.quota_bytes or 0
+    used = fullest.last.used_bytes or stored
+    evidence = f"{fullest.name} stores {size(stored)} of {size(quota)} ({stored / quota:.0%}); {size(used)} is in use"
+    step = "see trimaran usage; compact or delete keys, or raise --quota-backend-bytes"
+    if used < stored / 2:
+        step = "run trimaran defrag --cluster"
+    yield Finding(Severity.WARNING, f"the quota is nearly full on {_names(full)}", evidence, step)
+
+
+def _history(facts: Facts) -> Iterator[Finding]:
+    """A client that compacts, such as Kubernetes, soon keeps less than 90 % of all revisions."""
+    if any(each.last.is_compacting for each in facts.members):
+        return
+    known = (each.last for each in facts.members if each.last.compact_revision is not None)
+    latest = max(known, key=lambda each: each.revision or 0, default=Reading())
+    revision, compacted, keys = latest.revision or 0, max(latest.compact_revision or 0, 0), latest.keys or 0
+    old = revision - compacted - keys
+    limit = _HISTORY_REVISIONS_IF_LARGE if _quota_share(latest) > 0.25 else _HISTORY_REVISIONS
+    if old >= max(limit, keys) and compacted < revision / 10:
+        last = f"the last compaction was at {compacted:,}" if compacted else "there has been no compaction"
+        evidence = f"the revision is {revision:,}, the number of keys is {keys:,}, and {last}"
+        step = "set --auto-compaction-retention, for example to 1h, or run trimaran compact regularly"
+        yield Finding(Severity.WARNING, "the history is not being compacted", evidence, step)
+
+
+def _backup(facts: Facts) -> Iterator[Finding]:
+    """Only the leader archives. A cluster without continuous backup may be backed up in another way."""
+    configured = [each for each in facts.members if each.last.backup is not None]
+    for leader in facts.members if configured else ():
+        backup = leader.last.backup
+        step = "look for backup_failed, task_denied and task_failed in its log, and run trimaran backup status"
+        if not leader.last.is_leader:
+            continue
+        if backup is None:
+            evidence = f"--backup-url is set on {_names(configured)}, but not on the leader, {leader.name}"
+            yield Finding(Severity.CRITICAL, "the backup is not running", evidence, "set it on every member")
+        elif backup.age_s is None and backup.has_failed:
+            evidence = f"the leader, {leader.name}, has tried and failed to archive"
+            yield Finding(Severity.CRITICAL, "the backup is failing", evidence, step)
+        elif (backup.age_s or 0) > max(_BACKUP_AGE_S, _BACKUP_INTERVALS * backup.interval_s):
+            evidence = f"the leader, {leader.name}, last updated the archive {_span(backup.age_s or 0)} ago"
+            yield Finding(Severity.CRITICAL, "the backup is stale", evidence, step)
+
+
+# -- configuration
+
+
+def _certificates(facts: Facts) -> Iterator[Finding]:
+    owned = [(f"of {each.name}", one) for each in facts.members for one in each.last.certificates]
+    owned += [("of this command", one) for one in facts.own_certificates]
+    for owner, each in sorted(owned, key=lambda pair: pair[1].valid_until):
+        left_s, step = each.valid_until - facts.now, "replace it; a member loads the new files without a restart"
+        if each.source.endswith("auto-tls"):
+            step = "delete fixtures/ in the data directory, restart the member, and give clients the new certificate"
+        if left_s < 0:
+            evidence = f"the certificate {each.source} expired {_span(-left_s)} ago"
+            yield Finding(Severity.CRITICAL, f"a certificate {owner} has expired", evidence, step)
+        elif left_s < _notice_s(each):
+            evidence = f"the certificate {each.source} expires in {_span(left_s)}"
+            yield Finding(Severity.WARNING, f"a certificate {owner} expires soon", evidence, step)
+
+
+def _notice_s(certificate: Certificate) -> float:
+    return min(_EXPIRY_S, (certificate.valid_until - certificate.valid_from) * _EXPIRY_SHARE)
+
+
+def _listeners(facts: Facts) -> Iterator[Finding]:
+    if found := _exposed((each for each in facts.members if each.allows_anonymous), "client"):
+        evidence = f"callers need no password or certificate at {found}"
+        step = "run trimaran auth enable, set a policy file or --client-cert-auth, or listen on 127.0.0.1"
+        yield Finding(Severity.WARNING, "anyone who can reach the client port can read the keys", evidence, step)
+    if found := _exposed((each for each in facts.members if each.last.order == "raft"), "peer"):
+        evidence = f"peers need no certificate or key at {found}"
+        step = "set --peer-trusted-ca-file and use https peer URLs, or use nacl; on a private network, --skip listeners"
+        yield Finding(Severity.WARNING, "anyone who can reach the peer port can act as a member", evidence, step)
+
+
+def _exposed(members: Iterable[Member], side: str) -> str:
+    listeners = ((each.name, one) for each in members for one in each.last.listeners)
+    return ", ".join(f"{one.url} ({name})" for name, one in listeners if one.side == side and not one.is_local)
+
+
+def _versions(facts: Facts) -> Iterator[Finding]:
+    versions = [(each.name, each.last.version) for each in facts.members if each.last.version]
+    if len({version for _, version in versions}) > 1:
+        step = "finish the upgrade; see docs/upgrading.md"
+        yield Finding(Severity.WARNING, "the members run different versions", _grouped(versions), step)
+
+
+def _settings(facts: Facts) -> Iterator[Finding]:
+    for setting in sorted({setting for each in facts.members for setting in each.last.settings}):
+        values = [(each.name, each.last.settings[setting]) for each in facts.members if setting in each.last.settings]
+        if len({value for _, value in values}) > 1:
+            step = "use one value, so that the behavior does not depend on which member leads or serves a client"
+            yield Finding(Severity.WARNING, f"the members differ in {setting}", _grouped(values), step)
+
+
+# -- wording
+
+
+def _names(members: Iterable[Member]) -> str:
+    return ", ".join(each.name for each in members)
+
+
+def _grouped(values: Iterable[tuple[str, str]]) -> str:
+    """From (owner, value): "128 on m1, m2; 64 on m3"."""
+    owners: dict[str, list[str]] = {}
+    for owner, value in values:
+        owners.setdefault(value, []).append(owner)
+    return "; ".join(f"{value} on {', '.join(names)}" for value, names in owners.items())
+
+
+def _span(seconds: float) -> str:
+    for unit, unit_s in (("days", 86400), ("hours", 3600), ("minutes", 60)):
+        if seconds >= 2 * unit_s:
+            return f"{seconds / unit_s:.0f} {unit}"
+    return f"{seconds:.1f} s" if seconds >= 0.1 else f"{seconds * 1000:.0f} ms"
+
+
+#: By the name that `--skip` and the output use, the most urgent first.
+CHECKS: Final[Mapping[str, Callable[[Facts], Iterable[Finding]]]] = {
+    "leader": _leader,
+    "alarms": _alarms,
+    "writes": _writes,
+    "down": _down,
+    "endpoints": _endpoints,
+    "quota": _quota,
+    "backup": _backup,
+    "behind": _behind,
+    "syncs": _syncs,
+    "elections": _elections,
+    "certificates": _certificates,
+    "listeners": _listeners,
+    "clocks": _clocks,
+    "history": _history,
+    "versions": _versions,
+    "settings": _settings,
+}

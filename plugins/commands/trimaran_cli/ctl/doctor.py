@@ -1,0 +1,50 @@
+"""`trimaran doctor`: checks a cluster, and prints its problems. The package `checkup` has the parts."""
+
+from __future__ import annotations
+
+import click
+
+from trimaran_cli.checkup import report
+from trimaran_cli.checkup.facts import Facts
+from trimaran_cli.checkup.rules import CHECKS, examine
+from trimaran_cli.checkup.survey import Survey
+from trimaran_cli.checkup.visits import client_for, visiting
+from trimaran_cli.ctl.exits import EXIT_ERROR, bad_args
+from trimaran_cli.ctl.flags import Settings, command
+from trimaran_cli.ctl.printer import emit, unsupported
+from trimaran_cli.ctl.session import run_trio
+
+
+@command("doctor")
+@click.option("--skip", default="", metavar="CHECKS", help=f"Comma-separated checks to omit: {', '.join(CHECKS)}.")
+def doctor(settings: Settings, words: tuple[str, ...], skip: str) -> None:
+    """Check the cluster and list its problems, worst first, each with the evidence and the next step.
+
+    One endpoint is enough, and no leader is needed. Without admin permission, or against etcd, it says what it could
+    not check. Exits with 0 if it finds no problem, 1 if it finds any, and 2 if no endpoint responds.
+    """
+    if words:
+        bad_args("doctor command accepts no arguments")
+    skipped = [each.strip() for each in skip.split(",") if each.strip()]
+    if unknown := [each for each in skipped if each not in CHECKS]:
+        bad_args(f"--skip has the unknown check {unknown[0]!r}; the checks are {', '.join(CHECKS)}")
+    if settings.write_out not in ("simple", "json"):
+        raise unsupported(settings.write_out)
+    facts = _facts(settings)
+    findings = examine(facts, skipped)
+    emit([report.as_json(facts, findings)] if settings.write_out == "json" else report.as_lines(facts, findings))
+    if findings:
+        click.get_current_context().exit(EXIT_ERROR)
+
+
+def _facts(settings: Settings) -> Facts:
+    try:
+        connection = client_for(settings)
+    except (ValueError, OSError) as error:
+        bad_args(str(error))
+
+    async def survey() -> Facts:
+        async with connection as client, visiting(settings, client) as visitor:
+            return await Survey(visitor).facts([settings.url(each) for each in settings.endpoints], settings.cert)
+
+    return run_trio(survey)
