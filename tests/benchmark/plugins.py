@@ -1,4 +1,4 @@
-"""`python -m tests.benchmark.plugins`: what access control, encryption, backup and `top` cost, as ratios of Put rates in one run."""
+"""`python -m tests.benchmark.plugins`: the cost of access control, encryption, backup and `top`, as ratios in one run."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """What a member is doing, as services plugins see it: `ServicesOptions.activity`.
 
-Use it only on the member's thread. Within `open`, only `config`, `observe` and `serve_members` work. It shows the keys of
+Use it only on the member's thread. Within `open`, only `config`, `observe`, `every` and `serve_members` work. It shows the keys of
 all clients, so a method that reveals them should require `Access.ROOT`. It never shows values.
 """
 
@@ -119,6 +119,10 @@ class Activity(Protocol):
 
         Unlike an observer plugin, this can begin at any time. The functions must not block. One that raises is removed.
         """
+        ...
+
+    def every(self, seconds: float, job: Callable[[], None]) -> None:
+        """Run `job` on the member's thread at this interval. Call this in `open`. Exceptions are logged."""
         ...
 
     def serve_members(self, name: str, handle: MemberHandler) -> None:

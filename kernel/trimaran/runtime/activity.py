@@ -43,6 +43,7 @@ class NodeActivity:
         self._is_attached = False
         self._listeners: dict[object, Listener] = {}
         self._handlers: dict[bytes, MemberHandler] = {}
+        self._jobs: list[tuple[float, Callable[[], None]]] = []
         self._frontends: Sequence[object] = ()
         self._metrics: Callable[[], Sequence[Family]] = tuple
 
@@ -50,6 +51,21 @@ class NodeActivity:
         self._member, self._frontends, self._metrics, self._is_attached = member, frontends, metrics, True
         self._publish_listeners()
         serve_peers(member, PeerMethod.SERVICE, self._handle)
+        for seconds, job in self._jobs:
+            member.timers.call_after(seconds, partial(self._repeat, seconds, job))
+
+    def every(self, seconds: float, job: Callable[[], None]) -> None:
+        if not seconds > 0 or self._is_attached:
+            raise ValueError("`every` needs a positive interval, and must be called in `open`")
+        self._jobs.append((float(seconds), job))
+
+    def _repeat(self, seconds: float, job: Callable[[], None]) -> None:
+        if self._member.stopped is None:
+            self._member.timers.call_after(seconds, partial(self._repeat, seconds, job))
+            try:
+                job()
+            except Exception:  # noqa: BLE001, RUF100 - a plugin's bug must not interrupt the member's tick
+                self._member.host.warn("service_failed", error=traceback.format_exc())
 
     @property
     def member_id(self) -> int:

@@ -9,7 +9,7 @@ from trimaran.api import messages as pb
 from trimaran.hooks.activity import Activity
 from trimaran.hooks.services import ServiceCall, Waiting
 from trimaran_diagnostics.asking import Slices, ask, serve
-from trimaran_diagnostics.description import describe
+from trimaran_diagnostics.description import REMEMBER_EVERY_S, CounterHistory, describe
 
 _DESCRIBE: Final = "diagnostics.describe"
 _READ_AT: Final = "clock_read_at"
@@ -18,6 +18,8 @@ _READ_AT: Final = "clock_read_at"
 class Descriptions:
     def __init__(self, activity: Activity) -> None:
         self._activity = activity
+        self._history = CounterHistory()
+        activity.every(2 * REMEMBER_EVERY_S, lambda: self._history.remember(activity))
         serve(activity, _DESCRIBE, pb.DescribeRequest, self._own)
 
     def handle(self, call: ServiceCall, request: pb.DescribeRequest) -> Waiting[pb.DescribeResponse]:
@@ -37,5 +39,5 @@ class Descriptions:
     def _own(self, _request: pb.DescribeRequest) -> Slices[pb.DescribeResponse]:
         read_at = self._activity.unix_time()
         yield 0.0
-        text = json.dumps(describe(self._activity) | {_READ_AT: read_at})
+        text = json.dumps(describe(self._activity, self._history) | {_READ_AT: read_at})
         return pb.DescribeResponse(descriptions=[pb.MemberDescription(member_id=self._activity.member_id, json=text)])
