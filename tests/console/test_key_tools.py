@@ -136,3 +136,21 @@ def test_export_downloads_the_matching_keys_at_the_revision_shown(
     wait_for("the download", lambda: list(tmp_path.iterdir()) == [path] and path.stat().st_size)
     kvs = json.loads(path.read_text())["kvs"]
     assert {base64.b64decode(kv["key"]): base64.b64decode(kv["value"]) for kv in kvs} == expected
+
+
+def test_a_scan_reads_bounded_batches_when_large_values_follow_small_ones(tmp_path, open_page):
+    with running(trimaran(tmp_path, "--storage", "memory")) as server:
+        gateway = Gateway(server.url)
+        gateway.put_many({b"%s%03d" % (letter, n): b"on" for letter in (b"a", b"c") for n in range(300)})
+        for n in range(10):
+            gateway.put(b"b%d" % n, bytes(1_000_000))
+        batches = open_page(server.url, "users").run("""import('/console/search.js').then(async ({ scan }) => {
+          const batches = [];
+          for await (const { kvs } of scan(new Uint8Array(), null, '0', true)) {
+            batches.push([kvs.length, JSON.stringify(kvs).length]);
+          }
+          return batches;
+        })""")
+    assert sum(keys for keys, _ in batches) == 610
+    assert max(size for _, size in batches) <= 8 * 2**20
+    assert max(keys for keys, _ in batches[-2:]) > 50, "batches grow again after the large values"

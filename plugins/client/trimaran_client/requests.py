@@ -61,7 +61,11 @@ class Put(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Get:
-    """Read keys. `revision` 0 means the newest. A `serializable` read may return stale data."""
+    """Read keys. `revision` 0 means the newest. A `serializable` read may return stale data.
+
+    With `response_bytes_max`, a remote client discards a larger response unread, and raises an ApiError with the code
+    RESOURCE_EXHAUSTED. It has no effect in a transaction or on an embedded node.
+    """
 
     key: KeyLike
     end: KeyLike | None = None
@@ -76,6 +80,7 @@ class Get:
     max_mod_revision: int = 0
     min_create_revision: int = 0
     max_create_revision: int = 0
+    response_bytes_max: int = 0
 
     @classmethod
     def prefix(cls, prefix: KeyLike, *, limit: int = 0, keys_only: bool = False, count_only: bool = False) -> Get:

@@ -10,7 +10,7 @@ from trimaran_client.remote.caller import RemoteCaller
 from trimaran_client.remote.channel import Channel, ChannelStream, Metadata
 from trimaran_client.remote.renewals import RemoteHold, Renewals, renew_once
 from trimaran_client.remote.watches import RemoteWatch, Watches
-from trimaran_client.requests import Op, WatchFrom, reads_only
+from trimaran_client.requests import Get, Op, WatchFrom, reads_only
 from trimaran_client.values import KeyValue, LeaseGrant, OpResult
 
 
@@ -56,7 +56,10 @@ class RemoteBackend(Backend):
 
     async def do(self, op: Op, *, endpoint: str | None = None) -> OpResult:
         path, body = wire.encode(op)
-        response = await self.caller.unary(path, body, self._options, read_only=reads_only(op), endpoint=endpoint)
+        bytes_max = op.response_bytes_max if isinstance(op, Get) else 0
+        response = await self.caller.unary(
+            path, body, self._options, read_only=reads_only(op), endpoint=endpoint, response_bytes_max=bytes_max
+        )
         return wire.decode(op, response)
 
     async def watch(self, request: WatchFrom) -> RemoteWatch:

@@ -118,11 +118,12 @@ class RemoteCaller:
         *,
         read_only: bool = False,
         endpoint: str | None = None,
+        response_bytes_max: int = 0,
     ) -> bytes:
         """`read_only`: the request only reads, although its RPC can write. Raises ApiError."""
 
         def send(channel: Channel, metadata: Metadata, timeout_s: float | None) -> Awaitable[bytes]:
-            return channel.unary(path, request, metadata, timeout_s)
+            return channel.unary(path, request, metadata, timeout_s, response_bytes_max)
 
         return await _Attempts(self, path, send, options, read_only or path in READ_ONLY).run(endpoint)
 

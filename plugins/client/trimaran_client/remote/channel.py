@@ -121,11 +121,18 @@ class Channel:
 
     # ---- calls
 
-    async def unary(self, path: str, request: bytes, metadata: Metadata = (), timeout_s: float | None = None) -> bytes:
+    async def unary(
+        self,
+        path: str,
+        request: bytes,
+        metadata: Metadata = (),
+        timeout_s: float | None = None,
+        response_bytes_max: int = 0,
+    ) -> bytes:
         """One request, one response, both encoded; connects if needed. Raises ApiError.
 
         `timeout_s` includes connecting, and is sent to the server; raises DeadlineExceeded. If cancelled, the server is
-        notified.
+        notified. `response_bytes_max` lowers `receive_bytes_max` for this call, unless it is 0.
         """
         settings = self._settings
         compresses = self._compresses and len(request) >= GZIP_BYTES_MIN
@@ -136,7 +143,10 @@ class Channel:
                 link = await self._dialled()
             else:
                 link, timeout_s = await self._dialled_within(timeout_s)
-        call = UnaryCall(link, self.endpoint.url, settings.receive_bytes_max)
+        bytes_max = settings.receive_bytes_max
+        call = UnaryCall(
+            link, self.endpoint.url, response_bytes_max if 0 < response_bytes_max < bytes_max else bytes_max
+        )
         link.connection.open(call, path, (*metadata, _GZIP) if compresses else metadata, timeout_s, body, end=True)
         link.flush()
         if call.done:
@@ -156,7 +166,7 @@ class Channel:
         if call.error is not None:
             if compresses and call.error.code is StatusCode.UNIMPLEMENTED and _UNKNOWN_ENCODING in call.error.text:
                 self._compresses = False  # etcd before 3.5 does not support gzip, and rejects the request unread
-                return await self.unary(path, request, metadata, timeout_s)
+                return await self.unary(path, request, metadata, timeout_s, response_bytes_max)
             raise call.error
         assert call.message is not None
         return call.message

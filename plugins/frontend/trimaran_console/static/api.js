@@ -28,6 +28,9 @@ export class ApiError extends Error {
   }
 }
 
+/** The response is longer than the call's `bytes_max`. */
+export class TooLarge extends Error {}
+
 const ADVICE = [
   ["required revision has been compacted", "That revision has been compacted: choose a newer revision. Older keys are in the backups: see docs/backup.md."],
   ["future revision", "This member has not reached that revision: choose an older one, or see its lag in Members."],
@@ -42,18 +45,35 @@ const ADVICE = [
   ["is not responding", "It may be stopped, or the network is down. The console keeps retrying."],
 ];
 
-/** One call. `path` is below /v3/. Resolves to the response; rejects with ApiError, or with AbortError after `signal`. */
-export async function call(path, request = {}, { signal, metadata = {} } = {}) {
+/**
+ * One call. `path` is below /v3/. Resolves to the response; rejects with ApiError, with AbortError after `signal`, or with
+ * TooLarge as soon as the JSON exceeds `bytes_max`.
+ */
+export async function call(path, request = {}, { signal, metadata = {}, bytes_max = Infinity } = {}) {
   const response = await post(path, JSON.stringify(request), signal, metadata);
   let body;
   try {
-    body = await response.json();
+    body = bytes_max === Infinity ? await response.json() : JSON.parse(await boundedText(response, bytes_max));
   } catch (error) {
-    if (error.name === "AbortError") throw error;
+    if (error.name === "AbortError" || error instanceof TooLarge) throw error;
     throw new ApiError(0, `HTTP ${response.status} without a JSON body`);
   }
   if (!response.ok) throw failed(body);
   return body;
+}
+
+async function boundedText(response, bytes_max) {
+  const reader = response.body.getReader();
+  const decoder = new TextDecoder();
+  let text = "";
+  for (let received = 0; received <= bytes_max;) {
+    const { done, value } = await reader.read();
+    if (done) return text;
+    received += value.length;
+    text += decoder.decode(value, { stream: true });
+  }
+  await reader.cancel();
+  throw new TooLarge();
 }
 
 /** A call whose response is a stream: yields the messages in order, until `signal`. */

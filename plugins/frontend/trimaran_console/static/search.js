@@ -1,28 +1,50 @@
 // Search: the keys under a prefix that contain a text. The API has no such filter, so the page scans the keys in batches.
 
-import { call } from "./api.js";
+import { TooLarge, call } from "./api.js";
 import { after, asText, fromBase64, toBase64 } from "./bytes.js";
 import { PAGE, bounds } from "./listing.js";
 
 const KEYS_PER_CALL = 1000;
 /** Fewer, because one value may have more than a megabyte. */
 const VALUES_PER_CALL = 100;
+/** The most JSON in a batch of several keys. The values read so far say nothing about the next ones. */
+const BYTES_PER_CALL = 8 * 2 ** 20;
+const SHRINK_FACTOR = 16;
 /** A page of results ends after this many keys, so that a search without matches does not read a whole large store. */
 const SCANNED_PER_PAGE = 50_000;
 
 /** Yields the Range responses for a prefix from the key `start` on, all read at one revision ("0" for the newest). */
 export async function* scan(prefix, start, revision, withValues, signal) {
   const [first, end] = bounds(prefix);
-  const request = {
-    key: toBase64(start ?? first), range_end: toBase64(end), revision, keys_only: !withValues,
-    limit: withValues ? VALUES_PER_CALL : KEYS_PER_CALL,
-  };
+  const limit = withValues ? VALUES_PER_CALL : KEYS_PER_CALL;
+  const request = { key: toBase64(start ?? first), range_end: toBase64(end), revision, keys_only: !withValues, limit };
+  /** The number of unread keys of the last discarded batch. Batches do not grow among them. */
+  let suspects = 0;
   for (;;) {
-    const { header, kvs = [], more } = await call("kv/range", request, { signal });
+    const response = await batchOrNull(request, signal);
+    if (response === null) {
+      suspects = request.limit;
+      request.limit = Math.max(1, Math.floor(request.limit / SHRINK_FACTOR));
+      continue;
+    }
+    const { header, kvs = [], more } = response;
     if (request.revision === "0") request.revision = header.revision;
     yield { kvs, more, revision: request.revision };
     if (!more) return;
     request.key = toBase64(after(fromBase64(kvs.at(-1).key)));
+    suspects -= kvs.length;
+    const length = kvs.reduce((sum, kv) => sum + kv.key.length + (kv.value?.length ?? 0), 0);
+    if (suspects <= 0 && length < BYTES_PER_CALL / 4) request.limit = Math.min(limit, 2 * request.limit);
+  }
+}
+
+/** Null if the batch is too large. */
+async function batchOrNull(request, signal) {
+  try {
+    return await call("kv/range", request, { signal, bytes_max: request.limit > 1 ? BYTES_PER_CALL : Infinity });
+  } catch (error) {
+    if (error instanceof TooLarge) return null;
+    throw error;
   }
 }
 
