@@ -13,13 +13,15 @@ from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.get import is_serializable
 from trimaran_cli.ctl.gotext import boolean, quote
 from trimaran_cli.ctl.grammar import CtlGroup, flag
+from trimaran_cli.ctl.member_names import find_member
 from trimaran_cli.ctl.printer import Table, show
 from trimaran_cli.ctl.printer_json import in_hex
-from trimaran_cli.ctl.session import ask
-from trimaran_cli.ctl.values import parse_member
+from trimaran_cli.ctl.session import ask, call, run
+from trimaran_client.client import Client
 
 _HEADINGS = ("ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner")
 _Changed: TypeAlias = pb.MemberRemoveResponse | pb.MemberUpdateResponse | pb.MemberPromoteResponse
+_Request: TypeAlias = pb.MemberRemoveRequest | pb.MemberUpdateRequest | pb.MemberPromoteRequest
 _NO_ID = "member ID is not provided"
 
 
@@ -63,42 +65,45 @@ def _json(settings: Settings, response: pb.MemberListResponse | pb.MemberAddResp
     return lambda: in_hex(response) if settings.hex else response
 
 
-@command("remove", words="MEMBER_ID")
+@command("remove", words="MEMBER")
 def remove(settings: Settings, words: tuple[str, ...]) -> None:
-    """Remove a member."""
-    member_id = _member_id(words)
-    response = ask(settings, "Cluster/MemberRemove", pb.MemberRemoveRequest(ID=member_id), pb.MemberRemoveResponse)
-    _show_changed(settings, response, f"Member {member_id:16x} removed from cluster")
+    """Remove a member, given its name or ID."""
+    _change(settings, _only(words), "Remove", pb.MemberRemoveRequest(), pb.MemberRemoveResponse, "removed from")
 
 
-@command("update", words="MEMBER_ID")
+@command("update", words="MEMBER")
 @click.option("--peer-urls", default="", help="New comma-separated peer URLs of the member.")
 def update(settings: Settings, words: tuple[str, ...], peer_urls: str) -> None:
-    """Change the peer URLs of a member."""
-    member_id = _member_id(words)
+    """Change the peer URLs of a member, given its name or ID."""
+    word = _only(words)
     if not peer_urls:
         bad_args("member peer urls not provided")
-    request = pb.MemberUpdateRequest(ID=member_id, peerURLs=peer_urls.split(","))
-    response = ask(settings, "Cluster/MemberUpdate", request, pb.MemberUpdateResponse)
-    _show_changed(settings, response, f"Member {member_id:16x} updated in cluster")
+    request = pb.MemberUpdateRequest(peerURLs=peer_urls.split(","))
+    _change(settings, word, "Update", request, pb.MemberUpdateResponse, "updated in")
 
 
-@command("promote", words="MEMBER_ID")
+@command("promote", words="MEMBER")
 def promote(settings: Settings, words: tuple[str, ...]) -> None:
-    """Promote a learner to a voting member."""
-    member_id = _member_id(words)
-    response = ask(settings, "Cluster/MemberPromote", pb.MemberPromoteRequest(ID=member_id), pb.MemberPromoteResponse)
-    _show_changed(settings, response, f"Member {member_id:16x} promoted in cluster")
+    """Promote a learner to a voting member, given its name or ID."""
+    _change(settings, _only(words), "Promote", pb.MemberPromoteRequest(), pb.MemberPromoteResponse, "promoted in")
 
 
-def _member_id(words: tuple[str, ...]) -> int:
+def _only(words: tuple[str, ...]) -> str:
     if len(words) != 1:
         bad_args(_NO_ID)
-    return parse_member(words[0])
+    return words[0]
 
 
-def _show_changed(settings: Settings, response: _Changed, message: str) -> None:
-    show(settings, response, lambda: [f"{message} {response.header.cluster_id:16x}"], json=_json(settings, response))
+def _change(settings: Settings, word: str, verb: str, request: _Request, kind: type[_Changed], done: str) -> None:
+    """Send `request` with the ID of the member that `word` names, and print the response."""
+
+    async def work(client: Client) -> _Changed:
+        request.ID = await find_member(client, word)
+        return await call(client, f"Cluster/Member{verb}", request, kind)
+
+    response = run(settings, work)
+    line = f"Member {request.ID:16x} {done} cluster {response.header.cluster_id:16x}"
+    show(settings, response, lambda: [line], json=_json(settings, response))
 
 
 @command("list")

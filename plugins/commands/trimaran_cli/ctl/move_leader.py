@@ -5,25 +5,29 @@ from __future__ import annotations
 from trimaran.api import messages as pb
 from trimaran_cli.ctl.exits import EXIT_BAD_ARGS, Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
+from trimaran_cli.ctl.member_names import find_member
 from trimaran_cli.ctl.printer import show
 from trimaran_cli.ctl.session import call, run
-from trimaran_cli.ctl.values import parse_member
 from trimaran_client.remote.connecting import RemoteClient
 
 
-@command("move-leader", words="MEMBER_ID")
+@command("move-leader", words="MEMBER")
 def move_leader(settings: Settings, words: tuple[str, ...]) -> None:
-    """Transfer leadership to the member with this ID. The current leader must be one of --endpoints."""
+    """Transfer leadership to the member with this name or ID. The current leader must be one of --endpoints."""
     if len(words) != 1:
         bad_args("move-leader command needs 1 argument")
-    target = parse_member(words[0])
 
-    async def work(client: RemoteClient) -> tuple[int, pb.MoveLeaderResponse]:
+    async def work(client: RemoteClient) -> tuple[int, int, pb.MoveLeaderResponse]:
+        target = await find_member(client, words[0])
         url, leader = await _leader(settings, client)
         request = pb.MoveLeaderRequest(targetID=target)
-        return leader, await call(client, "Maintenance/MoveLeader", request, pb.MoveLeaderResponse, endpoint=url)
+        return (
+            leader,
+            target,
+            await call(client, "Maintenance/MoveLeader", request, pb.MoveLeaderResponse, endpoint=url),
+        )
 
-    leader, response = run(settings, work)
+    leader, target, response = run(settings, work)
     show(settings, response, lambda: [f"Leadership transferred from {leader:x} to {target:x}"])
 
 

@@ -55,6 +55,13 @@ def kv_table(settings: Settings, kvs: Iterable[pb.KeyValue]) -> Table:
 def key_text(settings: Settings, text: bytes) -> str:
     if settings.hex:
         return in_hex(text).decode()
+    return printable(text)
+
+
+def printable(text: bytes | str) -> str:
+    """The text itself, or quoted as in Go if it has invalid UTF-8 or characters that a terminal would not show."""
+    if isinstance(text, str):
+        text = text.encode(errors="surrogateescape")
     try:
         plain = text.decode()
     except UnicodeDecodeError:
