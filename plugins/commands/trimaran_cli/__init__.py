@@ -50,13 +50,16 @@ class LazyGroup(click.Group):
         return None if command is None else load_command(command)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        commands = _catalog(ctx).all
-        width = formatter.width - 6 - max(map(len, commands))
-        rows = [
-            (name, click.Command(name, help=each.summary).get_short_help_str(width)) for name, each in commands.items()
-        ]
-        with formatter.section("Commands"):
-            formatter.write_dl(rows)
+        catalog = _catalog(ctx)
+        name_width = max(map(len, catalog.all))
+        width = formatter.width - 6 - name_width
+        for heading, commands in catalog.groups().items():
+            rows = [
+                (each.name.ljust(name_width), click.Command(each.name, help=each.summary).get_short_help_str(width))
+                for each in commands
+            ]
+            with formatter.section(heading):
+                formatter.write_dl(rows)
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         commands = _catalog(ctx).all

@@ -2,76 +2,114 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from trimaran.hooks.commands import Command, CommandsPlugin
 from trimaran.hooks.spec import hookimpl
 
-#: Each summary is the first sentence of the command's help.
-_COMMANDS = (
-    Command("serve", "Run one member until SIGTERM or Ctrl-C.", "trimaran_cli.serve:serve"),
-    Command("plugins", "List the installed plugins.", "trimaran_cli.plugins:plugins"),
-    Command("plugin", "Create a plugin.", "trimaran_cli.plugin:plugin"),
-    Command(
-        "check",
-        "Verify all data in DATA_DIR, whose member must not be running: `trimaran check DATA_DIR`.",
-        "trimaran_cli.check:check",
+#: By the task that `trimaran --help` lists them under. Each summary is the first sentence of the command's help.
+GROUPS: Final = {
+    "Run a server": (
+        Command("serve", "Run one member until SIGTERM or Ctrl-C.", "trimaran_cli.serve:serve"),
+        Command("cluster", "Run a demo cluster.", "trimaran_cli.cluster:cluster"),
+        Command("config", "Show the settings of a member.", "trimaran_cli.config:config"),
     ),
-    Command("snapshot", "Save, inspect and restore trimaran or etcd snapshots.", "trimaran_cli.snapshot:snapshot"),
-    Command("backup", "Show what a continuous backup can restore.", "trimaran_cli.backup:backup"),
-    Command(
-        "keygen",
-        "Create a member's secret key in FILE (mode 0600), and print its public key.",
-        "trimaran_cli.key:keygen",
+    "Read and write keys": (
+        Command("get", "Get KEY, or the keys in [KEY, RANGE_END).", "trimaran_cli.ctl.get:get"),
+        Command("put", "Put VALUE under KEY.", "trimaran_cli.ctl.put:put"),
+        Command("del", "Delete KEY, or the keys in [KEY, RANGE_END).", "trimaran_cli.ctl.delete:delete"),
+        Command("txn", "Run a transaction, read from standard input.", "trimaran_cli.ctl.txn:txn"),
+        Command("watch", "Watch KEY, or the keys in [KEY, RANGE_END), until Ctrl-C.", "trimaran_cli.ctl.watch:watch"),
+        Command("history", "Show when and how KEY changed, oldest first.", "trimaran_cli.ctl.history:history"),
+        Command("revert", "Undo the changes of KEY since a time or revision.", "trimaran_cli.ctl.revert:revert"),
     ),
-    Command("key", "Show the keys that members use to identify each other.", "trimaran_cli.key:key"),
-    Command("encryption", "Manage the keys for encryption at rest.", "trimaran_cli.encryption:encryption"),
-    Command("cluster", "Run a demo cluster.", "trimaran_cli.cluster:cluster"),
-    Command("config", "Show the settings of a member.", "trimaran_cli.config:config"),
-    Command(
-        "sim",
-        "Run clusters of real nodes with simulated faults, and check every invariant.",
-        "trimaran_cli.sim:sim",
+    "Coordinate clients": (
+        Command("lease", "Manage leases.", "trimaran_cli.ctl.lease:lease"),
+        Command(
+            "lock",
+            "Acquire the lock NAME and hold it until Ctrl-C, or while PROGRAM runs.",
+            "trimaran_cli.ctl.lock:lock",
+        ),
+        Command(
+            "elect",
+            "Campaign with PROPOSAL, lead until Ctrl-C, then resign; or print the leaders.",
+            "trimaran_cli.ctl.elect:elect",
+        ),
     ),
-    Command("migrate", "Move a running etcd cluster into a new data directory.", "trimaran_cli.migrate:migrate"),
-    Command("get", "Get KEY, or the keys in [KEY, RANGE_END).", "trimaran_cli.ctl.get:get"),
-    Command("put", "Put VALUE under KEY.", "trimaran_cli.ctl.put:put"),
-    Command("del", "Delete KEY, or the keys in [KEY, RANGE_END).", "trimaran_cli.ctl.delete:delete"),
-    Command("txn", "Run a transaction, read from standard input.", "trimaran_cli.ctl.txn:txn"),
-    Command("compaction", "Compact the history up to REVISION.", "trimaran_cli.ctl.compaction:compaction"),
-    Command("watch", "Watch KEY, or the keys in [KEY, RANGE_END), until Ctrl-C.", "trimaran_cli.ctl.watch:watch"),
-    Command("history", "Show when and how KEY changed, oldest first.", "trimaran_cli.ctl.history:history"),
-    Command("revert", "Undo the changes of KEY since a time or revision.", "trimaran_cli.ctl.revert:revert"),
-    Command("lease", "Manage leases.", "trimaran_cli.ctl.lease:lease"),
-    Command(
-        "lock", "Acquire the lock NAME and hold it until Ctrl-C, or while PROGRAM runs.", "trimaran_cli.ctl.lock:lock"
+    "Diagnose problems": (
+        Command(
+            "doctor",
+            "Check the cluster and list its problems, worst first, each with the evidence and the next step.",
+            "trimaran_cli.ctl.doctor:doctor",
+        ),
+        Command("top", "Show which clients, keys and plugins keep the cluster busy.", "trimaran_cli.ctl.top:top"),
+        Command(
+            "list",
+            "List the open connections, watches or leases, with their clients.",
+            "trimaran_cli.ctl.listing:list_",
+        ),
+        Command("usage", "Show which key prefixes fill the store, largest first.", "trimaran_cli.ctl.usage:usage"),
+        Command("endpoint", "Show the status, health or hash of endpoints.", "trimaran_cli.ctl.endpoint:endpoint"),
+        Command("alarm", "List and disarm alarms.", "trimaran_cli.ctl.alarm:alarm"),
+        Command(
+            "check",
+            "Verify all data in DATA_DIR, whose member must not be running: `trimaran check DATA_DIR`.",
+            "trimaran_cli.check:check",
+        ),
     ),
-    Command(
-        "elect",
-        "Campaign with PROPOSAL, lead until Ctrl-C, then resign; or print the leaders.",
-        "trimaran_cli.ctl.elect:elect",
+    "Maintain a cluster": (
+        Command("member", "Manage the members of the cluster.", "trimaran_cli.ctl.member:member"),
+        Command(
+            "move-leader",
+            "Transfer leadership to the member with this name or ID.",
+            "trimaran_cli.ctl.move_leader:move_leader",
+        ),
+        Command("compaction", "Compact the history up to REVISION.", "trimaran_cli.ctl.compaction:compaction"),
+        Command("defrag", "Defragment the storage of the member at each endpoint.", "trimaran_cli.ctl.defrag:defrag"),
+        Command(
+            "downgrade",
+            "Manage the downgrade of a cluster to an older version.",
+            "trimaran_cli.ctl.downgrade:downgrade",
+        ),
     ),
-    Command("member", "Manage the members of the cluster.", "trimaran_cli.ctl.member:member"),
-    Command("endpoint", "Show the status, health or hash of endpoints.", "trimaran_cli.ctl.endpoint:endpoint"),
-    Command("alarm", "List and disarm alarms.", "trimaran_cli.ctl.alarm:alarm"),
-    Command("usage", "Show which key prefixes fill the store, largest first.", "trimaran_cli.ctl.usage:usage"),
-    Command("defrag", "Defragment the storage of the member at each endpoint.", "trimaran_cli.ctl.defrag:defrag"),
-    Command(
-        "move-leader", "Transfer leadership to the member with this ID.", "trimaran_cli.ctl.move_leader:move_leader"
+    "Back up and move data": (
+        Command("snapshot", "Save, inspect and restore trimaran or etcd snapshots.", "trimaran_cli.snapshot:snapshot"),
+        Command("backup", "Show what a continuous backup can restore.", "trimaran_cli.backup:backup"),
+        Command("migrate", "Move a running etcd cluster into a new data directory.", "trimaran_cli.migrate:migrate"),
+        Command(
+            "make-mirror",
+            "Copy keys, then all their changes, to the cluster at DESTINATION until Ctrl-C.",
+            "trimaran_cli.ctl.make_mirror:make_mirror",
+        ),
     ),
-    Command(
-        "downgrade", "Manage the downgrade of a cluster to an older version.", "trimaran_cli.ctl.downgrade:downgrade"
+    "Secure a cluster": (
+        Command("auth", "Enable or disable authentication, or check a permission.", "trimaran_cli.ctl.auth:auth"),
+        Command("user", "Manage users.", "trimaran_cli.ctl.user:user"),
+        Command("role", "Manage roles.", "trimaran_cli.ctl.role:role"),
+        Command(
+            "keygen",
+            "Create a member's secret key in FILE (mode 0600), and print its public key.",
+            "trimaran_cli.key:keygen",
+        ),
+        Command("key", "Show the keys that members use to identify each other.", "trimaran_cli.key:key"),
+        Command("encryption", "Manage the keys for encryption at rest.", "trimaran_cli.encryption:encryption"),
     ),
-    Command(
-        "make-mirror",
-        "Copy keys, then all their changes, to the cluster at DESTINATION until Ctrl-C.",
-        "trimaran_cli.ctl.make_mirror:make_mirror",
+    "Extend and test": (
+        Command("plugins", "List the installed plugins.", "trimaran_cli.plugins:plugins"),
+        Command("plugin", "Create a plugin.", "trimaran_cli.plugin:plugin"),
+        Command(
+            "sim",
+            "Run clusters of real nodes with simulated faults, and check every invariant.",
+            "trimaran_cli.sim:sim",
+        ),
+        Command("completion", "Print the completion script for SHELL.", "trimaran_cli.ctl.completion:completion"),
     ),
-    Command("user", "Manage users.", "trimaran_cli.ctl.user:user"),
-    Command("role", "Manage roles.", "trimaran_cli.ctl.role:role"),
-    Command("auth", "Enable or disable authentication, or check a permission.", "trimaran_cli.ctl.auth:auth"),
-    Command("completion", "Print the completion script for SHELL.", "trimaran_cli.ctl.completion:completion"),
-)
+}
+#: Names added after the commands hook was released. They yield to the plugins and abbreviations that were in use then.
+LATER_NAMES: Final = frozenset({"backup", "doctor", "history", "list", "revert", "top"})
 
 
 @hookimpl
 def trimaran_commands() -> CommandsPlugin:
-    return CommandsPlugin("builtin", "the server, the offline tools, and etcdctl's commands", _COMMANDS)
+    commands = tuple(command for group in GROUPS.values() for command in group)
+    return CommandsPlugin("builtin", "the server, the offline tools, and etcdctl's commands", commands)

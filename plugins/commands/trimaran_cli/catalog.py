@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import cached_property
 from importlib import import_module
+from typing import Final
 
 import click
 
@@ -12,50 +13,77 @@ from trimaran.hooks.commands import COMMANDS, Command
 from trimaran.hooks.discovery import Loader, PluginError, installed
 from trimaran_cli import builtin
 
+#: `trimaran builtin:top` runs the built-in command even if a plugin has its name.
+_BUILTIN: Final = "builtin:"
+
 
 class Catalog:
-    """Imports other plugins only for a name that is not built in, or to list all commands."""
+    """Imports other plugins only for a name that they may have, or to list all commands."""
 
     def __init__(self, *, quiet: bool) -> None:
         self._quiet = quiet
+        self._warnings: list[str] = []
         self._builtin = {command.name: command for command in builtin.trimaran_commands().commands}
+        self._original = {name: each for name, each in self._builtin.items() if name not in builtin.LATER_NAMES}
 
     def find(self, name: str) -> Command | None:
         """A name can be shortened if it is unambiguous: `compact` is `compaction`.
 
-        Built-in commands come first, so installing a plugin never changes what an existing script runs.
+        The original commands come first, then those of plugins, then the later built-in ones. So an upgrade does not
+        change what an existing script runs: `t` is still `txn`, and a plugin's `top` is still that plugin's.
         """
+        if name.startswith(_BUILTIN):
+            return self._builtin.get(name.removeprefix(_BUILTIN))
+        if name in self._original:
+            return self._original[name]
+        matches = _starting_with(name, self._original)
+        if len(matches) == 1:
+            return matches[0]
         if name in self._builtin:
-            return self._builtin[name]
-        matches = _starting_with(name, self._builtin) or _starting_with(name, self.all)
-        return matches[0] if len(matches) == 1 else self.all.get(name)
+            return self._added.get(name, self._builtin[name])
+        matches = matches or _starting_with(name, self._added) or _starting_with(name, self._builtin)
+        return self.all.get(name, matches[0] if len(matches) == 1 else None)
 
     @cached_property
     def all(self) -> dict[str, Command]:
-        commands = dict(self._builtin)
+        """Also prints the warnings about plugins."""
+        commands = self._builtin | self._added
+        for text in () if self._quiet else self._warnings:
+            click.echo(f"Warning: {text}", err=True)
+        return commands
+
+    def groups(self) -> dict[str, list[Command]]:
+        """All commands, by their heading in the help."""
+        groups = {
+            heading: [each for each in group if self.all[each.name] is each]
+            for heading, group in builtin.GROUPS.items()
+        }
+        return groups | ({"Commands from plugins": list(self._added.values())} if self._added else {})
+
+    @cached_property
+    def _added(self) -> dict[str, Command]:
+        added: dict[str, Command] = {}
         for plugin in (point.name for point in installed(COMMANDS) if point.value != builtin.__name__):
             try:
                 declared = declared_commands(plugin)
             except Exception as error:  # importing a plugin can raise anything
-                self._warn(f"plugin {plugin!r} is ignored: {error}")
+                self._warnings.append(f"plugin {plugin!r} is ignored: {error}")
                 continue
             for command in declared:
-                other = (
-                    [commands[command.name]]
-                    if command.name in commands
-                    else _starting_with(command.name, self._builtin)
-                )
-                if len(other) == 1:
-                    self._warn(
-                        f"command {command.name!r} of plugin {plugin!r} is ignored: that name runs {other[0].name!r}"
-                    )
-                else:
-                    commands[command.name] = command
-        return commands
+                self._add(added, command, plugin)
+        return added
 
-    def _warn(self, text: str) -> None:
-        if not self._quiet:
-            click.echo(f"Warning: {text}", err=True)
+    def _add(self, added: dict[str, Command], command: Command, plugin: str) -> None:
+        name = command.name
+        taken = self._original.get(name) or added.get(name)
+        others = [taken] if taken else _starting_with(name, self._original)
+        subject = f"command {name!r} of plugin {plugin!r}"
+        if len(others) == 1:
+            self._warnings.append(f"{subject} is ignored: that name runs {others[0].name!r}")
+            return
+        added[name] = command
+        if name in self._builtin:
+            self._warnings.append(f"{subject} hides the built-in one: run that as `trimaran {_BUILTIN}{name}`")
 
 
 def load_command(command: Command) -> click.Command:
@@ -72,8 +100,6 @@ def load_command(command: Command) -> click.Command:
 
 
 def _starting_with(prefix: str, commands: dict[str, Command]) -> list[Command]:
-    """`r` means `role`, as in etcdctl and in the releases without `revert`."""
-    prefix = "role" if prefix == "r" else prefix
     return [command for name, command in commands.items() if name.startswith(prefix)]
 
 
