@@ -14,6 +14,7 @@ from tests.console.browser import Page, running_browser
 from tests.console.gateway import Gateway
 from tests.console.world import LIMITS_THEN, ROOT_PASSWORD, appoint, furnish
 from tests.servers import REPOSITORY
+from trimaran import connect_blocking
 
 IMAGES = REPOSITORY / "docs" / "images"
 WIDTH, HEIGHT = 1080, 420
@@ -31,6 +32,7 @@ def main() -> None:
             show_watch(page, gateway)
             show_leases(page)
             show_overview(page, gateway)
+            show_top(page, gateway)
             show_alarms(page, gateway, cluster)
             show_members(page, cluster)
             appoint(gateway)
@@ -57,6 +59,21 @@ def show_overview(page: Page, gateway: Gateway) -> None:
             gateway.put(b"/flags/beta", b"on")
     page.until_text("Leader is")
     save(page, "overview")
+    page.resize(WIDTH, HEIGHT)
+
+
+def show_top(page: Page, gateway: Gateway) -> None:
+    """While one client lists a prefix in a loop, and another rewrites a key."""
+    page.resize(WIDTH, 720)
+    with connect_blocking([gateway.url]) as lister, connect_blocking([gateway.url]) as writer:
+        for _ in range(40):
+            writer.lease_grant(600)
+        page.click("Top", "nav button")
+        while "Keys by requests" not in page.text("main"):
+            lister.get_prefix("/config/")
+            writer.put("/flags/beta", b"on")
+        page.click("Pause")
+    save(page, "top")
     page.resize(WIDTH, HEIGHT)
 
 

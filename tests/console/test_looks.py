@@ -17,7 +17,7 @@ from tests.servers import Server, running, trimaran
 
 pytestmark = pytest.mark.long
 
-VIEWS = ("overview", "members", "keys", "watch", "leases", "users", "alarms")
+VIEWS = ("overview", "top", "members", "keys", "watch", "leases", "users", "alarms")
 
 
 @pytest.fixture(scope="module")
@@ -73,7 +73,7 @@ def test_a_key_is_found_and_shown_by_keyboard_alone(member: Server, open_page: O
     page = open_page(member.url, "members")
     page.until_text("Leader is")
     focused = "document.activeElement.innerText"
-    for _ in range(4):  # past the skip link, Overview and Members
+    for _ in range(5):  # past the skip link, Overview, Top and Members
         page.press("Tab")
     assert page.run(focused) == "Keys"
     page.press("Enter")

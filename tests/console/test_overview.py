@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import re
 import urllib.error
 import urllib.request
 
 import pytest
 
+from tests.cluster.harness import wait_for
 from tests.console.conftest import BLANK, Opener
 from tests.console.gateway import Gateway
 from tests.servers import Server
@@ -34,9 +36,20 @@ def test_the_charts_show_current_activity(member: Server, gateway: Gateway, open
     assert page.run(CHARTS)["Member lag, in log entries"] == "default 0"
 
 
+def test_request_latency_is_shown_with_the_default_metrics(member: Server, gateway: Gateway, open_page: Opener) -> None:
+    page = open_page(member.url)
+
+    def shows_both() -> bool:
+        gateway.put(b"k", b"v")
+        gateway.get(b"k")
+        return bool(re.search(r"reads p99 [\d.]+ m?s.*writes p99 [\d.]+ m?s", page.run(CHARTS).get("Latency", "")))
+
+    wait_for("the latency of reads and writes", lambda: shows_both() or None)
+
+
 def test_readings_are_kept_while_another_view_is_shown(member: Server, open_page: Opener) -> None:
     page = open_page(member.url, "overview")
-    points = "document.querySelectorAll('.chart .line').item(5)?.getAttribute('d').split(' ').length"
+    points = "document.querySelector('[aria-label^=\"State size\"] .line')?.getAttribute('d').split(' ').length"
     page.until(f"{points} >= 2")
     page.click("Leases", "nav button")
     page.until("!document.querySelector('.chart')")

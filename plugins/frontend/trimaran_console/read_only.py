@@ -33,7 +33,7 @@ READS: Final = frozenset(
         "Auth/RoleList",
         "Auth/RoleGet",
     )
-) | {"/trimaran.History/Times"}
+) | {"/trimaran.History/Times", "/trimaran.Diagnostics/Top", "/trimaran.Diagnostics/Leases"}
 #: This RPC both lists and changes alarms.
 ALARM: Final = "/etcdserverpb.Maintenance/Alarm"
 

@@ -11,12 +11,15 @@ import { members } from "./members.js";
 import { overview } from "./overview.js";
 import { problem } from "./problem.js";
 import { currentRoute, remember } from "./route.js";
+import { top } from "./top.js";
 import { users } from "./users.js";
 import { watch } from "./watch.js";
 
 /** Each view: a function (place, context) that fills its place and runs until context.signal. */
-const VIEWS = { overview, members, keys, watch, leases, users, alarms };
-const TITLES = { overview: "Overview", members: "Members", keys: "Keys", watch: "Watch", leases: "Leases", users: "Users", alarms: "Alarms" };
+const VIEWS = { overview, top, members, keys, watch, leases, users, alarms };
+const TITLES = {
+  overview: "Overview", top: "Top", members: "Members", keys: "Keys", watch: "Watch", leases: "Leases", users: "Users", alarms: "Alarms",
+};
 
 /** gRPC's status code. */
 const PERMISSION_DENIED = 7;

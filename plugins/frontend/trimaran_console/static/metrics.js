@@ -27,11 +27,12 @@ export function total(metrics, name, wanted = /(?:)/) {
   return (metrics[name] ?? []).reduce((sum, each) => sum + (wanted.test(each.labels) ? each.value : 0), 0);
 }
 
-/** The value below which `part` of the observations between two readings were; null if there were none. */
-export function quantile(before, after, name, part) {
+/** The value below which `part` of the observations with the `wanted` labels between two readings were; null if there were none. */
+export function quantile(before, after, name, part, wanted = /(?:)/) {
   const buckets = new Map();
   for (const [metrics, sign] of [[after, 1], [before, -1]]) {
     for (const { labels, value } of metrics[`${name}_bucket`] ?? []) {
+      if (!wanted.test(labels)) continue;
       const bound = Number(labels.match(/le="([^"]+)"/)[1].replace("+Inf", "Infinity"));
       buckets.set(bound, (buckets.get(bound) ?? 0) + sign * value);
     }

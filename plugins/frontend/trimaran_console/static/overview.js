@@ -17,6 +17,7 @@ const readings = [];
 const READS = /grpc_method="(Range|RangeStream)"/;
 const WRITES = /grpc_method="(Put|DeleteRange|Txn)"/;
 const CALLS = /grpc_type="unary"/;
+const DURATION = "trimaran_request_duration_seconds";
 
 export function overview(place, { signal }) {
   const body = h("div", {}, h("p", { class: "quiet" }, "Reading…"));
@@ -54,12 +55,11 @@ const handled = ({ metrics }, wanted) => total(metrics, "grpc_server_handled_tot
 /** Counters start from zero again when the member restarts. */
 const rate = (wanted) => between((before, now) =>
   (Math.max(0, handled(now, wanted) - handled(before, wanted)) * 1000) / (now.at - before.at));
-const latency = (name, part) => between((before, now) => quantile(before.metrics, now.metrics, name, part));
+const latency = (name, part, wanted) => between((before, now) => quantile(before.metrics, now.metrics, name, part, wanted));
 
 const percent = new Intl.NumberFormat("en", { style: "percent", maximumFractionDigits: 1 });
 
 function charts() {
-  const timed = "grpc_server_handling_seconds_bucket" in readings.at(-1).metrics;
   const logWrites = "trimaran_shared_log_append_seconds_bucket" in readings.at(-1).metrics
     ? "trimaran_shared_log_append_seconds" : "etcd_disk_wal_fsync_duration_seconds";
   const quota = total(readings.at(-1).metrics, "etcd_server_quota_backend_bytes");
@@ -71,10 +71,10 @@ function charts() {
       series: [{ name: "reads", values: rate(READS) }, { name: "writes", values: rate(WRITES) }, { name: "all calls", values: rate(CALLS) }] }),
     chart({ title: "Latency", times, unit: SECONDS,
       series: [
-        ...(timed ? [{ name: "requests p99", values: latency("grpc_server_handling_seconds", 0.99) }] : []),
+        { name: "reads p99", values: latency(DURATION, 0.99, /kind="read"/) },
+        { name: "writes p99", values: latency(DURATION, 0.99, /kind="write"/) },
         { name: "log write p99", values: latency(logWrites, 0.99) },
-        { name: "log write p50", values: latency(logWrites, 0.5) }],
-      note: timed ? "" : "Request latency needs --metrics extensive." }),
+        { name: "log write p50", values: latency(logWrites, 0.5) }] }),
     chart({ title: "State size", times, unit: BYTES,
       series: [{ name: "on disk", values: each((metrics) => total(metrics, "etcd_mvcc_db_total_size_in_bytes")) },
         { name: "in use", values: each((metrics) => total(metrics, "etcd_mvcc_db_total_size_in_use_in_bytes")) }],
