@@ -165,5 +165,6 @@ def test_survivor_without_a_quorum_responds_and_names_the_missing_members(tmp_pa
 def test_description_has_the_counters_of_a_quarter_of_an_hour_ago():
     plain = PlainMember()
     plain.run(1200)
+    plain.activity.unix_time = float  # the real one needs trio
     (description,) = plain.call(SERVICE + "Describe", pb.DescribeRequest()).descriptions
     assert 800 < json.loads(description.json)["earlier"]["age_s"] <= 900

@@ -79,6 +79,7 @@ class RpcSpec:
         self.checks_token = access is not Access.OPEN and access is not Access.SERVICE
         #: Whether the kernel serves it. Other RPCs may have effects that their needs do not show.
         self.is_builtin = path.startswith("/etcdserverpb.")
+        self.has_keys = self.needs in (rules.read, rules.write, rules.transaction)
 
     @property
     def may_need_admin(self) -> bool:

@@ -71,7 +71,7 @@ class MemberMetrics:
         self.deletes = 0
         self.txns = 0
         self.compacted_records = 0
-        # Durations of etcd's unary calls, without and with a proposal.
+        # Durations of unary calls with keys, without and with a proposal.
         self.read_s = Histogram(TURN_S)
         self.write_s = Histogram(TURN_S)
         # Watch streams that are open now.

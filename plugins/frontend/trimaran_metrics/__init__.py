@@ -336,7 +336,7 @@ def _of_peers(
 
 def _loop(node: Node) -> Iterator[Family]:
     metrics = node.metrics
-    text = "Duration of etcd's unary calls, in seconds. Writes are those with an entry in the log."
+    text = "Duration of Range, Put, DeleteRange and Txn calls, in seconds."
     durations = {"read": metrics.read_s, "write": metrics.write_s}
     yield labelled(FamilyKind.HISTOGRAM, "trimaran_request_duration_seconds", text, "kind", durations)
     yield histogram(

@@ -304,10 +304,10 @@ class ServedCall:
         if self.awaits_plugins:
             timer.plugins_done()
         duration_s = timer.stop(self)
-        if spec.is_builtin and not spec.server_streaming:
-            (member.metrics.write_s if self._has_proposed else member.metrics.read_s).observe(duration_s)
-        else:  # it may wait by design
+        if spec.server_streaming or not spec.is_builtin:  # it may wait by design
             duration_s = timer.work_s + timer.plugin_s
+        elif spec.has_keys:
+            (member.metrics.write_s if self._has_proposed else member.metrics.read_s).observe(duration_s)
         if duration_s >= member.activity.longer_than_s and not isinstance(self.outer, Internal):
             report = self.new_report(self.request, len(self.data))
             report.error, report.response_bytes, report.key_count = error, self._sent_bytes + size_bytes, self.key_count
