@@ -380,3 +380,23 @@ def test_dead_endpoints_and_those_of_another_cluster_are_reported(tmp_path: Path
     result = run(dead)
     assert (result.exit_code, result.stdout) == (2, "")
     assert result.stderr.startswith(f"Error: no endpoint responds: {dead}: no such file")
+
+
+@without_followers
+def test_member_that_cannot_describe_itself_is_not_down(tmp_path: Path) -> None:
+    """Like one of an older release. It has no client URL, so it can be reached only through its peer."""
+    peers = {name: f"http://127.0.0.1:{servers.free_port()}" for name in ("new", "old")}
+    url, cluster = f"http://127.0.0.1:{servers.free_port()}", ",".join(map("=".join, peers.items()))
+
+    def opened(name: str, **settings):
+        urls = {"listen_peer_urls": peers[name], "initial_advertise_peer_urls": peers[name], "initial_cluster": cluster}
+        return stack.enter_context(trimaran.open_node_blocking(name=name, data_dir=tmp_path / name, **urls, **settings))
+
+    with ExitStack() as stack, ThreadPoolExecutor(1) as pool:
+        old = pool.submit(opened, "old", default_services=())
+        new = opened("new", listen_client_urls=url)
+        old.result()
+        new.get("any")
+        result = run(url, "--skip", "behind")
+    assert result.exit_code == 0, result.output
+    assert "member old, which is connected to the others" in result.output

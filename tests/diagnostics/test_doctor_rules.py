@@ -12,6 +12,7 @@ from click.testing import CliRunner
 
 from tests.build import REPOSITORY
 from trimaran.metrics.family import counter
+from trimaran.runtime.config import NodeConfig
 from trimaran_cli import main
 from trimaran_cli.checkup import report
 from trimaran_cli.checkup.facts import (
@@ -29,7 +30,7 @@ from trimaran_cli.checkup.facts import (
 )
 from trimaran_cli.checkup.readings import Metrics, from_description, from_metrics
 from trimaran_cli.checkup.rules import CHECKS, examine
-from trimaran_diagnostics.description import CounterHistory
+from trimaran_diagnostics.description import CounterHistory, describe
 
 NOW, DAY = 1_800_000_000, 86400
 HEALTHY = Reading(
@@ -187,3 +188,16 @@ def test_invalid_arguments_are_reported(words: list[str], code: int, message: st
 def test_troubleshooting_page_lists_every_check() -> None:
     page = (REPOSITORY / "docs" / "troubleshooting.md").read_text().partition("\n## Slow")[0]
     assert re.findall(r"^\| `(\w+)` \|", page, re.MULTILINE) == list(CHECKS)
+
+
+@pytest.mark.parametrize(("failures_before", "has_failed"), [(3, False), (2, True)])
+def test_only_recent_failures_of_the_backup_count(failures_before, has_failed) -> None:
+    def activity(failures):
+        families = [counter("trimaran_backup_active", "", 1), counter("trimaran_backup_failures_total", "", failures)]
+        config = NodeConfig(plugin_options={"tasks.backup": {"interval-s": 600}})
+        return SimpleNamespace(config=config, now=lambda: next(times), unix_time=float, metrics=lambda: families)
+
+    history, times = CounterHistory(), iter([0, 800])
+    history.remember(activity(failures_before))
+    fields = describe(activity(3), history) | {"clock_offset_s": 0, "clock_error_s": 0}
+    assert from_description(json.dumps(fields), 0)[0].backup == Backup(None, has_failed, 600)

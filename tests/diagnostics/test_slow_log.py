@@ -1,5 +1,7 @@
 """The slow-request log says where the time went. The members here have a stopwatch that only the test moves."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from tests.diagnostics.nodes import Warnings
@@ -19,12 +21,12 @@ WRITE = pb.PutRequest(key=b"/app/k", value=b"secret value")
 class Timed(PlainMember):
     """Also the port for plugins: a job on a thread finishes when the test says so."""
 
-    def __init__(self, links=(), checks=()):
+    def __init__(self, links=(), checks=(), observers=None):
         super().__init__()
         self.seconds, self.log, self.jobs = 1000.0, Warnings(), []
         self.member.activity.stopwatch = self.member.host.stopwatch = lambda: self.seconds
         port = type("Port", (), {"run": lambda _, _name, job, _timeout, done: self.jobs.append(lambda: done(job()))})()
-        serve(self, plugins=PolicyPlugins(port, list(links), bool(links), list(checks), None))
+        serve(self, plugins=PolicyPlugins(port, list(links), bool(links), list(checks), observers))
         slow_log = SlowLog(SlowLogOptions(), self.log, self.member.host.now)
         self.activity.observe(slow_log.call_ended, slow_log.longer_than_s)
 
@@ -57,8 +59,13 @@ def test_line_has_the_client_the_key_and_the_sizes_but_no_value():
     plain.put_waiting(0.5)
     assert plain.line.pop("response_bytes") > 0
     assert plain.line == {
-        "rpc": PUT, "address": "test", "key": "/app/k", "request_bytes": WRITE.ByteSize(),
-        "seconds": 0.5, "cause": "quorum", "quorum_seconds": 0.5,
+        "rpc": PUT,
+        "address": "test",
+        "key": "/app/k",
+        "request_bytes": WRITE.ByteSize(),
+        "seconds": 0.5,
+        "cause": "quorum",
+        "quorum_seconds": 0.5,
     }
 
 
@@ -115,6 +122,37 @@ def test_slow_plugin_is_named_even_if_another_decides(inline, verdict):
     assert plain.activity.plugin_times()["directory"] == (1, pytest.approx(0.4))
 
 
+@pytest.mark.parametrize("with_plugin", [False, True])
+def test_request_whose_client_gives_up_on_the_quorum_is_logged(with_plugin):
+    everyone = Link("everyone", Authorizer(lambda _principal, _action: allow(), inline=True))
+    plain = Timed([everyone] * with_plugin)
+    plain.disk = False
+    plain.raft.index_at_once = lambda: 10**9
+    plain.member.read = (reads := []).append
+    call = (
+        plain.start(PUT, pb.PutRequest(key=b"k", lease=1))
+        if with_plugin
+        else plain.start(RANGE, pb.RangeRequest(key=b"k"))
+    )
+    plain.spend(5)
+    call.cancel()
+    reads[0](None)
+    assert plain.line.items() >= {"cause": "quorum", "quorum_seconds": 5, "error": "CANCELLED"}.items()
+
+
+@pytest.mark.parametrize("error", [None, "UNAVAILABLE"])
+def test_response_that_an_observer_holds_is_logged(error):
+    held = []
+    clocks = {"unix_time": float, "stopwatch": float, "observe": lambda *_: None, "refusal": lambda _: None}
+    plain = Timed(observers=SimpleNamespace(before_response=True, when_recorded=held.append, **clocks))
+    plain.put_waiting(0.1)
+    plain.spend(5)
+    plain.run(8 if error else 0)
+    held[0]()
+    assert plain.line.items() >= {"plugin": "observers", "plugin_seconds": 5, "quorum_seconds": 0.1}.items()
+    assert plain.line.get("error") == error
+
+
 def test_waiting_for_a_lock_is_not_slow():
     plain = Timed()
     leases = [plain.call("/etcdserverpb.Lease/LeaseGrant", pb.LeaseGrantRequest(TTL=60)).ID for _ in range(2)]
@@ -131,14 +169,14 @@ def test_lines_are_limited_for_each_rpc_and_the_skipped_ones_are_counted():
     plain = Timed()
     for _ in range(BURST + 7):
         plain.put_waiting(0.5)
-    plain.start("/etcdserverpb.KV/DeleteRange", pb.DeleteRangeRequest(key=b"\xff" + b"k" * 1000))
+    plain.start("/etcdserverpb.KV/DeleteRange", pb.DeleteRangeRequest(key=b"\xff\x1b" + b"k" * 1000))
     plain.spend(0.5)
     plain.settle()
     plain.run(REFILL_S + 1)
     plain.put_waiting(0.5)
     lines = plain.log.named("slow_request")
     assert [line.get("skipped") for line in lines] == [None] * (BURST + 1) + [7]
-    assert lines[BURST]["key"] == "\\xff" + "k" * 255 + "..."
+    assert lines[BURST]["key"] == "\\xff\\x1b" + "k" * 254 + "..."
 
 
 def test_listener_that_raises_is_removed_and_the_write_succeeds():

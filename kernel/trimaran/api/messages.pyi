@@ -2788,19 +2788,23 @@ class AskedMember(_message.Message):
     ID_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
     ERROR_FIELD_NUMBER: _builtins.int
+    HAS_RESPONDED_FIELD_NUMBER: _builtins.int
     ID: _builtins.int
     name: _builtins.str
     error: _builtins.str
+    has_responded: _builtins.bool
+    """Also true if it responded with the error, as an older release does."""
     def __init__(
         self,
         *,
         ID: _builtins.int = ...,
         name: _builtins.str = ...,
         error: _builtins.str = ...,
+        has_responded: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ID", b"ID", "error", b"error", "name", b"name"]
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ID", b"ID", "error", b"error", "has_responded", b"has_responded", "name", b"name"]
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3291,7 +3295,9 @@ Global___LeaseInfo: _TypeAlias = LeaseInfo
 
 @_typing.final
 class LeasesResponse(_message.Message):
-    """With `key`, sorted by create revision, so the holder of a lock comes first. Otherwise sorted by ID."""
+    """With `key`, sorted by create revision, so the holder of a lock comes first. Otherwise sorted by ID. With `client`, a
+    `count` above the limit may include a lease once for each member that the client has used.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 

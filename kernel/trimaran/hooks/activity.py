@@ -20,9 +20,11 @@ MemberHandler = Callable[[bytes], Generator[float, None, bytes]]
 KEY_BYTES_SHOWN = 256
 
 
-def key_text(key: bytes) -> str:
-    """The start of a key, for a log."""
-    return key[:KEY_BYTES_SHOWN].decode(errors="backslashreplace") + ("..." if len(key) > KEY_BYTES_SHOWN else "")
+def log_text(name: bytes | str) -> str:
+    """The start of a key or a user's name, with escapes for whatever a terminal would not show as text."""
+    start = name[:KEY_BYTES_SHOWN]
+    text = start if isinstance(start, str) else start.decode(errors="backslashreplace")
+    return "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text) + "..." * (start != name)
 
 
 class FinishedCall(Protocol):
@@ -35,7 +37,7 @@ class FinishedCall(Protocol):
         error: the name of the gRPC status; empty for success.
         key_count: the number of keys that a read has returned.
         work_s: the time for which it kept the member's thread busy, apart from network I/O.
-        plugin_s: the time that authorizers and admission checks took.
+        plugin_s: the time that authorizers and admission checks took, and that observers held the response.
     """
 
     rpc: str

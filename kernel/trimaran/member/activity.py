@@ -13,13 +13,15 @@ from typing import Any, Final, NamedTuple
 #: Shorter spans are not remembered.
 SPAN_MIN_S: Final = 0.001
 _SPANS_MAX: Final = 1024
+#: What holds up the member if a short write runs on its thread.
+LOG_WRITE: Final = "a write to the log"
 
 
 class Waits(NamedTuple):
     """Where a call's time went, in seconds. With the call's `work_s` and `plugin_s`, they add up to its duration.
 
     `quorum_s` is the wait for other members, or for the shared log. `other_s` is mostly the work for other requests.
-    `plugin` is the authorizer or admission check that took longest meanwhile.
+    `plugin` is the authorizer or admission check that took longest meanwhile, or "observers".
     """
 
     quorum_s: float
@@ -140,7 +142,10 @@ class CallTimer:
         #: The wait for the cluster; the part of `work_s` within it; and an earlier such wait, during authorization.
         self._wait_began = self._wait_ended = self.began
         self.apply_s = self.catch_up_s = 0.0
-        self._is_waiting = False
+        #: The time for which observers held the response.
+        self.held_s = 0.0
+        self._is_waiting = self._is_catching_up = self._is_held = False
+        self._catch_up_began = self.began
 
     def resume(self) -> bool:
         """False if it is working already. The caller must then not pause it."""
@@ -157,6 +162,14 @@ class CallTimer:
             if self._is_waiting:
                 self._wait_began = self._paused_at
 
+    def catch_up(self) -> None:
+        self._is_catching_up, self._catch_up_began = True, self._activity.stopwatch()
+
+    def caught_up(self) -> None:
+        if self._is_catching_up:
+            self._is_catching_up = False
+            self.catch_up_s += self._activity.stopwatch() - self._catch_up_began
+
     def plugins_done(self) -> None:
         """All time so far was that of authorizers and admission checks."""
         self._resumed_at = self._activity.stopwatch()
@@ -171,8 +184,22 @@ class CallTimer:
         if self._is_waiting:
             self._is_waiting, self._wait_ended = False, self._resumed_at
 
+    def hold(self, subject: object) -> None:
+        """The response is ready, and waits for observers until `stop`."""
+        self._settle(subject)
+        self._is_held = True
+
     def stop(self, subject: object) -> float:
         """Returns the call's duration."""
+        paused_at = self._paused_at
+        self._settle(subject)
+        if self._is_held:
+            self.held_s = self._paused_at - paused_at
+        self.work_s += self.apply_s
+        return self._paused_at - self.began
+
+    def _settle(self, subject: object) -> None:
+        """End the current work or wait."""
         is_waiting, self._is_waiting = self._is_waiting, False
         if self._is_working:
             self.pause(subject)
@@ -180,8 +207,6 @@ class CallTimer:
             self._paused_at = self._activity.stopwatch()
             if is_waiting:
                 self._wait_ended = self._paused_at
-        self.work_s += self.apply_s
-        return self._paused_at - self.began
 
     def waits(self, duration_s: float) -> Waits:
         """An estimate from the spans that overlap. A write waits for two log writes at most: the running one, and its own."""
@@ -190,6 +215,7 @@ class CallTimer:
         waited_s = max(ended - began - busy_s, 0.0)
         disk_s = min(waited_s, sum([seconds for seconds, _ in activity.log_writes.overlaps(began, ended)[:2]]))
         quorum_s = waited_s - disk_s + self.catch_up_s
-        other_s = max(duration_s - self.work_s - self.plugin_s - disk_s - quorum_s, 0.0)
+        other_s = max(duration_s - self.work_s - self.plugin_s - self.held_s - disk_s - quorum_s, 0.0)
         plugins = activity.plugin_calls.overlaps(self.began, self.began + self.catch_up_s + self.plugin_s)
-        return Waits(quorum_s, disk_s, other_s, plugins[0][1] if plugins and self.plugin_s else "")
+        slowest = "observers" if self.held_s > self.plugin_s else plugins[0][1] if plugins and self.plugin_s else ""
+        return Waits(quorum_s, disk_s, other_s, slowest)

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
-from trimaran.api.messages import KeyValue
+from trimaran.api.wire import lineage
 from trimaran.hooks.activity import FinishedCall, MemberHandler, OpenConnection, OpenLease, OpenWatch
 from trimaran.member.activity import Listener
 from trimaran.member.member import Member
@@ -150,8 +150,8 @@ class NodeActivity:
         return OpenLease(lease.id, lease.ttl, ttl_s, lease.keys or (), address, user, is_renewed, idle_s)
 
     def create_revision(self, key: bytes) -> int:
-        store = self._member.store
-        return KeyValue.FromString(store.at(key, store.revision) or b"").create_revision
+        wire = self._member.store.index.live.get(key)
+        return 0 if wire is None else lineage(wire)[0]
 
     # Calls between members.
 

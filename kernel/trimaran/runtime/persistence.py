@@ -18,7 +18,7 @@ from math import inf
 from typing import Final, Protocol
 
 from trimaran.hooks.storage import StorageError, StoreSize
-from trimaran.member.activity import SPAN_MIN_S
+from trimaran.member.activity import LOG_WRITE, SPAN_MIN_S
 from trimaran.member.log_write import LogWrite
 from trimaran.member.member import Member
 from trimaran.member.steps import Resume, Running, Steps
@@ -210,7 +210,7 @@ class Persistence:
             ended = activity.stopwatch()
             activity.log_writes.add(ended - (now - began), ended, "")
             if self._advancing:  # it ran on this thread
-                activity.held_up_by("a write to the log", now - began)
+                activity.held_up_by(LOG_WRITE, now - began)
         if isinstance(result, Exception):
             self._fail("log", result)
         else:

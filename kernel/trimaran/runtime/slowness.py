@@ -9,12 +9,14 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from trimaran.hooks.activity import key_text
+from trimaran.hooks.activity import log_text
 from trimaran.hooks.log import Logger
+from trimaran.member.activity import LOG_WRITE
 from trimaran.member.pipeline.call import ServedCall
 
 #: Minimum time between two warnings of one kind.
 QUIET_S: Final = 10.0
+_DISK_ADVICE: Final = "put the log on a dedicated disk"
 
 
 @dataclass(slots=True)
@@ -47,9 +49,7 @@ class Slowness:
         """A log write is durable."""
         self._now = now
         if seconds > self._write_max_s:
-            self._warn(
-                "slow_disk", seconds, self._write_max_s, entries=entries, next_step="put the log on a dedicated disk"
-            )
+            self._warn("slow_disk", seconds, self._write_max_s, entries=entries, next_step=_DISK_ADVICE)
 
     def beat(self, peer: int, now: float) -> None:
         """A heartbeat is being sent. If an earlier one has no response yet, its time is kept."""
@@ -75,6 +75,8 @@ class Slowness:
             advice = "find the busiest clients with `trimaran top`"
             if 4 * longest_s < late_s:
                 advice += ", or give the process more CPU time"
+            elif longest == LOG_WRITE:
+                advice = _DISK_ADVICE
             self._warn("slow_turn", late_s, self._late_max_s, **_described(longest, longest_s), next_step=advice)
         return too_late
 
@@ -111,8 +113,8 @@ def _described(work: object, seconds: float) -> dict[str, object]:
     call = work.new_report(work.request, 0)
     shown = {
         "address": call.address,
-        "user": call.user,
-        "key": key_text(call.key),
-        "range_end": key_text(call.range_end),
+        "user": log_text(call.user),
+        "key": log_text(call.key),
+        "range_end": log_text(call.range_end),
     }
     return {"ran": call.rpc, "ran_seconds": round(seconds, 3)} | {name: text for name, text in shown.items() if text}

@@ -46,7 +46,9 @@ def ask(
     for member in sorted(results, key=lambda member: (names.get(member, ""), member)):
         result = results[member]
         error = _REASONS.get(type(result), result.text) if isinstance(result, ApiError) else ""
-        merged.members.add(ID=member, name=names.get(member, ""), error=error)
+        merged.members.add(
+            ID=member, name=names.get(member, ""), error=error, has_responded=type(result) not in _REASONS
+        )
     return [type(response).FromString(each) for each in results.values() if isinstance(each, bytes)]
 
 

@@ -27,7 +27,9 @@ _COUNTERS: Final = frozenset(
     {
         "etcd_disk_wal_fsync_duration_seconds",
         "etcd_server_leader_changes_seen_total",
+        "trimaran_backup_failures_total",
         "trimaran_shared_log_append_seconds",
+        "trimaran_task_failures_total",
     }
 )
 _METRICS: Final = _COUNTERS | {
@@ -43,12 +45,10 @@ _METRICS: Final = _COUNTERS | {
     "etcd_server_quota_backend_bytes",
     "etcd_server_version",
     "trimaran_backup_active",
-    "trimaran_backup_failures_total",
     "trimaran_backup_newest_timestamp_seconds",
     "trimaran_build_info",
     "trimaran_order_info",
     "trimaran_policy_rules_info",
-    "trimaran_task_failures_total",
     "trimaran_writes_stalled",
 }
 
@@ -116,7 +116,7 @@ def _settings(activity: Activity) -> dict[str, str]:
         "--auth-token": _name(config.auth_token).partition(",")[0] or "simple",  # its options follow the comma
         "--authorization": ",".join(map(_name, config.authorization)),
         "--admission": ",".join(map(_name, config.admission)) or "none",
-        "--backup-url": "set" if config.plugin_options.get("tasks.backup", {}).get("url") else "not set",
+        "--backup-url": "set" if _options(activity, "tasks.backup").get("url") else "not set",
     }
 
 
@@ -127,14 +127,18 @@ def _name(plugin: object) -> str:
     return str(getattr(plugin, "name", None) or getattr(plugin, "__name__", type(plugin).__name__))
 
 
+def _options(activity: Activity, table: str) -> dict[str, Any]:
+    return {name.replace("-", "_"): value for name, value in activity.config.plugin_options.get(table, {}).items()}
+
+
 def _backup_interval_s(activity: Activity) -> float:
     """0 for the default."""
-    return float(activity.config.plugin_options.get("tasks.backup", {}).get("interval_s", 0))
+    return float(_options(activity, "tasks.backup").get("interval_s", 0))
 
 
 def _client_urls(activity: Activity) -> list[str]:
     config = activity.config
-    more = config.plugin_options.get("frontend.etcd", {}).get("listen_client_http_urls", ())
+    more = _options(activity, "frontend.etcd").get("listen_client_http_urls", ())
     return [*config.listen_client_urls, *(map(str.strip, more.split(",")) if isinstance(more, str) else more)]
 
 

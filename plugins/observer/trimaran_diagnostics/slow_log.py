@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
-from trimaran.hooks.activity import FinishedCall, key_text
+from trimaran.hooks.activity import FinishedCall, log_text
 from trimaran.hooks.log import Logger
 
 #: Lines of one kind that may be logged at once, and the time until one more may.
@@ -74,10 +74,10 @@ def _fields(call: FinishedCall, skipped: int) -> dict[str, object]:
     }
     fields = {
         "rpc": call.rpc,
-        "user": call.user,
+        "user": log_text(call.user),
         "address": call.address,
-        "key": key_text(call.key),
-        "range_end": key_text(call.range_end),
+        "key": log_text(call.key),
+        "range_end": log_text(call.range_end),
         "error": call.error,
         "request_bytes": call.request_bytes,
         "response_bytes": call.response_bytes,

@@ -8,7 +8,6 @@ A member that lags behind may not know a new user or permission yet. So it check
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from functools import partial
 from typing import Final
 
 from trimaran.api import errors
@@ -16,6 +15,7 @@ from trimaran.api.call import Call, InProcess, Internal
 from trimaran.api.errors import ApiError
 from trimaran.api.needs import READ, WRITE, Needs
 from trimaran.api.policy import Action, Principal, Verb
+from trimaran.member.activity import CallTimer
 from trimaran.member.auth import CallerResolver
 from trimaran.member.member import Member
 from trimaran.member.pipeline.authorizers import Chain, Verdict
@@ -75,7 +75,8 @@ class Authorization:
         who: the user to log the request with.
         lease_keys: the sorted keys of each lease in the needs, as the authorizers saw them.
         condition: what must still hold for these keys when the request is applied.
-        caught_up: it has waited for the member to catch up, for `catch_up_s`.
+        caught_up: it has waited for the member to catch up.
+        timer: may be set to that of the call, which is then told of that wait.
         principal: may be set to the caller, if its credentials were verified in this turn.
         wants_lease_keys: set this to get `lease_keys` even if the stored roles decide.
         is_contended: set this if an earlier condition of the request has failed. The next one is then as wide as possible.
@@ -90,7 +91,7 @@ class Authorization:
         self._checks_token = checks_token
         self._done = done
         self.caught_up = False
-        self.catch_up_s = 0.0
+        self.timer: CallTimer | None = None
         self.principal: Principal | None = None
         self._prefixes: Sequence[bytes] = ()
         self.wants_lease_keys = self.is_contended = False
@@ -178,11 +179,14 @@ class Authorization:
         if self.caught_up or self.needs.is_local or member.is_current:
             return False
         self.caught_up, self.principal = True, None
-        member.read(partial(self._caught_up_or_failed, member.activity.stopwatch()))
+        if self.timer is not None:
+            self.timer.catch_up()
+        member.read(self._caught_up_or_failed)
         return True
 
-    def _caught_up_or_failed(self, began: float, error: ApiError | None) -> None:
-        self.catch_up_s = self._access.member.activity.stopwatch() - began
+    def _caught_up_or_failed(self, error: ApiError | None) -> None:
+        if self.timer is not None:
+            self.timer.caught_up()
         if error is None:
             self.begin()
         else:

@@ -207,7 +207,7 @@ class ServedCall:
         if not self.ended and not self.shielded:
             self._release()
             self._end(Outcome.CANCELLED, "", b"", 0)
-            self._report(StatusCode.CANCELLED.name, 0)
+            self.report(StatusCode.CANCELLED.name, 0)
 
     def _release(self) -> None:
         on_cancel, self._on_cancel = self._on_cancel, None
@@ -244,10 +244,10 @@ class ServedCall:
 
     def reply(self, message: bytes) -> None:
         if self._end(_OK, "", message, len(message)):
-            self._acknowledge(partial(self.outer.reply, message))
+            self._acknowledge(partial(self.outer.reply, message), len(message))
         else:
             self.outer.reply(message)
-        self._report("", len(message))
+            self.report("", len(message))
 
     def reply_long(self, message: LongMessage) -> None:
         """For a read. The message must not be used afterwards."""
@@ -255,7 +255,7 @@ class ServedCall:
         size_bytes = message.size
         self._end(_OK, "", b"" if self.record is None else message.start(), size_bytes)
         reply_long(self.outer, message)
-        self._report("", size_bytes)
+        self.report("", size_bytes)
 
     def send(self, message: bytes) -> bool:
         if self.record is not None:
@@ -265,16 +265,16 @@ class ServedCall:
 
     def finish(self) -> None:
         if self._end(_OK, "", b"", 0):
-            self._acknowledge(self.outer.finish)
+            self._acknowledge(self.outer.finish, 0)
         else:
             self.outer.finish()
-        self._report("", 0)
+            self.report("", 0)
 
     def fail(self, error: ApiError) -> None:
         if not self.ended:
             self._end(_outcome_of(error) if self.record is None else self.record.failure(error), error.text, b"", 0)
             _fail(self.outer, error)
-            self._report(StatusCode(error.code).name, 0)
+            self.report(StatusCode(error.code).name, 0)
 
     def abort(self, error: ApiError) -> None:
         """End the call from outside its service."""
@@ -295,12 +295,13 @@ class ServedCall:
             on_end()
         return record is not None and record.end(self, outcome, error, response, size_bytes)
 
-    def _report(self, error: str, size_bytes: int) -> None:
+    def report(self, error: str, size_bytes: int) -> None:
         """Tell the listeners of the member's activity. This follows the response, whose encoding is part of the work."""
         spec, timer, member = self.spec, self.timer, self.member
         if self._is_reported or spec.client_streaming:
             return
         self._is_reported = True
+        timer.caught_up()
         if self.awaits_plugins:
             timer.plugins_done()
         duration_s = timer.stop(self)
@@ -311,7 +312,7 @@ class ServedCall:
         if duration_s >= member.activity.longer_than_s and not isinstance(self.outer, Internal):
             report = self.new_report(self.request, len(self.data))
             report.error, report.response_bytes, report.key_count = error, self._sent_bytes + size_bytes, self.key_count
-            report.duration_s, report.work_s, report.plugin_s = duration_s, timer.work_s, timer.plugin_s
+            report.duration_s, report.work_s, report.plugin_s = duration_s, timer.work_s, timer.plugin_s + timer.held_s
             report.timer = timer
             report.send(member.activity)
 
@@ -319,24 +320,32 @@ class ServedCall:
         spec = self.spec
         return CallReport(spec.path, self.address, self.user, request if spec.is_builtin else None, request_bytes)
 
-    def _acknowledge(self, respond: Callable[[], None]) -> None:
+    def _acknowledge(self, respond: Callable[[], None], size_bytes: int) -> None:
+        self.timer.hold(self)
         assert self.record is not None
         assert self.record.observers is not None
-        self.record.observers.when_recorded(_HeldResponse(self, respond).release)
+        self.record.observers.when_recorded(_HeldResponse(self, respond, size_bytes).release)
 
 
 class _HeldResponse:
     """If the observer takes too long, the client gets a timeout: the write has been applied, but is not acknowledged."""
 
-    def __init__(self, call: ServedCall, respond: Callable[[], None]) -> None:
+    def __init__(self, call: ServedCall, respond: Callable[[], None], size_bytes: int) -> None:
+        self._call = call
         self._respond = respond
-        expire = partial(_fail, call.outer, errors.Timeout())
-        self._timer = call.member.timers.call_after(call.member.config.request_timeout_s, expire)
+        self._size_bytes = size_bytes
+        self._timer = call.member.timers.call_after(call.member.config.request_timeout_s, partial(_expire, call))
 
     def release(self) -> None:
         if self._timer.callback is not None:
             self._timer.cancel()
             self._respond()
+            self._call.report("", self._size_bytes)
+
+
+def _expire(call: ServedCall) -> None:
+    _fail(call.outer, errors.Timeout())
+    call.report(errors.Timeout.code.name, 0)
 
 
 class CallRecord:

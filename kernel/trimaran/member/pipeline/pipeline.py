@@ -232,7 +232,7 @@ class _Passage:
         authorization = Authorization(call.access, call.outer, call.needs, call.spec.checks_token, self._authorized)
         authorization.wants_lease_keys = call.needs.revokes and call.record is not None
         authorization.is_contended = self._retry_until > 0
-        authorization.principal = principal
+        authorization.principal, authorization.timer = principal, call.timer
         authorization.begin()
 
     def _authorized(self, result: Authorization) -> None:
@@ -240,7 +240,6 @@ class _Passage:
         record = call.record
         if call.ended or (record is None and call.cancelled):
             return
-        call.timer.catch_up_s += result.catch_up_s
         if record is not None:
             if result.caught_up and record.principal.method == "none":  # its token may have arrived meanwhile
                 record.principal = _principal(call, record.origin)

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
 from trimaran.api import errors
-from trimaran.api.errors import ApiError
+from trimaran.api.errors import ApiError, StatusCode
 from trimaran.member.member import Member
 from trimaran.member.peer_rpc import PeerMethod
 from trimaran.member.peer_rpcs import Done
@@ -84,6 +84,7 @@ def when_current(call: ServedCall, handle: Callable[[], None]) -> None:
 
 def _current(call: ServedCall, handle: Callable[[], None], error: ApiError | None) -> None:
     if call.cancelled:
+        call.report(StatusCode.CANCELLED.name, 0)
         return
     is_resumed = call.timer.resume()
     call.timer.cluster_responded()

@@ -16,6 +16,9 @@ from prometheus_client.parser import text_string_to_metric_families
 from trimaran.api import messages as pb
 from trimaran_cli.checkup.facts import SLOW_SYNC_S, Backup, Certificate, Clock, Counters, Earlier, Listener, Reading
 
+#: A failing backup is tried again within this time.
+_BACKUP_RETRY_S = 600
+
 
 class Metrics:
     def __init__(self, lines: Iterable[tuple[str, Mapping[str, str], float]] = ()) -> None:
@@ -83,11 +86,13 @@ def _backup(metrics: Metrics, member_time: float) -> Backup | None:
     if not metrics.samples("trimaran_backup_active"):
         return None
     newest = metrics.number("trimaran_backup_newest_timestamp_seconds")
-    failures = [
-        value for labels, value in metrics.samples("trimaran_task_failures_total") if labels["task"] == "backup"
-    ]
-    has_failed = any(failures) or bool(metrics.number("trimaran_backup_failures_total"))
-    return Backup(member_time - newest if newest else None, has_failed)
+    return Backup(member_time - newest if newest else None, _backup_failures(metrics) > 0)
+
+
+def _backup_failures(metrics: Metrics) -> float:
+    of_tasks = metrics.samples("trimaran_task_failures_total")
+    of_backup = sum(value for labels, value in of_tasks if labels["task"] == "backup")
+    return of_backup + (metrics.number("trimaran_backup_failures_total") or 0)
 
 
 def _settings(metrics: Metrics) -> dict[str, str]:
@@ -124,13 +129,17 @@ def from_description(text: str, at: float) -> tuple[Reading, list[str]]:
 def _described(fields: Mapping[str, Any], at: float) -> Reading:
     reading, earlier = from_metrics(Metrics(fields["metrics"]), at, fields["time"]), fields["earlier"]
     counters = _counters(Metrics(earlier["metrics"])) if earlier else None
+    backup = reading.backup
+    if backup is not None and earlier and earlier["age_s"] > _BACKUP_RETRY_S:
+        has_failed = _backup_failures(Metrics(fields["metrics"])) > _backup_failures(Metrics(earlier["metrics"]))
+        backup = backup._replace(has_failed=has_failed)
     return replace(
         reading,
         is_compacting=fields["is_compacting"],
         uptime_s=float(fields["uptime_s"]),
         earlier=None if counters is None else Earlier(float(earlier["age_s"]), counters),
         clock=Clock(float(fields["clock_offset_s"]), float(fields["clock_error_s"])),
-        backup=reading.backup and reading.backup._replace(interval_s=float(fields["backup_interval_s"])),
+        backup=backup and backup._replace(interval_s=float(fields["backup_interval_s"])),
         settings={**reading.settings, **fields["settings"]},
         certificates=[
             Certificate(f"of {each['source']}", float(each["valid_from"]), float(each["valid_until"]))

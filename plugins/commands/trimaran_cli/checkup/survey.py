@@ -45,6 +45,8 @@ class _Subject:
     peer_urls: Sequence[str] = ()
     visit: Visit | None = None
     is_described: bool = False
+    #: It responded to another member, but without a description, as an older release does.
+    has_refused: bool = False
     readings: list[Reading] = field(default_factory=list)
     errors: list[str] = field(default_factory=list)
     allows_anonymous: bool = False
@@ -121,6 +123,7 @@ class Survey:
             subject = self._subject(asked.ID, asked.name)
             if asked.error:
                 subject.errors.append(f"from {url}: {asked.error}")
+                subject.has_refused = asked.has_responded
         for each in response.descriptions:
             if self._subject(each.member_id).is_described or not again:
                 self._add_description(self._subject(each.member_id), each.json)
@@ -276,7 +279,7 @@ class Survey:
         """Whether a member that cannot be reached from here, for example through a tunnel, is connected to the others."""
         visits = (each.visit for each in self._subjects.values() if each.visit is not None)
         links = [visit.peers[subject.id] for visit in visits if subject.id in visit.peers]
-        return bool(self._not_described and subject.name and links and all(links))
+        return subject.has_refused or bool(self._not_described and subject.name and links and all(links))
 
     def _gaps(self, subjects: Sequence[_Subject], absent: Sequence[_Subject]) -> Iterable[tuple[str, str]]:
         visited = [each for each in subjects if each.readings and not each.is_described]
