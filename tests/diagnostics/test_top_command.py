@@ -34,6 +34,9 @@ def test_lists_lead_from_a_key_to_its_client(server):
         client.put("/jobs/lock", b"", lease=lease)
         (held,) = listed(server, "leases", "/jobs/", "--prefix")
         assert (held["id"], held["keys"], held["member"]) == (f"{lease:016x}", ["/jobs/lock"], "default")
+        assert not trimaran(server, "list", "leases", "/jobs/", "--prefix").err
+        client.put("/jobs/plain", b"")
+        assert "without a lease: 1." in trimaran(server, "list", "leases", "/jobs/", "--prefix").err
         assert held["id"] in trimaran(server, "lease", "list").out
         (watch,) = listed(server, "watches", "/jobs/lock")
         assert (watch["key"], watch["address"]) == ("/jobs/", held["address"])

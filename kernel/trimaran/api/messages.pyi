@@ -3305,7 +3305,10 @@ class LeasesResponse(_message.Message):
     MEMBERS_FIELD_NUMBER: _builtins.int
     COUNT_FIELD_NUMBER: _builtins.int
     LEASES_FIELD_NUMBER: _builtins.int
+    KEYS_WITHOUT_LEASE_FIELD_NUMBER: _builtins.int
     count: _builtins.int
+    keys_without_lease: _builtins.int
+    """With `key`, and without `client` or `IDs`. Such a key blocks a lock too, and never expires."""
     @_builtins.property
     def header(self) -> Global___ResponseHeader: ...
     @_builtins.property
@@ -3319,10 +3322,11 @@ class LeasesResponse(_message.Message):
         members: _abc.Iterable[Global___AskedMember] | None = ...,
         count: _builtins.int = ...,
         leases: _abc.Iterable[Global___LeaseInfo] | None = ...,
+        keys_without_lease: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "header", b"header", "leases", b"leases", "members", b"members"]
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "header", b"header", "keys_without_lease", b"keys_without_lease", "leases", b"leases", "members", b"members"]
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

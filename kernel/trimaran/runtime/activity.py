@@ -149,6 +149,9 @@ class NodeActivity:
         idle_s = -1.0 if at is None else self._member.timers.now - at
         return OpenLease(lease.id, lease.ttl, ttl_s, lease.keys or (), address, user, is_renewed, idle_s)
 
+    def key_count(self, key: bytes, range_end: bytes) -> int:
+        return self._member.store.range(key, range_end, count_only=True).count
+
     def create_revision(self, key: bytes) -> int:
         wire = self._member.store.index.live.get(key)
         return 0 if wire is None else lineage(wire)[0]

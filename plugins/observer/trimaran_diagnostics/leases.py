@@ -39,6 +39,7 @@ class Leases:
         found = {each.ID: each for part in parts for each in part.leases}
         # A client that has used several members is found by each.
         response.count = sum(part.count - len(part.leases) for part in parts) + len(found)
+        response.keys_without_lease = sum(part.keys_without_lease for part in parts)
         chosen = sorted(found.values(), key=_rank)[: request.limit]
         failed = {each.ID: each.error for each in response.members if each.error}
         parts = yield from ask(call, activity, _CLIENTS, pb.LeasesRequest(IDs=[each.ID for each in chosen]), response)
@@ -52,15 +53,17 @@ class Leases:
 
     def _choose(self, request: pb.LeasesRequest) -> Slices[pb.LeasesResponse]:
         activity, keys, client, leading = self._activity, wanted_keys(request), request.client, Leading(request.limit)
-        pace = _Pace()
+        pace, leased_keys = _Pace(), 0
+        all_keys = 0 if keys is None or client or request.IDs else activity.key_count(*keys)
         for lease in self._with_ids(set(request.IDs)) if request.IDs else activity.leases():
             if is_client(client, lease.address, lease.user):
-                revision = 0 if keys is None else (yield from self._first_revision(lease, keys, pace))
+                revision, count = (0, 0) if keys is None else (yield from self._match(lease, keys, pace))
+                leased_keys += count
                 if keys is None or revision:
                     leading.add((revision, lease.id), (revision, lease))
             if pace.is_due(1):
                 yield 0.0
-        response = pb.LeasesResponse(count=leading.count)
+        response = pb.LeasesResponse(count=leading.count, keys_without_lease=max(all_keys - leased_keys, 0))
         for revision, lease in leading.items():
             response.leases.add(ID=lease.id, granted_ttl=lease.granted_ttl_s, ttl=-1, create_revision=revision)
         return response
@@ -68,15 +71,16 @@ class Leases:
     def _with_ids(self, ids: Iterable[int]) -> Iterator[OpenLease]:
         return filter(None, map(self._activity.lease, ids))
 
-    def _first_revision(self, lease: OpenLease, keys: KeyRange, pace: _Pace) -> Slices[int]:
-        """The lowest create revision of the lease's keys in the range; 0 if it has none there."""
-        first = 0
+    def _match(self, lease: OpenLease, keys: KeyRange, pace: _Pace) -> Slices[tuple[int, int]]:
+        """The lowest create revision of the lease's keys in the range, or 0; and their number."""
+        first = count = 0
         for key in list(lease.keys):
             revision = self._activity.create_revision(key) if key in keys else 0
             first = min(first, revision) or first or revision
+            count += bool(revision)
             if pace.is_due(1):
                 yield 0.0
-        return first
+        return first, count
 
     def _clients(self, request: pb.LeasesRequest) -> Slices[pb.LeasesResponse]:
         yield 0.0

@@ -33,7 +33,8 @@ def _lines(facts: Facts, findings: Findings) -> Iterator[str]:
     if findings:
         yield f"{counted(len(findings), 'problem')} found. See docs/troubleshooting.md."
     else:
-        yield f"No problems found on {counted(len(facts.members), 'member')}."
+        partly = " in what could be checked" if facts.unchecked else ""
+        yield f"No problems found{partly} on {counted(len(facts.members), 'member')}."
     for each_gap in facts.unchecked:
         yield f"Not checked: {each_gap}"
 

@@ -92,6 +92,8 @@ def _down(facts: Facts) -> Iterator[Finding]:
     for each in facts.absent:
         if each.has_started:
             step = "start it, or read its log; if its data is lost, see docs/disaster-recovery.md#a-member-is-lost"
+            if any(other.last.order == "postgresql" for other in facts.members):
+                step = "start it, or read its log; a member that has stopped leaves the list within seconds"
             yield Finding(Severity.WARNING, f"member {each.name} is down or unreachable", each.error, step)
         else:
             step = f"start it, or run trimaran member remove {each.id:x}"

@@ -24,8 +24,13 @@ async def diagnose(client: Client, method: str, request: Message, response: type
     try:
         data = await client.backend.call(f"/trimaran.Diagnostics/{method}", request.SerializeToString())
     except PermissionDenied as error:
-        raise Failed(error.text, EXIT_ERROR, "this command needs admin permission: pass --user root") from error
+        raise Failed(
+            error.text, EXIT_ERROR, "this command needs admin permission, such as that of the user root"
+        ) from error
     except ApiError as error:
+        if error.code is StatusCode.DEADLINE_EXCEEDED:
+            hint = "this command needs no quorum, but a login or a permission check may: run trimaran doctor"
+            raise Failed(error.text, EXIT_ERROR, hint) from error
         if error.code is not StatusCode.UNIMPLEMENTED:
             raise
         raise Failed(

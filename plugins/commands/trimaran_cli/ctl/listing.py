@@ -92,6 +92,9 @@ def leases(settings: Settings, words: tuple[str, ...], prefix: bool, client: str
     request = pb.LeasesRequest(client=client, limit=limit, key=key, range_end=range_end)
     response = _ask(settings, "Leases", request, pb.LeasesResponse)
     _show(settings, response, "leases", response.leases, _lease_columns(settings, member_names(response.members)))
+    if response.keys_without_lease:
+        count = f"{response.keys_without_lease:,}"
+        click.echo(f"Keys in this range without a lease: {count}. If it is a lock, such a key may hold it.", err=True)
 
 
 def _keys(name: str, words: tuple[str, ...], prefix: bool) -> tuple[bytes, bytes]:

@@ -17,7 +17,7 @@ from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, StatusCode
 from trimaran_cli.ctl.columns import cut
 from trimaran_cli.ctl.diagnostics import diagnose
-from trimaran_cli.ctl.exits import bad_args
+from trimaran_cli.ctl.exits import Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.grammar import flag
 from trimaran_cli.ctl.printer import emit, show_json, unsupported
@@ -106,8 +106,9 @@ async def _follow(client: Client, request: pb.TopRequest, display: _Display) -> 
     while True:
         try:
             display.show(await diagnose(client, "Top", request, pb.TopResponse))
-        except ApiError as error:
-            if error.code not in _TEMPORARY:
+        except (ApiError, Failed) as failure:
+            error = failure if isinstance(failure, ApiError) else failure.__cause__
+            if not isinstance(error, ApiError) or error.code not in _TEMPORARY:
                 raise
             display.show_error(f"{_now()}  Retrying: {printable(text_of(error))}")
             await trio.sleep(request.milliseconds / 1000)
