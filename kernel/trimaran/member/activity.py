@@ -45,10 +45,26 @@ class OpenWatch(NamedTuple):
     sent_bytes: int
 
 
-class Listener(NamedTuple):
-    call_ended: Callable[[Any], None]
-    longer_than_s: float
-    watch_ended: Callable[[OpenWatch], None] | None
+class Listener:
+    """A plugin's functions. Their exceptions must not interrupt the member's turn, so `failed` is called instead."""
+
+    def __init__(
+        self,
+        call_ended: Callable[[Any], None],
+        longer_than_s: float,
+        watch_ended: Callable[[OpenWatch], None] | None,
+        failed: Callable[[], None],
+    ) -> None:
+        self.call_ended = call_ended
+        self.longer_than_s = longer_than_s
+        self.watch_ended = watch_ended
+        self._failed = failed
+
+    def tell(self, function: Callable[[Any], None], ended: object) -> None:
+        try:
+            function(ended)
+        except Exception:  # noqa: BLE001, RUF100
+            self._failed()
 
 
 class RecentSpans:

@@ -21,7 +21,8 @@ class Histogram:
         self.sum = 0.0
 
     def observe(self, value: float) -> None:
-        self.counts[bisect_left(self.bounds, value)] += 1
+        bounds = self.bounds
+        self.counts[0 if bounds and value <= bounds[0] else bisect_left(bounds, value)] += 1
         self.sum += value
 
 

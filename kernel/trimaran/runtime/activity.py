@@ -5,7 +5,7 @@ from __future__ import annotations
 import traceback
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
@@ -104,15 +104,11 @@ class NodeActivity:
             self._listeners.pop(token, None)
             self._publish_listeners()
 
-        def guarded(listener: Callable[[Any], None], ended: object) -> None:
-            try:
-                listener(ended)
-            except Exception:  # noqa: BLE001, RUF100 - a plugin's bug must not interrupt the member's turn
-                stop()
-                self._member.host.warn("service_failed", error=traceback.format_exc())
+        def failed() -> None:
+            stop()
+            self._member.host.warn("service_failed", error=traceback.format_exc())
 
-        on_watch = None if watch_ended is None else partial(guarded, watch_ended)
-        self._listeners[token] = Listener(partial(guarded, call_ended), max(float(longer_than_s), 0.0), on_watch)
+        self._listeners[token] = Listener(call_ended, max(float(longer_than_s), 0.0), watch_ended, failed)
         self._publish_listeners()
         return stop
 

@@ -31,7 +31,7 @@ class CallReport:
     def send(self, activity: MemberActivity) -> None:
         for listener in activity.listeners:
             if self.duration_s >= listener.longer_than_s:
-                listener.call_ended(self)
+                listener.tell(listener.call_ended, self)
 
 
 def first_range(request: Any) -> tuple[bytes, bytes]:

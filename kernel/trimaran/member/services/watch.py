@@ -163,7 +163,7 @@ class ServedWatch:
     def _report_end(self, watcher: Watcher) -> None:
         for listener in self._member.activity.listeners:
             if listener.watch_ended is not None:
-                listener.watch_ended(self.describe(watcher))
+                listener.tell(listener.watch_ended, self.describe(watcher))
 
     def describe(self, watcher: Watcher) -> OpenWatch:
         lag = 0 if self._hub.synced(watcher) else max(self._member.store.revision + 1 - watcher.next_revision, 0)
