@@ -89,6 +89,7 @@ HOT = (
     "trimaran/member/quota.py",
     "trimaran/member/steps.py",
     "trimaran/member/timers.py",
+    "trimaran/member/value_reads.py",
     "trimaran/metrics/histogram.py",
     "trimaran/metrics/member.py",
     "trimaran/mvcc/*.py",

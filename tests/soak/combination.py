@@ -86,6 +86,8 @@ class SoakedCluster(Cluster):
             key = Key(secrets.token_bytes(KEY_BYTES))
             write_key_file(directory / "backup.key", KeyFile(key, (key,)))
             flags += ["--backup-key-file", str(directory / "backup.key")]
+        if features.small_cache:
+            flags += ["--value-cache-bytes", "500"]
         if features.auth:  # tokens that stay valid when members restart
             (directory / "jwt.key").write_text(secrets.token_hex(32))
             flags += ["--auth-token", f"jwt,sign-method=HS256,priv-key={directory / 'jwt.key'},ttl=1h"]

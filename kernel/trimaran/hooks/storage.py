@@ -28,7 +28,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol, runtime_checkable
+from typing import Any, NamedTuple, Protocol, cast, runtime_checkable
 
 from trimaran.failures import StartupError
 from trimaran.mvcc.batch import WriteBatch
@@ -225,6 +225,39 @@ class ReclaimingState(Protocol):
 def reclaim(state: StateStore) -> bool:
     """Call the store's `reclaim`, if it has one."""
     return isinstance(state, ReclaimingState) and state.reclaim()
+
+
+class LargeState(Protocol):
+    """Optional parts of a StateStore, for states whose values do not fit in memory. A store may have either method.
+
+    The kernel looks for them in the store's class, so that a wrapper's `__getattr__` does not forward them by accident.
+    """
+
+    def read_revisions(self, positions: Sequence[tuple[int, int]]) -> Sequence[bytes | None]:
+        """Like `revision` for each (main, sub). The kernel calls `revision` for any result that is None.
+
+        It is called on a thread of its own, during any other method but `close`, and should not hold up the short reads.
+        Without it, evicted values are read on the loop's thread.
+        """
+        ...
+
+    def index_records(self, start: tuple[int, int], limit: int) -> list[Revision]:
+        """Like `revisions`, but `wire` may be empty. Without it, a member reads all values when it starts."""
+        ...
+
+
+def read_revisions(state: StateStore, positions: Sequence[tuple[int, int]]) -> Sequence[bytes | None]:
+    """Call the store's `read_revisions`, if it has one."""
+    if hasattr(type(state), "read_revisions"):
+        return cast("LargeState", state).read_revisions(positions)
+    return [None] * len(positions)
+
+
+def index_records(state: StateStore, start: tuple[int, int], limit: int) -> list[Revision]:
+    """Call the store's `index_records`, or else its `revisions`."""
+    if hasattr(type(state), "index_records"):
+        return cast("LargeState", state).index_records(start, limit)
+    return state.revisions(start, limit)
 
 
 @dataclass(frozen=True, slots=True)

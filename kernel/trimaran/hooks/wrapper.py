@@ -13,7 +13,16 @@ from typing import Any, BinaryIO
 
 from trimaran.hooks.log import Logger
 from trimaran.hooks.order import AskableLog, PendingCall, Position, SharedLog, View
-from trimaran.hooks.storage import LogContents, LogStore, StateSnapshot, StateStore, StoreSize, reclaim
+from trimaran.hooks.storage import (
+    LogContents,
+    LogStore,
+    StateSnapshot,
+    StateStore,
+    StoreSize,
+    index_records,
+    read_revisions,
+    reclaim,
+)
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision
 from trimaran.order import Entry, HardState
@@ -111,6 +120,18 @@ class ForwardingState:
 
     def revisions(self, start: tuple[int, int], limit: int) -> list[Revision]:
         return self.inner.revisions(start, limit)
+
+    def read_revisions(self, positions: Sequence[tuple[int, int]]) -> Sequence[bytes | None]:
+        """Declines if `revision` is overridden, which this would bypass. Override both to read from a thread."""
+        if getattr(self.revision, "__func__", None) is not ForwardingState.revision:
+            return [None] * len(positions)
+        return read_revisions(self.inner, positions)
+
+    def index_records(self, start: tuple[int, int], limit: int) -> list[Revision]:
+        """Uses `revisions` if that is overridden. Override both to start without reading the values."""
+        if getattr(self.revisions, "__func__", None) is not ForwardingState.revisions:
+            return self.revisions(start, limit)
+        return index_records(self.inner, start, limit)
 
     def size(self) -> StoreSize:
         return self.inner.size()

@@ -162,13 +162,22 @@ class CallTimer:
         self.held_s = 0.0
         self._is_waiting = self._is_catching_up = self._is_held = False
         self._catch_up_began = self.began
+        self._is_reading = False
+        self._read_s = 0.0
 
     def resume(self) -> bool:
         """False if it is working already. The caller must then not pause it."""
         if self._is_working:
             return False
         self._is_working, self._resumed_at = True, self._activity.stopwatch()
+        if self._is_reading:
+            self._is_reading = False
+            self._read_s += self._resumed_at - self._paused_at
         return True
+
+    def wait_for_values(self) -> None:
+        """The next pause is a wait for the disk."""
+        self._is_reading = True
 
     def pause(self, subject: object) -> None:
         if self._is_working:
@@ -231,6 +240,7 @@ class CallTimer:
         waited_s = max(ended - began - busy_s, 0.0)
         disk_s = min(waited_s, sum([seconds for seconds, _ in activity.log_writes.overlaps(began, ended)[:2]]))
         quorum_s = waited_s - disk_s + self.catch_up_s
+        disk_s += self._read_s
         other_s = max(duration_s - self.work_s - self.plugin_s - self.held_s - disk_s - quorum_s, 0.0)
         plugins = activity.plugin_calls.overlaps(self.began, self.began + self.catch_up_s + self.plugin_s)
         slowest = "observers" if self.held_s > self.plugin_s else plugins[0][1] if plugins and self.plugin_s else ""

@@ -35,6 +35,7 @@ from trimaran.member.quota import FairQuota, Semaphore
 from trimaran.member.reads import Reads
 from trimaran.member.replication import CHANGING_MEMBERS, LocalLog, Replication
 from trimaran.member.request_trace import APPLY, COMMIT, PERSIST, RequestTraces
+from trimaran.member.value_reads import ValueReads
 from trimaran.metrics.member import SLOW_APPLY_S
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.watch import WatchHub
@@ -119,6 +120,7 @@ class Member(MemberCore):
         self.proposals = Proposals(self, serial)
         self.leader_requests = LeaderRequests(self, self.proposals)
         self.reads = Reads(self, serial)
+        self.value_reads = ValueReads(self)
         self._write: LogWrite | None = None
         self._messages: list[Message] = []
         self._deferred: list[Entry] = []
@@ -435,6 +437,7 @@ class Member(MemberCore):
         self.reads.stop(error)
         self.peer_rpcs.stop(error)
         self.end_streams(error)
+        self.value_reads.stop()
         self._next_turn.clear()
 
     # Persist and apply.

@@ -59,6 +59,8 @@ class MemberMetrics:
         "state_batch_records",
         "turn_s",
         "txns",
+        "value_hits",
+        "value_misses",
         "watch_streams",
         "write_s",
     )
@@ -71,6 +73,9 @@ class MemberMetrics:
         self.deletes = 0
         self.txns = 0
         self.compacted_records = 0
+        # Reads of values that were in memory, and of evicted ones.
+        self.value_hits = 0
+        self.value_misses = 0
         # Durations of unary calls with keys, without and with a proposal.
         self.read_s = Histogram(TURN_S)
         self.write_s = Histogram(TURN_S)

@@ -20,7 +20,7 @@ _EVENTS: Final = 11
 
 
 class HistoryEvent:
-    """One change of the history. `prev` is the KeyValue that it replaced, if already known."""
+    """One change of the history. `prev` is the KeyValue that it replaced, or its stub, if already known."""
 
     __slots__ = ("_plain", "_prev", "_store", "_with_prev", "main", "record")
 
@@ -55,7 +55,7 @@ class HistoryEvent:
             return None
         # An earlier write of the same transaction is not the state of the previous revision.
         if self._prev is not None and mod_revision(self._prev) < record.main:
-            return self._prev
+            return self._store.whole(self._prev)
         if record.main - 1 < self._store.compact_revision:
             return None
         return self._store.at(record.key, record.main - 1)

@@ -1,7 +1,8 @@
 """Key index: which revisions of a key exist, and which one a read at revision r sees.
 
-Has the current KeyValue of every existing key (as wire bytes, which include the position's main), and the packed
-positions of older records. Deleted keys that are not compacted yet are stored separately, so reads of the current
+Has the current KeyValue of every existing key (as wire bytes, which include the position's main, or as a stub without
+the value: see values.py), and the packed positions of older records.
+Deleted keys that are not compacted yet are stored separately, so reads of the current
 revision never pass over tombstones. Knows nothing of storage, transactions, watches or time. The apply loop is its only
 writer.
 
@@ -23,6 +24,7 @@ from trimaran.api.wire import mod_revision
 from trimaran.mvcc import history
 from trimaran.mvcc.key_counts import KeyCounts
 from trimaran.mvcc.revision import Revision
+from trimaran.mvcc.values import UNLIMITED, ValueCache, encode_stub
 
 Position = tuple[int, int]
 
@@ -38,10 +40,11 @@ _NEW_KEYS: Final = 2_048
 class KeyIndex:
     """Live keys, their current records, and the positions of older records."""
 
-    __slots__ = ("_keys", "_new_keys", "ghosts", "key_counts", "live", "older", "subs")
+    __slots__ = ("_keys", "_new_keys", "ghosts", "key_counts", "live", "older", "subs", "values")
 
-    def __init__(self) -> None:
+    def __init__(self, value_cache_bytes: int = UNLIMITED) -> None:
         self.live: dict[bytes, bytes] = {}
+        self.values = ValueCache(self.live, value_cache_bytes)
         self._keys: SortedList[bytes] = SortedList()
         self._new_keys: list[bytes] = []
         # The sub of current records where it is not 0: a KeyValue contains only the record's main.
@@ -78,6 +81,7 @@ class KeyIndex:
                 self._sort_in()
         else:
             self._retire(key, prev_main)
+        self.values.replaced(key, self.live[key] if prev_main else None, wire)
         self.live[key] = wire
         if sub:
             self.subs[key] = sub
@@ -94,7 +98,9 @@ class KeyIndex:
         """Add a tombstone to each of these live keys, in ascending order, with subs from first_sub on."""
         sub = first_sub
         for key in keys:
-            past = self._retire(key, mod_revision(self.live.pop(key)))
+            prev = self.live.pop(key)
+            self.values.replaced(key, prev, None)
+            past = self._retire(key, mod_revision(prev))
             history.append(past, main, sub, True)
             sub += 1
         self.key_counts.record_deletions(main, keys)
@@ -120,6 +126,7 @@ class KeyIndex:
     def undo(self, record: Revision, prev: bytes | None) -> None:
         """Undo the newest change of a key; `prev` is the KeyValue it had before."""
         key = record.key
+        self.values.replaced(key, self.live.get(key), prev)
         if record.tombstone:
             history.pop(self.older[key])
             self.ghosts.remove(key)
@@ -235,26 +242,32 @@ class KeyIndex:
     # -- loading
 
     def load(self, records: Iterable[Revision]) -> None:
-        """Add stored records, in ascending order. Then run `load_sorted` to its end before any other use."""
-        live, older, subs = self.live, self.older, self.subs
+        """Add stored records, in ascending order. Then run `load_sorted` to its end before any other use.
+
+        A record without `wire` becomes a stub.
+        """
+        live, older, subs, values = self.live, self.older, self.subs, self.values
         for record in records:
             key, sub = record.key, record.sub
             if record.tombstone:
                 prev = live.pop(key, None)
                 if prev is not None:
                     self._retire(key, mod_revision(prev))
+                    values.replaced(key, prev, None)
                 past = older.get(key)
                 if past is None:
                     past = older[key] = bytearray()
                 history.append(past, record.main, sub, True)
                 continue
-            wire = record.wire
+            wire = record.wire or encode_stub(key, record.create_revision, record.main, record.version, record.lease)
             prev = live.setdefault(key, wire)  # nearly every key is new, so this saves a second lookup in a large dict
             if prev is not wire:
                 self._retire(key, mod_revision(prev))
                 live[key] = wire
+            values.replaced(key, None if prev is wire else prev, wire)
             if sub:
                 subs[key] = sub
+        values.trim()
 
     def load_sorted(self, revision: int) -> Iterator[None]:
         """Build the sorted keys of the loaded records up to `revision`. Steps take at most 0.1 s for a million keys."""

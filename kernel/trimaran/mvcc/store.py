@@ -12,11 +12,11 @@ Source: etcd server/storage/mvcc/kvstore.go, kvstore_txn.go (behaviour).
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
-from operator import attrgetter
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
+from trimaran.api.wire import mod_revision
 from trimaran.metrics.member import MemberMetrics
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.errors import CompactedRevision, FutureRevision
@@ -24,6 +24,7 @@ from trimaran.mvcc.index import KeyIndex, Position
 from trimaran.mvcc.pending import SLICE_BYTES, Pending
 from trimaran.mvcc.revision import Revision, revision_key
 from trimaran.mvcc.txn import WriteTxn
+from trimaran.mvcc.values import UNLIMITED, ValueRead, is_stub, key_of
 from trimaran.mvcc.view import RevisionView
 
 META_BUCKET: Final = "meta"
@@ -40,13 +41,16 @@ _KEYS_PER_FETCH: Final = 10
 #: Records read at a time when loading. This many stay in the processor's cache until they are indexed; 2,000 take 20 %
 #: longer.
 _LOAD_RECORDS: Final = 500
+#: For a store that may not fit in memory, the number grows from the first, as long as a read has at most these bytes.
+_FIRST_LOAD_RECORDS: Final = 4
+_LOAD_BYTES: Final = 8 * 1024 * 1024
 #: The same for records that only pass: fewer, because old ones are in memory just for this.
 _PASSING_RECORDS: Final = 100
 
 #: Visiting one key of an older revision costs as much as this many entries of key_counts.
 _CENSUS_ENTRIES_PER_KEY: Final = 8
-
-_kvs: Final = attrgetter("kvs")
+#: The most evicted values that a range reads at a time. It reads fewer if the last ones were large.
+_READ_VALUES_MAX: Final = 128
 
 
 class RangeResult(NamedTuple):
@@ -61,7 +65,7 @@ class RangeResult(NamedTuple):
 
 
 class RangeSlice(NamedTuple):
-    """Consecutive wire KeyValues, and the work that finding them took, in keys visited."""
+    """Consecutive wire KeyValues or stubs, and the work that finding them took, in keys visited."""
 
     kvs: list[bytes]
     cost: int
@@ -94,12 +98,19 @@ class Store:
         hash_blocks: those of the latest compaction, if it has finished with a hash (see hash_blocks.py).
         leased: lease by key after `load`; the owner takes it and sets it to an empty dict.
         retired: see `retire`.
+        values: the cache of current values. Reads return whole KeyValues, unless they say that they may return stubs.
     """
 
-    def __init__(self, view: RevisionView, batch: WriteBatch) -> None:
+    def __init__(
+        self, view: RevisionView, batch: WriteBatch, value_cache_bytes: int = UNLIMITED, *, load_values: bool = True
+    ) -> None:
+        """Without `load_values`, loading skips the values if the view can (hooks.storage.LargeState)."""
         self.view = view
         self.batch = batch
-        self.index = KeyIndex()
+        self.index = KeyIndex(value_cache_bytes)
+        self.values = self.index.values
+        self._load_values = load_values
+        self._read_values = 4
         self.pending = Pending(view)
         self.revision = 1
         self.compact_revision = -1
@@ -113,8 +124,6 @@ class Store:
         #: Counts the store's operations.
         self.metrics = MemberMetrics()
         self._txn: WriteTxn | None = None
-        #: The hot path of a Get: the current wire KeyValue, None for a missing key.
-        self.get = self.index.live.get
 
     # -- loading
 
@@ -141,14 +150,26 @@ class Store:
         # The records alone are not enough: a compaction may have removed the newest one, a tombstone.
         self.compact_revision = max(self.finished_compact_revision, self._meta(SCHEDULED_COMPACT_KEY))
         self.revision = max(self.revision, self.compact_revision)
-        start, done = (0, 0), 0
-        while not self._has_records and (records := self.view.revisions(start, _LOAD_RECORDS)):
+        start, done, read = (0, 0), 0, self._loader()
+        limit = _LOAD_RECORDS if self._load_values else _FIRST_LOAD_RECORDS
+        while not self._has_records and (records := read(start, limit)):
             self._load(records)
+            if not self._load_values:  # the view may return them all the same
+                limit = min(
+                    2 * limit, _LOAD_RECORDS, 1 + _LOAD_BYTES // (1 + max([len(each.wire) for each in records]))
+                )
             last = records[-1]
             start, done = (last.main, last.sub + 1), done + len(records)
             yield done
         for _ in self.index.load_sorted(self.revision):
             yield done
+
+    def _loader(self) -> Callable[[tuple[int, int], int], list[Revision]]:
+        if self._load_values or not hasattr(type(self.view), "index_records"):
+            return self.view.revisions
+        view: Any = self.view
+        read: Callable[[tuple[int, int], int], list[Revision]] = view.index_records
+        return read
 
     def _meta(self, key: bytes) -> int:
         stored = self.view.get(META_BUCKET, key)
@@ -164,22 +185,128 @@ class Store:
             elif leased:
                 leased.pop(record.key, None)
 
+    # -- values
+
+    def peek(self, key: bytes) -> bytes | None:
+        """The current KeyValue or its stub; None for a missing key."""
+        return self.index.live.get(key)
+
+    def get(self, key: bytes) -> bytes | None:
+        """The hot path of a Get: the current KeyValue; None for a missing key."""
+        wire = self.index.live.get(key)
+        if wire is None:
+            return None
+        if not is_stub(wire):
+            self.metrics.value_hits += 1
+            self.values.used(key)
+            return wire
+        return self.finish_read(self.begin_read([wire]), may_evict=True)[0]
+
+    def whole(self, wire: bytes) -> bytes:
+        """The KeyValue of a stub whose record is not compacted. Anything else is returned unchanged."""
+        return self.finish_read(self.begin_read([wire]), may_evict=False)[0] if is_stub(wire) else wire
+
+    def begin_read(self, stubs: list[bytes]) -> ValueRead:
+        positions: list[Position] = []
+        for stub in stubs:
+            found = self.index.newest(key_of(stub), mod_revision(stub))
+            assert found is not None, "the record of a stub is in the index while its revision is readable"
+            positions.append((found[0], found[1]))
+        return ValueRead(stubs, positions)
+
+    def finish_read(self, read: ValueRead, *, may_evict: bool) -> list[bytes]:
+        """The KeyValues, which must not have been compacted meanwhile. Raises StoreReplaced.
+
+        Without `may_evict` they are cached only in free space, so that a list does not displace the keys in use.
+        """
+        found: list[bytes] = []
+        for number, stub in enumerate(read.stubs):
+            wire = None if self.retired else read.wires[number]
+            if wire is None:
+                main, sub = read.positions[number]
+                wire = self.pending.wire(main, sub)
+            self.values.offer(stub, wire, may_evict=may_evict)
+            found.append(wire)
+        self.metrics.value_misses += len(found)
+        if may_evict and self._txn is None:
+            self.values.trim()
+        return found
+
+    def with_values(self, wires: list[bytes], revision: int, *, may_evict: bool) -> Iterator[list[bytes] | ValueRead]:
+        """The whole KeyValues of a read at `revision`, in parts. A part that needs the view follows its ValueRead.
+
+        The store may change between items. Raises CompactedRevision, StoreReplaced.
+        """
+        at = 0
+        while at < len(wires):
+            places, end = self._next_stubs(wires, at)
+            part = wires if end - at == len(wires) and not places else wires[at:end]
+            self.metrics.value_hits += len(part) - len(places)
+            if places:
+                self._readable(revision, self.revision)
+                read = self.begin_read([wires[place] for place in places])
+                yield read
+                self._readable(revision, self.revision)
+                found = self.finish_read(read, may_evict=may_evict)
+                for number, place in enumerate(places):
+                    part[place - at] = found[number]
+                fitting = 1 + SLICE_BYTES // max([len(wire) for wire in found])
+                self._read_values = min(2 * self._read_values, fitting, _READ_VALUES_MAX)
+            elif may_evict and self.values.has_stubs and self.peek(key := key_of(part[0])) is part[0]:
+                self.values.used(key)
+            yield part
+            at = end
+
+    def _next_stubs(self, wires: list[bytes], at: int) -> tuple[list[int], int]:
+        """The places of the stubs in the next part, and its end."""
+        places: list[int] = []
+        if self.values.has_stubs:
+            for place in range(at, len(wires)):
+                if is_stub(wires[place]):
+                    if len(places) == self._read_values:
+                        return places, place
+                    places.append(place)
+        return places, len(wires)
+
+    def _wholes(self, wires: list[bytes]) -> list[bytes]:
+        return [self.whole(wire) for wire in wires] if self.values.has_stubs else wires
+
     # -- reading
 
     def range(
-        self, key: bytes, range_end: bytes, *, revision: int = 0, limit: int = 0, count_only: bool = False
+        self,
+        key: bytes,
+        range_end: bytes,
+        *,
+        revision: int = 0,
+        limit: int = 0,
+        count_only: bool = False,
+        stubs: bool = False,
     ) -> RangeResult:
         r"""Keys in [key, range_end): b"" means only the key, b"\0" no end. No limit if limit <= 0.
 
         Raises CompactedRevision or FutureRevision. At the current revision the count costs O(log n); at an older one it
-        may have to visit all keys of the range.
+        may have to visit all keys of the range. With `stubs`, it may return stubs.
         """
-        return self.range_at(key, range_end, revision, limit, count_only, self.revision)
+        return self.range_at(key, range_end, revision, limit, count_only, self.revision, stubs)
 
     def range_at(
-        self, key: bytes, range_end: bytes, revision: int, limit: int, count_only: bool, current: int
+        self,
+        key: bytes,
+        range_end: bytes,
+        revision: int,
+        limit: int,
+        count_only: bool,
+        current: int,
+        stubs: bool = False,
     ) -> RangeResult:
         """Like `range`, for a store at revision `current` (after an open transaction has written, its revision)."""
+        result = self._range(key, range_end, revision, limit, count_only, current)
+        return result if stubs else RangeResult(current, self._wholes(result.kvs), result.count)
+
+    def _range(
+        self, key: bytes, range_end: bytes, revision: int, limit: int, count_only: bool, current: int
+    ) -> RangeResult:
         revision = self._readable(revision, current)
         if not range_end:
             return self._single(key, revision, count_only, current)
@@ -210,15 +337,15 @@ class Store:
         return revision
 
     def _single(self, key: bytes, revision: int, count_only: bool, current: int) -> RangeResult:
-        wire = self.get(key) if revision == current else self.at(key, revision)
-        if wire is None:
+        seen: bytes | Position | None = self.peek(key) if revision == current else self.index.at(key, revision)
+        if seen is None:
             return RangeResult(current, [], 0)
-        return RangeResult(current, [] if count_only else [wire], 1)
+        return RangeResult(current, [] if count_only else [self._fetch(seen)], 1)
 
     def at(self, key: bytes, revision: int) -> bytes | None:
         """The key's KeyValue at `revision`, which must be readable; None if the key did not exist."""
         seen = self.index.at(key, revision)
-        return None if seen is None else self._fetch(seen)
+        return None if seen is None else self.whole(self._fetch(seen))
 
     def _count_by_census(self, key: bytes, end: bytes | None, revision: int, count_now: int) -> int | None:
         key_counts = self.index.key_counts
@@ -253,10 +380,19 @@ class Store:
         The store may change between slices. A later slice raises CompactedRevision if a compaction has passed the
         revision. An unreadable revision is refused immediately.
         """
-        return map(_kvs, self.costed_slices(key, range_end, revision, limit))
+        pinned = self._readable(revision, self.revision)
+        return self._whole_slices(self.costed_slices(key, range_end, pinned, limit), pinned)
+
+    def _whole_slices(self, slices: Iterator[RangeSlice], revision: int) -> Iterator[list[bytes]]:
+        for each in slices:
+            if not each.kvs:
+                yield each.kvs
+            for part in self.with_values(each.kvs, revision, may_evict=False):
+                if isinstance(part, list):
+                    yield part
 
     def costed_slices(self, key: bytes, range_end: bytes, revision: int, limit: int) -> Iterator[RangeSlice]:
-        """`range_slices`, with the cost of each slice."""
+        """`range_slices`, with the cost of each slice, and with stubs."""
         pinned = self._readable(revision, self.revision)
         return self._range_slices(key, range_end, pinned, limit if limit > 0 else -1)
 
@@ -334,6 +470,7 @@ class Store:
             self.revision = txn.main
             self.batch.add(records)
             self.pending.add(records)
+        self.values.trim()
 
     def committed(self, batch: WriteBatch) -> None:
         """The view shows this batch and all earlier ones."""

@@ -21,17 +21,16 @@ class WriteTxn:
 
     Attributes:
         records: its changes, in order.
-        prevs: for each change the replaced KeyValue, which may be from the same transaction.
+        prevs: for each change the replaced KeyValue or its stub, which may be from the same transaction.
     """
 
-    __slots__ = ("_store", "get", "main", "metrics", "prevs", "records")
+    __slots__ = ("_store", "main", "metrics", "prevs", "records")
 
     def __init__(self, store: Store) -> None:
         self._store = store
         self.records: list[Revision] = []
         self.prevs: list[bytes | None] = []
         self.main = store.revision + 1
-        self.get = store.get
         self.metrics = store.metrics
 
     @property
@@ -48,15 +47,31 @@ class WriteTxn:
         """What reads at revision 0 see: the store's revision, or the transaction's own once it has written."""
         return self.main if self.records else self.main - 1
 
+    def peek(self, key: bytes) -> bytes | None:
+        return self._store.peek(key)
+
+    def get(self, key: bytes) -> bytes | None:
+        return self._store.get(key)
+
+    def whole(self, wire: bytes) -> bytes:
+        return self._store.whole(wire)
+
     def range(
-        self, key: bytes, range_end: bytes, *, revision: int = 0, limit: int = 0, count_only: bool = False
+        self,
+        key: bytes,
+        range_end: bytes,
+        *,
+        revision: int = 0,
+        limit: int = 0,
+        count_only: bool = False,
+        stubs: bool = False,
     ) -> RangeResult:
         """Like Store.range. Own writes are visible at revision 0 and at `main`, but not at the revision before."""
-        return self._store.range_at(key, range_end, revision, limit, count_only, self.revision)
+        return self._store.range_at(key, range_end, revision, limit, count_only, self.revision, stubs)
 
     def put(self, key: bytes, value: bytes, lease: int) -> bytes | None:
-        """Write a key; returns its previous KeyValue."""
-        prev = self.get(key)
+        """Write a key; returns its previous KeyValue or stub."""
+        prev = self.peek(key)
         main, sub = self.main, len(self.records)
         if prev is None:
             created, prev_main, version = main, 0, 1
@@ -73,7 +88,7 @@ class WriteTxn:
         return prev
 
     def delete_range(self, key: bytes, range_end: bytes) -> list[bytes]:
-        """Delete the keys that `range` finds for the same bounds; returns their KeyValues, in key order."""
+        """Delete the keys that `range` finds for the same bounds; returns their KeyValues or stubs, in key order."""
         self.metrics.deletes += 1
         index = self._store.index
         if not range_end:

@@ -158,6 +158,8 @@ class NodeConfig(SharedSettings):
     snapshot_catchup_entries: int = _MEMBER.catch_up_entries
     #: Background tasks: names, declarations or async functions.
     tasks: Sequence[str | TaskPlugin | TaskFunction | Task] = ()
+    #: The memory for current values. 0: a quarter of the machine's or the container's. Negative: no limit.
+    value_cache_bytes: int = 0
 
     def __post_init__(self) -> None:
         if not self.authorization:

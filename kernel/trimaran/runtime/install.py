@@ -35,7 +35,7 @@ def install(
 
     Nothing else may write to the stores meanwhile.
     """
-    machine = Machine(stores.state)
+    machine = Machine(stores.state, stores.value_cache_bytes)
     replace = partial(replace_state, stores, snapshot, file, machine.store.load_passing)
     yield from carried_out(stores.state_worker, replace, turns.in_turn)
     reset = partial(stores.log.reset, snapshot.index, snapshot.term, hard_state)

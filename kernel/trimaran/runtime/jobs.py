@@ -6,12 +6,13 @@ The runtime gives each store its own thread (worker.py); the simulator runs jobs
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Protocol, TypeVar
 
 from trimaran.hooks.storage import LogStore, StateStore
 from trimaran.member.steps import Resume, Steps
+from trimaran.mvcc.values import UNLIMITED
 
 T = TypeVar("T")
 
@@ -36,6 +37,7 @@ class StoreJobs:
     state_worker: Jobs
     snapshot_worker: Jobs
     closing: bool = False
+    value_cache_bytes: int = field(default=UNLIMITED, kw_only=True)
 
 
 def carried_out(jobs: Jobs, job: Callable[[], object], in_turn: Callable[[Callable[[], None]], None]) -> Steps:

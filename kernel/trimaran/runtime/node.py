@@ -112,6 +112,8 @@ class Node(Failures):
         self.at_turn_end = self._turn.at_end
         self.with_turn = self._turn.with_work
         stores.arrivals.run = self.arrive
+        if hasattr(type(stores.state), "read_revisions"):
+            member.value_reads.read_records = stores.read_records
         self._bug: Exception | None = None
         store_work = StoreWork(stores, Spool(spool_dir, stores.wrappers, host.system), self._persistence)
         self._exchange = engine.connect(self, resources, store_work)
@@ -475,7 +477,10 @@ async def _running(
                 await node.publish()
                 node.disk.remember_files()
                 if config.initial_corrupt_check and len(member.machine.members) > 1 and has_old_data:
-                    await node.check_own_hash()
+                    if member.used_bytes > resources.stores.value_cache_bytes:  # reading it all may take minutes
+                        nursery.start_soon(node.check_own_hash)
+                    else:
+                        await node.check_own_hash()
                 for frontend in node.frontends:
                     nursery.start_soon(frontend.serve)
                 if node.tasks is not None:

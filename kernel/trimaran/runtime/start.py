@@ -47,6 +47,8 @@ if TYPE_CHECKING:
 
 #: Number of records between two log lines about the progress of loading.
 _PROGRESS_RECORDS = 250_000
+#: A state up to this size is loaded with its values. Of a larger one, they are cached when they are first read.
+_LOADED_BYTES_MAX = 64 * 1024 * 1024
 #: How long a member of a new cluster asks the others whether it was started before.
 _ASK_S = 2.0
 #: A single member truncates its log at the start if it has more applied bytes than this: less is not worth two syncs.
@@ -235,7 +237,8 @@ def _remember(stores: Stores, identity: Identity, incarnation: int) -> None:
 
 
 async def load_machine(stores: Stores, log: Logger) -> Machine:
-    machine = Machine(stores.state)
+    is_small = stores.state.size().in_use <= min(stores.value_cache_bytes, _LOADED_BYTES_MAX)
+    machine = Machine(stores.state, stores.value_cache_bytes, load_values=is_small)
     reported = 0
     for records in machine.load_slices():
         if records - reported >= _PROGRESS_RECORDS:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from trimaran.disk.datadir import DataDir, open_data_dir
 from trimaran.disk.space import check_space_to_defragment
@@ -20,8 +20,10 @@ from trimaran.hooks.storage import (
     StorageOptions,
     StoragePlugin,
     StoreSize,
+    read_revisions,
 )
 from trimaran.metrics.member import MemberMetrics
+from trimaran.mvcc.values import UNLIMITED
 from trimaran.runtime.config import NodeConfig
 from trimaran.runtime.jobs import StoreJobs
 from trimaran.runtime.spool import Spool, SpooledSnapshot, WriteSnapshot, write_dump
@@ -29,12 +31,16 @@ from trimaran.runtime.system import SYSTEM
 from trimaran.runtime.worker import Arrivals, Worker
 from trimaran.runtime.wrappers import NO_WRAPPERS, Wrappers, open_wrappers
 
+#: By default, values may take one part in so many of the memory. The index, responses and the system's file cache need the rest.
+_MEMORY_PARTS: Final = 4
+
 
 @dataclass
 class Stores(StoreJobs):
     """An open data directory. Log and state have a thread each, so an fsync of one never delays the other.
 
-    A third thread writes and reads snapshots; otherwise commits would wait for gigabytes of them.
+    A third thread writes and reads snapshots; otherwise commits would wait for gigabytes of them. A fourth reads
+    evicted values, once there are any.
     `summary` names the plugins of log and state, for people.
     """
 
@@ -45,10 +51,21 @@ class Stores(StoreJobs):
     summary: str = ""
     arrivals: Arrivals = field(default_factory=Arrivals)
     wrappers: Wrappers = NO_WRAPPERS
+    _value_worker: Worker | None = field(default=None, init=False)
+
+    def read_records(
+        self, positions: list[tuple[int, int]], done: Callable[[Sequence[bytes | None] | Exception], None]
+    ) -> None:
+        """Implements member.value_reads.ReadRecords."""
+        if self._value_worker is None:
+            self._value_worker = SYSTEM.get().worker("values", "", self.arrivals)
+        self._value_worker.submit(partial(read_revisions, self.state, positions), done)
 
     async def close(self) -> None:
         """Let current writes finish, then close both stores and release the directory, even after errors."""
         self.closing = True
+        if self._value_worker is not None:
+            await self._value_worker.close()
         await self.log_worker.close()
         await self.state_worker.close()
         await self.snapshot_worker.close()
@@ -131,7 +148,15 @@ def open_stores(config: NodeConfig, plugins: Plugins, log: Logger | None = None,
         summary=opened.summary,
         arrivals=arrivals,
         wrappers=wrappers,
+        value_cache_bytes=_value_cache_bytes(config, plugins),
     )
+
+
+def _value_cache_bytes(config: NodeConfig, plugins: Plugins) -> int:
+    """A state in memory has all values there anyway."""
+    if config.value_cache_bytes:
+        return UNLIMITED if config.value_cache_bytes < 0 else config.value_cache_bytes
+    return SYSTEM.get().memory_bytes() // _MEMORY_PARTS if plugins.storage(config.storage).on_disk else UNLIMITED
 
 
 def _own_options(config: NodeConfig, plugin: StoragePlugin) -> Any:

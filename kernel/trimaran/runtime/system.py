@@ -1,5 +1,5 @@
 """What a node takes from the operating system, besides trio's clock and its plugins: threads, time, randomness
-and the free disk space.
+and the amounts of memory and free disk space.
 
 Like the clock, the system belongs to a trio run. The simulator gives each run its own, and otherwise runs the node
 unchanged. So the kernel must not start a thread, read the time or draw a random number in any other way.
@@ -17,6 +17,7 @@ from typing import TypeVar
 import trio
 
 from trimaran.disk.space import free_bytes
+from trimaran.runtime.memory import memory_bytes
 from trimaran.runtime.worker import Arrivals, Worker
 
 T = TypeVar("T")
@@ -42,6 +43,9 @@ class System:
     def pause(self, seconds: float, until: threading.Event) -> None:
         """Block the calling worker."""
         until.wait(seconds)
+
+    def memory_bytes(self) -> int:
+        return memory_bytes()
 
     def free_bytes(self, path: Path) -> int:
         """Raises OSError."""

@@ -34,11 +34,15 @@ def holds(reader: KeyReader, condition: CompareFields) -> bool:
     because the protocol cannot tell a missing value from an empty one.
     """
     if condition.range_end:
-        wires = reader.range(condition.key, condition.range_end).kvs
+        wires = reader.range(condition.key, condition.range_end, stubs=True).kvs
         if wires:
-            return all(_relates(condition.result, _field(condition.target, wire), condition.operand) for wire in wires)
+            for wire in wires:
+                whole = reader.whole(wire) if condition.target == _VALUE else wire
+                if not _relates(condition.result, _field(condition.target, whole), condition.operand):
+                    return False
+            return True
     else:
-        found = reader.get(condition.key)
+        found = reader.get(condition.key) if condition.target == _VALUE else reader.peek(condition.key)
         if found is not None:
             return _relates(condition.result, _field(condition.target, found), condition.operand)
     return condition.target != _VALUE and _relates(condition.result, 0, condition.operand)

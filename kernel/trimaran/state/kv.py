@@ -16,11 +16,12 @@ from trimaran.api.errors import Compacted, FutureRev, InvalidSortOption, KeyNotF
 from trimaran.api.long_message import LongMessage, kv_head
 from trimaran.api.put import PutFields
 from trimaran.api.range import RangeFields, has_revision_filters, is_default_order
-from trimaran.api.wire import decode_kv, encode_kv, lineage, read_varint, varint
+from trimaran.api.wire import decode_kv, encode_kv, lease_of, lineage, varint
 from trimaran.metrics.member import MemberMetrics
 from trimaran.mvcc.errors import CompactedRevision, FutureRevision
 from trimaran.mvcc.store import RangeResult, Store
 from trimaran.mvcc.txn import WriteTxn
+from trimaran.mvcc.values import is_stub, key_of, numbers_end
 from trimaran.state.leases import Lessor
 
 _NONE: Final = int(pb.RangeRequest.NONE)
@@ -30,7 +31,7 @@ _KEY: Final = int(pb.RangeRequest.KEY)
 _VALUE: Final = int(pb.RangeRequest.VALUE)
 
 _SORT_KEYS: Final[dict[int, Callable[[bytes], bytes | int]]] = {
-    pb.RangeRequest.KEY: lambda wire: decode_kv(wire).key,
+    pb.RangeRequest.KEY: key_of,
     pb.RangeRequest.VERSION: lambda wire: lineage(wire)[2],
     pb.RangeRequest.CREATE: lambda wire: lineage(wire)[0],
     pb.RangeRequest.MOD: lambda wire: lineage(wire)[1],
@@ -43,10 +44,21 @@ Header = Callable[[int], bytes]
 
 class KeyReader(Protocol):
     def range(
-        self, key: bytes, range_end: bytes, *, revision: int = 0, limit: int = 0, count_only: bool = False
+        self,
+        key: bytes,
+        range_end: bytes,
+        *,
+        revision: int = 0,
+        limit: int = 0,
+        count_only: bool = False,
+        stubs: bool = False,
     ) -> RangeResult: ...
 
+    def peek(self, key: bytes) -> bytes | None: ...
+
     def get(self, key: bytes) -> bytes | None: ...
+
+    def whole(self, wire: bytes) -> bytes: ...
 
     @property
     def metrics(self) -> MemberMetrics: ...
@@ -60,12 +72,15 @@ def is_sorted_by_target(request: RangeFields) -> bool:
     return bool(request.sort_order == _NONE and request.sort_target != _KEY)
 
 
+def sorts_by_value(request: RangeFields) -> bool:
+    return request.sort_target == _VALUE
+
+
 def range_body(reader: KeyReader, request: RangeFields) -> bytes:
     """RangeResponse without its header. Raises Compacted, FutureRev."""
     reader.metrics.ranges += 1
-    if not request.range_end and _is_plain_get(request):
-        wire = reader.get(request.key)
-        return b"" if wire is None else _kv_field(wire) + b"\x20\x01"
+    if not request.range_end and is_plain_get(request):
+        return get_body(reader.get(request.key))
     try:
         result = reader.range(
             request.key,
@@ -73,6 +88,7 @@ def range_body(reader: KeyReader, request: RangeFields) -> bytes:
             revision=max(request.revision, 0),
             limit=read_limit(request),
             count_only=request.count_only,
+            stubs=not sorts_by_value(request),
         )
     except CompactedRevision:
         raise Compacted from None
@@ -83,7 +99,9 @@ def range_body(reader: KeyReader, request: RangeFields) -> bytes:
         wires = sorted(wires, key=sort_key(request), reverse=is_descending(request))
     more = 0 < request.limit < len(wires)
     body = LongMessage()
-    body.add_kvs(projected(request, wires[: request.limit] if more else wires))
+    if more:
+        wires = wires[: request.limit]
+    body.add_kvs(projected(request, wires) if request.keys_only else [reader.whole(wire) for wire in wires])
     body.add(last_fields(more, result.count))
     return body.joined()
 
@@ -98,7 +116,12 @@ def check_range_revision(store: Store, revision: int) -> None:
         raise Compacted
 
 
-def _is_plain_get(request: RangeFields) -> bool:
+def get_body(wire: bytes | None) -> bytes:
+    """`range_body` of a plain Get that has found this KeyValue."""
+    return b"" if wire is None else _kv_field(wire) + b"\x20\x01"
+
+
+def is_plain_get(request: RangeFields) -> bool:
     return not (request.revision > 0 or request.keys_only or request.count_only or has_revision_filters(request))
 
 
@@ -146,7 +169,7 @@ def sort_key(request: RangeFields) -> Callable[[bytes], Any]:
 
 
 def projected(request: RangeFields, wires: list[bytes]) -> list[bytes]:
-    """The KeyValues without their values, if the request asks for keys only."""
+    """The KeyValues without their values, if the request asks for keys only. Unless it sorts by value, they may be stubs."""
     if not request.keys_only:
         return wires
     # When sorting by value, etcd reads the records, which include the lease. Otherwise it responds from its index,
@@ -158,16 +181,8 @@ def projected(request: RangeFields, wires: list[bytes]) -> list[bytes]:
 
 
 def _without_value_and_lease(wire: bytes) -> bytes:
-    # Value and lease are the last fields, in this order. Before them are the key and three numbers, which are always
-    # set.
-    size, at = read_varint(wire, 1)
-    at += size
-    for _ in range(3):
-        at += 1
-        while wire[at] > 0x7F:
-            at += 1
-        at += 1
-    return wire[:at]
+    end = numbers_end(wire)
+    return b"\x0a" + wire[1:end] if is_stub(wire) else wire[:end]
 
 
 def _kv_field(wire: bytes) -> bytes:
@@ -186,33 +201,36 @@ def check_put_state(reader: KeyReader, lessor: Lessor, request: PutFields) -> No
     """Check a put against the store before anything is written. Raises LeaseNotFound, KeyNotFound."""
     if request.lease and request.lease not in lessor:
         raise LeaseNotFound
-    if (request.ignore_value or request.ignore_lease) and reader.get(request.key) is None:
+    if (request.ignore_value or request.ignore_lease) and reader.peek(request.key) is None:
         raise KeyNotFound
 
 
-def put(txn: WriteTxn, request: PutFields) -> bytes:
-    """Write the key, and return the PutResponse without its header. Raises KeyNotFound, with nothing written."""
+def put(txn: WriteTxn, request: PutFields, answered: bool = True) -> bytes:
+    """Write the key, and return the PutResponse without its header. Raises KeyNotFound, with nothing written.
+
+    Unless the request is `answered`, the previous value is not read.
+    """
     value, lease = request.value, request.lease
     if request.ignore_value or request.ignore_lease:
-        wire = txn.get(request.key)
+        wire = txn.get(request.key) if request.ignore_value else txn.peek(request.key)
         if wire is None:
             raise KeyNotFound
-        earlier = decode_kv(wire)
-        value = earlier.value if request.ignore_value else value
-        lease = earlier.lease if request.ignore_lease else lease
+        value = decode_kv(wire).value if request.ignore_value else value
+        lease = lease_of(wire) if request.ignore_lease else lease
     prev = txn.put(request.key, value, lease)
-    return _kv_field(prev) if request.prev_kv and prev is not None else b""
+    return _kv_field(txn.whole(prev)) if request.prev_kv and answered and prev is not None else b""
 
 
-def delete_range(txn: WriteTxn, request: pb.DeleteRangeRequest) -> bytes:
+def delete_range(txn: WriteTxn, request: pb.DeleteRangeRequest, answered: bool = True) -> bytes:
     """Delete, and return the DeleteRangeResponse without its header."""
     prevs = txn.delete_range(request.key, request.range_end)
     if not prevs:
         return b""
     deleted = b"\x10" + varint(len(prevs))
-    if not request.prev_kv:
+    if not (request.prev_kv and answered):
         return deleted
     parts = [deleted]
-    for wire in prevs:
+    for prev in prevs:
+        wire = txn.whole(prev)
         parts += (b"\x1a", varint(len(wire)), wire)
     return b"".join(parts)

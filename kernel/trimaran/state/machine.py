@@ -30,6 +30,7 @@ from trimaran.mvcc.compaction import Compaction, resume
 from trimaran.mvcc.errors import CompactedRevision, FutureRevision
 from trimaran.mvcc.store import Store
 from trimaran.mvcc.txn import WriteTxn
+from trimaran.mvcc.values import UNLIMITED
 from trimaran.mvcc.view import RevisionView
 from trimaran.order.types import ConfState
 from trimaran.state import alarms, auth, cluster_version, kv, leases, membership, meta, times, txn
@@ -78,9 +79,10 @@ class ApplyResult:
 class Machine:
     """Create it with a view, consume `load_slices` completely, then apply entries."""
 
-    def __init__(self, view: StateView) -> None:
+    def __init__(self, view: StateView, value_cache_bytes: int = UNLIMITED, *, load_values: bool = True) -> None:
+        """See Store for the options."""
         self._view = view
-        self.store = Store(view, WriteBatch())
+        self.store = Store(view, WriteBatch(), value_cache_bytes, load_values=load_values)
         self.lessor = Lessor()
         self.alarms = Alarms()
         self.members = Membership()
@@ -325,7 +327,7 @@ class Machine:
         describe(found, request)
         check_needs(self.auth, self.lessor, _who(logged), found)
 
-    def _put(self, logged: LoggedRequest, _answered: bool) -> bytes:
+    def _put(self, logged: LoggedRequest, answered: bool) -> bytes:
         self._refuse(Kind.PUT, adds_data=True)
         request = parse_put(logged.body)
         if self.auth.enabled:
@@ -333,17 +335,17 @@ class Machine:
         if request.lease or request.ignore_value or request.ignore_lease:
             kv.check_put_state(self.store, self.lessor, request)
         writing = self.store.write()
-        body = kv.put(writing, request)
+        body = kv.put(writing, request, answered)
         self._commit(writing)
         return body
 
-    def _delete_range(self, logged: LoggedRequest, _answered: bool) -> bytes:
+    def _delete_range(self, logged: LoggedRequest, answered: bool) -> bytes:
         self._refuse(Kind.DELETE_RANGE)
         request = pb.DeleteRangeRequest.FromString(logged.body)
         if self.auth.enabled:
             self._authorize(logged, needs.write, request)
         writing = self.store.write()
-        body = kv.delete_range(writing, request)
+        body = kv.delete_range(writing, request, answered)
         self._commit(writing)
         return body
 

@@ -13,6 +13,7 @@ from trimaran.api.long_message import LongMessage
 from trimaran.api.range import RangeFields
 from trimaran.mvcc.errors import CompactedRevision, FutureRevision
 from trimaran.mvcc.store import Store
+from trimaran.mvcc.values import ValueRead
 from trimaran.state import kv
 
 #: Keys in the first chunk of a stream. Later chunks aim at the requested chunk size.
@@ -28,6 +29,8 @@ class Chunk(NamedTuple):
     revision: int
     last: bool
     key_count: int = 0
+    #: In an empty chunk: the values that the next one needs.
+    read: ValueRead | None = None
 
 
 #: Nothing to send yet: a slice of work has ended.
@@ -63,9 +66,13 @@ def _chunks(store: Store, request: RangeFields, chunk_bytes: int) -> Iterator[Ch
     chunk: list[bytes] = []
     keys, size, sent = STREAM_FIRST_KEYS, 0, 0
     slices = 0  # read since the last chunk or pause
-    for wires in store.range_slices(request.key, request.range_end, revision=pinned, limit=request.limit):
+    for wires in _slices(store, request, pinned):
+        if not isinstance(wires, list):
+            yield Chunk(b"", 0, False, 0, wires)
+            slices = 0
+            continue
         slices += 1
-        for wire in kv.projected(request, wires):
+        for wire in wires:
             if len(chunk) == keys or size >= _CHUNK_BYTES_MAX:
                 body = _body(chunk, b"")
                 yield Chunk(body, 0, False, len(chunk))
@@ -80,6 +87,15 @@ def _chunks(store: Store, request: RangeFields, chunk_bytes: int) -> Iterator[Ch
             slices = 0
             yield _PAUSE
     yield Chunk(_body(chunk, kv.last_fields(count > sent, max(count, sent))), revision, True, len(chunk))
+
+
+def _slices(store: Store, request: RangeFields, revision: int) -> Iterator[list[bytes] | ValueRead]:
+    for part in store.costed_slices(request.key, request.range_end, revision, request.limit):
+        if not part.kvs or (request.keys_only and not kv.sorts_by_value(request)):
+            yield kv.projected(request, part.kvs)
+        else:
+            for each in store.with_values(part.kvs, revision, may_evict=False):
+                yield kv.projected(request, each) if isinstance(each, list) else each
 
 
 def _body(wires: list[bytes], last_fields: bytes) -> bytes:

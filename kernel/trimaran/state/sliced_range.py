@@ -10,7 +10,7 @@ from collections.abc import Generator, Iterator
 from heapq import merge
 from itertools import islice
 from operator import itemgetter
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from trimaran.api.errors import Compacted, FutureRev
 from trimaran.api.long_message import LongMessage
@@ -18,6 +18,7 @@ from trimaran.api.range import RangeFields
 from trimaran.mvcc.errors import CompactedRevision, FutureRevision
 from trimaran.mvcc.pending import SLICE_BYTES
 from trimaran.mvcc.store import SLICE_KEYS, Store
+from trimaran.mvcc.values import ValueRead
 from trimaran.state import kv
 from trimaran.state.kv import Header
 
@@ -25,6 +26,8 @@ from trimaran.state.kv import Header
 _RESTARTS_MAX: Final = 3
 
 _first: Final = itemgetter(0)
+#: What a read yields between its slices.
+Pause: TypeAlias = "ValueRead | None"
 
 
 class Pace:
@@ -43,7 +46,9 @@ class Pace:
         return True
 
 
-def range_message(store: Store, request: RangeFields, header: Header, pace: Pace) -> Generator[None, None, LongMessage]:
+def range_message(
+    store: Store, request: RangeFields, header: Header, pace: Pace
+) -> Generator[Pause, None, LongMessage]:
     """Yields between slices, and returns the RangeResponse. Raises Compacted, FutureRev.
 
     If a compaction removes the revision during a read of the newest state, the read restarts at a newer one: a client
@@ -64,7 +69,7 @@ def range_message(store: Store, request: RangeFields, header: Header, pace: Pace
     return LongMessage(header(store.revision) + kv.range_body(store, request))
 
 
-def range_steps(store: Store, request: RangeFields, header: Header) -> Generator[None, None, bytes]:
+def range_steps(store: Store, request: RangeFields, header: Header) -> Generator[Pause, None, bytes]:
     """Like `range_message`, but joins the response."""
     message = yield from range_message(store, request, header, Pace())
     return message.joined()
@@ -80,7 +85,7 @@ def count_keys(store: Store, request: RangeFields, revision: int) -> Generator[N
     return count
 
 
-def _read(store: Store, request: RangeFields, message: LongMessage, pace: Pace) -> Generator[None, None, None]:
+def _read(store: Store, request: RangeFields, message: LongMessage, pace: Pace) -> Generator[Pause, None, None]:
     revision = request.revision if request.revision > 0 else store.revision
     read_limit = kv.read_limit(request)
     count = 0
@@ -89,28 +94,53 @@ def _read(store: Store, request: RangeFields, message: LongMessage, pace: Pace) 
     if request.count_only:
         message.add(kv.last_fields(False, count))
         return
-    page = _Page(request, message)
+    page = _Page(request)
     runs: list[list[tuple[Any, bytes]]] = []
     sorts = kv.needs_sorting(request)
     for part in store.costed_slices(request.key, request.range_end, revision, read_limit):
         count += 0 if read_limit else len(part.kvs)
         wires = kv.filtered(request, part.kvs)
         if sorts:
+            if kv.sorts_by_value(request):
+                wires = yield from _with_values(store, wires, revision)
             runs.append((yield from _sorted_run(request, wires)))
         else:
-            page.add(wires)
+            yield from _add(store, request, message, page.take(wires), revision)
         if pace.ends_slice(part.cost):
-            yield
+            yield None
     if sorts:
         merged: Iterator[tuple[Any, bytes]] = merge(*runs, key=_first, reverse=kv.is_descending(request))
         while not page.more and (wires := [wire for _, wire in islice(merged, page.wanted())]):
-            page.add(wires)
+            yield from _add(store, request, message, page.take(wires), revision)
             if pace.ends_slice(len(wires)):
-                yield
+                yield None
         while runs:  # freeing them all at once would take too long as well
             if pace.ends_slice(len(runs.pop()) // 8):
-                yield
+                yield None
     message.add(kv.last_fields(page.more, count))
+
+
+def _add(
+    store: Store, request: RangeFields, message: LongMessage, wires: list[bytes], revision: int
+) -> Generator[Pause, None, None]:
+    if request.keys_only:
+        message.add_kvs(kv.projected(request, wires))
+        return
+    for part in store.with_values(wires, revision, may_evict=not request.range_end):
+        if isinstance(part, list):
+            message.add_kvs(part)
+        else:
+            yield part
+
+
+def _with_values(store: Store, wires: list[bytes], revision: int) -> Generator[Pause, None, list[bytes]]:
+    found: list[bytes] = []
+    for part in store.with_values(wires, revision, may_evict=False):
+        if isinstance(part, list):
+            found += part
+        else:
+            yield part
+    return found
 
 
 def _sorted_run(request: RangeFields, wires: list[bytes]) -> Generator[None, None, list[tuple[Any, bytes]]]:
@@ -129,13 +159,11 @@ def _sorted_run(request: RangeFields, wires: list[bytes]) -> Generator[None, Non
 
 
 class _Page:
-    """Adds KeyValues to a response until it has the request's limit. `more`: some were left out."""
+    """Takes KeyValues until it has the request's limit. `more`: some were left out."""
 
-    __slots__ = ("_left", "_message", "_request", "more")
+    __slots__ = ("_left", "more")
 
-    def __init__(self, request: RangeFields, message: LongMessage) -> None:
-        self._request = request
-        self._message = message
+    def __init__(self, request: RangeFields) -> None:
         self._left = request.limit if request.limit > 0 else -1
         self.more = False
 
@@ -143,9 +171,9 @@ class _Page:
         """How many KeyValues to offer next: one above the limit shows that there are more."""
         return SLICE_KEYS if self._left < 0 else min(SLICE_KEYS, self._left + 1)
 
-    def add(self, wires: list[bytes]) -> None:
+    def take(self, wires: list[bytes]) -> list[bytes]:
         if self._left >= 0:
             if len(wires) > self._left:
                 wires, self.more = wires[: self._left], True
             self._left -= len(wires)
-        self._message.add_kvs(kv.projected(self._request, wires))
+        return wires

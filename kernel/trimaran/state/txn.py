@@ -22,7 +22,7 @@ from trimaran.mvcc.txn import WriteTxn
 from trimaran.state import compare, kv
 from trimaran.state.kv import Header, KeyReader
 from trimaran.state.leases import Lessor
-from trimaran.state.sliced_range import Pace, range_message
+from trimaran.state.sliced_range import Pace, Pause, range_message
 
 _SUCCEEDED: Final = b"\x10\x01"
 _EMPTY_HEADER: Final = b"\x0a\x00"
@@ -110,7 +110,7 @@ def read_body(store: Store, lessor: Lessor, request: TxnFields) -> bytes:
 
 def read_message(
     store: Store, lessor: Lessor, request: TxnFields, header: Header
-) -> Generator[None, None, LongMessage]:
+) -> Generator[Pause, None, LongMessage]:
     """Run a readonly transaction in slices: yields between them, returns the TxnResponse. Writes may happen in between.
 
     Ranges without a revision are read at the revision of the comparisons. If a compaction removes it meanwhile,
@@ -135,7 +135,7 @@ def read_message(
     return message
 
 
-def read_steps(store: Store, lessor: Lessor, request: TxnFields, header: Header) -> Generator[None, None, bytes]:
+def read_steps(store: Store, lessor: Lessor, request: TxnFields, header: Header) -> Generator[Pause, None, bytes]:
     """Like `read_message`, but joins the response."""
     message = yield from read_message(store, lessor, request, header)
     return message.joined()
@@ -143,11 +143,11 @@ def read_steps(store: Store, lessor: Lessor, request: TxnFields, header: Header)
 
 def _write(txn: WriteTxn, op: Step) -> None:
     if isinstance(op, PutFields):
-        kv.put(txn, op)
+        kv.put(txn, op, False)
     elif isinstance(op, Plan):
         execute(txn, op, read=False)
     elif op is not None and not isinstance(op, RangeFields):
-        kv.delete_range(txn, op)
+        kv.delete_range(txn, op, False)
 
 
 def _execute_op(txn: WriteTxn, op: Step, written: bytes) -> bytes:

@@ -19,6 +19,7 @@ from trimaran.api.messages import AlarmType
 from trimaran.build import running_build
 from trimaran.metrics.family import Family, FamilyKind, Sample, counter, gauge, histogram, labelled, named
 from trimaran.metrics.peer import PeerMetrics
+from trimaran.mvcc.values import UNLIMITED
 from trimaran.runtime.peer import QUEUE_MESSAGES_MAX
 from trimaran_support.log_output import dropped_lines
 
@@ -191,6 +192,12 @@ def _store(node: Node) -> Iterator[Family]:
         "Total size of the keys and values put, in bytes.",
         metrics.put_bytes,
     )
+    yield gauge("trimaran_value_cache_bytes", "Memory used by cached values.", store.values.size_bytes)
+    limit_bytes = float("inf") if store.values.limit_bytes == UNLIMITED else store.values.limit_bytes
+    yield gauge("trimaran_value_cache_limit_bytes", "The limit of the value cache.", limit_bytes)
+    yield counter("trimaran_value_cache_hits_total", "Values that were read from memory.", store.metrics.value_hits)
+    text = "Evicted values that were read from the state store."
+    yield counter("trimaran_value_cache_misses_total", text, store.metrics.value_misses)
     yield gauge("etcd_debugging_mvcc_keys_total", "Number of keys.", len(store.index.live))
     yield gauge("etcd_debugging_mvcc_current_revision", "Current revision.", store.revision)
     yield gauge("etcd_debugging_mvcc_compact_revision", "Revision of the last compaction.", store.compact_revision)

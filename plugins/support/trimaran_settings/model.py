@@ -197,6 +197,13 @@ class NodeSettings(_PythonOnly, total=False):
     snapshot_catchup_entries: Annotated[
         Integer, Help("Number of log entries that a truncation keeps for members that lag.")
     ]
+    value_cache_bytes: Annotated[
+        Integer,
+        Help(
+            "Memory for current values, in bytes; the others are read from the disk. Negative for no limit.",
+            shown="a quarter of the machine's or the container's memory",
+        ),
+    ]
     quota_backend_bytes: Annotated[
         Integer,
         Help(

@@ -13,6 +13,7 @@ from trimaran.member.peer_rpc import PeerMethod
 from trimaran.member.peer_rpcs import Done
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.steps import Resume, Running, Steps, Wait, run
+from trimaran.mvcc.values import ValueRead
 from trimaran.state.auth import MEMBER, Who
 from trimaran.state.entry import Kind
 
@@ -183,15 +184,26 @@ def current(member: Member) -> Wait:
     return lambda resume: member.read(resume)
 
 
-def run_slices(member: Member, slices: Generator[object, None, R]) -> Generator[Wait, None, R]:
+def next_slice(member: Member, pause: object, call: ServedCall | None = None) -> Wait:
+    """Wait until a generator of slices that has yielded `pause` may continue."""
+    if not isinstance(pause, ValueRead) or member.value_reads.read_records is None:
+        return member.next_turn
+    if call is not None:
+        call.timer.wait_for_values()
+    return partial(member.value_reads.add, pause)
+
+
+def run_slices(
+    member: Member, slices: Generator[object, None, R], call: ServedCall | None = None
+) -> Generator[Wait, None, R]:
     """Run a generator of slices to its end, one slice per turn, and return its result."""
     while True:
         try:
-            next(slices)
+            pause = next(slices)
         except StopIteration as done:
             result: R = done.value
             return result
-        yield member.next_turn
+        yield next_slice(member, pause, call)
 
 
 def run_for(call: ServedCall, steps: Steps, *, streaming: bool = False) -> None:

@@ -10,19 +10,20 @@ from collections.abc import Callable, Generator, Mapping
 from functools import partial
 from typing import Final
 
-from trimaran.api.errors import StatusCode, StatusError
+from trimaran.api.errors import ApiError, StatusCode, StatusError
 from trimaran.api.long_message import LongMessage
 from trimaran.api.messages import CompactionRequest, DeleteRangeRequest
 from trimaran.api.put import PutFields
 from trimaran.api.range import RangeFields, has_revision_filters, is_default_order
 from trimaran.api.transaction import TxnFields, is_readonly, is_serializable
-from trimaran.api.wire import field_bytes
+from trimaran.api.wire import field_bytes, mod_revision
 from trimaran.member.member import Member
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.pipeline import Handler
 from trimaran.member.services.base import (
     compacted,
     installed,
+    next_slice,
     run_for,
     run_slices,
     when_current,
@@ -30,13 +31,14 @@ from trimaran.member.services.base import (
 )
 from trimaran.member.steps import Steps
 from trimaran.mvcc.errors import StoreReplaced
-from trimaran.mvcc.store import SLICE_KEYS
+from trimaran.mvcc.store import SLICE_KEYS, Store
+from trimaran.mvcc.values import ValueRead, is_stub
 from trimaran.state import kv, txn
 from trimaran.state.cost import put_cost, txn_cost
 from trimaran.state.entry import Kind
 from trimaran.state.machine import ApplyResult
 from trimaran.state.range_stream import stream_chunks
-from trimaran.state.sliced_range import Pace, range_message
+from trimaran.state.sliced_range import Pace, Pause, range_message
 
 SERVICE: Final = "/etcdserverpb.KV/"
 TXN: Final = SERVICE + "Txn"
@@ -47,7 +49,7 @@ _SHORT_READ_SLICES: Final = 3
 _KVS_TAG: Final = b"\x12"
 _STREAM_INTERRUPTED: Final = "etcdserver: the member has installed a snapshot during this stream; try again"
 
-Slices = Generator[None, None, LongMessage]
+Slices = Generator[Pause, None, LongMessage]
 
 
 def handlers(member: Member) -> Mapping[str, Handler]:
@@ -99,13 +101,38 @@ class KvService:
             when_current(call, partial(self._read_range, call, request))
 
     def _read_range(self, call: ServedCall, request: RangeFields) -> None:
-        member = self._member
-        if request.range_end or (request.revision and member.store.retired):
+        store = self._member.store
+        stub = None if request.range_end else _stub(store, request.key)
+        if stub is not None and kv.is_plain_get(request) and self._member.value_reads.read_records is not None:
+            read = store.begin_read([stub])
+            call.timer.wait_for_values()
+            self._member.value_reads.add(read, partial(self._value_read, call, request, store, read))
+        elif request.range_end or stub is not None or (request.revision and store.retired):
             self._reply_sliced(call, partial(self._range_slices, request), long=self._is_long(request))
         else:
-            body = kv.range_body(member.store, request)
-            call.key_count = 1 if body.startswith(_KVS_TAG) else 0
-            call.reply(member.header(member.store.revision) + body)
+            self._reply(call, kv.range_body(store, request))
+
+    def _reply(self, call: ServedCall, body: bytes) -> None:
+        call.key_count = 1 if body.startswith(_KVS_TAG) else 0
+        call.reply(self._member.header(self._member.store.revision) + body)
+
+    def _value_read(self, call: ServedCall, request: RangeFields, store: Store, read: ValueRead, _: None) -> None:
+        """Respond to a Get with the state as it is now, which is the one that was read unless the key has changed."""
+        member, is_resumed = self._member, call.timer.resume()
+        try:
+            if member.stopped is not None:
+                raise member.stopped
+            call.confirm()
+            wire = store.peek(request.key)
+            if store.retired or wire is None or mod_revision(wire) != read.positions[0][0]:
+                self._reply_sliced(call, partial(self._range_slices, request), long=False)
+            else:
+                store.metrics.ranges += 1
+                self._reply(call, kv.get_body(store.finish_read(read, may_evict=True)[0]))
+        except ApiError as error:
+            call.fail(error)
+        if is_resumed:
+            call.timer.pause(call)
 
     def _is_long(self, request: RangeFields) -> bool:
         """Whether the read may need more than one slice, estimated from the number of keys. O(log n)."""
@@ -125,11 +152,14 @@ class KvService:
         """
         member = self._member
         begun: Slices | None = None
+        pause: Pause = None
         if not (long and member.long_reads.full):
             begun = read()
             try:
                 for _ in range(1 if long else _SHORT_READ_SLICES):
-                    next(begun)
+                    pause = next(begun)
+                    if pause is not None:
+                        break
             except StopIteration as done:
                 call.reply_long(done.value)
                 return
@@ -137,23 +167,25 @@ class KvService:
                 begun = None
             if member.long_reads.full:  # it starts again later, so that it holds nothing while it waits
                 begun = None
-        run_for(call, self._reply_later(call, read, begun))
+        run_for(call, self._reply_later(call, read, begun, None if begun is None else pause))
 
-    def _reply_later(self, call: ServedCall, read: Callable[[], Slices], begun: Slices | None) -> Steps:
-        response: LongMessage = yield from self._read_long(read, begun)
+    def _reply_later(self, call: ServedCall, read: Callable[[], Slices], begun: Slices | None, pause: Pause) -> Steps:
+        response: LongMessage = yield from self._read_long(call, read, begun, pause)
         call.check_unchanged()
         call.reply_long(response)
 
-    def _read_long(self, read: Callable[[], Slices], begun: Slices | None = None) -> Steps:
+    def _read_long(
+        self, call: ServedCall, read: Callable[[], Slices], begun: Slices | None = None, pause: Pause = None
+    ) -> Steps:
         """Returns the response. If a snapshot replaces the history that it needs, it starts again on the new store."""
         member = self._member
         while True:
             yield from member.long_reads.take()
             try:
-                yield member.next_turn
-                return (yield from run_slices(member, read() if begun is None else begun))
+                yield next_slice(member, pause, call)
+                return (yield from run_slices(member, read() if begun is None else begun, call))
             except StoreReplaced:
-                begun = None
+                begun = pause = None
             finally:
                 member.long_reads.give_back()
             yield from installed(member)
@@ -172,13 +204,13 @@ class KvService:
     def _stream(self, call: ServedCall, request: RangeFields) -> Steps:
         member = self._member
         if kv.is_sorted_by_target(request):
-            whole: LongMessage = yield from self._read_long(partial(self._range_slices, request))
+            whole: LongMessage = yield from self._read_long(call, partial(self._range_slices, request))
             call.check_unchanged()
             call.key_count = whole.key_count
             call.send(field_bytes(1, whole.joined()))
             call.finish()
             return
-        if request.revision:
+        if request.revision or member.store.values.has_stubs:
             yield from installed(member)
         try:
             for chunk in stream_chunks(member.store, request, STREAM_CHUNK_BYTES):
@@ -186,7 +218,7 @@ class KvService:
                 call.key_count += chunk.key_count
                 body = member.header(chunk.revision) + chunk.body if chunk.last else chunk.body
                 if not body or call.send(field_bytes(1, body)):
-                    yield member.next_turn
+                    yield next_slice(member, chunk.read, call)
                 else:
                     yield writable(call)
         except StoreReplaced:
@@ -204,3 +236,9 @@ class KvService:
             call.respond(result)
 
         run_for(call, steps())
+
+
+def _stub(store: Store, key: bytes) -> bytes | None:
+    """The key's stub, if its value is evicted."""
+    wire = store.peek(key) if store.values.has_stubs else None
+    return wire if wire is not None and is_stub(wire) else None

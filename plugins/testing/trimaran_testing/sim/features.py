@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 #: The history that automatic compaction keeps, in seconds.
 _RETENTION_S: Final = 2.0
 _STREAM_AGE_S: Final = 3.0
+_SMALL_CACHE_BYTES: Final = 250
 
 
 class FeatureSettings:
@@ -45,5 +46,6 @@ class FeatureSettings:
             "observers": ("audit",) if features.audit else (),
             "auto_compaction_retention": _RETENTION_S if features.compaction else 0,
             "stream_max_age_s": _STREAM_AGE_S if features.stream_age else 0.0,
+            "value_cache_bytes": _SMALL_CACHE_BYTES if features.small_cache else 0,
             "plugin_options": self._options | audit,
         }

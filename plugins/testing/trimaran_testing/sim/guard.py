@@ -9,7 +9,17 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, NoReturn
 
-from trimaran.hooks.storage import LogContents, LogStore, StateSnapshot, StateStore, StorageError, StoreSize, reclaim
+from trimaran.hooks.storage import (
+    LogContents,
+    LogStore,
+    StateSnapshot,
+    StateStore,
+    StorageError,
+    StoreSize,
+    index_records,
+    read_revisions,
+    reclaim,
+)
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision
 from trimaran.order import Entry, HardState
@@ -180,6 +190,14 @@ class GuardedState:
         self.scan = state.scan
         self.revision = state.revision
         self.revisions = state.revisions
+
+    def read_revisions(self, positions: Sequence[tuple[int, int]]) -> Sequence[bytes | None]:
+        """Simulated threads are events of the loop, so every store allows this."""
+        found = read_revisions(self._state, positions)
+        return [wire or self.revision(*position) for wire, position in zip(found, positions, strict=True)]
+
+    def index_records(self, start: tuple[int, int], limit: int) -> list[Revision]:
+        return [Revision(*each.fields()[:-1], b"") for each in index_records(self._state, start, limit)]
 
     def commit(self, batch: WriteBatch) -> None:
         self._guard.passing("state.before")

@@ -98,6 +98,8 @@ class Features:
     """A learner is added at the start."""
     compaction: bool = False
     """Automatic compaction, after which the stores shrink."""
+    small_cache: bool = False
+    """The value cache has space for only a few values."""
 
     def __str__(self) -> str:
         return " ".join(field.name for field in fields(self) if getattr(self, field.name))
@@ -211,6 +213,7 @@ def make_plan(seed: int, settings: RunSettings = RunSettings()) -> RunPlan:
     rounds = _rounds(random, settings)
     clients = _clients(random)
     faults = _Faults(random, settings, weather, rounds).make(features)
+    features = replace(features, small_cache=random.random() < 0.5)
     return RunPlan(seed, settings, weather, rounds, clients, faults, settings.seconds * SECOND_US, features)
 
 

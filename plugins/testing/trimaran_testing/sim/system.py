@@ -45,6 +45,9 @@ class SimulatedSystem(System):
     def pause(self, seconds: float, until: threading.Event) -> None:
         """Does nothing: every simulated job has waited before it runs."""
 
+    def memory_bytes(self) -> int:
+        return 1 << 32
+
     def free_bytes(self, path: object) -> int:  # noqa: ARG002
         return self._host.volume.free_bytes
 

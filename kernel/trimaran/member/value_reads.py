@@ -1,0 +1,69 @@
+"""Reads of evicted values for requests, on another thread, so that the disk delays only the requests that need it.
+
+One job runs at a time, and takes the reads that have gathered meanwhile.
+Invariant: every callback is called exactly once.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from trimaran.member.core import MemberCore
+from trimaran.mvcc.values import ValueRead
+
+#: A job takes reads until it has this many positions.
+_JOB_POSITIONS: Final = 128
+
+Resume = Callable[[None], None]
+#: Reads the records at these positions, and calls back later on the member's thread.
+ReadRecords = Callable[[list[tuple[int, int]], Callable[["Sequence[bytes | None] | Exception"], None]], None]
+
+
+class ValueReads:
+    """`read_records` is None if the state store can be read only on the member's thread."""
+
+    def __init__(self, member: MemberCore) -> None:
+        self.read_records: ReadRecords | None = None
+        self._member = member
+        self._waiting: deque[tuple[ValueRead, Resume]] = deque()
+        self._running: list[tuple[ValueRead, Resume]] = []
+
+    def add(self, read: ValueRead, resume: Resume) -> None:
+        """Fill `read`, as far as possible. Needs `read_records`."""
+        if self._member.stopped is not None:
+            resume(None)
+            return
+        self._waiting.append((read, resume))
+        self._start()
+
+    def _start(self) -> None:
+        positions: list[tuple[int, int]] = []
+        if not self._running:
+            while self._waiting and len(positions) < _JOB_POSITIONS:
+                self._running.append(self._waiting.popleft())
+                positions += self._running[-1][0].positions
+        if positions:
+            assert self.read_records is not None
+            self.read_records(positions, self._finished)
+
+    def _finished(self, wires: Sequence[bytes | None] | Exception) -> None:
+        """After a failure, the store reads the records itself, and raises the error for the request that needs them."""
+        finished, self._running = self._running, []
+        self._start()
+        at = 0
+        for read, resume in finished:
+            count = len(read.positions)
+            if not isinstance(wires, Exception):
+                read.wires = list(wires[at : at + count])
+            at += count
+            resume(None)
+        self._member.host.wake()
+
+    def stop(self) -> None:
+        waiting = self._running + list(self._waiting)
+        self._running = []
+        self._waiting.clear()
+        for _, resume in waiting:
+            resume(None)
