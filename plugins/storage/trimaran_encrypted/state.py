@@ -12,7 +12,7 @@ from contextlib import closing
 from itertools import chain
 from typing import Final
 
-from trimaran.hooks.storage import StateSnapshot, StateStore
+from trimaran.hooks.storage import StateSnapshot, StateStore, read_revisions
 from trimaran.hooks.wrapper import ForwardingSnapshot, ForwardingState
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision
@@ -70,6 +70,16 @@ class EncryptedState(ForwardingState):
     def revision(self, main: int, sub: int) -> bytes | None:
         sealed = self.inner.revision(main, sub)
         return None if sealed is None else unseal_revision(self._keys, main, sub, sealed).wire
+
+    def read_revisions(self, positions: Sequence[tuple[int, int]]) -> list[bytes | None]:
+        return [
+            None if sealed is None else unseal_revision(self._keys, main, sub, sealed).wire
+            for (main, sub), sealed in zip(positions, read_revisions(self.inner, positions), strict=True)
+        ]
+
+    def index_records(self, start: tuple[int, int], limit: int) -> list[Revision]:
+        """Whole records: keys and numbers are encrypted with the value, and `used` depends on seeing every record."""
+        return self.revisions(start, limit)
 
     def revisions(self, start: tuple[int, int], limit: int) -> list[Revision]:
         records = self.inner.revisions(start, limit)

@@ -159,6 +159,23 @@ class LmdbFile:
             with self.errors(opened.path, "reading"), opened.env.begin() as txn:
                 yield opened, txn
 
+    @contextmanager
+    def reading_unlocked(self) -> Iterator[tuple[Opened, lmdb.Transaction] | None]:
+        """Like `reading`, but other reads do not wait for it, once the file is open for writing."""
+        with self.lock:
+            opened = self.opened if self.opened is not None and self.opened.writable else None
+            if opened is not None:
+                opened.readers += 1
+        if opened is None:  # the first write closes a read-only file, whatever readers it has
+            with self.reading() as found:
+                yield found
+            return
+        try:
+            with self.errors(opened.path, "reading"), opened.env.begin() as txn:
+                yield opened, txn
+        finally:
+            self.release(opened)
+
     def hold(self) -> Opened:
         """The current file. It stays open until `release`, even if it is replaced."""
         self.writable()

@@ -127,6 +127,13 @@ def revision_of(stored: bytes, value: bytes) -> Revision:
     return Revision(main, sub, key, create_revision, version, lease, tombstone, payload[begin : begin + wire_bytes])
 
 
+def index_record_of(stored: bytes, value: bytes) -> Revision:
+    """The record with an empty `wire`."""
+    record = revision_of(stored, value)
+    record.wire = b""
+    return record
+
+
 # -- log entries
 
 

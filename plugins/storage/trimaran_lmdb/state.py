@@ -26,6 +26,7 @@ from trimaran.mvcc.revision import Revision
 from trimaran_lmdb.file import MAP_BYTES, VERIFY_BYTES_MAX, LmdbFile, Opened, StoreKind, rows_of
 from trimaran_lmdb.records import (
     Row,
+    index_record_of,
     pair_key,
     pair_of,
     pair_row,
@@ -43,6 +44,8 @@ SNAPSHOT_GROWTH_BYTES: Final = 1 << 30
 _STATE: Final = StoreKind("state", ("revisions", "pairs"))
 #: Number of rows that are read, or written to a new file, at a time.
 _PAGE_ROWS: Final = 1000
+#: Fewer rows are taken once they have this size.
+_PAGE_BYTES: Final = 4 << 20
 
 
 class LmdbState:
@@ -115,6 +118,25 @@ class LmdbState:
             return None if value is None else _read(opened, lambda: revision_of(stored, bytes(value)).wire)
 
     def revisions(self, start: tuple[int, int], limit: int) -> list[Revision]:
+        return self._records(start, limit, revision_of)
+
+    def index_records(self, start: tuple[int, int], limit: int) -> list[Revision]:
+        """The values are still read, one at a time: the checksum of a row covers its key and numbers with them."""
+        return self._records(start, limit, index_record_of)
+
+    def read_revisions(self, positions: Sequence[tuple[int, int]]) -> list[bytes | None]:
+        keys = [position(main, sub) for main, sub in positions]
+        with self._file.reading_unlocked() as found:
+            if found is None:
+                return [None] * len(keys)
+            opened, txn = found
+            rows = txn.cursor(opened.tables["revisions"]).getmulti(keys)
+            wires = _read(opened, lambda: {key: revision_of(bytes(key), bytes(value)).wire for key, value in rows})
+        return [wires.get(key) for key in keys]
+
+    def _records(
+        self, start: tuple[int, int], limit: int, decode: Callable[[bytes, bytes], Revision]
+    ) -> list[Revision]:
         with self._file.reading() as found:
             if found is None:
                 return []
@@ -122,7 +144,7 @@ class LmdbState:
             cursor = txn.cursor(opened.tables["revisions"])
             if not cursor.set_range(position(*start)):
                 return []
-            return _read(opened, lambda: [revision_of(*row) for row in islice(rows_of(cursor), limit)])
+            return _read(opened, lambda: [decode(*row) for row in islice(rows_of(cursor), limit)])
 
     def size(self) -> StoreSize:
         with self._file.reading() as found:
@@ -157,7 +179,7 @@ class LmdbState:
 
     def _copy_rows(self, env: lmdb.Environment, table: Any, rows: Iterator[Row], *, in_order: bool) -> None:
         """Write the rows. Exceptions of their source are raised unchanged."""
-        while page := list(islice(rows, _PAGE_ROWS)):
+        while page := _take(rows, _PAGE_ROWS):
             with self._file.errors(Path(env.path()), "writing"), env.begin(write=True) as txn:
                 if in_order:
                     _append(txn, table, page)
@@ -224,7 +246,7 @@ class LmdbSnapshot:
             with self._file.errors(self._opened.path, "reading a snapshot"):
                 cursor = self._txn.cursor(self._opened.tables[table])
                 found = cursor.set_range(start) if start else cursor.first()
-                return list(islice(rows_of(cursor), limit)) if found else []
+                return _take(rows_of(cursor), limit) if found else []
 
     def end_if_grown(self) -> None:
         """Called by the writer after a commit.
@@ -250,6 +272,18 @@ class LmdbSnapshot:
 
     def close(self) -> None:
         self._end(f"{self._opened.path}: this snapshot was closed")
+
+
+def _take(rows: Iterator[Row], limit: int) -> list[Row]:
+    """The next rows: at most `limit`, and no more once they have _PAGE_BYTES."""
+    page: list[Row] = []
+    size = 0
+    for row in islice(rows, limit):
+        page.append(row)
+        size += len(row[1])
+        if size >= _PAGE_BYTES:
+            break
+    return page
 
 
 def _append(txn: lmdb.Transaction, table: Any, rows: list[Row]) -> None:

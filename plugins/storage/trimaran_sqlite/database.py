@@ -27,7 +27,7 @@ from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageFor
 #: The first version with generated columns, which the table of revisions needs. Debian 11 and RHEL 9 have 3.34, RHEL 8
 #: 3.26.
 SQLITE_OLDEST = (3, 31)
-#: SQLite's default, which every file of this plugin has.
+#: SQLite's default, which the log has, and a state that was created by release 0.2.0 or earlier.
 PAGE_BYTES = 4096
 _MAGIC = b"SQLite format 3\0"
 #: Size of SQLite's header: https://www.sqlite.org/fileformat.html#the_database_header
@@ -44,16 +44,20 @@ _WAL_BYTES_KEPT = 16 << 20
 #: A WAL is written again in pieces of this size.
 _REWRITTEN_BYTES = 1 << 20
 #: What one transaction adds to the WAL besides its rows: the inner pages of the trees that it changes.
-_TRANSACTION_BYTES = 5 * PAGE_BYTES
+_TRANSACTION_PAGES = 5
 
 
 @dataclass(frozen=True, slots=True)
 class Schema:
-    """The expected schema of a file. Its version is the number of applied migrations, stored in `user_version`."""
+    """The expected schema of a file. Its version is the number of applied migrations, stored in `user_version`.
+
+    `page_bytes` applies to new files. An existing file keeps its own.
+    """
 
     name: str
     application_id: int
     migrations: tuple[Callable[[Database], None], ...]
+    page_bytes: int = PAGE_BYTES
 
 
 @contextmanager
@@ -207,7 +211,7 @@ def connect_reader(path: Path) -> sqlite3.Connection:
 class Writer:
     """The only connection that writes to a file. Use it on one thread at a time."""
 
-    __slots__ = ("_failure", "_unsynced_bytes", "_wal_bytes", "_wal_fd", "connection", "path")
+    __slots__ = ("_failure", "_unsynced_bytes", "_wal_bytes", "_wal_fd", "connection", "page_bytes", "path")
 
     def __init__(self, path: Path, schema: Schema, synchronous: str) -> None:
         """Create the file, or check and migrate it. `synchronous` is SQLite's setting: NORMAL or FULL."""
@@ -242,6 +246,7 @@ class Writer:
         connection.execute("PRAGMA secure_delete = FAST")
         connection.execute(f"PRAGMA journal_size_limit = {_WAL_BYTES_KEPT}")
         _migrate(connection, schema)
+        self.page_bytes: int = connection.execute("PRAGMA page_size").fetchone()[0]
         # Any read creates the -wal file; then its name must be durable too.
         connection.execute("SELECT count(*) FROM sqlite_master").fetchone()
         self._wal_fd = os.open(_wal(self.path), os.O_RDONLY | os.O_CLOEXEC)
@@ -299,8 +304,9 @@ class Writer:
                 raise
 
     def _wrote(self, wal_bytes: int) -> None:
-        self._wal_bytes += wal_bytes + _TRANSACTION_BYTES
-        self._unsynced_bytes += wal_bytes + _TRANSACTION_BYTES
+        wal_bytes += _TRANSACTION_PAGES * self.page_bytes
+        self._wal_bytes += wal_bytes
+        self._unsynced_bytes += wal_bytes
         if self._wal_bytes >= _CHECKPOINT_BYTES:
             self.checkpoint("PASSIVE")
         elif self._unsynced_bytes >= _SYNC_BYTES:
@@ -312,6 +318,10 @@ class Writer:
         with storage_errors(self.path, "reading"):
             rows = self.connection.execute(query, parameters).fetchall()
         return tuple(rows[0]) if rows else ()
+
+    def used_bytes(self) -> int:
+        """The size of the pages that are not free."""
+        return (self.numbers("PRAGMA page_count")[0] - self.numbers("PRAGMA freelist_count")[0]) * self.page_bytes
 
     def checkpoint(self, mode: str) -> bool:
         """Copy the WAL to the database file, as far as readers allow, and sync both. Never waits for a reader.
@@ -364,6 +374,7 @@ def _create(path: Path, schema: Schema) -> None:
     os.close(os.open(fresh, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
     connection = sqlite3.connect(fresh, isolation_level=None)
     try:
+        connection.execute(f"PRAGMA page_size = {schema.page_bytes}")
         connection.execute(_SHRINKABLE)
         connection.execute("PRAGMA journal_mode = MEMORY")
         connection.execute("PRAGMA synchronous = FULL")

@@ -13,7 +13,8 @@ from trimaran.hooks.storage import StorageCorruptError, StorageError
 from trimaran.mvcc.revision import Revision
 from trimaran_sqlite.schema import MAIN_MAX, SUB_BITS, SUB_MAX
 
-COLUMNS: Final = "position, key, create_revision, version, lease, tombstone, record"
+INDEX_COLUMNS: Final = "position, key, create_revision, version, lease, tombstone"
+COLUMNS: Final = INDEX_COLUMNS + ", record"
 
 
 def check_positions(revisions: list[Revision]) -> None:
@@ -59,4 +60,15 @@ def records(path: Path, rows: Iterable[tuple[int, bytes, int, int, int, int, byt
     except (
         TypeError
     ) as error:  # when compiled, a Revision accepts only the right types, but a damaged file may have others
+        raise StorageCorruptError(f"{path} has an invalid record: {error}") from error
+
+
+def index_records(path: Path, rows: list[tuple[int, bytes, int, int, int, int]]) -> list[Revision]:
+    """The records of rows with INDEX_COLUMNS, with an empty `wire`. Raises StorageCorruptError."""
+    try:
+        return [
+            Revision(position >> SUB_BITS, position & SUB_MAX, key, created, version, lease, tombstone == 1, b"")
+            for position, key, created, version, lease, tombstone in rows
+        ]
+    except TypeError as error:
         raise StorageCorruptError(f"{path} has an invalid record: {error}") from error

@@ -1,7 +1,7 @@
 """Tables and views of `state.db` and `log.db`, as ordered migrations.
 
 `revisions` has the fields of a record as columns, and its wire form. `pairs` has everything else. The views in views.py
-make both readable. Nothing is stored twice.
+make both readable. A large state also has the index of covering.py.
 Invariants: a released migration is never edited; a change is a new one at the end (a test compares their digests). The
 columns that state.py and log.py read have existed since version 1, because a file is read before it is migrated.
 
@@ -58,6 +58,9 @@ def _log_1(database: Database) -> None:
     )
 
 
+#: A row that fits into a page is never split, so a page of 4 KiB holds only one value of 2 KB. This size holds seven.
+_STATE_PAGE_BYTES = 16 * 1024
+
 #: "trms" and "trml" as SQLite's application_id, by which file(1) and this plugin recognise a file.
-STATE = Schema("state", 0x74726D73, (state_1, _state_2))
+STATE = Schema("state", 0x74726D73, (state_1, _state_2), _STATE_PAGE_BYTES)
 LOG = Schema("log", 0x74726D6C, (_log_1,))

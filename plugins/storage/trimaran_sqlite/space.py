@@ -8,20 +8,20 @@ Source: https://www.sqlite.org/pragma.html#pragma_incremental_vacuum, and alloca
 from __future__ import annotations
 
 from trimaran.disk.space import check_space_to_defragment
-from trimaran_sqlite.database import PAGE_BYTES, Writer, storage_errors
+from trimaran_sqlite.database import Writer, storage_errors
 from trimaran_sqlite.rows import COLUMNS
 
-#: Pages per transaction.
-STEP_PAGES = 256
-#: Free pages that are kept for new records: a quarter of the used ones, but no more than this. The list must stay
+#: The size of the pages that one transaction moves.
+_MOVED_BYTES = 1 << 20
+#: Free space that is kept for new records: a quarter of the used space, but no more than this. The list must stay
 #: short, because SQLite searches it for every page that it removes.
-_KEPT_PAGES_MAX = 4096
+_KEPT_BYTES_MAX = 16 << 20
 #: With more free pages, these searches take longer than a VACUUM.
 _STEPWISE_PAGES_MAX = 32_768
 _INCREMENTAL = 2
 
 #: Bytes of records that one step of a defragmentation rewrites.
-_STEP_BYTES = STEP_PAGES * PAGE_BYTES * 3 // 4
+_STEP_BYTES = _MOVED_BYTES * 3 // 4
 #: The last position and the record count of the step after a given position. No row if less than a step remains.
 _NEXT_STEP = f"""
 SELECT position, records FROM (
@@ -31,12 +31,17 @@ SELECT position, records FROM (
 """  # noqa: S608 -- own constants
 
 
+def step_pages(writer: Writer) -> int:
+    """Pages per transaction."""
+    return _MOVED_BYTES // writer.page_bytes
+
+
 def shrink(writer: Writer, steps: int) -> bool:
     """Remove surplus free pages, in at most `steps` transactions. Returns whether some remain."""
     for done in range(steps + 1):
         free = _free_pages(writer)
-        kept = min(_KEPT_PAGES_MAX, (writer.numbers("PRAGMA page_count")[0] - free) // 4)
-        if free < kept + STEP_PAGES or not _is_shrinkable(writer):
+        kept = min(_KEPT_BYTES_MAX // writer.page_bytes, (writer.numbers("PRAGMA page_count")[0] - free) // 4)
+        if free < kept + step_pages(writer) or not _is_shrinkable(writer):
             return False
         if done < steps:
             _remove_free_pages(writer)
@@ -55,7 +60,7 @@ def defragment(writer: Writer, *, has_readers: bool = False) -> None:
     after = -1
     while step := writer.numbers(_NEXT_STEP, after):
         last, records = step
-        if records > _STEP_BYTES // (PAGE_BYTES // 2):  # larger records cannot share a page
+        if records > _STEP_BYTES // (writer.page_bytes // 2):  # larger records cannot share a page
             _rewrite(writer, "revisions", COLUMNS, f"position > {after} AND position <= {last}")
             shrink(writer, 1)
         after = last
@@ -66,9 +71,8 @@ def defragment(writer: Writer, *, has_readers: bool = False) -> None:
 
 
 def _check_space(writer: Writer, copies: int) -> None:
-    used_pages = writer.numbers("PRAGMA page_count")[0] - _free_pages(writer)
     with storage_errors(writer.path, "defragmenting"):
-        check_space_to_defragment(writer.path.parent, copies * used_pages * PAGE_BYTES)
+        check_space_to_defragment(writer.path.parent, copies * writer.used_bytes())
 
 
 def _rewrite(writer: Writer, table: str, columns: str, condition: str) -> None:
@@ -78,11 +82,11 @@ def _rewrite(writer: Writer, table: str, columns: str, condition: str) -> None:
         DELETE FROM {table} WHERE {condition};
         INSERT INTO {table} ({columns}) SELECT * FROM moved;
         DROP TABLE moved"""  # noqa: S608 -- own constants and numbers
-    writer.rearrange("defragmenting", script, STEP_PAGES * PAGE_BYTES)
+    writer.rearrange("defragmenting", script, _MOVED_BYTES)
 
 
 def _remove_free_pages(writer: Writer) -> None:
-    writer.rearrange("returning free space", f"PRAGMA incremental_vacuum({STEP_PAGES})", STEP_PAGES * PAGE_BYTES)
+    writer.rearrange("returning free space", f"PRAGMA incremental_vacuum({step_pages(writer)})", _MOVED_BYTES)
 
 
 def _free_pages(writer: Writer) -> int:

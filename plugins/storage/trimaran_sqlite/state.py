@@ -5,6 +5,7 @@ is durable, and a batch that is lost in a power failure contained its applied in
 or snapshot) the file is only read, and nothing on disk changes. Threads: one writer at a time. Short reads share a
 connection behind a lock. Each is one complete statement, so it sees one committed state, never waits for the writer and
 never delays a checkpoint. Each snapshot has its own connection, with a read transaction while it is open.
+`read_revisions` has another one, once there is a writer.
 """
 
 from __future__ import annotations
@@ -20,9 +21,10 @@ from typing import Any, TypeVar
 from trimaran.hooks.storage import StorageError, StoreSize
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision
-from trimaran_sqlite import space
-from trimaran_sqlite.database import PAGE_BYTES, ReadOnlyDatabase, Writer, connect_reader, storage_errors
-from trimaran_sqlite.rows import COLUMNS, check_positions, parameters, records
+from trimaran_sqlite import covering, space
+from trimaran_sqlite.database import ReadOnlyDatabase, Writer, connect_reader, storage_errors
+from trimaran_sqlite.record_reader import NOWHERE, RecordReader, read_records
+from trimaran_sqlite.rows import COLUMNS, INDEX_COLUMNS, check_positions, index_records, parameters, records
 from trimaran_sqlite.schema import MAIN_MAX, STATE, SUB_BITS, SUB_MAX
 
 #: Rows per statement. Python's sqlite3 releases the interpreter's lock twice per step, and a busy thread returns it 5
@@ -35,6 +37,9 @@ _PART_BYTES = 1024 * 1024
 _ROW_BYTES = 96
 #: What a dropped record adds to the WAL: at most its page, but neighbours are usually dropped together.
 _DROP_BYTES = 1024
+#: A commit shrinks the file by a step for so many dropped records, which keeps pace with a compaction of records of up
+#: to 4 KB. `reclaim` does the rest.
+_DROPS_PER_STEP = 128
 _ROW = "(?, ?, ?, ?, ?, ?, ?)"
 _INSERTS = {
     rows: f"INSERT INTO revisions ({COLUMNS}) VALUES {', '.join([_ROW] * rows)}"  # noqa: S608 -- own constants
@@ -42,18 +47,31 @@ _INSERTS = {
 }
 _DROPS = {rows: f"DELETE FROM revisions WHERE position IN ({', '.join('?' * rows)})" for rows in _ROWS}  # noqa: S608
 #: Rows that a snapshot reads at a time; few, because each may have megabytes.
-_SNAPSHOT_ROWS = 32
+_SNAPSHOT_ROWS = 8
 _PUT = "INSERT INTO pairs VALUES (?, ?, ?) ON CONFLICT (bucket, key) DO UPDATE SET value = excluded.value"
 _DELETE = "DELETE FROM pairs WHERE bucket = ? AND key = ?"
 _SCAN = "SELECT key, value FROM pairs WHERE bucket = ? ORDER BY key"
 _PAGE = f"SELECT {COLUMNS} FROM revisions WHERE position >= ? ORDER BY position LIMIT ?"  # noqa: S608
+_INDEX_PAGE = f"SELECT {INDEX_COLUMNS} FROM revisions {{}} WHERE position >= ? ORDER BY position LIMIT ?"  # noqa: S608
+_UNCOVERED_PAGE = _INDEX_PAGE.format("")
+_COVERED_PAGE = _INDEX_PAGE.format(f"INDEXED BY {covering.NAME}")
 _ALL = f"SELECT {COLUMNS} FROM revisions ORDER BY position"  # noqa: S608
 
 T = TypeVar("T")
 
 
 class SqliteState:
-    __slots__ = ("_lock", "_path", "_read_only", "_reader", "_snapshots", "_truncation_due", "_writer")
+    __slots__ = (
+        "_covering",
+        "_lock",
+        "_path",
+        "_read_only",
+        "_reader",
+        "_record_reader",
+        "_snapshots",
+        "_truncation_due",
+        "_writer",
+    )
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -64,6 +82,8 @@ class SqliteState:
         self._truncation_due = True
         self._read_only: ReadOnlyDatabase | None = ReadOnlyDatabase(path, STATE)
         self._reader = self._read_only.connection
+        self._record_reader = RecordReader(path)
+        self._covering = covering.CoveringIndex()
 
     def _writing(self) -> Writer:
         """The writer. The first call creates the file, or recovers and migrates it; before that it is only read."""
@@ -86,20 +106,20 @@ class SqliteState:
         writer = self._writing()
         writer.check()
         check_positions(batch.revisions)
-        with writer.transaction("committing", _wal_bytes(batch)) as connection:
+        with writer.transaction("committing", _wal_bytes(batch, writer.page_bytes)) as connection:
             _insert(connection, batch.revisions)
             _execute(connection, _DROPS, [main << SUB_BITS | sub for main, sub in batch.dropped])
             for bucket, pairs in batch.pairs.items():
                 connection.executemany(_PUT, [(bucket, k, v) for k, v in pairs.items() if v is not None])
                 connection.executemany(_DELETE, [(bucket, k) for k, v in pairs.items() if v is None])
 
-        if batch.dropped:
-            self._truncation_due = True
-            try:
-                # Keeps pace with a compaction of records that fit into a page. `reclaim` does the rest.
-                self._shrink(1 + 2 * len(batch.dropped) // space.STEP_PAGES)
-            except StorageError:
-                writer.check()  # the batch is committed; `reclaim` reports an error that is not final
+        try:
+            if batch.dropped:
+                self._truncation_due = True
+                self._shrink(1 + len(batch.dropped) // _DROPS_PER_STEP)
+            self._covering.after_commit(writer, batch.record_bytes)
+        except StorageError:
+            writer.check()  # the batch is committed; `reclaim` or `defragment` reports an error that is not final
 
     def reclaim(self) -> bool:
         if self._shrink(1):
@@ -130,12 +150,28 @@ class SqliteState:
         return rows[0][0] if rows else None
 
     def revisions(self, start: tuple[int, int], limit: int) -> list[Revision]:
+        return records(self._path, self._page(_PAGE, start, limit))
+
+    def index_records(self, start: tuple[int, int], limit: int) -> list[Revision]:
+        sql = _COVERED_PAGE if self._read(covering.EXISTS, ()) else _UNCOVERED_PAGE
+        return index_records(self._path, self._page(sql, start, limit))
+
+    def _page(self, sql: str, start: tuple[int, int], limit: int) -> list[Any]:
         main, sub = start
         if sub > SUB_MAX:
             main, sub = main + 1, 0
-        if main > MAIN_MAX:
-            return []
-        return records(self._path, self._read(_PAGE, (main << SUB_BITS | sub, limit)))
+        return [] if main > MAIN_MAX else self._read(sql, (main << SUB_BITS | sub, limit))
+
+    def read_revisions(self, positions: Sequence[tuple[int, int]]) -> list[bytes | None]:
+        numbers = [
+            main << SUB_BITS | sub if 0 <= main <= MAIN_MAX and 0 <= sub <= SUB_MAX else NOWHERE
+            for main, sub in positions
+        ]
+        if self._writer is None:
+            # A second connection would create files. A member syncs, and so has a writer, before it serves.
+            with storage_errors(self._path, "reading"), self._lock:
+                return read_records(self._path, self._reader, numbers)
+        return self._record_reader.read(numbers)
 
     def size(self) -> StoreSize:
         total = 0
@@ -174,12 +210,20 @@ class SqliteState:
             raise carrier.error from None
         writer.sync()
         writer.checkpoint("PASSIVE")
+        try:
+            self._covering.create_if_useful(writer)
+        except StorageError:
+            writer.check()  # the content is installed; `defragment` reports an error that is not final
         self._truncation_due = True
 
     def defragment(self) -> None:
-        space.defragment(self._writing(), has_readers=bool(self._snapshots))
+        writer = self._writing()
+        space.defragment(writer, has_readers=bool(self._snapshots))
+        if self._covering.create_if_useful(writer):
+            writer.checkpoint("TRUNCATE")
 
     def close(self) -> None:
+        self._record_reader.close()
         self._reader.close()
         if self._read_only is not None:
             self._read_only.close()
@@ -242,12 +286,12 @@ def _sourced(rows: Iterable[T]) -> Iterator[T]:
         raise _SourceError(error) from error
 
 
-def _wal_bytes(batch: WriteBatch) -> int:
+def _wal_bytes(batch: WriteBatch, page_bytes: int) -> int:
     """About how much a batch adds to the WAL. Records do not share a page unless they fit into it completely."""
     count = len(batch.revisions)
     size = batch.record_bytes + _ROW_BYTES * count
-    per_page = PAGE_BYTES * count // size if count else 0
-    return (count * PAGE_BYTES // per_page if per_page else size) + _DROP_BYTES * len(batch.dropped)
+    per_page = page_bytes * count // size if count else 0
+    return (count * page_bytes // per_page if per_page else size) + _DROP_BYTES * len(batch.dropped)
 
 
 def _insert(connection: sqlite3.Connection, revisions: Iterable[Revision]) -> None:
