@@ -15,7 +15,7 @@ from tests.differential.catalogue import CASES
 from tests.differential.divergences import DIVERGENCES, FOLLOWED, divergence_of, recorded_responses
 from tests.differential.pair import Pair, compare
 from tests.differential.script import Entry
-from tests.differential.side import running_pair
+from tests.differential.side import CACHES, running_pair
 from tests.differential.wire import Refusal
 from trimaran.api.messages import AlarmRequest, RangeRequest, RequestOp, TxnRequest
 
@@ -24,9 +24,9 @@ pytestmark = pytest.mark.long
 RECORDED = recorded_responses()
 
 
-@pytest.fixture(scope="module")
-def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
-    with running_pair(tmp_path_factory.mktemp("catalogue")) as made:
+@pytest.fixture(scope="module", params=CACHES)
+def pair(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
+    with running_pair(tmp_path_factory.mktemp("catalogue"), own=CACHES[request.param]) as made:
         yield made
 
 

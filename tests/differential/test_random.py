@@ -17,7 +17,7 @@ from tests.differential.divergences import FOLLOWED
 from tests.differential.pair import Pair, compare
 from tests.differential.plain import Plain
 from tests.differential.script import Entry, Script
-from tests.differential.side import running_pair
+from tests.differential.side import CACHES, running_pair
 from trimaran.api.messages import (
     CompactionRequest,
     Compare,
@@ -188,9 +188,9 @@ def _refused(entry: Entry) -> bool:
     return isinstance(entry.value, dict) and "refused" in entry.value
 
 
-@pytest.fixture(scope="module")
-def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
-    with running_pair(tmp_path_factory.mktemp("random")) as made:
+@pytest.fixture(scope="module", params=CACHES)
+def pair(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
+    with running_pair(tmp_path_factory.mktemp("random"), own=CACHES[request.param]) as made:
         yield made
 
 

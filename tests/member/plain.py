@@ -18,6 +18,7 @@ from trimaran.member.config import MemberConfig
 from trimaran.member.log_write import LogWrite
 from trimaran.member.member import Member
 from trimaran.member.pipeline.pipeline import Pipeline
+from trimaran.mvcc.values import UNLIMITED
 from trimaran.raft import Config, ConfState, Entry, HardState, Raft
 from trimaran.runtime.activity import NodeActivity
 from trimaran.runtime.config import NodeConfig
@@ -126,9 +127,10 @@ class PlainMember:
         elect: bool = True,
         newest: bool = True,
         store: Any = None,
+        cache_bytes: int = UNLIMITED,
     ) -> None:
         self.store = store or MemoryState()
-        self.machine = Machine(self.store)
+        self.machine = Machine(self.store, cache_bytes)
         for _ in self.machine.load_slices():
             pass
         initial = initial_members({"default": ("http://localhost:2380",)}, "etcd-cluster")

@@ -16,9 +16,11 @@ from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
 from trimaran.api.transaction import is_readonly
 from trimaran.api.wire import decode_kv
+from trimaran.mvcc.values import ENTRY_BYTES, UNLIMITED, is_stub
 from trimaran.state import kv, txn
 from trimaran.state.entry import encode_entry
 from trimaran.state.machine import ApplyResult
+from trimaran.state.sliced_range import range_steps
 
 RESPONSES: dict[type[Message], type[Message]] = {
     pb.PutRequest: pb.PutResponse,
@@ -46,6 +48,7 @@ def same_read(world: World, model: Model, request: pb.RangeRequest) -> None:
         body = kv.range_body(world.machine.store, parsed.range_(request))
         assert pb.RangeResponse.FromString(body) == expected, request
         assert body == expected.SerializeToString()
+        assert drive(range_steps(world.machine.store, parsed.range_(request), header)) == header(world.revision) + body
     else:
         assert failing(lambda: kv.range_body(world.machine.store, parsed.range_(request))) is expected, request
 
@@ -59,10 +62,11 @@ def same_leases(world: World, model: Model) -> None:
             assert held.sorted_keys() == sorted(key for key, pair in model.now.items() if pair.lease == lease)
 
 
+@pytest.mark.parametrize("cache_bytes", [UNLIMITED, 250, 1])
 @pytest.mark.parametrize("seed", range(40))
-def test_every_response_matches_the_model(seed: int) -> None:
+def test_every_response_matches_the_model(seed: int, cache_bytes: int) -> None:
     """Every kind of request and read, with commits, compaction steps and restarts between."""
-    world, model, requests, rng = World(), Model(), Requests(seed), Random(seed)
+    world, model, requests, rng = World(cache_bytes=cache_bytes), Model(), Requests(seed), Random(seed)
     for _ in range(150):
         request = requests.next()
         same_bytes(world.send(request), model.ask(request))
@@ -70,6 +74,9 @@ def test_every_response_matches_the_model(seed: int) -> None:
         requests.revision = model.revision
         same_read(world, model, requests.range())
         same_leases(world, model)
+        store = world.machine.store
+        cached = [wire for wire in store.index.live.values() if not is_stub(wire)]
+        assert store.values.size_bytes == sum(len(wire) + ENTRY_BYTES for wire in cached) <= cache_bytes
         if rng.random() < 0.2:
             world.flush()
         if rng.random() < 0.3:

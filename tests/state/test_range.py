@@ -233,4 +233,4 @@ def test_stream_of_a_count_is_one_message(large: World) -> None:
 
 def test_stream_of_nothing_is_one_message(large: World) -> None:
     [chunk] = stream_chunks(large.machine.store, parsed.range_(R(key=b"nothing")), 10)
-    assert chunk == (b"", large.revision, True, 0)
+    assert chunk == Chunk(b"", large.revision, True, 0)

@@ -15,6 +15,7 @@ from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.hash import hash_kv
 from trimaran.mvcc.revision import Revision
 from trimaran.mvcc.txn import WriteTxn
+from trimaran.mvcc.values import UNLIMITED
 from trimaran.state.entry import Kind, encode_entry
 from trimaran.state.machine import ApplyResult, Machine
 
@@ -56,6 +57,9 @@ class FakeView:
         at = bisect_left(self._records, start, key=lambda record: record.position)
         return self._records[at : at + limit]
 
+    def index_records(self, start: tuple[int, int], limit: int) -> list[Revision]:
+        return [Revision(*record.fields()[:-1], b"") for record in self.revisions(start, limit)]
+
     def commit(self, batch: WriteBatch) -> None:
         dropped = set(batch.dropped)
         self._records = [record for record in self._records if record.position not in dropped] + batch.revisions
@@ -75,14 +79,15 @@ class FakeView:
 class World:
     """One member's state machine and store. `send` applies at once; `flush` is the runtime's commit."""
 
-    def __init__(self, view: FakeView | None = None) -> None:
+    def __init__(self, view: FakeView | None = None, cache_bytes: int = UNLIMITED) -> None:
+        self.cache_bytes = cache_bytes
         self.view = FakeView() if view is None else view
         self.machine = self._loaded()
         self.term = 1
         self.published: list[WriteTxn] = []
 
     def _loaded(self) -> Machine:
-        machine = Machine(self.view)
+        machine = Machine(self.view, self.cache_bytes, load_values=self.cache_bytes == UNLIMITED)
         for _ in machine.load_slices():
             pass
         return machine

@@ -29,6 +29,8 @@ class ValueReads:
         self._member = member
         self._waiting: deque[tuple[ValueRead, Resume]] = deque()
         self._running: list[tuple[ValueRead, Resume]] = []
+        # If a callback raises, the member stops, and the others must still be called.
+        self._ready: deque[tuple[ValueRead, Resume]] = deque()
 
     def add(self, read: ValueRead, resume: Resume) -> None:
         """Fill `read`, as far as possible. Needs `read_records`."""
@@ -50,20 +52,26 @@ class ValueReads:
 
     def _finished(self, wires: Sequence[bytes | None] | Exception) -> None:
         """After a failure, the store reads the records itself, and raises the error for the request that needs them."""
-        finished, self._running = self._running, []
-        self._start()
         at = 0
-        for read, resume in finished:
+        for read, _ in self._running:
             count = len(read.positions)
             if not isinstance(wires, Exception):
                 read.wires = list(wires[at : at + count])
             at += count
-            resume(None)
+        self._ready.extend(self._running)
+        self._running = []
+        self._start()
+        self._resume_ready()
         self._member.host.wake()
 
+    def _resume_ready(self) -> None:
+        while self._ready:
+            resume: Resume = self._ready.popleft()[1]
+            resume(None)
+
     def stop(self) -> None:
-        waiting = self._running + list(self._waiting)
+        self._ready.extend(self._running)
+        self._ready.extend(self._waiting)
         self._running = []
         self._waiting.clear()
-        for _, resume in waiting:
-            resume(None)
+        self._resume_ready()

@@ -20,9 +20,10 @@ import (
 )
 
 const (
-	prefix   = "/registry/pods/"
-	interval = 2500 * time.Microsecond
-	writers  = 8
+	prefix     = "/registry/pods/"
+	interval   = 2500 * time.Microsecond
+	writers    = 8
+	namespaces = 200
 )
 
 var (
@@ -53,6 +54,10 @@ func connect(urls []string) *etcd.Client {
 	return must(etcd.New(etcd.Config{Endpoints: urls, Logger: zap.NewNop(), MaxCallRecvMsgSize: 1<<31 - 1}))
 }
 
+func keyOf(n int) string {
+	return fmt.Sprintf("%sns-%03d/pod-%07d", prefix, n%namespaces, n)
+}
+
 // fill writes the first count keys, in transactions of about 100 KB.
 func fill(client *etcd.Client, count int, options ...etcd.OpOption) {
 	value := make([]byte, *valueBytes)
@@ -66,8 +71,7 @@ func fill(client *etcd.Client, count int, options ...etcd.OpOption) {
 			for first := writer * each; first < count; first += writers * each {
 				var puts []etcd.Op
 				for n := first; n < min(first+each, count); n++ {
-					key := fmt.Sprintf("%sns-%03d/pod-%07d", prefix, n%200, n)
-					puts = append(puts, etcd.OpPut(key, string(value), options...))
+					puts = append(puts, etcd.OpPut(keyOf(n), string(value), options...))
 				}
 				must(client.Txn(ctx).Then(puts...).Commit())
 			}
@@ -179,6 +183,10 @@ func main() {
 	small, heavy := connect(urls), connect(urls[:1])
 	revision := func() int64 { return must(heavy.Get(ctx, "x")).Header.Revision }
 
+	if *only != "" {
+		runOnly(urls[0], small, heavy)
+		return
+	}
 	fill(heavy, *keys)
 	measure(small, "idle", func() { time.Sleep(time.Second) })
 	measure(small, "list 100 pages of 500 keys", func() { listInPages(heavy) })

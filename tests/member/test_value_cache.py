@@ -1,0 +1,187 @@
+"""Evicted values are read off the member's thread, only if they are needed, and never change a result."""
+
+import pytest
+
+from tests.member.plain import PlainMember
+from trimaran.api import errors
+from trimaran.api import messages as pb
+from trimaran.hooks.storage import StorageError
+from trimaran.mvcc.values import is_stub
+from trimaran.state.machine import Machine
+
+KV = "/etcdserverpb.KV/"
+KEYS, VALUE_BYTES = 300, 1000
+ALL = {"key": b"k", "range_end": b"l"}
+
+
+def value(number):
+    return b"%d" % (number % 10) * VALUE_BYTES
+
+
+class Cached(PlainMember):
+    """Has space for about ten values. Its reads on a thread wait in `jobs`; `blocking` counts those on the member's."""
+
+    def __init__(self, cache_bytes=11 * VALUE_BYTES):
+        super().__init__(cache_bytes=cache_bytes)
+        self.jobs, self.blocking = [], 0
+        self.member.value_reads.read_records = lambda *job: self.jobs.append(job)
+        for number in range(KEYS):
+            self.put(b"k%03d" % number, value(number))
+        self.member.store.pending._view = self
+
+    def revision(self, main, sub):
+        self.blocking += 1
+        return self.store.revision(main, sub)
+
+    def revisions(self, start, limit):
+        return self.store.revisions(start, limit)
+
+    def put(self, key, data):
+        return self.call(KV + "Put", pb.PutRequest(key=key, value=data))
+
+    def read_disk(self):
+        self.settle()
+        while self.jobs:
+            positions, done = self.jobs.pop(0)
+            done([self.store.revision(*each) for each in positions])
+            self.settle()
+
+    def read(self, path, request):
+        call = self.start(KV + path, request)
+        self.read_disk()
+        assert call.status == (0, "")
+        return call.messages
+
+    def compact(self):
+        self.call(KV + "Compact", pb.CompactionRequest(revision=self.member.store.revision))
+
+    def is_cached(self, key):
+        return not is_stub(self.member.store.peek(key))
+
+
+READS = {
+    "one key": ("Range", pb.RangeRequest(key=b"k001")),
+    "one key with a filter": ("Range", pb.RangeRequest(key=b"k001", min_mod_revision=1)),
+    "an old revision": ("Range", pb.RangeRequest(**ALL, revision=100)),
+    "a list": ("Range", pb.RangeRequest(**ALL)),
+    "sorted by value": ("Range", pb.RangeRequest(**ALL, sort_target="VALUE", sort_order="DESCEND", keys_only=True)),
+    "a transaction": ("Txn", pb.TxnRequest(success=[pb.RequestOp(request_range=pb.RangeRequest(**ALL, limit=50))])),
+    "a stream": ("RangeStream", pb.RangeRequest(**ALL)),
+}
+
+
+@pytest.mark.parametrize("name", READS)
+def test_read_waits_for_the_disk_while_others_are_served(name):
+    plain = Cached()
+    call = plain.start(KV + READS[name][0], READS[name][1])
+    plain.settle()
+    assert plain.call(KV + "Range", pb.RangeRequest(key=b"k299")).kvs[0].value == value(299)
+    assert call.status is None
+    plain.read_disk()
+    assert call.messages == Cached(1 << 30).read(*READS[name])
+    assert plain.blocking == 0
+
+
+def test_counts_keys_and_comparisons_of_revisions_read_no_values():
+    plain = Cached()
+    assert plain.call(KV + "Range", pb.RangeRequest(**ALL, count_only=True)).count == KEYS
+    assert plain.call(KV + "Range", pb.RangeRequest(key=b"k000", keys_only=True)).kvs[0].key == b"k000"
+    newest = plain.call(KV + "Range", pb.RangeRequest(**ALL, keys_only=True, sort_target="MOD", sort_order="DESCEND"))
+    assert [each.key for each in newest.kvs] == [b"k%03d" % number for number in reversed(range(KEYS))]
+    compare = [pb.Compare(**ALL, target="VERSION", version=1), pb.Compare(key=b"k000", target="MOD", mod_revision=2)]
+    put = pb.RequestOp(request_put=pb.PutRequest(key=b"k000", ignore_lease=True))
+    assert plain.call(KV + "Txn", pb.TxnRequest(compare=compare, success=[put])).succeeded
+    assert plain.call(KV + "DeleteRange", pb.DeleteRangeRequest(**ALL)).deleted == KEYS
+    assert (plain.member.metrics.value_misses, plain.blocking, plain.jobs) == (0, 0, [])
+
+
+def test_page_of_a_sorted_list_reads_only_its_own_values():
+    plain = Cached()
+    plain.read("Range", pb.RangeRequest(**ALL, limit=3, sort_target="CREATE", sort_order="ASCEND"))
+    assert plain.member.metrics.value_misses == 3
+
+
+def test_hot_key_survives_lists_and_writes():
+    plain = Cached()
+    for number in range(100):
+        plain.read("Range", pb.RangeRequest(key=b"k000"))
+        plain.put(b"other%d" % number, value(0))
+    assert plain.member.metrics.value_misses == 1
+    plain.read("Range", pb.RangeRequest(**ALL))
+    plain.read("RangeStream", pb.RangeRequest(**ALL))
+    assert plain.is_cached(b"k000")
+    assert plain.is_cached(b"other99")
+
+
+def test_concurrent_reads_share_a_job():
+    plain = Cached()
+    calls = [plain.start(KV + "Range", pb.RangeRequest(key=b"k%03d" % number)) for number in range(50)]
+    _, done = plain.jobs.pop()
+    done([None])
+    assert [len(positions) for positions, _ in plain.jobs] == [49]
+    plain.read_disk()
+    assert [call.answer.kvs[0].value for call in calls] == [value(number) for number in range(50)]
+
+
+@pytest.mark.parametrize("name", ["one key", "one key with a filter", "a list", "a transaction"])
+@pytest.mark.parametrize("change", ["put", "delete"])
+def test_read_gets_the_new_state_if_its_record_is_compacted_meanwhile(name, change):
+    plain = Cached()
+    call = plain.start(KV + READS[name][0], READS[name][1])
+    plain.settle()
+    if change == "put":
+        plain.put(b"k001", b"new")
+    else:
+        plain.call(KV + "DeleteRange", pb.DeleteRangeRequest(key=b"k001"))
+    plain.compact()
+    plain.read_disk()
+    assert call.messages == plain.read(*READS[name])
+
+
+@pytest.mark.parametrize("name", ["one key", "a list", "a transaction"])
+def test_read_during_the_installation_of_a_snapshot_waits_for_the_new_store(name):
+    plain = Cached()
+    expected = plain.read(*READS[name])
+    for number in range(20):
+        plain.read("Range", pb.RangeRequest(key=b"k1%02d" % number))
+    call = plain.start(KV + READS[name][0], READS[name][1])
+    plain.settle()
+    plain.member.store.retire()
+    positions, done = plain.jobs.pop()
+    done([b"\x0a\x05other"] * len(positions))
+    plain.run(0.3)
+    plain.read_disk()
+    assert call.status is None
+    machine = Machine(plain.store)
+    list(machine.load_slices())
+    plain.member.adopt(machine)
+    plain.run(0.3)
+    assert call.messages == expected
+
+
+def test_failed_job_is_repeated_on_the_members_thread():
+    plain = Cached()
+    call = plain.start(KV + "Range", pb.RangeRequest(key=b"k001"))
+    plain.jobs.pop()[1](StorageError("too many open files"))
+    assert (call.answer.kvs[0].value, plain.blocking) == (value(1), 1)
+
+
+def test_stop_ends_the_waiting_reads():
+    plain = Cached()
+    calls = [plain.start(KV + path, request) for path, request in READS.values()]
+    plain.settle()
+    plain.member.stop(errors.Stopped())
+    plain.read_disk()
+    assert {call.status for call in calls} == {(errors.Stopped.code, errors.Stopped.text)}
+
+
+def test_watcher_and_writer_get_the_evicted_previous_value():
+    plain = Cached()
+    watch, stream = plain.stream("/etcdserverpb.Watch/Watch")
+    stream.on_message(pb.WatchRequest(create_request=pb.WatchCreateRequest(**ALL, prev_kv=True)).SerializeToString())
+    put = plain.start(KV + "Put", pb.PutRequest(key=b"k001", prev_kv=True))
+    plain.start(KV + "DeleteRange", pb.DeleteRangeRequest(key=b"k002"))
+    plain.start(KV + "Compact", pb.CompactionRequest(revision=KEYS + 3))
+    plain.settle()
+    assert put.answer.prev_kv.value == value(1)
+    assert [event.prev_kv.value for each in watch.messages for event in each.events] == [value(1), value(2)]
