@@ -137,7 +137,7 @@ def test_a_batch_stops_waiting_for_more_clients_when_its_timer_fires() -> None:
 def leader_over(log: MemoryLog) -> tuple[SharedOrder, ManualJobs]:
     """The order of the log's leader, and its reading calls. It is never notified of other members' batches."""
     jobs = SharedJobs(ManualJobs(), ManualJobs(), ManualJobs(), ManualJobs())
-    order = SharedOrder(1, log, jobs, LoadedSnapshot(START, BytesIO(), 0), MemberConfig(), Random(1))
+    order = SharedOrder(1, log, jobs, LoadedSnapshot(START, BytesIO(), 0).progress, MemberConfig(), Random(1))
     order.begin(NoneMock())
     jobs.read.settle()
     assert order.role is Role.LEADER

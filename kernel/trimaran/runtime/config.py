@@ -160,6 +160,8 @@ class NodeConfig(SharedSettings):
     tasks: Sequence[str | TaskPlugin | TaskFunction | Task] = ()
     #: The memory for current values. 0: a quarter of the machine's or the container's. Negative: no limit.
     value_cache_bytes: int = 0
+    #: Where a member over a shared log caches its state. None: in memory.
+    state_cache_dir: Path | None = None
 
     def __post_init__(self) -> None:
         if not self.authorization:

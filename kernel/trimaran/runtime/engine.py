@@ -7,11 +7,12 @@ is outside the kernel, in trimaran_shared_log. member/replication.py has the mem
 from __future__ import annotations
 
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol
 
 import trio
 
+from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
 from trimaran.hooks.order import OrderPlugin
 from trimaran.member.core import MemberRandomness
@@ -38,6 +39,7 @@ class Resources:
     peers: Peers
     host: TrioHost
     random: MemberRandomness
+    plugins: Plugins = field(default_factory=Plugins)
 
 
 class PeerExchange(Protocol):

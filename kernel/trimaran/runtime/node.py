@@ -42,7 +42,7 @@ from trimaran.metrics.member import MemberMetrics
 from trimaran.order import SnapshotMeta
 from trimaran.runtime.activity import NodeActivity
 from trimaran.runtime.auth import OpenedPlugins, make_providers, open_plugins
-from trimaran.runtime.config import AUTO, NodeConfig
+from trimaran.runtime.config import AUTO, ConfigError, NodeConfig
 from trimaran.runtime.debug_vars import raft_status
 from trimaran.runtime.disk_monitor import DiskMonitor
 from trimaran.runtime.engine import Engine, Resources
@@ -105,7 +105,7 @@ class Node(Failures):
         self._nursery: trio.Nursery | None = None
         self._publication: Publication | None = None
         self.now = host.now
-        spool_dir = config.data_dir if stores.data_dir is not None else None
+        spool_dir = config.data_dir if stores.data_dir is not None else config.state_cache_dir
         self._persistence = Persistence(member, stores, self)
         self._turn = Turn(member, self._persistence, self._signal, self)
         #: See hooks.frontend.Served.
@@ -397,6 +397,8 @@ def _engine(config: NodeConfig, order: OrderPlugin) -> Engine:
     make: Callable[[], Engine] = ConsensusEngine
     if not order.open_consensus:
         make = optional_part("shared_log")
+    elif config.state_cache_dir is not None:
+        raise ConfigError(f"--state-cache-dir is for a shared log; with --order {order.name}, use --data-dir")
     elif config.initial_cluster_state == AUTO or config.remove_dead_members_after:
         make = optional_part("auto_join")
     return make()
@@ -436,7 +438,7 @@ async def open_node(
             peers = Peers(config, plugins, log, initial if config.clustered else ())
             try:
                 host = TrioHost(config, log)
-                resources = Resources(config, order, stores, peers, host, host.system.random)
+                resources = Resources(config, order, stores, peers, host, host.system.random, plugins)
                 async with _running(resources, engine, plugins, auth, services, activity, policies, make_tasks) as node:
                     yield node
             finally:

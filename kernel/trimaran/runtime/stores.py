@@ -108,7 +108,7 @@ def open_directory(
     state_plugin, log_plugin = storage_plugins(config, plugins)
     assert state_plugin.open_state is not None
     assert log_plugin.open_log is not None
-    state_options, log_options = _own_options(config, state_plugin), _own_options(config, log_plugin)
+    state_options, log_options = storage_options(config, state_plugin), storage_options(config, log_plugin)
     wrappers = wrappers or open_wrappers(config, plugins)
     if wrappers.formats and log_plugin.on_disk and not state_plugin.on_disk:  # a wrapper may keep notes in the state
         raise PluginError(f"the wrapper {wrappers.formats[0]} cannot be used with a log on disk and a state in memory")
@@ -148,18 +148,18 @@ def open_stores(config: NodeConfig, plugins: Plugins, log: Logger | None = None,
         summary=opened.summary,
         arrivals=arrivals,
         wrappers=wrappers,
-        value_cache_bytes=_value_cache_bytes(config, plugins),
+        value_cache_bytes=value_cache_limit(config, plugins),
     )
 
 
-def _value_cache_bytes(config: NodeConfig, plugins: Plugins) -> int:
+def value_cache_limit(config: NodeConfig, plugins: Plugins) -> int:
     """A state in memory has all values there anyway."""
     if config.value_cache_bytes:
         return UNLIMITED if config.value_cache_bytes < 0 else config.value_cache_bytes
     return SYSTEM.get().memory_bytes() // _MEMORY_PARTS if plugins.storage(config.storage).on_disk else UNLIMITED
 
 
-def _own_options(config: NodeConfig, plugin: StoragePlugin) -> Any:
+def storage_options(config: NodeConfig, plugin: StoragePlugin) -> Any:
     return make_options(plugin, config.plugin_options.get(f"storage.{plugin.name}", {}))
 
 

@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
+from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
 from trimaran.hooks.order import AwayError, Position, SharedLog, SharedLogError, TrimmedError, View
@@ -43,6 +44,7 @@ from trimaran_shared_log.appender import GATHER_THRESHOLD, Appender, MarkRandomn
 from trimaran_shared_log.backoff import Backoff
 from trimaran_shared_log.batch import decode_batch
 from trimaran_shared_log.calls import Calls, Poller
+from trimaran_shared_log.progress import Progress
 from trimaran_shared_log.snapshot import LoadedSnapshot, load_snapshot, save_snapshot
 
 #: The log is read at least this often, in seconds: its notifications may be lost.
@@ -143,26 +145,26 @@ class SharedOrder:
         member: int,
         log: SharedLog,
         jobs: SharedJobs,
-        loaded: LoadedSnapshot,
+        start: Progress,
         config: MemberConfig,
         random: MarkRandomness,
         pace: SnapshotPace = PACE,
         poller: Poller | None = None,
         gather_threshold: int = GATHER_THRESHOLD,
         wrappers: Wrappers = NO_WRAPPERS,
+        spool_dir: Path | None = None,
     ) -> None:
-        """The member has the state of the snapshot `loaded`. calls.py and appender.py explain the last arguments."""
-        start = loaded.position
+        """The member has the state at `start`. calls.py and appender.py explain `poller` and `gather_threshold`."""
         self.id = member
-        self.term = start.term
+        self.term = start.position.term
         self.role = Role.FOLLOWER
         self.leader = 0
-        self.commit = start.index
+        self.commit = start.position.index
         self.consensus = None
         self.forwards_to = 0
         self._log = log
         self._jobs = jobs
-        self._wrappers = wrappers
+        self._load_snapshot = partial(load_snapshot, log, wrappers, spool_dir)
         self._owner: SharedOwner
         self._read_ticks = max(1, round(READ_S / config.heartbeat_s))
         self._attend_ticks = max(1, round(ATTEND_S / config.heartbeat_s))
@@ -173,7 +175,9 @@ class SharedOrder:
         self._calls = Calls(log, jobs.append, jobs.read, poller)
         self.appender = Appender(self._calls, random, patience_ticks, Backoff(self._read_ticks), gather_threshold, self)
         #: The last entry received.
-        self.end = self._applied = start
+        self.end = self._applied = start.position
+        #: Called whenever entries have been applied.
+        self.on_progress: Callable[[Progress], None] | None = None
         # The positions of batches that are not completely applied.
         self._unapplied: deque[Position] = deque()
         self._entries: list[Entry] = []
@@ -197,12 +201,12 @@ class SharedOrder:
         self._loaded: LoadedSnapshot | None = None
         self._installing = 0
         self.pace = pace
-        self._snapshot_bytes = loaded.size_bytes
-        self._bytes_since = 0
+        self._snapshot_bytes = start.snapshot_bytes
+        self._bytes_since = start.bytes_since
         self._saving = False
         #: Save a snapshot as soon as possible, even as a follower.
         self.snapshot_requested = False
-        self._saved = start.index
+        self._saved = start.snapshot_index
 
     def begin(self, owner: SharedOwner) -> None:
         self._owner = owner
@@ -299,6 +303,8 @@ class SharedOrder:
         while unapplied[0].index < index:
             unapplied.popleft()
         self._applied = unapplied[0]._replace(index=index)
+        if self.on_progress is not None:
+            self.on_progress(Progress(self._applied, self._saved, self._snapshot_bytes, self._bytes_since))
 
     @property
     def append_durations_s(self) -> Histogram:
@@ -498,7 +504,7 @@ class SharedOrder:
 
     def _load(self) -> None:
         self._load_again = False
-        self._jobs.snapshot.submit(partial(load_snapshot, self._log, self._wrappers), self._have_loaded)
+        self._jobs.snapshot.submit(self._load_snapshot, self._have_loaded)
 
     def _have_loaded(self, loaded: LoadedSnapshot | Exception | None) -> None:
         if isinstance(loaded, Exception):

@@ -24,6 +24,7 @@ from trimaran.runtime.stores import StoreWork
 from trimaran.state.entry import Kind
 from trimaran.state.machine import ApplyResult
 from trimaran.state.membership import Membership
+from trimaran_shared_log.cache import StateCache
 from trimaran_shared_log.core import SharedOrder
 from trimaran_shared_log.snapshot import LoadedSnapshot
 
@@ -47,7 +48,10 @@ class SharedExchangeOwner(Protocol):
 
 
 class SharedExchange:
-    def __init__(self, owner: SharedExchangeOwner, order: SharedOrder, store_work: StoreWork) -> None:
+    def __init__(
+        self, owner: SharedExchangeOwner, order: SharedOrder, store_work: StoreWork, cache: StateCache | None = None
+    ) -> None:
+        self._cache = cache
         self._owner = owner
         self._member = owner.member
         self._order = order
@@ -64,8 +68,11 @@ class SharedExchange:
         self._rewrites: list[Callable[[Exception | None], None]] = []
         self._rewriting: list[Callable[[Exception | None], None]] = []
         if store_work.wrappers.formats:
-            store_work.defragment = self._rewrite
+            store_work.defragment = self._rewrite if cache is None else self._rewrite_with_cache
         order.begin(self)
+
+    def _rewrite_with_cache(self, done: Callable[[Exception | None], None]) -> None:
+        self._store_work.defragment_state(lambda error: self._rewrite(done) if error is None else done(error))
 
     def _rewrite(self, done: Callable[[Exception | None], None]) -> None:
         """Pass the whole state through the wrappers again, for example to re-encrypt it, by saving a snapshot.
@@ -105,7 +112,10 @@ class SharedExchange:
             self._owner.publish_again()
 
     def claim(self, _meta: SnapshotMeta) -> LoadedSnapshot:
-        return self._order.claim()
+        loaded = self._order.claim()
+        if self._cache is not None:
+            self._cache.installing = loaded.progress
+        return loaded
 
     async def hand_over(self, patience_s: float) -> None:
         """Leave the list of members, and let another one take over immediately."""

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing
+from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
 from trimaran.hooks.order import Position, SharedLog
 from trimaran.hooks.storage import StateSnapshot
 from trimaran.runtime.wrappers import NO_WRAPPERS, Wrappers
 from trimaran.state.dump import dump
+from trimaran_shared_log.progress import Progress
 
 #: Bytes in one part of a saved snapshot.
 _PART_BYTES: Final = 512 * 1024
@@ -22,13 +24,20 @@ class LoadedSnapshot(NamedTuple):
     file: BinaryIO
     size_bytes: int
 
+    @property
+    def progress(self) -> Progress:
+        """That of a member that has just installed it."""
+        return Progress(self.position, self.position.index, self.size_bytes)
+
     def close(self) -> None:
         self.file.close()
 
 
-def load_snapshot(log: SharedLog, wrappers: Wrappers = NO_WRAPPERS) -> LoadedSnapshot | None:
-    """Blocks. Raises the errors of `SharedLog.load`."""
-    file = wrappers.temporary_file()
+def load_snapshot(
+    log: SharedLog, wrappers: Wrappers = NO_WRAPPERS, directory: Path | None = None
+) -> LoadedSnapshot | None:
+    """Into a file in `directory`, by default the system's. Blocks. Raises the errors of `SharedLog.load`."""
+    file = wrappers.temporary_file(directory)
     try:
         position = log.load(file.write)
         if position is None:

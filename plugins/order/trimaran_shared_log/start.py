@@ -1,4 +1,4 @@
-"""Starts a member over a shared log: from the log's snapshot, with nothing on this machine's disk.
+"""Starts a member over a shared log: from its state cache if it has a valid one, otherwise from the log's snapshot.
 
 Every start is that of a new member, with a new id. The first one saves the first snapshot: the state without entries.
 """
@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import TypeVar
 
 import trio
@@ -16,7 +17,7 @@ import trio
 from trimaran.disk.datadir import is_used
 from trimaran.hooks.loader import make_options
 from trimaran.hooks.log import Logger
-from trimaran.hooks.order import AwayError, Position, SharedLog, SharedLogError, SharedLogOptions
+from trimaran.hooks.order import AwayError, Position, SharedLog, SharedLogError, SharedLogOptions, View
 from trimaran.member.member import Member
 from trimaran.metrics.family import Family, counter, histogram
 from trimaran.order import ConfState, SnapshotMeta
@@ -26,16 +27,20 @@ from trimaran.runtime.install import replace_state
 from trimaran.runtime.jobs import StoreJobs
 from trimaran.runtime.node import Node
 from trimaran.runtime.start import load_machine, start_member
-from trimaran.runtime.stores import StoreWork
+from trimaran.runtime.stores import Stores, StoreWork, value_cache_limit
 from trimaran.runtime.system import SYSTEM
 from trimaran.runtime.worker import Worker
 from trimaran.runtime.wrappers import NO_WRAPPERS, Wrappers
 from trimaran.state.dump import MAGIC, dump
+from trimaran.state.machine import Machine
+from trimaran_shared_log.cache import StateCache
 from trimaran_shared_log.core import SharedJobs, SharedOrder
 from trimaran_shared_log.exchange import SharedExchange
 from trimaran_shared_log.initial_state import FirstState
+from trimaran_shared_log.progress import Progress
 from trimaran_shared_log.replication import RemoteLog
 from trimaran_shared_log.responses import SocketPoller
+from trimaran_shared_log.resume import monitor, resume
 from trimaran_shared_log.snapshot import LoadedSnapshot, load_snapshot
 
 T = TypeVar("T")
@@ -49,19 +54,28 @@ class SharedLogEngine:
 
     stores_data = False
     stall_advice = "`order_not_reached` names the cause"
+    #: The configuration with its own --storage, which the state cache uses.
+    _given: NodeConfig
+    _cache: StateCache | None = None
 
     def configure(self, config: NodeConfig, log: Logger) -> NodeConfig:
         if is_used(config.data_dir):
             log.warning("data_dir_unused", path=str(config.data_dir), next_step="`trimaran migrate` copies its keys")
+        if config.state_cache_dir is not None:  # an embedding program may change its working directory
+            config = replace(config, state_cache_dir=Path(config.state_cache_dir).absolute())
+        self._given = config
         return replace(
             config, storage="memory", log_storage="", listen_peer_urls=(), initial_cluster="", initial_cluster_state=NEW
         )
 
     @asynccontextmanager
     async def start(self, resources: Resources, nursery: trio.Nursery) -> AsyncIterator[Member]:
-        """Waits until the log can be reached. Raises SharedLogError, PluginError."""
+        """Waits until the log can be reached. Raises SharedLogError, PluginError, StorageError."""
         config, plugin, stores, random = resources.config, resources.order, resources.stores, resources.random
         log = resources.host.log
+        if config.state_cache_dir is not None:
+            self._cache = StateCache(config.state_cache_dir, self._given, resources.plugins, stores, log)
+            stores.value_cache_bytes = value_cache_limit(self._given, resources.plugins)
         poller = SocketPoller(stores.arrivals)
         nursery.start_soon(poller.run)
         names = ("append", "read", "wait", "load")
@@ -74,21 +88,37 @@ class SharedLogEngine:
             options = SharedLogOptions(log, make_options(plugin, config.order_options))
             await _reached(workers[0], lambda: opened.append(wrappers.shared_log(open_log(options))), log)
             [shared] = opened
-            loaded = await _reached(workers[3], partial(first_load, shared, wrappers), log)
-            await stores.state_worker.run(partial(install_snapshot, stores, loaded))
+            machine, start, event = await _first_state(resources, shared, workers[3], self._cache)
             own_id = random.getrandbits(63) | 1
             order = SharedOrder(
-                own_id, shared, SharedJobs(*workers), loaded, config.member(), random, poller=poller, wrappers=wrappers
+                own_id,
+                shared,
+                SharedJobs(*workers),
+                start,
+                config.member(),
+                random,
+                poller=poller,
+                wrappers=wrappers,
+                spool_dir=config.state_cache_dir,
             )
             self._order = order
-            yield await _member(resources, order)
+            if self._cache is not None:
+                order.on_progress = self._cache.applied
+            log.info(
+                event, cluster_id=f"{machine.members.cluster_id:x}", member_id=f"{own_id:x}", index=order.end.index
+            )
+            member = await start_member(resources, order, machine, RemoteLog())
+            del machine  # a snapshot may replace it, and must be able to free it
+            yield member
         finally:
             if order is not None:
                 order.stop()
             await _close(opened, workers)
 
     def connect(self, node: Node, _resources: Resources, store_work: StoreWork) -> SharedExchange:
-        self._exchange = SharedExchange(node, self._order, store_work)
+        self._exchange = SharedExchange(node, self._order, store_work, self._cache)
+        if self._cache is not None:
+            monitor(self._cache, node)
         return self._exchange
 
     def metrics(self) -> Iterator[Family]:
@@ -131,22 +161,45 @@ async def _reached(worker: Worker, job: Callable[[], T], log: Logger) -> T:
         await trio.sleep(_AGAIN_S)
 
 
-async def _member(resources: Resources, order: SharedOrder) -> Member:
-    log = resources.host.log
-    machine = await load_machine(resources.stores, log)
+async def _first_state(
+    resources: Resources, shared: SharedLog, worker: Worker, cache: StateCache | None
+) -> tuple[Machine, Progress, str]:
+    """The state to start with, its place in the log, and the event to log. `worker` calls the log."""
+    stores, log = resources.stores, resources.host.log
+    job = partial(first_load, shared, stores.wrappers, resources.config.state_cache_dir)
+    # A wrapper must see the snapshot and all later entries: that is how `encrypted` learns which keys the log needs.
+    loaded = await _reached(worker, job, log) if stores.wrappers.formats else None
+    if cache is not None:
+
+        async def read(after: int) -> View:
+            return await _reached(worker, partial(shared.read, after), log)
+
+        first_index = 0 if loaded is None else loaded.position.index
+        if resumed := await resume(cache, stores, shared.cluster_id, read, first_index, log):
+            if loaded is not None:
+                loaded.close()
+            return *resumed, "started_from_cache"
+        await stores.state_worker.run(partial(cache.create, resources.random.getrandbits(64)))
+    loaded = loaded or await _reached(worker, job, log)
+    if cache is not None:
+        cache.installing = loaded.progress
+    await stores.state_worker.run(partial(install_snapshot, stores, loaded))
+    return await _installed_machine(stores, log), loaded.progress, "started_from_snapshot"
+
+
+async def _installed_machine(stores: Stores, log: Logger) -> Machine:
+    machine = await load_machine(stores, log)
     if reason := machine.version.objection(machine.version.current):
         raise SharedLogError(f"the shared log was written by a newer build: {reason}")
-    cluster = machine.members.cluster_id
-    log.info("started_from_snapshot", cluster_id=f"{cluster:x}", member_id=f"{order.id:x}", index=order.end.index)
-    return await start_member(resources, order, machine, RemoteLog())
+    return machine
 
 
-def first_load(shared: SharedLog, wrappers: Wrappers = NO_WRAPPERS) -> LoadedSnapshot:
+def first_load(shared: SharedLog, wrappers: Wrappers = NO_WRAPPERS, directory: Path | None = None) -> LoadedSnapshot:
     """The log's snapshot; a new log gets one first. Several members may do this at the same time. Blocks."""
-    loaded = load_snapshot(shared, wrappers)
+    loaded = load_snapshot(shared, wrappers, directory)
     if loaded is None:
         shared.save(Position(0, 0, 0), dump(FirstState(shared.cluster_id)))
-        loaded = load_snapshot(shared, wrappers)
+        loaded = load_snapshot(shared, wrappers, directory)
     assert loaded is not None, "a saved snapshot stays until there is a newer one"
     if loaded.file.read(len(MAGIC)) != MAGIC:
         loaded.close()

@@ -105,6 +105,14 @@ class NodeSettings(_PythonOnly, total=False):
             shown="in --data-dir",
         ),
     ]
+    state_cache_dir: Annotated[
+        Directory,
+        Help(
+            "With --order postgresql or another shared log: a directory in which this member caches its state, to use "
+            "less memory and restart faster. It may be deleted.",
+            shown="the state is in memory",
+        ),
+    ]
     order: Annotated[OnePlugin[OrderPlugin], Help("Replication backend: raft or postgresql.")]
     order_option: Annotated[
         Options, Help("Replication backend option, such as dsn=postgresql://user@host/database. Can be repeated.")

@@ -100,6 +100,8 @@ class Features:
     """Automatic compaction, after which the stores shrink."""
     small_cache: bool = False
     """The value cache has space for only a few values."""
+    state_cache: bool = False
+    """Members over a shared log cache their state on disk."""
 
     def __str__(self) -> str:
         return " ".join(field.name for field in fields(self) if getattr(self, field.name))
@@ -214,6 +216,7 @@ def make_plan(seed: int, settings: RunSettings = RunSettings()) -> RunPlan:
     clients = _clients(random)
     faults = _Faults(random, settings, weather, rounds).make(features)
     features = replace(features, small_cache=random.random() < 0.5)
+    features = replace(features, state_cache=random.random() < 0.6 and settings.order == SHARED_LOG)
     return RunPlan(seed, settings, weather, rounds, clients, faults, settings.seconds * SECOND_US, features)
 
 

@@ -1,24 +1,55 @@
-"""A machine whose node uses the run's shared log. Its state is in memory, and each life is a new member."""
+"""A machine whose node uses the run's shared log. Each life is a new member, with its state in memory or in a state cache."""
 
 from __future__ import annotations
 
+import shutil
+from pathlib import Path
 from typing import Any, Final
 
 from trimaran.hooks.order import OrderPlugin
+from trimaran.hooks.storage import StateStore, StorageOptions, StoragePlugin
 from trimaran.runtime.node import Node
 from trimaran.runtime.worker import Arrivals, Worker
+from trimaran_shared_log.cache import BUCKET
 from trimaran_shared_log.core import SharedOrder, SnapshotPace
+from trimaran_testing.sim.disk import SimulatedDisk
 from trimaran_testing.sim.host import Host
 from trimaran_testing.sim.shared_log import LogCalls
 
 #: The workers that call the log.
 _CALLERS: Final = ("append", "read", "wait", "load")
+#: The share of starts before which the state cache is deleted.
+_DELETED: Final = 0.15
 
 
 class SharedHost(Host):
+    #: The directory of the store that `disk` stands for.
+    _store: Path | None = None
+
     def _settings(self) -> dict[str, Any]:
         order = OrderPlugin("simulated", "the simulator's log", open_shared_log=lambda _: self.world.shared_log)
-        return {**super()._settings(), "order": order}
+        settings = {**super()._settings(), "order": order}
+        if self.world.plan.features.state_cache:
+            settings["state_cache_dir"] = self._cache_dir
+            settings["storage"] = StoragePlugin("simulated", "the simulator's disk", None, self._open_state)
+        return settings
+
+    @property
+    def _cache_dir(self) -> Path:
+        return self.folder / "cache"
+
+    def _open_state(self, options: StorageOptions) -> StateStore:
+        if options.data_dir != self._store:
+            self._store, self.disk = options.data_dir, SimulatedDisk()
+        return self.disk.open()[1]
+
+    def start(self) -> None:
+        if self._cache_dir.exists() and self.random.random() < _DELETED:
+            shutil.rmtree(self._cache_dir)
+        super().start()
+
+    def content(self) -> dict[str, list[Any]]:
+        return {name: rows for name, rows in super().content().items() if name != BUCKET}
 
     def worker(self, purpose: str, arrivals: Arrivals) -> Worker:
         return LogCalls(self, purpose, arrivals) if purpose in _CALLERS else super().worker(purpose, arrivals)

@@ -1,0 +1,90 @@
+"""The directory of a state cache: its lock, and which files in it may be deleted.
+
+The store is in a subdirectory `trimaran-state-FORMAT-RANDOM`. The name alone marks it as a cache, so that one that has lost
+any of its files is still recognized. Names are not reused: a member whose directory was deleted can never open the files
+of another one. The lock is on the directory itself, because a lock file could be deleted.
+Invariant: only such subdirectories are ever deleted, and a refused directory stays unchanged.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import re
+import shutil
+from pathlib import Path
+from typing import Final
+
+from trimaran.disk.datadir import make_dirs
+from trimaran.disk.forks import release_in_children
+from trimaran.hooks.storage import StorageError, StorageForeignError, StorageLockedError
+
+#: Increases with any change of what cache.py and checksums.py store. A cache of another format is discarded.
+FORMAT: Final = 1
+_STORE: Final = re.compile(r"trimaran-state-(\d+)-[0-9a-f]{16}")
+#: What mkfs, a file server or a desktop leaves in an empty directory.
+_IGNORED: Final = frozenset({"lost+found", ".snapshot", ".DS_Store"})
+
+
+class CacheDirectory:
+    """Creates and locks the directory. Raises StorageLockedError, StorageForeignError, OSError."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        make_dirs(path)
+        self._process_id = os.getpid()
+        self._fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        try:
+            self._check_names()
+            self._lock()
+        except BaseException:
+            os.close(self._fd)
+            raise
+        release_in_children(self)
+
+    def _check_names(self) -> None:
+        if others := sorted(name for name in set(os.listdir(self.path)) - _IGNORED if not _STORE.fullmatch(name)):
+            raise StorageForeignError(
+                f"--state-cache-dir {self.path} contains {others[0]!r}, which is not part of a state cache: choose a new "
+                "or empty directory"
+            )
+
+    def _lock(self) -> None:
+        try:
+            fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError as error:
+            raise StorageLockedError(
+                f"--state-cache-dir {self.path} is in use by another member: give each member its own directory"
+            ) from error
+
+    def fileno(self) -> int:
+        return self._fd
+
+    def _stores(self) -> list[Path]:
+        return [self.path / name for name in os.listdir(self.path) if _STORE.fullmatch(name)]
+
+    def find_store(self) -> Path | None:
+        """None if the cache is empty. Raises StorageError if this release cannot use what it has; OSError."""
+        stores = self._stores()
+        if len(stores) > 1:
+            raise StorageError(f"it has {len(stores)} stores")
+        if stores and not stores[0].name.startswith(f"trimaran-state-{FORMAT}-"):
+            raise StorageError(f"{stores[0].name} does not have format {FORMAT}: another release wrote it")
+        return stores[0] if stores else None
+
+    def new_store(self, number: int) -> Path:
+        """Delete the cache, and return the path for a new store. `number` is random, of 64 bits. Raises OSError."""
+        for store in self._stores():
+            if store.is_symlink() or not store.is_dir():
+                store.unlink()
+            else:
+                shutil.rmtree(store)
+        return self.path / f"trimaran-state-{FORMAT}-{number:016x}"
+
+    def close(self) -> None:
+        """May be called twice."""
+        fd, self._fd = self._fd, -1
+        if fd >= 0:
+            if self._process_id == os.getpid():
+                fcntl.flock(fd, fcntl.LOCK_UN)  # a child that was just forked may still have a copy
+            os.close(fd)

@@ -1,0 +1,75 @@
+"""Decides whether a starting member may continue from its state cache, and stops a running one whose cache is gone.
+
+Invariant: the member acts on a cached state only if the log has the very batch that the state has applied last.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from trimaran.hooks.log import Logger
+from trimaran.hooks.order import View
+from trimaran.hooks.storage import StorageError
+from trimaran.runtime.node import Node
+from trimaran.runtime.start import load_machine
+from trimaran.runtime.stores import Stores
+from trimaran.state.machine import Machine
+from trimaran_shared_log.cache import StateCache
+from trimaran_shared_log.progress import Progress, objection
+
+_CHECK_S: Final = 1.0
+
+
+async def resume(
+    cache: StateCache,
+    stores: Stores,
+    cluster_id: int,
+    read: Callable[[int], Awaitable[View]],
+    first_index: int,
+    log: Logger,
+) -> tuple[Machine, Progress] | None:
+    """The cached state, if it is that of this log at `first_index` or later. `read` is that of the log."""
+    try:
+        progress = await stores.state_worker.run(cache.open)
+        if progress is None:
+            return None
+        position = progress.position
+        if position.index < first_index:
+            raise StorageError(f"the log's snapshot is newer than entry {position.index}")
+        if reason := objection(await read(position.index), position):
+            raise StorageError(reason)
+        machine = await load_machine(stores, log)
+        cache.checksums.check_loaded()
+        _check_machine(machine, progress, cluster_id)
+    except Exception as error:  # damaged files can cause any error, and the snapshot is always a way out
+        log.warning("state_cache_discarded", path=str(cache.path), reason=str(error) or repr(error))
+        return None
+    return machine, progress
+
+
+def _check_machine(machine: Machine, progress: Progress, cluster_id: int) -> None:
+    index, term, _ = progress.position
+    if machine.members.cluster_id != cluster_id:
+        raise StorageError(f"it belongs to cluster {machine.members.cluster_id:x}, not to {cluster_id:x}")
+    if (machine.applied_index, machine.applied_term) != (index, term):
+        raise StorageError(f"it has the state as of entry {machine.applied_index}, not {index}")
+    if reason := machine.version.objection(machine.version.current):
+        raise StorageError(reason)
+
+
+def monitor(cache: StateCache, node: Node) -> None:
+    """Runs as long as the member. Until a check notices that they are deleted, the open files still give right results."""
+
+    def check() -> None:
+        if node.member.stopped is not None:
+            return
+        node.member.timers.call_after(_CHECK_S, check)
+        try:
+            cache.check()
+        except StorageError as error:
+            node.store_failed("state", error)
+        except OSError as error:  # such as too many open files, which says nothing about the cache
+            node.member.host.warn("disk_not_checked", error=str(error))
+
+    node.member.timers.call_after(_CHECK_S, check)

@@ -1,0 +1,302 @@
+"""Members over a shared log that cache their state on disk, in this process."""
+
+import shutil
+import sqlite3
+from contextlib import asynccontextmanager, closing
+from functools import partial
+
+import pytest
+import trio
+
+from tests.order.memory import ThreadedLog, plugin_over
+from trimaran.hooks.storage import StorageError, StorageForeignError, StorageLockedError
+from trimaran.runtime.config import ConfigError
+from trimaran.runtime.node import NodeError
+from trimaran_client import open_node
+from trimaran_encrypted.cipher import new_key
+from trimaran_encrypted.key_file import KeyFile, write_key_file
+from trimaran_shared_log import start
+from trimaran_shared_log.core import SnapshotPace
+from trimaran_testing.recording import KeptLog
+
+VALUE = b"a value to recognize"
+
+
+class Site:
+    """A log, and a cache directory. `events` are those of the last member, `loads` the snapshots that it has loaded."""
+
+    def __init__(self, folder):
+        self.cache = folder / "cache"
+        self.shared = ThreadedLog()
+        self.settings = {}
+
+    @asynccontextmanager
+    async def member(self, **settings):
+        self.log, self.loads, memory = KeptLog(), 0, self.shared.log
+
+        def load(write):
+            self.loads += 1
+            return type(memory).load(memory, write)
+
+        memory.load = load
+        settings = {"state_cache_dir": self.cache, "value_cache_bytes": 1, **self.settings, **settings}
+        with trio.fail_after(60):
+            async with open_node(order=plugin_over(self.shared), log=self.log, **settings) as node:
+                yield node
+
+    def run(self, puts=(), **settings):
+        """Start a member, write, and return all keys with their values."""
+
+        async def main():
+            async with self.member(**settings) as node:
+                for key, value in dict(puts).items():
+                    await node.put(key, value)
+                return {each.key: each.value for each in await node.get_prefix("")}
+
+        return trio.run(main)
+
+    @property
+    def events(self):
+        return dict(self.log.lines)
+
+    @property
+    def discarded(self):
+        return self.events["state_cache_discarded"]["reason"]
+
+    @property
+    def store(self):
+        [store] = self.cache.iterdir()
+        return store
+
+
+@pytest.fixture
+def site(tmp_path):
+    return Site(tmp_path)
+
+
+def files_in(folder):
+    return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+
+
+def flip(path, text):
+    data = path.read_bytes()
+    assert text in data
+    path.write_bytes(data.replace(text, text.swapcase()))
+
+
+def encrypted(folder, *keys):
+    write_key_file(folder / "keys", KeyFile(keys[-1], keys))
+    return {"wrappers": ["encrypted"], "plugin_options": {"wrapper.encrypted": {"key_file": str(folder / "keys")}}}
+
+
+@pytest.mark.parametrize("storage", ["sqlite", "lmdb"])
+def test_a_restarted_member_fetches_what_it_missed_and_no_snapshot(site, storage):
+    site.run({"a": b"1", "b": b"1"}, storage=storage)
+    site.run({"b": b"2"}, state_cache_dir=None)
+    assert site.run(storage=storage) == {b"a": b"1", b"b": b"2"}
+    assert site.loads == 0
+    assert "started_from_cache" in site.events
+
+
+def test_a_cache_is_reused_after_a_compaction_and_a_defragmentation(site):
+    async def main():
+        async with site.member() as node:
+            await node.put("k", b"1")
+            await node.compact((await node.put("k", b"2")).revision, physical=True)
+            await node.maintenance.defragment()
+
+    trio.run(main)
+    assert (site.run(), site.loads) == ({b"k": b"2"}, 0)
+
+
+def delete_a_record(store):
+    with closing(sqlite3.connect(store / "state.db")) as database, database:
+        database.execute("DELETE FROM revisions WHERE position = (SELECT min(position) FROM revisions)")
+
+
+DAMAGE = {
+    "no database": lambda store: (store / "state.db").unlink(),
+    "no format": lambda store: (store / "format").unlink(),
+    "truncated": lambda store: (store / "state.db").write_bytes((store / "state.db").read_bytes()[:5000]),
+    "garbage": lambda store: (store / "state.db").write_bytes(b"x" * 50_000),
+    "flipped value": lambda store: flip(store / "state.db", VALUE),
+    "missing record": delete_a_record,
+    "newer release": lambda store: store.rename(store.with_name(store.name.replace("-1-", "-2-"))),
+}
+
+
+@pytest.mark.parametrize("damage", DAMAGE)
+def test_a_damaged_cache_is_discarded_and_rebuilt(site, damage):
+    content = site.run({"a": VALUE, "b": b"2"})
+    DAMAGE[damage](site.store)
+    assert site.run(value_cache_bytes=0) == content
+    assert site.discarded
+    assert (site.run(), site.loads) == (content, 0)
+
+
+def test_damage_that_is_found_later_stops_the_member_and_the_next_start_rebuilds_the_cache(site):
+    content = site.run({"a": VALUE})
+    flip(site.store / "state.db", VALUE)
+
+    async def main():
+        async with site.member() as node:
+            await node.get("a")
+
+    with pytest.raises((StorageError, NodeError), match="wrong checksum"):
+        trio.run(main)
+    assert site.run() == content
+    assert site.discarded
+
+
+@pytest.mark.parametrize("name", ["", "state.db", "state.db-wal"])
+def test_deleting_the_cache_stops_a_running_member_before_it_can_save_a_wrong_snapshot(site, monkeypatch, name):
+    monkeypatch.setattr(start, "SharedOrder", partial(start.SharedOrder, pace=SnapshotPace(10_000)))
+
+    async def main():
+        async with site.member() as node:
+            await node.put("a", VALUE)
+            if name:
+                (site.store / name).unlink()
+            else:
+                shutil.rmtree(site.cache)
+            await node.put("b", bytes(20_000))
+            await trio.sleep_forever()
+
+    with pytest.raises(NodeError, match="the state store failed"):
+        trio.run(main)
+    assert "snapshot_saved" not in site.events
+    assert site.run() == {b"a": VALUE, b"b": bytes(20_000)}
+
+
+def test_the_cache_of_another_cluster_is_discarded(site):
+    site.run({"a": b"1"})
+    site.shared = ThreadedLog(cluster_id=6)
+    assert site.run() == {}
+    assert site.discarded
+
+
+@pytest.mark.parametrize(("writes", "reason"), [(0, "does not have entry"), (10, "has a different entry")])
+def test_a_cache_with_lost_entries_is_discarded(site, writes, reason):
+    site.run({"kept": b"1"})
+    last = site.shared.log.last
+    site.run({f"lost{number}": b"" for number in range(8)})
+    site.shared.lose(site.shared.log.last - last)
+    content = site.run({f"new{number}": b"" for number in range(writes)}, state_cache_dir=None)
+    assert site.run() == content
+    assert reason in site.discarded
+
+
+def test_a_cache_that_is_older_than_the_log_is_discarded(site, monkeypatch):
+    site.run({"a": b"1"})
+    monkeypatch.setattr(start, "SharedOrder", partial(start.SharedOrder, pace=SnapshotPace(1000, 0.0)))
+    last = site.shared.log.last
+
+    async def main():
+        async with site.member(state_cache_dir=None) as node:
+            while site.shared.read(0).trimmed <= last:
+                await node.put("a", bytes(2000))
+
+    trio.run(main)
+    assert site.run() == {b"a": bytes(2000)}
+    assert "trimmed" in site.discarded
+
+
+def test_entries_from_before_a_restart_count_towards_the_next_snapshot(site, monkeypatch):
+    monkeypatch.setattr(start, "SharedOrder", partial(start.SharedOrder, pace=SnapshotPace(10_000)))
+    site.run({"a": bytes(6000)})
+
+    async def main():
+        async with site.member() as node:
+            await node.put("b", bytes(6000))
+            while "snapshot_saved" not in site.events:
+                await trio.sleep(0.01)
+
+    trio.run(main)
+    assert site.run(state_cache_dir=None) == {b"a": bytes(6000), b"b": bytes(6000)}
+
+
+def test_a_snapshot_that_a_running_member_installs_is_cached_too(site):
+    async def main():
+        async with site.member() as node:
+            await node.put("lost", b"1")
+            site.shared.lose(site.shared.log.last)
+            while "snapshot_installed" not in site.events or not await node.cluster.members():
+                await trio.sleep(0.01)
+            await node.put("new", b"1")
+
+    trio.run(main)
+    assert (site.run(), site.loads) == ({b"new": b"1"}, 0)
+
+
+def test_a_directory_with_other_files_is_refused_unchanged(site):
+    async def main():
+        async with open_node(data_dir=site.cache) as node:
+            await node.put("k", b"1")
+
+    trio.run(main)
+    before = files_in(site.cache)
+    with pytest.raises(StorageForeignError, match="not part of a state cache"):
+        site.run()
+    assert files_in(site.cache) == before
+
+
+def test_two_members_cannot_share_a_cache(site):
+    async def main():
+        async with site.member() as node:
+            with pytest.raises(StorageLockedError, match="in use by another member"):
+                async with site.member():
+                    pass
+            await node.put("k", b"1")
+
+    trio.run(main)
+
+
+def test_the_setting_needs_a_shared_log_and_a_storage_on_disk(site, tmp_path):
+    async def main():
+        async with open_node(data_dir=tmp_path / "data", state_cache_dir=site.cache):
+            pass
+
+    with pytest.raises(ConfigError, match="is for a shared log"):
+        trio.run(main)
+    with pytest.raises(ConfigError, match="not 'memory'"):
+        site.run(storage="memory")
+    assert not list(tmp_path.iterdir())
+
+
+def test_an_encrypted_cache_has_no_plaintext_and_follows_a_rotation(site, tmp_path):
+    old, new = new_key(), new_key()
+    site.settings = encrypted(tmp_path, old)
+    content = site.run({"a": VALUE})
+    assert not any(VALUE in data for data in files_in(site.cache).values())
+    shutil.copytree(site.cache, tmp_path / "stale")
+
+    async def main():
+        async with site.member() as node:
+            await node.maintenance.defragment()
+
+    encrypted(tmp_path, old, new)
+    trio.run(main)
+    encrypted(tmp_path, new)
+    assert site.run() == content
+    assert "started_from_cache" in site.events
+    assert site.run(state_cache_dir=tmp_path / "stale") == content
+    assert old.id in site.discarded
+
+
+def test_a_cache_that_was_written_with_other_wrappers_is_discarded(site, tmp_path):
+    site.run({"a": VALUE})
+    site.shared = ThreadedLog()
+    assert site.run(**encrypted(tmp_path, new_key())) == {}
+    assert "--wrappers" in site.discarded
+    assert not any(VALUE in data for data in files_in(site.cache).values())
+
+
+def test_the_quota_counts_about_as_much_with_a_cache_as_without(site):
+    site.run({f"key{number}": bytes(20_000) for number in range(50)})
+
+    async def used_bytes(**settings):
+        async with site.member(**settings) as node:
+            await node.compact((await node.put("k", b"")).revision, physical=True)  # waits for the state store
+            return (await node.maintenance.status()).db_size_in_use_bytes
+
+    assert 0.9 < trio.run(used_bytes) / trio.run(partial(used_bytes, state_cache_dir=None)) < 1.4
