@@ -15,7 +15,7 @@ from tests.servers import child_environment
 from trimaran.hooks import wrapper
 from trimaran.hooks.loader import PluginError
 from trimaran.hooks.order import AskableLog, SharedLog
-from trimaran.hooks.storage import LogStore, ReclaimingState, StateSnapshot, StateStore, StorageError
+from trimaran.hooks.storage import LargeState, LogStore, ReclaimingState, StateSnapshot, StateStore, StorageError
 from trimaran.hooks.wrapper import ForwardingLog, ForwardingSharedLog, Wrapper, WrapperPlugin
 from trimaran_testing.recording import KeptLog
 
@@ -29,11 +29,12 @@ def methods(interface):
 
 
 def fake(interface):
-    return mock.Mock(spec=[*methods(interface), "cluster_id"], **{name: mock.Mock() for name in methods(interface)})
+    """The methods are in its class, where the kernel looks for optional ones."""
+    return type("Fake", (), {name: mock.Mock() for name in [*methods(interface), "cluster_id"]})()
 
 
-class WholeState(StateStore, ReclaimingState, Protocol):
-    """A state store with its optional part."""
+class WholeState(StateStore, ReclaimingState, LargeState, Protocol):
+    """A state store with its optional parts."""
 
 
 @pytest.mark.parametrize(

@@ -21,8 +21,9 @@ from trimaran_encrypted.keyring import Keyring
 from trimaran_encrypted.records import seal_revisions, unseal_revision
 
 _LOG_KEYS_BUCKET: Final = "encryptionLogKeys"
-#: `install` encrypts this many records at a time.
+#: `install` encrypts this many records at a time, or fewer once they have this size.
 _PART_RECORDS: Final = 32
+_PART_BYTES: Final = 1024 * 1024
 
 Pairs = Iterable[tuple[bytes, bytes]]
 
@@ -160,11 +161,13 @@ def _unseal_pairs(keys: Keyring, bucket: str, pairs: Pairs) -> Iterator[tuple[by
 
 def _seal_in_parts(key: Key, revisions: Iterable[Revision]) -> Iterator[Revision]:
     part: list[Revision] = []
+    size = 0
     for record in revisions:
         part.append(record)
-        if len(part) == _PART_RECORDS:
+        size += len(record.wire)
+        if len(part) == _PART_RECORDS or size >= _PART_BYTES:
             yield from seal_revisions(key, part)
-            part = []
+            part, size = [], 0
     yield from seal_revisions(key, part)
 
 

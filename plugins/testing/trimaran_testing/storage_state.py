@@ -10,14 +10,23 @@ import shutil
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing
 from functools import partial
 from itertools import islice, product
 from pathlib import Path
 
 from trimaran.hooks import storage as seam
-from trimaran.hooks.storage import ReclaimingState, StateSnapshot, StateStore, StoreSize, reclaim
+from trimaran.hooks.storage import (
+    LargeState,
+    ReclaimingState,
+    StateSnapshot,
+    StateStore,
+    StoreSize,
+    index_records,
+    read_revisions,
+    reclaim,
+)
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision
 from trimaran_testing.power import PowerCut
@@ -129,6 +138,8 @@ class StateStoreTests(RenamedTests, ABC):
         list(store.scan("meta"))
         store.revision(2, 0)
         store.revisions((0, 0), 10)
+        index_records(store, (0, 0), 10)
+        read_revisions(store, [(2, 0)])
         store.size()
         store.close()
         equal(files_below(path), before, "files after a state store was opened, read and closed")
@@ -200,6 +211,54 @@ class StateStoreTests(RenamedTests, ABC):
         equal(store.revisions((60, 0), 10), [], "records past the end")
         equal(store.revisions((1 << 62, 0), 10), [], "records far past the end")
         store.close()
+
+    @promised(LargeState.index_records, "Like `revisions`, but `wire` may be empty.")
+    def test_index_records_match_the_records(self, tmp_path: Path) -> None:
+        with closing(self._open_state(tmp_path)) as store:
+            equal(index_records(store, (0, 0), 10), [], "index records of a new store")
+            store.commit(batch_of([record(2), record(3, 0), record(3, 1, lease=-5), tombstone(4), record(5)]))
+            store.commit(batch_of([record(6, key=b"\0\xff", size=100_000)], dropped=[(5, 0)]))
+            for start, limit in product([(0, 0), (3, 1), (3, 99), (7, 0), (1 << 62, 0)], [1, 2, 10]):
+                found, expected = index_records(store, start, limit), store.revisions(start, limit)
+                what = f"index_records({start}, {limit})"
+                equal([each.fields()[:-1] for each in found], [each.fields()[:-1] for each in expected], what)
+                if any(each.wire not in (b"", whole.wire) for each, whole in zip(found, expected, strict=True)):
+                    fail(f"{what} gave a `wire` that is neither empty nor the record's")
+
+    @promised(LargeState.read_revisions, "Like `revision` for each (main, sub).")
+    def test_records_are_read_in_batches(self, tmp_path: Path) -> None:
+        records = [record(main, sub, size=main * sub) for main in range(2, 152) for sub in (0, 1)]
+        records += [record(152, size=200_000), Revision(153, 0, b"k", 153, 1, 0, False, bytes(range(256)))]
+        positions = [(153, 0), (1, 0), (2, 2), (153, 0), (1 << 62, 0), *(each.position for each in records[::-1])]
+        with closing(self._open_state(tmp_path)) as store:
+            _expect_read(store, positions, [])
+            store.commit(batch_of(records))
+            for count in (0, 1, 2, 5, 100, len(positions)):
+                _expect_read(store, positions[:count], records)
+            store.commit(batch_of(dropped=[(153, 0)]))
+            _expect_read(store, positions, records[:-1])
+        with closing(self._open_state(tmp_path)) as store:
+            _expect_read(store, positions, records[:-1])
+
+    @promised(LargeState.read_revisions, "It is called on a thread of its own, during any other method but `close`")
+    def test_records_are_read_in_batches_during_writes(self, tmp_path: Path) -> None:
+        records = [record(main, size=2000) for main in range(2, 22)]
+        positions = [each.position for each in records]
+        with closing(self._open_state(tmp_path)) as store:
+            store.commit(batch_of(records))
+
+        def write() -> None:
+            store.commit(batch_of([record(30)]))
+            store.defragment()
+            store.install({}, [*records, record(31)])
+            store.sync()
+
+        with closing(self._open_state(tmp_path)) as store, ThreadPoolExecutor(1) as thread:
+            writing = thread.submit(write)
+            while not wait([writing], timeout=0.001).done:
+                _expect_read(store, positions, records)
+            writing.result()
+            _expect_read(store, [(30, 0), (31, 0)], [record(31)])
 
     @promised(WriteBatch, "(main, sub) of records that compaction removes")
     def test_only_dropped_records_are_removed(self, tmp_path: Path) -> None:
@@ -546,6 +605,15 @@ class StateStoreTests(RenamedTests, ABC):
             expected = (rows, [revisions[position] for position in sorted(revisions)])
             equal(content_of(store.snapshot()), expected, "content after a batch")
         store.close()
+
+
+def _expect_read(store: StateStore, positions: list[tuple[int, int]], records: list[Revision]) -> None:
+    """Read as the kernel does: a store may decline any position."""
+    found, wires = read_revisions(store, positions), {each.position: each.wire for each in records}
+    equal(len(found), len(positions), "number of results of read_revisions")
+    for position, wire in zip(positions, found, strict=True):
+        if wire is not None:
+            equal(wire, wires.get(position), f"the record at {position}")
 
 
 def _snapshots_during(write: Callable[[], None], store: StateStore) -> list[_Content]:
