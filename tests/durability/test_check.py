@@ -20,6 +20,7 @@ from trimaran.runtime.config import NodeConfig
 from trimaran.state.entry import Kind, encode_entry
 from trimaran_cli import main
 from trimaran_segments.format import HEADER_BYTES
+from trimaran_sqlite import SqliteState
 from trimaran_tools.check import HistoryCheck, Problems, check_data_dir, check_log
 
 
@@ -255,3 +256,11 @@ def test_locked_or_foreign_directory_is_rejected(data_dir: Path, disk: Path) -> 
     assert result.exit_code == 1
     assert "is not a trimaran data directory" in result.output
     assert list((disk / "other").iterdir()) == []
+
+
+def test_index_that_differs_from_the_records_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    filled(tmp_path)
+    whole = SqliteState.index_records
+    monkeypatch.setattr(SqliteState, "index_records", lambda *args: [but(each, lease=99) for each in whole(*args)])
+    report = trio.run(check_data_dir, NodeConfig(data_dir=tmp_path))
+    assert [problem.kind for problem in report.problems] == ["index"]

@@ -24,6 +24,7 @@ from trimaran.mvcc.txn import WriteTxn
 from trimaran.runtime.config import NodeConfig
 from trimaran.runtime.stores import open_directory
 from trimaran.state import leases
+from trimaran_tools.value_cache import VALUE_CACHE_BYTES
 
 _LEASE_KEY = Struct(">Q")
 _LEASE_VALUE = Struct(">qq")
@@ -46,7 +47,7 @@ class Change(NamedTuple):
 
 
 class CatchUpDirectory:
-    """Opens `config.data_dir`, which was restored but not yet used by a member, and loads it completely.
+    """Opens `config.data_dir`, which was restored but not yet used by a member, and loads its index.
 
     Raises StorageError, PluginError. Always close it.
     """
@@ -55,7 +56,7 @@ class CatchUpDirectory:
         self._closed = False
         self._opened = open_directory(config, plugins)
         try:
-            self._store = Store(self._opened.state, WriteBatch())
+            self._store = Store(self._opened.state, WriteBatch(), VALUE_CACHE_BYTES, load_values=False)
             self._store.load()
             self._leased = self._store.leased
             self._finish(resume(self._store))

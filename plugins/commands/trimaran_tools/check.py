@@ -13,6 +13,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
+from itertools import zip_longest
 from struct import Struct
 from typing import NamedTuple
 
@@ -22,8 +23,9 @@ from google.protobuf.message import DecodeError
 from trimaran.api.wire import Kv, decode_kv
 from trimaran.disk.datadir import check_finished, check_no_etcd
 from trimaran.hooks.loader import Plugins
-from trimaran.hooks.storage import LogContents, StateStore, StorageCorruptError, StorageForeignError
+from trimaran.hooks.storage import LogContents, StateStore, StorageCorruptError, StorageForeignError, index_records
 from trimaran.mvcc import store as mvcc_store
+from trimaran.mvcc.pending import Pending
 from trimaran.mvcc.revision import Revision
 from trimaran.order import EntryKind
 from trimaran.runtime.config import NodeConfig
@@ -35,6 +37,7 @@ from trimaran.state.entry import EntryError, UnknownKindError, decode_entry
 from trimaran.state.machine import Machine
 from trimaran.state.membership import Membership
 from trimaran_tools.ownership import keeping_owner
+from trimaran_tools.value_cache import VALUE_CACHE_BYTES
 
 #: Called with the bytes of records read so far, and the approximate total.
 Progress = Callable[[int, int], None]
@@ -303,7 +306,7 @@ def _check_state(state: StateStore, report: CheckReport, problems: Problems, pro
     report.compact_revision = max(finished, scheduled)
     history = HistoryCheck(problems, report.compact_revision, finished)
     done, total = 0, max(1, state.size().in_use)
-    for number, record in enumerate(_records(state), 1):
+    for number, record in enumerate(_records(state, problems), 1):
         history.add(record)
         done += len(record.wire) + len(record.key) + _RECORD_BYTES
         if number % _PROGRESS_RECORDS == 0:
@@ -316,11 +319,24 @@ def _check_state(state: StateStore, report: CheckReport, problems: Problems, pro
     progress(total, total)
 
 
-def _records(state: StateStore) -> Iterator[Revision]:
-    start = (0, 0)
-    while page := state.revisions(start, _PAGE_RECORDS):
+def _records(state: StateStore, problems: Problems) -> Iterator[Revision]:
+    """All records. A store may keep a second copy of their keys and numbers for startup, which is compared on the way."""
+    start, pages = (0, 0), Pending(state)
+    while True:
+        page, more = pages.page(start, _PAGE_RECORDS)
+        _compare_index(page, index_records(state, start, len(page) if more else len(page) + 1), problems)
         yield from page
+        if not more:
+            return
         start = (page[-1].main, page[-1].sub + 1)
+
+
+def _compare_index(records: list[Revision], indexed: list[Revision], problems: Problems) -> None:
+    for record, entry in zip_longest(records, indexed):
+        if record is None or entry is None or record.fields()[:-1] != entry.fields()[:-1]:
+            text = "the store's index does not match its records: restore the member from its peers"
+            problems.add("index", _place(record or entry), text)
+            return
 
 
 def _compact_revision(state: StateStore, key: bytes, problems: Problems) -> int:
@@ -423,7 +439,7 @@ def _replay(contents: LogContents, stores: Stores, report: CheckReport, problems
 
     A single member has committed its whole log. Otherwise only entries known to be committed are applied.
     """
-    machine = Machine(stores.state)
+    machine = Machine(stores.state, VALUE_CACHE_BYTES, load_values=False)
     try:
         for _ in machine.load_slices():
             pass

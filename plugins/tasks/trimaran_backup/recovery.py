@@ -1,7 +1,7 @@
 """Reads a point of an archive: into a new data directory, or key by key. Everything here blocks.
 
-The point is first rebuilt in a temporary SQLite file, which is encrypted if the archive is. That takes as much memory and
-disk as a member with this state.
+The point is first rebuilt in a temporary SQLite file, which is encrypted if the archive is. That takes as much disk as a
+member with this state, and memory for its index.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from trimaran_encrypted import Encryption, Keyring
 from trimaran_sqlite import SqliteState
 from trimaran_tools.restore import ReadState, Restored, StateSource, restore_state
 from trimaran_tools.snapshot_file import Pairs
+from trimaran_tools.value_cache import VALUE_CACHE_BYTES
 
 Progress = Callable[[int], None]
 
@@ -39,7 +40,7 @@ class RecoveredPoint:
     """`second` is the time of `revision`; None if it has none."""
 
     def __init__(self, state: StateStore) -> None:
-        self._store = Store(state, WriteBatch())
+        self._store = Store(state, WriteBatch(), VALUE_CACHE_BYTES, load_values=False)
         self._store.load()
         self.revision = self._store.revision
         kept = times.RevisionTimes()

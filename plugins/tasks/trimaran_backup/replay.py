@@ -27,6 +27,7 @@ from trimaran_backup.names import ArchiveFile
 from trimaran_encrypted import Keyring
 from trimaran_support.journal import decode_entries, fingerprint
 from trimaran_support.times import format_time
+from trimaran_tools.value_cache import VALUE_CACHE_BYTES
 
 #: Files that are downloaded ahead: most are small, so the time goes to round trips.
 _AHEAD: Final = 8
@@ -88,7 +89,7 @@ class _Replay:
         self._state = state
         #: By index, the files that end there. This also checks those that overlap, and are not read.
         self._ends = {file.end.index: file for file in catalog.files if file.end.fingerprint}
-        self._machine = Machine(state)
+        self._machine = Machine(state, VALUE_CACHE_BYTES, load_values=False)
         deque(self._machine.load_slices(), maxlen=0)
         if reason := self._machine.version.objection(self._machine.version.current):
             raise EntryError(reason)
