@@ -166,6 +166,17 @@ def test_failed_job_is_repeated_on_the_members_thread():
     assert (call.answer.kvs[0].value, plain.blocking) == (value(1), 1)
 
 
+def test_list_that_would_not_fit_in_memory_is_refused_but_can_be_streamed():
+    plain = Cached()
+    plain.member.value_reads.response_bytes_max = 20 * VALUE_BYTES
+    call = plain.start(KV + "Range", pb.RangeRequest(**ALL))
+    plain.read_disk()
+    assert call.status[0] == errors.StatusCode.RESOURCE_EXHAUSTED
+    assert "in pages" in call.status[1]
+    assert plain.member.long_reads.taken == 0
+    assert sum(len(each.range_response.kvs) for each in plain.read(*READS["a stream"])) == KEYS
+
+
 def test_stop_ends_the_waiting_reads():
     plain = Cached()
     calls = [plain.start(KV + path, request) for path, request in READS.values()]

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from trimaran.member.core import MemberCore
-from trimaran.mvcc.values import ValueRead
+from trimaran.mvcc.values import UNLIMITED, ValueRead
 
 #: A job takes reads until it has this many positions.
 _JOB_POSITIONS: Final = 128
@@ -22,10 +22,14 @@ ReadRecords = Callable[[list[tuple[int, int]], Callable[["Sequence[bytes | None]
 
 
 class ValueReads:
-    """`read_records` is None if the state store can be read only on the member's thread."""
+    """`read_records` is None if the state store can be read only on the member's thread.
+
+    `response_bytes_max` limits the evicted values in one response, which needs them all in memory at once.
+    """
 
     def __init__(self, member: MemberCore) -> None:
         self.read_records: ReadRecords | None = None
+        self.response_bytes_max = UNLIMITED
         self._member = member
         self._waiting: deque[tuple[ValueRead, Resume]] = deque()
         self._running: list[tuple[ValueRead, Resume]] = []

@@ -227,6 +227,7 @@ class Store:
                 wire = self.pending.wire(main, sub)
             self.values.offer(stub, wire, may_evict=may_evict)
             found.append(wire)
+            read.size_bytes += len(wire)
         self.metrics.value_misses += len(found)
         if may_evict and self._txn is None:
             self.values.trim()

@@ -63,13 +63,14 @@ def key_of(wire: bytes) -> bytes:
 class ValueRead:
     """The values of stubs, which a reader is about to need. Whoever runs it may set `wires` first, without blocking.
 
-    The store itself reads any that is None.
+    The store itself reads any that is None, and sets `size_bytes`.
     """
 
     def __init__(self, stubs: list[bytes], positions: list[tuple[int, int]]) -> None:
         self.stubs = stubs
         self.positions = positions
         self.wires: list[bytes | None] = [None] * len(positions)
+        self.size_bytes = 0
 
 
 class ValueCache:

@@ -196,13 +196,23 @@ def next_slice(member: Member, pause: object, call: ServedCall | None = None) ->
 def run_slices(
     member: Member, slices: Generator[object, None, R], call: ServedCall | None = None
 ) -> Generator[Wait, None, R]:
-    """Run a generator of slices to its end, one slice per turn, and return its result."""
+    """Run a generator of slices to its end, one slice per turn, and return its result.
+
+    Raises ApiError if it reads more evicted values than a response may have.
+    """
+    pause: object = None
+    read_bytes, bytes_max = 0, member.value_reads.response_bytes_max
     while True:
+        previous = pause
         try:
             pause = next(slices)
         except StopIteration as done:
             result: R = done.value
             return result
+        read_bytes += previous.size_bytes if isinstance(previous, ValueRead) else 0
+        if read_bytes > bytes_max:
+            text = f"trimaran: the response needs over {bytes_max} bytes, half of the member's memory; read the keys in pages"
+            raise errors.StatusError(StatusCode.RESOURCE_EXHAUSTED, text)
         yield next_slice(member, pause, call)
 
 
