@@ -165,3 +165,19 @@ def test_the_leader_asks_the_log_before_it_serves_a_read() -> None:
     order.read_index(b"read")
     reading.settle()
     assert [read.index for read in order.ready().reads] == [1]
+
+
+def test_the_log_is_read_only_now_and_then_while_the_state_store_is_far_behind() -> None:
+    log = MemoryLog(1, lambda: 0.0)
+    order, reading = leader_over(log)
+    for _ in range(100):
+        append_elsewhere(log)
+    order.is_backlogged = lambda: True
+    while not order.end.index:
+        order.tick()
+        reading.settle()
+    assert order.end.index < log.last
+    order.is_backlogged = lambda: False
+    order.tick()
+    reading.settle()
+    assert order.end.index == log.last

@@ -1,4 +1,4 @@
-"""trimaran_postgresql: a cluster's log in a PostgreSQL database, with no state in the processes.
+"""trimaran_postgresql: a cluster's log in a PostgreSQL database, with at most a cache in the members.
 
 log.py        the shared log (trimaran.hooks.order.SharedLog)
 snapshots.py  its snapshots and trimming, paced by throttle.py

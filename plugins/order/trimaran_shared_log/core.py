@@ -178,6 +178,8 @@ class SharedOrder:
         self.end = self._applied = start.position
         #: Called whenever entries have been applied.
         self.on_progress: Callable[[Progress], None] | None = None
+        #: Whether the state store is far behind. The log is then read only every READ_S, so that memory does not fill up.
+        self.is_backlogged: Callable[[], bool] = lambda: False
         # The positions of batches that are not completely applied.
         self._unapplied: deque[Position] = deque()
         self._entries: list[Entry] = []
@@ -369,7 +371,8 @@ class SharedOrder:
 
     def _read(self) -> None:
         """Read what is new. If a call is in progress, there will be another one."""
-        if self._reading or self._loading or not self._read_backoff.over(self._ticks):
+        is_throttled = self._ticks - self._read_at < self._read_ticks and self.is_backlogged()
+        if self._reading or self._loading or is_throttled or not self._read_backoff.over(self._ticks):
             self._read_again = True
             return
         self._reading, self._read_again, self._log_changed = True, False, False

@@ -32,6 +32,8 @@ from trimaran_shared_log.snapshot import LoadedSnapshot
 _ABSENT_MAX: Final = 5
 #: The same problem is logged once in this time, in seconds.
 _QUIET_S: Final = 10.0
+#: The size of the records that may wait for the state cache before the member reads the log more slowly.
+_BACKLOG_BYTES: Final = 16 * 1024 * 1024
 
 
 class SharedExchangeOwner(Protocol):
@@ -69,6 +71,8 @@ class SharedExchange:
         self._rewriting: list[Callable[[Exception | None], None]] = []
         if store_work.wrappers.formats:
             store_work.defragment = self._rewrite if cache is None else self._rewrite_with_cache
+        if cache is not None:
+            order.is_backlogged = lambda: self._member.store.batch.record_bytes > _BACKLOG_BYTES
         order.begin(self)
 
     def _rewrite_with_cache(self, done: Callable[[Exception | None], None]) -> None:
