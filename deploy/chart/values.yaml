@@ -37,6 +37,8 @@ postgresql:
   schema: trimaran
   # A Secret whose ca.crt signs the database's certificate. Makes verify-full the default sslmode.
   caSecretName: ""
+  # Cache the state in an emptyDir, so that only its index has to fit in memory.
+  stateCache: false
 
 # Each Secret has tls.crt and tls.key. Those that verify the other side also need ca.crt, as cert-manager writes it.
 tls:

@@ -35,7 +35,7 @@ def postgres(certificates):
 
 
 def test_install_upgrade_and_scaling_lose_no_write(tmp_path, postgres, certificates):
-    database = {"secretName": "database", "schema": "charted", "caSecretName": "ca"}
+    database = {"secretName": "database", "schema": "charted", "caSecretName": "ca", "stateCache": True}
     values = POSTGRESQL | {"replicas": 2, "postgresql": database}
     with Release(tmp_path, {"database": {"dsn": postgres.dsn()}, "ca": certificates}) as release:
         release.apply(values)
@@ -46,3 +46,4 @@ def test_install_upgrade_and_scaling_lose_no_write(tmp_path, postgres, certifica
             writer.check()
         assert postgres.sql("SELECT count(*) > 0 FROM charted.batches") == [(True,)]
         assert postgres.dsn() not in " ".join(release.running["trimaran-0"].command)
+        assert list(tmp_path.rglob("state-cache/*/state.db"))

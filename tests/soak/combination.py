@@ -40,7 +40,9 @@ class Combination:
     features: Features
 
     def __str__(self):
-        local = "" if self.replication == "postgresql" else f"{self.storage} {self.transport} "
+        local = f"{self.storage} {self.transport} "
+        if self.replication == "postgresql":
+            local = f"{self.storage.partition('+')[0]} " if self.features.state_cache else ""
         return f"{self.replication} {local}{'client-tls ' * self.client_tls}{self.features}".strip()
 
 
@@ -109,6 +111,9 @@ class SoakedCluster(Cluster):
             key = self.directory / f"{member.name}.key"
             member.peer_url, listen = url_of(make_key(key), address), f"nacl://{address}"
             flags += ["--plugin-option", f"transport.nacl.key_file={key}"]
+        if self.combination.features.state_cache:
+            flags += ["--storage", self.combination.storage.partition("+")[0]]
+            flags += ["--state-cache-dir", str(member.data_dir / "cache")]
         if self.combination.features.audit:
             flags += ["--audit-log", str(member.directory / "audit.log")]
         if self.combination.features.audit_first:

@@ -45,7 +45,8 @@ def rotate_key(load, chance):
         for guest in guests.values():
             guest.kill()
             guest.launch()
-        for name in cluster.names if cluster.database is None else ():  # otherwise all load the same snapshot
+        has_own_data = cluster.database is None or cluster.combination.features.state_cache
+        for name in cluster.names if has_own_data else ():  # otherwise all load the same snapshot
             cluster.kill(name)
             _start_again(cluster, name)
         members = _wait_for_success(cluster, "status", everyone)["members"]

@@ -9,7 +9,7 @@ from tests.soak.rounds import run_round
 
 pytestmark = pytest.mark.long
 
-SEEDS = (15, 67, 694)
+SEEDS = (67, 694, 699)
 
 
 def test_seeds_cover_every_kind_of_replication_and_every_feature():

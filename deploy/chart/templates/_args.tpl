@@ -11,6 +11,9 @@
 {{- include "trimaran.raftArgs" . }}
 {{- else }}
 - --order=postgresql
+{{- if .Values.postgresql.stateCache }}
+- --state-cache-dir=/var/lib/trimaran/state-cache
+{{- end }}
 - --advertise-client-urls={{ include "trimaran.serviceUrl" . }}
 {{- end }}
 {{- if .Values.tls.client.secretName }}

@@ -120,7 +120,7 @@ spec:
   volumes:
     - {name: tmp, emptyDir: {}}
     {{- if not $raft }}
-    {{- /* Unused, but the image declares a volume there. */}}
+    {{- /* The image declares a volume there. Only postgresql.stateCache uses it. */}}
     - {name: data, emptyDir: {}}
     {{- end }}
     {{- range $volume, $secret := $secrets }}
