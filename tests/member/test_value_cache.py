@@ -6,6 +6,7 @@ from tests.member.plain import PlainMember
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.hooks.storage import StorageError
+from trimaran.mvcc.errors import MissingRecord
 from trimaran.mvcc.values import is_stub
 from trimaran.state.machine import Machine
 
@@ -113,6 +114,53 @@ def test_hot_key_survives_lists_and_writes():
     assert plain.is_cached(b"other99")
 
 
+def test_values_that_a_list_has_cached_are_evicted_before_the_hot_ones():
+    plain = Cached()
+    plain.call(KV + "DeleteRange", pb.DeleteRangeRequest(key=b"k280", range_end=b"l"))
+    plain.read("Range", pb.RangeRequest(key=b"k200"))
+    plain.read("Range", pb.RangeRequest(**ALL))
+    assert plain.is_cached(b"k005")
+    for number in range(5):
+        plain.put(b"other%d" % number, value(0))
+    assert plain.is_cached(b"k200")
+
+
+def test_short_read_does_not_wait_for_the_long_ones():
+    plain = Cached()
+    while not plain.member.long_reads.full:
+        list(plain.member.long_reads.take())
+    (response,) = plain.read("Range", pb.RangeRequest(**ALL, limit=50))
+    assert len(response.kvs) == 50
+
+
+@pytest.mark.parametrize("compactions", [1, 10])
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_long_read_that_compactions_overtake_never_blocks_the_member(in_transaction, compactions):
+    plain, listing = Cached(), pb.RangeRequest(**ALL)
+    for first in range(0, 1000, 100):
+        puts = [pb.RequestOp(request_put=pb.PutRequest(key=b"km%d" % n, value=b"v")) for n in range(first, first + 100)]
+        plain.call(KV + "Txn", pb.TxnRequest(success=puts))
+    as_txn = pb.TxnRequest(success=[pb.RequestOp(request_range=listing)])
+    call = plain.start(KV + "Txn", as_txn) if in_transaction else plain.start(KV + "Range", listing)
+    for _ in range(compactions):
+        plain.put(b"other", b"")
+        plain.compact()
+        for positions, done in plain.jobs[:1]:
+            del plain.jobs[0]
+            done([plain.store.revision(*each) for each in positions])
+    plain.read_disk()
+    assert (call.status[0], plain.blocking) == (0 if compactions == 1 else errors.StatusCode.UNAVAILABLE, 0)
+
+
+def test_unreadable_value_ends_its_call():
+    plain = Cached()
+    call = plain.start(KV + "Range", pb.RangeRequest(key=b"k001"))
+    plain.revision = lambda *_: None
+    with pytest.raises(MissingRecord):
+        plain.jobs.pop()[1]([None])
+    assert call.status[0] == errors.Stopped.code
+
+
 def test_concurrent_reads_share_a_job():
     plain = Cached()
     calls = [plain.start(KV + "Range", pb.RangeRequest(key=b"k%03d" % number)) for number in range(50)]
@@ -169,11 +217,13 @@ def test_failed_job_is_repeated_on_the_members_thread():
 def test_list_that_would_not_fit_in_memory_is_refused_but_can_be_streamed():
     plain = Cached()
     plain.member.value_reads.response_bytes_max = 20 * VALUE_BYTES
+    for number in range(20):
+        plain.put(b"k%03d" % number, bytes(600_000))
     call = plain.start(KV + "Range", pb.RangeRequest(**ALL))
     plain.read_disk()
     assert call.status[0] == errors.StatusCode.RESOURCE_EXHAUSTED
     assert "in pages" in call.status[1]
-    assert plain.member.long_reads.taken == 0
+    assert plain.member.long_reads.taken == plain.member.value_reads.held_bytes == 0
     assert sum(len(each.range_response.kvs) for each in plain.read(*READS["a stream"])) == KEYS
 
 

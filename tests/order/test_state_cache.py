@@ -2,14 +2,15 @@
 
 import shutil
 import sqlite3
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, suppress
 from functools import partial
 
 import pytest
 import trio
 
 from tests.order.memory import ThreadedLog, plugin_over
-from trimaran.hooks.storage import StorageError, StorageForeignError, StorageLockedError
+from trimaran.api.errors import Stopped
+from trimaran.hooks.storage import StorageForeignError, StorageLockedError
 from trimaran.runtime.config import ConfigError
 from trimaran.runtime.node import NodeError
 from trimaran_client import open_node
@@ -140,9 +141,11 @@ def test_damage_that_is_found_later_stops_the_member_and_the_next_start_rebuilds
 
     async def main():
         async with site.member() as node:
-            await node.get("a")
+            with suppress(Stopped):  # unless the body is cancelled first
+                await node.get("a")
+            await trio.sleep_forever()
 
-    with pytest.raises((StorageError, NodeError), match="wrong checksum"):
+    with pytest.raises(NodeError, match="wrong checksum"):
         trio.run(main)
     assert site.run() == content
     assert site.discarded

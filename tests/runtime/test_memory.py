@@ -1,8 +1,13 @@
 """The default size of the value cache follows the memory that the process may use."""
 
 import pytest
+import trio
 
+from trimaran.hooks.log import QuietLog
+from trimaran.mvcc.values import UNLIMITED
+from trimaran.runtime.config import NodeConfig
 from trimaran.runtime.memory import memory_bytes
+from trimaran.runtime.node import open_node
 
 MIB = 1024 * 1024
 CASES = {
@@ -34,3 +39,19 @@ def test_without_a_limit_the_machine_counts(tmp_path):
     physical = memory_bytes(tmp_path)
     write(tmp_path, "4:memory:/\n", {"memory/memory.limit_in_bytes": "9223372036854771712\n"})
     assert memory_bytes(tmp_path) == physical > 300 * MIB
+
+
+def test_node_takes_its_limits_from_the_memory(tmp_path):
+    async def limits(name, **settings):
+        async with open_node(
+            NodeConfig(data_dir=tmp_path / name, listen_client_urls=(), **settings), log=QuietLog()
+        ) as node:
+            return node.member.store.values.limit_bytes, node.member.value_reads.response_bytes_max
+
+    async def main():
+        assert await limits("default") == (memory_bytes() // 4, memory_bytes() // 2)
+        assert (await limits("given", value_cache_bytes=MIB))[0] == MIB
+        assert (await limits("negative", value_cache_bytes=-1))[0] == UNLIMITED
+        assert (await limits("memory", storage="memory"))[0] == UNLIMITED
+
+    trio.run(main)

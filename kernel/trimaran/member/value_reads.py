@@ -11,10 +11,13 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from trimaran.member.core import MemberCore
+from trimaran.member.quota import Semaphore
 from trimaran.mvcc.values import UNLIMITED, ValueRead
 
 #: A job takes reads until it has this many positions.
 _JOB_POSITIONS: Final = 128
+#: Ranges of few keys that read evicted values concurrently. They do not wait for the long reads.
+SHORT_READS_MAX: Final = 32
 
 Resume = Callable[[None], None]
 #: Reads the records at these positions, and calls back later on the member's thread.
@@ -24,12 +27,14 @@ ReadRecords = Callable[[list[tuple[int, int]], Callable[["Sequence[bytes | None]
 class ValueReads:
     """`read_records` is None if the state store can be read only on the member's thread.
 
-    `response_bytes_max` limits the evicted values in one response, which needs them all in memory at once.
+    `response_bytes_max` limits the evicted values in the responses that are being built, which are `held_bytes` now.
     """
 
     def __init__(self, member: MemberCore) -> None:
         self.read_records: ReadRecords | None = None
         self.response_bytes_max = UNLIMITED
+        self.held_bytes = 0
+        self.short_reads = Semaphore(SHORT_READS_MAX)
         self._member = member
         self._waiting: deque[tuple[ValueRead, Resume]] = deque()
         self._running: list[tuple[ValueRead, Resume]] = []

@@ -13,7 +13,7 @@ Source: etcd server/storage/mvcc/kvstore.go, kvstore_txn.go (behaviour).
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain, islice
+from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from trimaran.api.wire import mod_revision
@@ -85,6 +85,17 @@ class HashBlock(NamedTuple):
     summary: tuple[int, int]
 
 
+def _passing_part(records: Iterator[Revision]) -> list[Revision]:
+    part: list[Revision] = []
+    size = 0
+    for record in records:
+        part.append(record)
+        size += len(record.wire)
+        if len(part) == _PASSING_RECORDS or size >= _LOAD_BYTES:
+            break
+    return part
+
+
 class Store:
     """Call `load` (or run `load_slices` to its end) before anything else.
 
@@ -136,7 +147,7 @@ class Store:
         return chain.from_iterable(self._load_parts(iter(records)))
 
     def _load_parts(self, records: Iterator[Revision]) -> Iterator[list[Revision]]:
-        while part := list(islice(records, _PASSING_RECORDS)):
+        while part := _passing_part(records):
             self._load(part)
             yield part
         self._has_records = True

@@ -108,12 +108,19 @@ class ValueCache:
             self._recent[key] = None
 
     def offer(self, stub: bytes, wire: bytes, *, may_evict: bool) -> None:
-        """Cache a value that was read from the view, if the stub is still current. `trim` makes the space for it."""
+        """Cache a value that was read from the view, if the stub is still current. `trim` makes the space for it.
+
+        Without `may_evict`, it must fit, and is the first to be evicted unless it is used again.
+        """
         if may_evict or self.size_bytes + len(wire) + ENTRY_BYTES <= self.limit_bytes:
             key = key_of(stub)
             if self._live.get(key) is stub:
                 self._live[key] = wire
-                self.replaced(key, stub, wire)
+                self.size_bytes += len(wire) + ENTRY_BYTES
+                if may_evict:
+                    self._recent[key] = None
+                else:
+                    self._older.append(key)
 
     def trim(self) -> None:
         """Evict values down to the limit. Their records must be pending or in the view, so no transaction may be open."""

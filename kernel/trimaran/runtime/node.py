@@ -28,6 +28,7 @@ from trimaran.hooks.log import Logger
 from trimaran.hooks.order import OrderPlugin
 from trimaran.hooks.pages import Pages, PagesOptions
 from trimaran.hooks.services import ServiceMethod
+from trimaran.hooks.storage import StorageError
 from trimaran.hooks.transport import KnownPeer
 from trimaran.member.corruption import Comparison, CorruptionCheck
 from trimaran.member.duties import Publication, begin_duties
@@ -39,6 +40,7 @@ from trimaran.member.version_keeper import VersionKeeper
 from trimaran.member.write_monitor import WriteMonitor
 from trimaran.metrics.family import Family
 from trimaran.metrics.member import MemberMetrics
+from trimaran.mvcc.errors import MissingRecord
 from trimaran.order import SnapshotMeta
 from trimaran.runtime.activity import NodeActivity
 from trimaran.runtime.auth import OpenedPlugins, make_providers, open_plugins
@@ -64,6 +66,8 @@ from trimaran.state.membership import MemberInfo, Membership
 
 #: How long a stop waits until the last proposals (lease checkpoints) are written, in seconds.
 _STOP_S = 5.0
+#: Of the reads of old or evicted values within a turn.
+_READ_ERRORS = (StorageError, MissingRecord)
 _QUORUM_ADVICE = "this member waits for a quorum: start the other members"
 
 
@@ -112,6 +116,7 @@ class Node(Failures):
         self.at_turn_end = self._turn.at_end
         self.with_turn = self._turn.with_work
         stores.arrivals.run = self.arrive
+        member.value_reads.response_bytes_max = host.system.memory_bytes() // 2
         if hasattr(type(stores.state), "read_revisions"):
             member.value_reads.read_records = stores.read_records
         self._bug: Exception | None = None
@@ -199,7 +204,10 @@ class Node(Failures):
             await self._signal.wait()
             if self._bug is not None:
                 raise self._bug
-            self._turn.take()
+            try:
+                self._turn.take()
+            except _READ_ERRORS as error:
+                self.store_failed("state", error)
             if self._failure is not None:
                 raise self._failure
 
@@ -209,6 +217,8 @@ class Node(Failures):
         """
         try:
             self._turn.with_work(work)
+        except _READ_ERRORS as error:
+            self.store_failed("state", error)
         except Exception as error:
             self._bug = error
             self._signal.set()

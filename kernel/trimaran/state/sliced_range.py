@@ -12,7 +12,7 @@ from itertools import islice
 from operator import itemgetter
 from typing import Any, Final, TypeAlias
 
-from trimaran.api.errors import Compacted, FutureRev
+from trimaran.api.errors import Compacted, FutureRev, StatusCode, StatusError
 from trimaran.api.long_message import LongMessage
 from trimaran.api.range import RangeFields
 from trimaran.mvcc.errors import CompactedRevision, FutureRevision
@@ -22,8 +22,8 @@ from trimaran.mvcc.values import ValueRead
 from trimaran.state import kv
 from trimaran.state.kv import Header
 
-#: After this many restarts because of compactions, the Range is read in one step.
-_RESTARTS_MAX: Final = 3
+#: After this many restarts because of compactions, the Range is read in one step, unless it `needs_slices`.
+RESTARTS_MAX: Final = 3
 
 _first: Final = itemgetter(0)
 #: What a read yields between its slices.
@@ -54,7 +54,7 @@ def range_message(
     If a compaction removes the revision during a read of the newest state, the read restarts at a newer one: a client
     that named no revision must not get an error about a compacted one.
     """
-    for _ in range(_RESTARTS_MAX):
+    for _ in range(RESTARTS_MAX):
         message = LongMessage(header(store.revision))
         try:
             yield from _read(store, request, message, pace)
@@ -66,7 +66,24 @@ def range_message(
         else:
             store.metrics.ranges += 1
             return message
+    if needs_slices(store, request):
+        raise overtaken()
     return LongMessage(header(store.revision) + kv.range_body(store, request))
+
+
+def needs_slices(store: Store, request: RangeFields) -> bool:
+    """Whether reading it in one step could take many values from the disk."""
+    if not store.values.has_stubs or not request.range_end or request.count_only:
+        return False
+    if 0 < kv.read_limit(request) <= SLICE_KEYS and not kv.sorts_by_value(request):
+        return False
+    return store.index.known_count(request.key, None if request.range_end == b"\0" else request.range_end) > SLICE_KEYS
+
+
+def overtaken() -> StatusError:
+    return StatusError(
+        StatusCode.UNAVAILABLE, "trimaran: compactions keep overtaking this read; read the keys in pages"
+    )
 
 
 def range_steps(store: Store, request: RangeFields, header: Header) -> Generator[Pause, None, bytes]:

@@ -22,7 +22,7 @@ from trimaran.mvcc.txn import WriteTxn
 from trimaran.state import compare, kv
 from trimaran.state.kv import Header, KeyReader
 from trimaran.state.leases import Lessor
-from trimaran.state.sliced_range import Pace, Pause, range_message
+from trimaran.state.sliced_range import RESTARTS_MAX, Pace, Pause, needs_slices, overtaken, range_message
 
 _SUCCEEDED: Final = b"\x10\x01"
 _EMPTY_HEADER: Final = b"\x0a\x00"
@@ -109,12 +109,12 @@ def read_body(store: Store, lessor: Lessor, request: TxnFields) -> bytes:
 
 
 def read_message(
-    store: Store, lessor: Lessor, request: TxnFields, header: Header
+    store: Store, lessor: Lessor, request: TxnFields, header: Header, restarts: int = 0
 ) -> Generator[Pause, None, LongMessage]:
     """Run a readonly transaction in slices: yields between them, returns the TxnResponse. Writes may happen in between.
 
     Ranges without a revision are read at the revision of the comparisons. If a compaction removes it meanwhile,
-    everything is read again in one step.
+    everything is read again: in one step, unless that could take many values from the disk.
     """
     chosen = plan(store, request)
     check(store, lessor, chosen)
@@ -128,7 +128,12 @@ def read_message(
         try:
             response = yield from range_message(store, pinned, lambda _: inner, pace)
         except Compacted:
-            return LongMessage(header(store.revision) + read_body(store, lessor, request))
+            if not any(needs_slices(store, each) for each in ranges(request)):
+                return LongMessage(header(store.revision) + read_body(store, lessor, request))
+            if restarts == RESTARTS_MAX:
+                raise overtaken() from None
+            message.clear()
+            return (yield from read_message(store, lessor, request, header, restarts + 1))
         range_head = _RANGE_TAG + varint(response.size)
         message.add(_RESPONSES_TAG + varint(len(range_head) + response.size) + range_head)
         message.extend(response)

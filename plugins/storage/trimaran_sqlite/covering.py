@@ -22,6 +22,7 @@ COMMIT_STATE_BYTES_MAX = 256 << 20
 _GAIN_MIN = 8
 #: The size of an entry besides its key.
 _ENTRY_BYTES = 40
+_CHECKSUM_BYTES = 4
 #: The size of the file is checked after this much was written.
 _CHECK_BYTES = 1 << 20
 _TOTALS = "SELECT count(*), coalesce(sum(size), 0) FROM (SELECT length(key) AS size FROM revisions LIMIT ?)"
@@ -56,8 +57,8 @@ class CoveringIndex:
         bytes_max = used_bytes // _GAIN_MIN
         records, key_bytes = writer.numbers(_TOTALS, bytes_max // _ENTRY_BYTES + 1)
         index_bytes = key_bytes + records * _ENTRY_BYTES
-        # Without keys the records are encrypted, and a start has to read them all.
-        if not key_bytes or index_bytes > bytes_max:
+        # Without keys, or with only a checksum for each, the records are encrypted, and a start has to read them all.
+        if key_bytes <= _CHECKSUM_BYTES * records or index_bytes > bytes_max:
             return False
         with storage_errors(writer.path, "creating an index"):
             check_space_to_defragment(writer.path.parent, 3 * index_bytes)  # the sort, the WAL and the file

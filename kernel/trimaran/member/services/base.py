@@ -8,7 +8,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 from trimaran.api import errors
 from trimaran.api.errors import ApiError, StatusCode
-from trimaran.member.member import Member
+from trimaran.member.member import LONG_READS_MAX, Member
 from trimaran.member.peer_rpc import PeerMethod
 from trimaran.member.peer_rpcs import Done
 from trimaran.member.pipeline.call import ServedCall
@@ -19,6 +19,7 @@ from trimaran.state.entry import Kind
 
 #: Interval of checks whether a compaction, or the installation of a snapshot, is finished.
 COMPACTED_POLL_S: Final = 0.02
+_TOO_LARGE: Final = "trimaran: the responses in progress need over half of the member's memory; read the keys in pages"
 
 
 class Encodable(Protocol):
@@ -198,22 +199,26 @@ def run_slices(
 ) -> Generator[Wait, None, R]:
     """Run a generator of slices to its end, one slice per turn, and return its result.
 
-    Raises ApiError if it reads more evicted values than a response may have.
+    Raises ApiError if all reads together hold too many evicted values, and this one at least an equal share.
     """
     pause: object = None
-    read_bytes, bytes_max = 0, member.value_reads.response_bytes_max
-    while True:
-        previous = pause
-        try:
-            pause = next(slices)
-        except StopIteration as done:
-            result: R = done.value
-            return result
-        read_bytes += previous.size_bytes if isinstance(previous, ValueRead) else 0
-        if read_bytes > bytes_max:
-            text = f"trimaran: the response needs over {bytes_max} bytes, half of the member's memory; read the keys in pages"
-            raise errors.StatusError(StatusCode.RESOURCE_EXHAUSTED, text)
-        yield next_slice(member, pause, call)
+    reads, read_bytes = member.value_reads, 0
+    try:
+        while True:
+            previous = pause
+            try:
+                pause = next(slices)
+            except StopIteration as done:
+                result: R = done.value
+                return result
+            if isinstance(previous, ValueRead):
+                read_bytes += previous.size_bytes
+                reads.held_bytes += previous.size_bytes
+                if reads.held_bytes > reads.response_bytes_max and read_bytes * LONG_READS_MAX >= reads.held_bytes:
+                    raise errors.StatusError(StatusCode.RESOURCE_EXHAUSTED, _TOO_LARGE)
+            yield next_slice(member, pause, call)
+    finally:
+        reads.held_bytes -= read_bytes
 
 
 def run_for(call: ServedCall, steps: Steps, *, streaming: bool = False) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator, Mapping
 from functools import partial
 from typing import Final
 
-from trimaran.api.errors import ApiError, StatusCode, StatusError
+from trimaran.api.errors import ApiError, StatusCode, StatusError, Stopped
 from trimaran.api.long_message import LongMessage
 from trimaran.api.messages import CompactionRequest, DeleteRangeRequest
 from trimaran.api.put import PutFields
@@ -46,6 +46,8 @@ TXN: Final = SERVICE + "Txn"
 STREAM_CHUNK_BYTES: Final = 512 * 1024
 #: Slices that a read of few keys may take without a pause. It needs more only for old or large values, or many ranges.
 _SHORT_READ_SLICES: Final = 3
+#: Pauses for evicted values after which a read of few keys counts as a long one.
+_SHORT_READ_PAUSES: Final = 12
 _KVS_TAG: Final = b"\x12"
 _STREAM_INTERRUPTED: Final = "etcdserver: the member has installed a snapshot during this stream; try again"
 
@@ -131,6 +133,9 @@ class KvService:
                 self._reply(call, kv.get_body(store.finish_read(read, may_evict=True)[0]))
         except ApiError as error:
             call.fail(error)
+        except Exception:  # the store has failed, which stops the member
+            call.fail(Stopped())
+            raise
         if is_resumed:
             call.timer.pause(call)
 
@@ -165,9 +170,33 @@ class KvService:
                 return
             except StoreReplaced:
                 begun = None
+            if begun is not None and pause is not None and not long:
+                run_for(call, self._reply_short(call, read, begun, pause))
+                return
             if member.long_reads.full:  # it starts again later, so that it holds nothing while it waits
                 begun = None
         run_for(call, self._reply_later(call, read, begun, None if begun is None else pause))
+
+    def _reply_short(self, call: ServedCall, read: Callable[[], Slices], slices: Slices, pause: Pause) -> Steps:
+        """A read of few keys that needs evicted values."""
+        member, short_reads = self._member, self._member.value_reads.short_reads
+        begun: Slices | None = slices
+        yield from short_reads.take()
+        try:
+            for _ in range(_SHORT_READ_PAUSES):
+                yield next_slice(member, pause, call)
+                pause = next(slices)
+        except StopIteration as done:
+            call.check_unchanged()
+            call.reply_long(done.value)
+            return
+        except StoreReplaced:
+            begun = pause = None
+        finally:
+            short_reads.give_back()
+        if member.long_reads.full:
+            begun = pause = None
+        yield from self._reply_later(call, read, begun, pause)
 
     def _reply_later(self, call: ServedCall, read: Callable[[], Slices], begun: Slices | None, pause: Pause) -> Steps:
         response: LongMessage = yield from self._read_long(call, read, begun, pause)
