@@ -1,10 +1,16 @@
 """Processes with a state cache on a real PostgreSQL server: kill -9, and restored or recreated schemas."""
 
+import json
+import subprocess
+import sys
 from contextlib import contextmanager
 
 import pytest
 
 from tests.cluster.harness import cluster_of, events, wait_for
+from tests.servers import child_environment
+from trimaran_encrypted.cipher import new_key
+from trimaran_encrypted.key_file import KeyFile, write_key_file
 
 pytestmark = pytest.mark.long
 
@@ -84,3 +90,20 @@ def test_a_cache_is_not_trusted_after_the_schema_was_restored_or_recreated(postg
         postgres.sql("DROP SCHEMA restored CASCADE")
         cluster.start(["m1"])
         assert content(cluster, "m1")[0] == {}
+
+
+def test_reencrypt_rewrites_the_cache_of_every_member(postgres):
+    with two_members(postgres, "rotated") as cluster:
+        file, old, new = cluster.directory / "keys", new_key(), new_key()
+        write_key_file(file, KeyFile(old, (old,)))
+        for member in cluster.members.values():
+            member.flags = ["--state-cache-dir", str(member.directory / "cache"), "--wrappers", "encrypted"]
+            member.flags += ["--plugin-option", f"wrapper.encrypted.key_file={file}"]
+        cluster.start()
+        write(cluster, "m1", b"k", 3)
+        write_key_file(file, KeyFile(new, (old, new)))
+        command = [sys.executable, "-m", "trimaran", "encryption", "reencrypt", "-w", "json"]
+        command += ["--endpoints", cluster.members["m1"].address]
+        result = subprocess.run(command, capture_output=True, text=True, env=child_environment(), check=False)
+        assert result.returncode == 0, result.stderr
+        assert json.loads(result.stdout)["unneeded"] == [old.id]

@@ -269,10 +269,15 @@ class KeyIndex:
                 subs[key] = sub
         values.trim()
 
-    def load_sorted(self, revision: int) -> Iterator[None]:
-        """Build the sorted keys of the loaded records up to `revision`. Steps take at most 0.1 s for a million keys."""
+    def load_sorted(self, revision: int, *, in_steps: bool = True) -> Iterator[None]:
+        """Build the sorted keys of the loaded records up to `revision`.
+
+        Steps take at most 0.1 s for a million keys, but several times as long in all as a single sort.
+        """
         self.key_counts = KeyCounts(revision)
-        keys = yield from _sorted_steps(list(self.live))
+        keys = list(self.live)
+        if in_steps:
+            keys = yield from _sorted_steps(keys)
         self._keys = SortedList(keys)
         yield
         self.ghosts = SortedList((yield from _sorted_steps([key for key in self.older if key not in self.live])))

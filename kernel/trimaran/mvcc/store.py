@@ -115,7 +115,7 @@ class Store:
     def __init__(
         self, view: RevisionView, batch: WriteBatch, value_cache_bytes: int = UNLIMITED, *, load_values: bool = True
     ) -> None:
-        """Without `load_values`, loading skips the values if the view can (hooks.storage.LargeState)."""
+        """Without `load_values`, which is for a start, loading takes longer steps, and skips the values if the view can."""
         self.view = view
         self.batch = batch
         self.index = KeyIndex(value_cache_bytes)
@@ -172,7 +172,7 @@ class Store:
             last = records[-1]
             start, done = (last.main, last.sub + 1), done + len(records)
             yield done
-        for _ in self.index.load_sorted(self.revision):
+        for _ in self.index.load_sorted(self.revision, in_steps=self._load_values):
             yield done
 
     def _loader(self) -> Callable[[tuple[int, int], int], list[Revision]]:

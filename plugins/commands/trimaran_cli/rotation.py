@@ -67,12 +67,10 @@ def reencrypt(settings: Settings, words: tuple[str, ...]) -> None:
     async def work(client: RemoteClient) -> list[MemberKeys]:
         encrypted = [each for each in await _survey(client) if each.report.active]
         failures: dict[int, str] = {}
-        for each in _to_rewrite(encrypted):
-            try:
-                with working(f"re-encrypting {each.label}"):
-                    await rewrite_state(client, each.member.ID)
-            except ApiError as error:
-                failures[each.member.ID] = reason_of(error)
+        await _rewrite(client, _to_rewrite(encrypted), failures)
+        if not failures and any(each.report.has_shared_log for each in encrypted):
+            # The new snapshot does not re-encrypt the state caches of the other members.
+            await _rewrite(client, [each for each in await _survey(client) if len(each.report.needed) > 1], failures)
         return [each._replace(error=failures.get(each.member.ID, each.error)) for each in await _survey(client)]
 
     found = run(settings, work)
@@ -83,6 +81,15 @@ def reencrypt(settings: Settings, words: tuple[str, ...]) -> None:
             f"older keys are still needed by {', '.join(behind)}",
             next_step="activate the new key on every member, and run this command again",
         )
+
+
+async def _rewrite(client: RemoteClient, members: list[MemberKeys], failures: dict[int, str]) -> None:
+    for each in members:
+        try:
+            with working(f"re-encrypting {each.label}"):
+                await rewrite_state(client, each.member.ID)
+        except ApiError as error:
+            failures[each.member.ID] = reason_of(error)
 
 
 def _to_rewrite(encrypted: list[MemberKeys]) -> list[MemberKeys]:

@@ -25,7 +25,7 @@ _hookimpl = pluggy.HookimplMarker("trimaran")
 def trimaran_order() -> OrderPlugin:
     return OrderPlugin(
         name="postgresql",
-        summary="stores the log in a PostgreSQL database shared by all members, and nothing on their disks",
+        summary="stores the log in a PostgreSQL database shared by all members, which need no disks",
         open_shared_log=open_log,
         options_type=PostgresqlOptions,
     )
