@@ -209,7 +209,7 @@ class NodeSettings(_PythonOnly, total=False):
         Integer,
         Help(
             "Memory for current values, in bytes; the others are read from the disk. Negative for no limit.",
-            shown="a quarter of the machine's or the container's memory",
+            shown="0, a quarter of the machine's or the container's memory",
         ),
     ]
     quota_backend_bytes: Annotated[
