@@ -21,8 +21,8 @@ WRITE = pb.PutRequest(key=b"/app/k", value=b"secret value")
 class Timed(PlainMember):
     """Also the port for plugins: a job on a thread finishes when the test says so."""
 
-    def __init__(self, links=(), checks=(), observers=None):
-        super().__init__()
+    def __init__(self, links=(), checks=(), observers=None, elect=True):
+        super().__init__(elect=elect)
         self.seconds, self.log, self.jobs = 1000.0, Warnings(), []
         self.member.activity.stopwatch = self.member.host.stopwatch = lambda: self.seconds
         port = type("Port", (), {"run": lambda _, _name, job, _timeout, done: self.jobs.append(lambda: done(job()))})()
@@ -125,10 +125,7 @@ def test_slow_plugin_is_named_even_if_another_decides(inline, verdict):
 @pytest.mark.parametrize("with_plugin", [False, True])
 def test_request_whose_client_gives_up_on_the_quorum_is_logged(with_plugin):
     everyone = Link("everyone", Authorizer(lambda _principal, _action: allow(), inline=True))
-    plain = Timed([everyone] * with_plugin)
-    plain.disk = False
-    plain.raft.index_at_once = lambda: 10**9
-    plain.member.read = (reads := []).append
+    plain = Timed([everyone] * with_plugin, elect=False)
     call = (
         plain.start(PUT, pb.PutRequest(key=b"k", lease=1))
         if with_plugin
@@ -136,7 +133,7 @@ def test_request_whose_client_gives_up_on_the_quorum_is_logged(with_plugin):
     )
     plain.spend(5)
     call.cancel()
-    reads[0](None)
+    plain.run(8)
     assert plain.line.items() >= {"cause": "quorum", "quorum_seconds": 5, "error": "CANCELLED"}.items()
 
 

@@ -227,7 +227,7 @@ def test_health_watch_reports_changes_until_cancelled() -> None:
     unknown.cancel()
     plain.run(2.0)
     assert len(call.sent) == 2
-    assert plain.member.timers.next_due() == float("inf")
+    assert plain.member.timers.next_due() == PlainMember().member.timers.next_due()
 
 
 def test_cancelled_timer_releases_its_callback() -> None:
