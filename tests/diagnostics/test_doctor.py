@@ -182,7 +182,7 @@ def test_filling_store_is_reported_up_to_its_alarm(make, tmp_path: Path) -> None
         server.command += ["--storage", "memory"]  # SQLite's size varies with its WAL
     with servers.running(server), trimaran.connect_blocking(server.url) as client:
         first, *others = run(server.url, *LOAD).output.splitlines()
-        assert first == "No problems found in what could be checked on 1 member."
+        assert first == f"No problems found{' in what could be checked' * (server.kind == 'etcd')} on 1 member."
         gap = "Not checked: most settings, listen addresses, CA certificates (the server has no diagnostics service)"
         assert others == ([gap] if server.kind == "etcd" else [])
 
