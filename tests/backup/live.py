@@ -26,9 +26,9 @@ def metrics(node):
     return {name: float(value) for name, value in found}
 
 
-def newest_catalog(url):
+def newest_catalog(url, destination=None):
     try:
-        return catalogs(open_destination(str(url)))[-1]
+        return catalogs(destination or open_destination(str(url)))[-1]
     except ArchiveError:
         return None
 
@@ -40,9 +40,11 @@ def snapshots(catalog):
 def archived(url, within_s=90):
     """Wait until everything up to now can be restored. Returns the catalog."""
     second = int(time.time()) + 1
+    # Creating an S3 client for each check would keep the interpreter's lock from a member in this process.
+    destination = open_destination(str(url))
 
     def complete():
-        catalog = newest_catalog(url)
+        catalog = newest_catalog(url, destination)
         return catalog if catalog and catalog.is_complete and catalog.tip.second >= second else None
 
     return wait_for("a complete archive", complete, within_s)

@@ -58,9 +58,11 @@ def test_archive_with_a_multipart_snapshot_is_restored(tmp_path, url):
 @pytest.mark.parametrize("failing", ["-changes-", "/head", "-snapshot-"])
 def test_failed_uploads_are_repeated_without_a_gap(s3, tmp_path, url, monkeypatch, caplog, failing):
     caplog.set_level("INFO", "trimaran")
-    faults = ["drop"] * 3
+    faults, folders = ["drop"] * 3, set()
 
     def fault(method, path):
+        if method == "PUT":
+            folders.add(path.rpartition("/")[0])
         return faults.pop() if faults and method == "PUT" and failing in path else None
 
     with faulty_proxy(s3, fault) as proxy:
@@ -72,6 +74,7 @@ def test_failed_uploads_are_repeated_without_a_gap(s3, tmp_path, url, monkeypatc
             state = observed(node)
         assert restored(url, tmp_path / "restored") == state
     assert logged(caplog, "backup_resumed")
+    assert len(folders) == 1, "a failed upload may still arrive, and would leave a second history"
 
 
 def test_retention_deletes_only_its_own_objects(s3, tmp_path, url):

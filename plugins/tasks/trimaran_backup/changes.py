@@ -37,6 +37,8 @@ class Changes:
         self._failures = Failures(run, "changes")
         self._key_id: str | None = None
         self._read_at = trio.current_time()
+        #: A new timeline until it is written to. A failed upload may still arrive, so a retry must use the same one.
+        self._begun: Timeline | None = None
 
     async def archive(self) -> None:
         """Until cancelled. Raises ApiError."""
@@ -102,7 +104,8 @@ class Changes:
     async def _new_timeline(self, own: Report) -> Position:
         run = self._run
         existing = timelines(await run.in_thread(run.destination.names))
-        timeline = Timeline(existing[-1].number + 1 if existing else 1, own.cluster_id, secrets.token_hex(4))
+        number = existing[-1].number + 1 if existing else 1
+        timeline = self._begun = self._begun or Timeline(number, own.cluster_id, secrets.token_hex(4))
         folder = run.destination.folder(str(timeline))
         await run.in_thread(folder.make)
         run.oldest = run.newest = None
@@ -124,6 +127,7 @@ class Changes:
             position = await self._new_timeline(report)
         position = position._replace(tip=report.reached)
         key_id = await run.in_thread(partial(self._write, position, after, entries))
+        self._begun = None
         if report.link is Link.GAP:
             run.counters.gaps += 1
             run.log.warning(
