@@ -1,4 +1,4 @@
-"""What the member's time is spent on, and who is told about it. Services plugins see this through hooks/activity.py.
+"""Tracks the member's time and notifies its listeners. Services plugins see this through hooks/activity.py.
 
 Times are those of the host's stopwatch, so no decision about the state depends on them.
 """
@@ -148,7 +148,7 @@ class MemberActivity:
 
 
 class CallTimer:
-    """The times of one call. It begins as working. `subject` is what `MemberActivity.ran` is told."""
+    """Times one call, starting in the working state. `subject` is passed to `MemberActivity.ran`."""
 
     def __init__(self, activity: MemberActivity) -> None:
         self._activity = activity

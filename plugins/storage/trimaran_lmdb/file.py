@@ -166,7 +166,7 @@ class LmdbFile:
             opened = self.opened if self.opened is not None and self.opened.writable else None
             if opened is not None:
                 opened.readers += 1
-        if opened is None:  # the first write closes a read-only file, whatever readers it has
+        if opened is None:  # the first write closes a read-only file, even with open readers
             with self.reading() as found:
                 yield found
             return

@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 #: Between the two readings: long enough for a healthy member to apply what was committed at the first.
 _INTERVAL_S: Final = 1.0
-#: Nobody grants access to this key in particular, so whoever may read it may read everything.
+#: No role is expected to name this key, so a user who can read it is assumed to have read access to all keys.
 _ANY_KEY: Final = b"\x01trimaran-doctor"
 
 
