@@ -8,7 +8,7 @@ import trio
 from tests.diagnostics.nodes import SERVICE, Warnings, diagnose
 from tests.member.plain import PlainCall, PlainMember
 from trimaran.api import messages as pb
-from trimaran.api.errors import ApiError, StatusCode
+from trimaran.api.errors import ApiError, NoSpace, StatusCode
 from trimaran_diagnostics import top as top_module
 from trimaran_testing.cluster import open_cluster
 
@@ -158,6 +158,34 @@ def test_survivor_without_a_quorum_responds_and_names_the_missing_members(tmp_pa
             with pytest.raises(ApiError):
                 await client.put("/no/quorum", b"")
             assert log.named("slow_request", key="/no/quorum", cause="quorum", error="UNAVAILABLE")
+
+    trio.run(main)
+
+
+def test_learner_of_a_full_cluster_reports_for_all_members(tmp_path):
+    async def main():
+        async with open_cluster(1, tmp_path, quota_backend_bytes=200_000, **TIMERS) as cluster:
+            voter = cluster.clients["m1"]
+            await voter.cluster.add(["local://m2:1"], learner=True)
+            cluster.add("m2")
+            await cluster.until(lambda: "m2" in cluster.clients)
+            learner = cluster.clients["m2"]
+            lease = await voter.lease_grant(600)
+
+            async def fill():
+                while True:
+                    await voter.put("/big", bytes(50_000), lease=lease.id)
+
+            with pytest.raises(NoSpace):
+                await fill()
+            await cluster.until(lambda: cluster.nodes["m2"].member.machine.alarms.no_space)
+            async with voter.watch("/big"):
+                watches = await diagnose(learner, "Watches")
+            assert [(each.key, each.member_id) for each in watches.watches] == [(b"/big", cluster.leader.member.id)]
+            assert [each.keys for each in (await diagnose(learner, "Leases")).leases] == [[b"/big"]]
+            for name, fields in (("Top", {"milliseconds": 1}), ("Connections", {}), ("Describe", {})):
+                members = (await diagnose(learner, name, **fields)).members
+                assert [(each.name, each.error) for each in members] == [("m1", ""), ("m2", "")]
 
     trio.run(main)
 

@@ -1,4 +1,4 @@
-"""Quoted text as Go writes it, used in errors and in etcdctl's output. Source: Go strconv/quote.go."""
+"""Escapes users' text for errors, logs and terminals. Source for `quote`: Go strconv/quote.go."""
 
 from __future__ import annotations
 
@@ -10,6 +10,11 @@ def quote(text: bytes | str) -> str:
     if isinstance(text, bytes):
         text = text.decode(errors="surrogateescape")
     return '"' + "".join([_quoted(char) for char in text]) + '"'
+
+
+def escaped(text: str) -> str:
+    """Replace unprintable characters with Python's escape sequences, without adding quotes."""
+    return "".join([char if char.isprintable() else ascii(char)[1:-1] for char in text])
 
 
 def _quoted(char: str) -> str:

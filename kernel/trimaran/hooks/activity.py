@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 
+from trimaran.api.gotext import escaped
 from trimaran.member.activity import OpenWatch as OpenWatch
 from trimaran.member.activity import Waits as Waits
 from trimaran.metrics.family import Family
@@ -21,10 +22,10 @@ KEY_BYTES_SHOWN = 256
 
 
 def log_text(name: bytes | str) -> str:
-    """The start of a key or a user's name, with escapes for whatever a terminal would not show as text."""
+    """The start of a key or a user's name, with unprintable characters escaped."""
     start = name[:KEY_BYTES_SHOWN]
     text = start if isinstance(start, str) else start.decode(errors="backslashreplace")
-    return "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text) + "..." * (start != name)
+    return escaped(text) + "..." * (start != name)
 
 
 class FinishedCall(Protocol):

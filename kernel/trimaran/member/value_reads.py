@@ -12,6 +12,7 @@ from typing import Final
 
 from trimaran.member.core import MemberCore
 from trimaran.member.quota import Semaphore
+from trimaran.member.steps import Resume
 from trimaran.mvcc.values import UNLIMITED, ValueRead
 
 #: A job takes reads until it has this many positions.
@@ -19,7 +20,6 @@ _JOB_POSITIONS: Final = 128
 #: Ranges of few keys that read evicted values concurrently. They do not wait for the long reads.
 SHORT_READS_MAX: Final = 32
 
-Resume = Callable[[None], None]
 #: Reads the records at these positions, and calls back later on the member's thread.
 ReadRecords = Callable[[list[tuple[int, int]], Callable[["Sequence[bytes | None] | Exception"], None]], None]
 

@@ -1,10 +1,9 @@
 """Key index: which revisions of a key exist, and which one a read at revision r sees.
 
 Has the current KeyValue of every existing key (as wire bytes, which include the position's main, or as a stub without
-the value: see values.py), and the packed positions of older records.
-Deleted keys that are not compacted yet are stored separately, so reads of the current
-revision never pass over tombstones. Knows nothing of storage, transactions, watches or time. The apply loop is its only
-writer.
+the value: see values.py), and the packed positions of older records. Deleted keys that are not compacted yet are stored
+separately, so reads of the current revision never pass over tombstones. Knows nothing of storage, transactions, watches
+or time. The apply loop is its only writer.
 
 Invariants: positions of one key strictly increase; a live key's current record is newer than its history; the history
 of a deleted key ends in a tombstone, and the key is in `ghosts`; `keys` has exactly the live keys. Memory with

@@ -73,9 +73,13 @@ def range_message(
 
 def needs_slices(store: Store, request: RangeFields) -> bool:
     """Whether reading it in one step could take many values from the disk."""
-    if not store.values.has_stubs or not request.range_end or request.count_only:
-        return False
-    if 0 < kv.read_limit(request) <= SLICE_KEYS and not kv.sorts_by_value(request):
+    is_limited = 0 < kv.read_limit(request) <= SLICE_KEYS and not kv.sorts_by_value(request)
+    return store.values.has_stubs and not is_limited and exceeds_slice(store, request)
+
+
+def exceeds_slice(store: Store, request: RangeFields) -> bool:
+    """Whether it asks for the keys of a range that has more than one slice of them, ignoring its limit. O(log n)."""
+    if not request.range_end or request.count_only:
         return False
     return store.index.known_count(request.key, None if request.range_end == b"\0" else request.range_end) > SLICE_KEYS
 

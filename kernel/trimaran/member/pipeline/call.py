@@ -63,12 +63,11 @@ class ServedCall:
         self.request: Any = None
         self.who = NOBODY
         self.ended = False
-        self.key_count = 0
+        self.key_count = self.sent_bytes = 0
         self.timer = CallTimer(self.member.activity)
         #: Whether authorizers or admission checks are deciding about it.
         self.awaits_plugins = False
         self._has_proposed = self._is_reported = False
-        self._sent_bytes = 0
         self._user = ""
         self._needs: Needs | None = None
         self._generation = access.callers.generation
@@ -258,9 +257,7 @@ class ServedCall:
         self.report("", size_bytes)
 
     def send(self, message: bytes) -> bool:
-        if self.record is not None:
-            self.record.response_bytes += len(message)
-        self._sent_bytes += len(message)
+        self.sent_bytes += len(message)
         return self.outer.send(message)
 
     def finish(self) -> None:
@@ -311,7 +308,7 @@ class ServedCall:
             (member.metrics.write_s if self._has_proposed else member.metrics.read_s).observe(duration_s)
         if duration_s >= member.activity.longer_than_s and not isinstance(self.outer, Internal):
             report = self.new_report(self.request, len(self.data))
-            report.error, report.response_bytes, report.key_count = error, self._sent_bytes + size_bytes, self.key_count
+            report.error, report.response_bytes, report.key_count = error, self.sent_bytes + size_bytes, self.key_count
             report.duration_s, report.work_s, report.plugin_s = duration_s, timer.work_s, timer.plugin_s + timer.held_s
             report.timer = timer
             report.send(member.activity)
@@ -362,7 +359,6 @@ class CallRecord:
         self.written: WriteTxn | None = None
         self.is_handled = False
         self.request_bytes = 0
-        self.response_bytes = 0
         self.plugin = ""
         self.reason = ""
         self._began = 0.0 if observers is None else observers.stopwatch()
@@ -405,7 +401,7 @@ class CallRecord:
         event.measures = (
             duration_s,
             self.request_bytes,
-            self.response_bytes + size_bytes,
+            call.sent_bytes + size_bytes,
             key_count,
             changes,
             self.is_handled,

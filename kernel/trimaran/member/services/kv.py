@@ -38,7 +38,7 @@ from trimaran.state.cost import put_cost, txn_cost
 from trimaran.state.entry import Kind
 from trimaran.state.machine import ApplyResult
 from trimaran.state.range_stream import stream_chunks
-from trimaran.state.sliced_range import Pace, Pause, range_message
+from trimaran.state.sliced_range import Pace, Pause, exceeds_slice, range_message
 
 SERVICE: Final = "/etcdserverpb.KV/"
 TXN: Final = SERVICE + "Txn"
@@ -141,13 +141,8 @@ class KvService:
 
     def _is_long(self, request: RangeFields) -> bool:
         """Whether the read may need more than one slice, estimated from the number of keys. O(log n)."""
-        if not request.range_end or request.count_only:
-            return False
         limited = is_default_order(request) and not has_revision_filters(request) and request.revision <= 0
-        if limited and 0 < request.limit <= SLICE_KEYS:
-            return False
-        end = None if request.range_end == b"\0" else request.range_end
-        return self._member.store.index.known_count(request.key, end) > SLICE_KEYS
+        return not (limited and 0 < request.limit <= SLICE_KEYS) and exceeds_slice(self._member.store, request)
 
     def _reply_sliced(self, call: ServedCall, read: Callable[[], Slices], *, long: bool) -> None:
         """Run a read in slices and respond. A short read runs immediately, unless it turns out to be long after all.

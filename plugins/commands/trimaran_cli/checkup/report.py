@@ -8,16 +8,13 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Sequence
 
+from trimaran.api.gotext import escaped
 from trimaran_cli.checkup.facts import Facts
 from trimaran_cli.checkup.rules import Finding
 from trimaran_cli.ctl.printer_keys import counted
 
 #: Each with the name of its check.
 Findings = Sequence[tuple[str, Finding]]
-
-
-def escaped(text: str) -> str:
-    return "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text)
 
 
 def as_lines(facts: Facts, findings: Findings) -> list[str]:

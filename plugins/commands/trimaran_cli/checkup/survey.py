@@ -20,9 +20,9 @@ from google.protobuf.struct_pb2 import Struct
 
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, StatusCode
+from trimaran.api.gotext import escaped
 from trimaran_cli.checkup import probes, readings
 from trimaran_cli.checkup.facts import Absent, Alarm, Certificate, Facts, Listener, Member, Reading
-from trimaran_cli.checkup.report import escaped
 from trimaran_cli.checkup.visits import Visit, Visitor, reason_of
 from trimaran_cli.ctl.exits import EXIT_BAD_CONNECTION, Failed
 from trimaran_cli.ctl.session import call
