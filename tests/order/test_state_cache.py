@@ -1,8 +1,9 @@
 """Members over a shared log that cache their state on disk, in this process."""
 
+import resource
 import shutil
 import sqlite3
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from functools import partial
 
 import pytest
@@ -10,13 +11,16 @@ import trio
 
 from tests.order.memory import ThreadedLog, plugin_over
 from trimaran.api.errors import Stopped
-from trimaran.hooks.storage import StorageForeignError, StorageLockedError
+from trimaran.hooks.order import SharedLogError
+from trimaran.hooks.storage import StorageError, StorageForeignError, StorageLockedError
 from trimaran.runtime.config import ConfigError
 from trimaran.runtime.node import NodeError
 from trimaran_client import open_node
 from trimaran_encrypted.cipher import new_key
 from trimaran_encrypted.key_file import KeyFile, write_key_file
 from trimaran_shared_log import start
+from trimaran_shared_log.batch import encode_batch
+from trimaran_shared_log.cache_directory import FORMAT
 from trimaran_shared_log.core import SnapshotPace
 from trimaran_testing.recording import KeptLog
 
@@ -122,7 +126,7 @@ DAMAGE = {
     "garbage": lambda store: (store / "state.db").write_bytes(b"x" * 50_000),
     "flipped value": lambda store: flip(store / "state.db", VALUE),
     "missing record": delete_a_record,
-    "newer release": lambda store: store.rename(store.with_name(store.name.replace("-1-", "-2-"))),
+    "newer release": lambda store: store.rename(store.with_name(store.name.replace(f"-{FORMAT}-", f"-{FORMAT + 1}-"))),
 }
 
 
@@ -178,6 +182,18 @@ def test_the_cache_of_another_cluster_is_discarded(site):
     assert site.discarded
 
 
+def test_a_cache_is_kept_if_the_log_refuses_the_start(site):
+    def refuse(_after):
+        raise SharedLogError("permission denied")
+
+    content = site.run({"a": b"1"})
+    site.shared.log.read = refuse
+    with pytest.raises(SharedLogError, match="permission denied"):
+        site.run()
+    del site.shared.log.read
+    assert (site.run(), site.loads) == (content, 0)
+
+
 @pytest.mark.parametrize(("writes", "reason"), [(0, "does not have entry"), (10, "has a different entry")])
 def test_a_cache_with_lost_entries_is_discarded(site, writes, reason):
     site.run({"kept": b"1"})
@@ -187,6 +203,66 @@ def test_a_cache_with_lost_entries_is_discarded(site, writes, reason):
     content = site.run({f"new{number}": b"" for number in range(writes)}, state_cache_dir=None)
     assert site.run() == content
     assert reason in site.discarded
+
+
+@pytest.mark.parametrize("restarts", [0, 1])
+def test_a_cache_with_lost_entries_is_discarded_even_if_its_last_batches_were_retried(site, restarts):
+    """A member that got no response repeats its batch with the same mark, and it may get the same index and term."""
+    site.run({"kept": b"1", "lost": b"1"})
+    for _ in range(restarts):
+        site.run()
+    batches = site.shared.log._batches
+    [at] = [at for at, batch in enumerate(batches) if b"lost" in batch.data]
+    batches[at] = batches[at]._replace(mark=1, data=encode_batch([b""] * batches[at].count))
+    assert site.run() == {b"kept": b"1"}
+    assert "has a different entry" in site.discarded
+
+
+@contextmanager
+def full_disk():
+    """No file can grow beyond 1 MiB."""
+    limits = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 20, limits[1]))
+    try:
+        yield
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+
+
+@pytest.mark.parametrize("storage", ["sqlite", "lmdb"])
+def test_a_full_disk_stops_the_member_and_loses_no_acknowledged_write(site, storage):
+    acknowledged = {}
+
+    async def main():
+        async with site.member(storage=storage) as node:
+            with suppress(Stopped):  # unless the body is cancelled first
+                for number in range(20):
+                    await node.put(b"%d" % number, bytes(100_000))
+                    acknowledged[b"%d" % number] = bytes(100_000)
+            await trio.sleep_forever()
+
+    with full_disk(), pytest.raises(NodeError, match="the state store failed"):
+        trio.run(main)
+    assert f"the next start rebuilds the state cache in {site.cache}" in site.events["store_failed"]["error"]
+    assert acknowledged
+    assert site.run(state_cache_dir=None).items() >= acknowledged.items()
+    assert site.run(storage=storage).items() >= acknowledged.items()
+    assert "failed while it was last used" in site.discarded
+
+
+def test_a_start_without_space_for_the_snapshot_names_the_directory(site, monkeypatch):
+    monkeypatch.setattr(start, "SharedOrder", partial(start.SharedOrder, pace=SnapshotPace(1 << 20)))
+
+    async def main():
+        async with site.member(state_cache_dir=None) as node:
+            await node.put("k", bytes(1_200_000))
+            while "snapshot_saved" not in site.events:
+                await trio.sleep(0.01)
+
+    trio.run(main)
+    with full_disk(), pytest.raises(StorageError, match=f"snapshot cannot be written to {site.cache}: File too large"):
+        site.run()
+    assert site.run() == {b"k": bytes(1_200_000)}
 
 
 def test_a_cache_that_is_older_than_the_log_is_discarded(site, monkeypatch):
@@ -202,6 +278,13 @@ def test_a_cache_that_is_older_than_the_log_is_discarded(site, monkeypatch):
     trio.run(main)
     assert site.run() == {b"a": bytes(2000)}
     assert "trimmed" in site.discarded
+
+
+def test_a_cache_is_reused_if_only_its_earlier_batches_were_trimmed(site):
+    content = site.run({"a": b"1", "b": VALUE})
+    [last] = [batch.last for batch in site.shared.log._batches if VALUE in batch.data]
+    site.shared.trim(last)
+    assert (site.run(), site.loads) == (content, 0)
 
 
 def test_entries_from_before_a_restart_count_towards_the_next_snapshot(site, monkeypatch):

@@ -69,7 +69,7 @@ class StateCache(ForwardingState):
         self._opened.callback(stores.state.close)
         # Appended to on the loop's thread, and consumed on the state's.
         self._applied: deque[Progress] = deque()
-        #: That of the snapshot that is installed next.
+        #: The progress as of the snapshot that is installed next.
         self.installing: Progress | None = None
         self._failure = ""
         stores.state = self
@@ -77,7 +77,7 @@ class StateCache(ForwardingState):
     # Opening.
 
     def open(self) -> Progress | None:
-        """Open what the directory has; None if it is empty. Any exception means that the cache cannot be used."""
+        """Open the cache in the directory; None if it is empty. Any exception means that the cache cannot be used."""
         store = self._directory.find_store()
         if store is None:
             return None
@@ -104,7 +104,7 @@ class StateCache(ForwardingState):
         data_dir.claim(log="shared", state=self._plugin.name, wrappers=self._wrappers.formats)
         state = self._open_state(StorageOptions(store, self._options))
         try:
-            state.sync()  # opens its files for good, before anything is read from them
+            state.sync()  # opens its files for writing, before anything is read from them
             self._presence = Presence(data_dir)
             self._presence.remember()
             self.checksums = ChecksummedState(state)
@@ -129,7 +129,10 @@ class StateCache(ForwardingState):
         except StorageError as error:
             raise StorageError(f"the state cache in {self.path} was deleted; the next start rebuilds it") from error
         if self._failure:
-            raise StorageError(f"{self._failure}; the next start rebuilds the state cache in {self.path}")
+            raise self._explained(self._failure)
+
+    def _explained(self, failure: str) -> StorageError:
+        return StorageError(f"{failure}; no data is lost, and the next start rebuilds the state cache in {self.path}")
 
     def fail(self, error: StorageError) -> None:
         """Make `check` raise, and the next start discard the cache. May be called on any thread."""
@@ -151,7 +154,7 @@ class StateCache(ForwardingState):
             write(*args)
         except StorageError as error:
             self.fail(error)
-            raise
+            raise self._explained(str(error)) from error
 
     # Writing.
 
@@ -193,7 +196,7 @@ class StateCache(ForwardingState):
         return self._reading(index_records, self.inner, start, limit)
 
     def snapshot(self) -> StateSnapshot:
-        """A store may open its files again for this. If they are still the same afterwards, it has found the right ones."""
+        """A store may reopen its files for a snapshot, so they are checked afterwards."""
         snapshot = self.inner.snapshot()
         try:
             self.check()

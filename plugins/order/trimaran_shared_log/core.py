@@ -44,7 +44,7 @@ from trimaran_shared_log.appender import GATHER_THRESHOLD, Appender, MarkRandomn
 from trimaran_shared_log.backoff import Backoff
 from trimaran_shared_log.batch import decode_batch
 from trimaran_shared_log.calls import Calls, Poller
-from trimaran_shared_log.progress import Progress
+from trimaran_shared_log.progress import EARLIER_BATCHES_MAX, Progress
 from trimaran_shared_log.snapshot import LoadedSnapshot, load_snapshot, save_snapshot
 
 #: The log is read at least this often, in seconds: its notifications may be lost.
@@ -182,6 +182,8 @@ class SharedOrder:
         self.is_backlogged: Callable[[], bool] = lambda: False
         # The positions of batches that are not completely applied.
         self._unapplied: deque[Position] = deque()
+        # Those of the last batches before them, for `Progress.earlier`.
+        self._earlier: deque[Position] = deque((*start.earlier, start.position), EARLIER_BATCHES_MAX)
         self._entries: list[Entry] = []
         # Reading.
         self._reading = self._read_again = False
@@ -295,6 +297,7 @@ class SharedOrder:
         if self._loaded is None or not 0 < self._installing <= number:
             return
         self.end = self._applied = position = self._loaded.position
+        self._earlier = deque([position], EARLIER_BATCHES_MAX)
         self.commit = position.index
         self._saved, self._snapshot_bytes, self._bytes_since = position.index, self._loaded.size_bytes, 0
         self._loaded, self._installing, self._loading = None, 0, False
@@ -303,10 +306,11 @@ class SharedOrder:
     def applied_to(self, index: int) -> None:
         unapplied = self._unapplied
         while unapplied[0].index < index:
-            unapplied.popleft()
+            self._earlier.append(unapplied.popleft())
         self._applied = unapplied[0]._replace(index=index)
         if self.on_progress is not None:
-            self.on_progress(Progress(self._applied, self._saved, self._snapshot_bytes, self._bytes_since))
+            earlier = tuple(self._earlier)
+            self.on_progress(Progress(self._applied, self._saved, self._snapshot_bytes, self._bytes_since, earlier))
 
     @property
     def append_durations_s(self) -> Histogram:

@@ -1,4 +1,4 @@
-"""How far a member has come in a shared log: what a restarted member needs to continue without the snapshot."""
+"""A member's progress in a shared log: what a restarted member needs to continue without the snapshot."""
 
 from __future__ import annotations
 
@@ -7,31 +7,41 @@ from typing import Final, NamedTuple
 
 from trimaran.hooks.order import Position, View
 
+#: One batch does not identify a history: after a failover that lost it, its writer may repeat it with the same mark, and
+#: it may get the same index and term after different entries. A writer repeats at most two, its last batch and its probe,
+#: so this many batches match only by a coincidence that involves more than eight members.
+EARLIER_BATCHES_MAX: Final = 16
+
 _LAYOUT: Final = Struct(">6Q")
+_POSITION: Final = Struct(">3Q")
 
 
 class Progress(NamedTuple):
     """The last applied entry, the last snapshot that the member knows, and the size of the entries since then.
 
-    Without the last three, a leader that restarts often would never save a snapshot, nor trim the log.
+    Without the snapshot and the size, a leader that restarts often would never save a snapshot, nor trim the log.
+    `earlier` has a position in each of the batches that were applied before, oldest first.
     """
 
     position: Position
     snapshot_index: int
     snapshot_bytes: int
     bytes_since: int = 0
+    earlier: tuple[Position, ...] = ()
 
     def encode(self) -> bytes:
-        return _LAYOUT.pack(*self.position, self.snapshot_index, self.snapshot_bytes, self.bytes_since)
+        fixed = _LAYOUT.pack(*self.position, self.snapshot_index, self.snapshot_bytes, self.bytes_since)
+        return fixed + b"".join([_POSITION.pack(*each) for each in self.earlier])
 
 
 def decode_progress(data: bytes) -> Progress:
-    index, term, mark, *snapshot = _LAYOUT.unpack(data)
-    return Progress(Position(index, term, mark), *snapshot)
+    index, term, mark, snapshot_index, snapshot_bytes, bytes_since = _LAYOUT.unpack_from(data)
+    earlier = tuple(Position(*each) for each in _POSITION.iter_unpack(data[_LAYOUT.size :]))
+    return Progress(Position(index, term, mark), snapshot_index, snapshot_bytes, bytes_since, earlier)
 
 
 def objection(view: View, position: Position) -> str:
-    """Why a member cannot continue from `position`; empty if it can. `view` is the result of `read(position.index)`."""
+    """Why a member cannot continue from `position`; empty if it can. `view` must have that entry if the log does."""
     index, term, mark = position
     if index < view.trimmed:
         return f"the log has been trimmed beyond entry {index}"

@@ -1,6 +1,6 @@
 """Decides whether a starting member may continue from its state cache, and stops a running one whose cache is gone.
 
-Invariant: the member acts on a cached state only if the log has the very batch that the state has applied last.
+Invariant: the member acts on a cached state only if the log has the same batches that the state applied last.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from trimaran.hooks.log import Logger
-from trimaran.hooks.order import View
+from trimaran.hooks.order import SharedLogError, View
 from trimaran.hooks.storage import StorageError
 from trimaran.runtime.node import Node
 from trimaran.runtime.start import load_machine
@@ -29,7 +29,7 @@ async def resume(
     first_index: int,
     log: Logger,
 ) -> tuple[Machine, Progress] | None:
-    """The cached state, if it is that of this log at `first_index` or later. `read` is that of the log."""
+    """The cached state, if it is that of this log at `first_index` or later. Raises SharedLogError from `read`."""
     try:
         progress = await stores.state_worker.run(cache.open)
         if progress is None:
@@ -37,15 +37,30 @@ async def resume(
         position = progress.position
         if position.index < first_index:
             raise StorageError(f"the log's snapshot is newer than entry {position.index}")
-        if reason := objection(await read(position.index), position):
-            raise StorageError(reason)
+        await _check_history(progress, read)
         machine = await load_machine(stores, log)
         cache.checksums.check_loaded()
         _check_machine(machine, progress, cluster_id)
+    except SharedLogError:  # says nothing about the cache
+        raise
     except Exception as error:  # damaged files can cause any error, and the snapshot is always a way out
         log.warning("state_cache_discarded", path=str(cache.path), reason=str(error) or repr(error))
         return None
     return machine, progress
+
+
+async def _check_history(progress: Progress, read: Callable[[int], Awaitable[View]]) -> None:
+    """The log must have the last batch, and those of the earlier ones that it has not trimmed."""
+    view = await read(progress.position.index)
+    if reason := objection(view, progress.position):
+        raise StorageError(reason)
+    viewed_index = 0
+    for position in [each for each in progress.earlier if each.index >= max(1, view.trimmed)]:
+        if position.index > viewed_index:
+            view = await read(position.index)
+        if reason := objection(view, position):
+            raise StorageError(reason)
+        viewed_index = view.batches[-1].last
 
 
 def _check_machine(machine: Machine, progress: Progress, cluster_id: int) -> None:

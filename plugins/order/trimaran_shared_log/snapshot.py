@@ -1,14 +1,16 @@
-"""Copies snapshots to and from a shared log. Both ways block; order.py decides when."""
+"""Copies snapshots to and from a shared log. Both directions block; core.py decides when."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from tempfile import gettempdir
 from typing import BinaryIO, Final, NamedTuple
 
+from trimaran.failures import reason_of
 from trimaran.hooks.order import Position, SharedLog
-from trimaran.hooks.storage import StateSnapshot
+from trimaran.hooks.storage import StateSnapshot, StorageError
 from trimaran.runtime.wrappers import NO_WRAPPERS, Wrappers
 from trimaran.state.dump import dump
 from trimaran_shared_log.progress import Progress
@@ -26,7 +28,7 @@ class LoadedSnapshot(NamedTuple):
 
     @property
     def progress(self) -> Progress:
-        """That of a member that has just installed it."""
+        """The progress of a member that has just installed it."""
         return Progress(self.position, self.position.index, self.size_bytes)
 
     def close(self) -> None:
@@ -36,8 +38,17 @@ class LoadedSnapshot(NamedTuple):
 def load_snapshot(
     log: SharedLog, wrappers: Wrappers = NO_WRAPPERS, directory: Path | None = None
 ) -> LoadedSnapshot | None:
-    """Into a file in `directory`, by default the system's. Blocks. Raises the errors of `SharedLog.load`."""
-    file = wrappers.temporary_file(directory)
+    """Into a file in `directory`, by default the system's. Blocks. Raises StorageError, and what `SharedLog.load` does."""
+    try:
+        return _load_into(wrappers.temporary_file(directory), log)
+    except OSError as error:  # a log reports its own as AwayError
+        place = str(directory or gettempdir())
+        if directory is not None and wrappers.formats:  # `encrypted` has its own temporary file
+            place += f" or {gettempdir()}"
+        raise StorageError(f"the log's snapshot cannot be written to {place}: {reason_of(error)}") from error
+
+
+def _load_into(file: BinaryIO, log: SharedLog) -> LoadedSnapshot | None:
     try:
         position = log.load(file.write)
         if position is None:

@@ -86,9 +86,15 @@ class SharedLogEngine:
             open_log, wrappers = plugin.open_shared_log, stores.wrappers
             assert open_log is not None, "a consensus has its own engine"
             options = SharedLogOptions(log, make_options(plugin, config.order_options))
-            await _reached(workers[0], lambda: opened.append(wrappers.shared_log(open_log(options))), log)
+
+            def open_wrapped() -> SharedLog:
+                unwrapped = open_log(options)
+                opened.append(wrappers.shared_log(unwrapped))
+                return unwrapped
+
+            unwrapped = await _reached(workers[0], open_wrapped, log)
             [shared] = opened
-            machine, start, event = await _first_state(resources, shared, workers[3], self._cache)
+            machine, start, event = await _first_state(resources, shared, unwrapped, workers[3], self._cache)
             own_id = random.getrandbits(63) | 1
             order = SharedOrder(
                 own_id,
@@ -162,7 +168,7 @@ async def _reached(worker: Worker, job: Callable[[], T], log: Logger) -> T:
 
 
 async def _first_state(
-    resources: Resources, shared: SharedLog, worker: Worker, cache: StateCache | None
+    resources: Resources, shared: SharedLog, unwrapped: SharedLog, worker: Worker, cache: StateCache | None
 ) -> tuple[Machine, Progress, str]:
     """The state to start with, its place in the log, and the event to log. `worker` calls the log."""
     stores, log = resources.stores, resources.host.log
@@ -172,7 +178,8 @@ async def _first_state(
     if cache is not None:
 
         async def read(after: int) -> View:
-            return await _reached(worker, partial(shared.read, after), log)
+            """Only the positions are compared. A wrapper would decrypt old entries, whose key may be retired."""
+            return await _reached(worker, partial(unwrapped.read, after), log)
 
         first_index = 0 if loaded is None else loaded.position.index
         if resumed := await resume(cache, stores, shared.cluster_id, read, first_index, log):
