@@ -3,12 +3,16 @@
 import pytest
 
 from tests.member.plain import PlainMember
+from tests.metrics.scraping import scrape
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.hooks.storage import StorageError
+from trimaran.member.value_reads import SHORT_READS_MAX
 from trimaran.mvcc.errors import MissingRecord
 from trimaran.mvcc.values import is_stub
 from trimaran.state.machine import Machine
+from trimaran_client import open_node_blocking
+from trimaran_sqlite import SqliteState
 
 KV = "/etcdserverpb.KV/"
 KEYS, VALUE_BYTES = 300, 1000
@@ -40,12 +44,15 @@ class Cached(PlainMember):
     def put(self, key, data):
         return self.call(KV + "Put", pb.PutRequest(key=key, value=data))
 
+    def run_job(self):
+        positions, done = self.jobs.pop(0)
+        done([self.store.revision(*each) for each in positions])
+        self.settle()
+
     def read_disk(self):
         self.settle()
         while self.jobs:
-            positions, done = self.jobs.pop(0)
-            done([self.store.revision(*each) for each in positions])
-            self.settle()
+            self.run_job()
 
     def read(self, path, request):
         call = self.start(KV + path, request)
@@ -227,6 +234,38 @@ def test_list_that_would_not_fit_in_memory_is_refused_but_can_be_streamed():
     assert sum(len(each.range_response.kvs) for each in plain.read(*READS["a stream"])) == KEYS
 
 
+@pytest.mark.parametrize("name", READS)
+def test_reads_that_are_cancelled_while_they_wait_for_the_disk_release_everything(name):
+    """There are more than may run concurrently, so some of them wait for the others."""
+    plain, (path, request) = Cached(), READS[name]
+    reads = plain.member.value_reads
+    calls = [plain.start(KV + path, request) for _ in range(SHORT_READS_MAX + 1)]
+    plain.settle()
+    assert plain.jobs
+    for call in calls:
+        call.cancel()
+    later = plain.start(KV + path, request)
+    plain.read_disk()
+    assert later.messages == Cached(1 << 30).read(path, request)
+    assert (reads.held_bytes, reads.short_reads.taken, plain.member.long_reads.taken) == (0, 0, 0)
+
+
+def test_list_that_is_cancelled_halfway_releases_its_memory_and_reads_no_further():
+    plain = Cached()
+    reads = plain.member.value_reads
+    for number in range(20):
+        plain.put(b"k%03d" % number, bytes(600_000))
+    call = plain.start(KV + "Range", pb.RangeRequest(**ALL))
+    plain.settle()
+    while not reads.held_bytes:
+        plain.run_job()
+    call.cancel()
+    assert (reads.held_bytes, plain.member.long_reads.taken) == (0, 0)
+    plain.run_job()
+    assert (plain.jobs, call.sent) == ([], [])
+    assert len(plain.read(*READS["a list"])[0].kvs) == KEYS
+
+
 def test_stop_ends_the_waiting_reads():
     plain = Cached()
     calls = [plain.start(KV + path, request) for path, request in READS.values()]
@@ -246,3 +285,23 @@ def test_watcher_and_writer_get_the_evicted_previous_value():
     plain.settle()
     assert put.answer.prev_kv.value == value(1)
     assert [event.prev_kv.value for each in watch.messages for event in each.events] == [value(1), value(2)]
+
+
+def test_member_starts_without_reading_values_and_its_metrics_follow_the_cache(tmp_path, monkeypatch):
+    settings = {"data_dir": tmp_path, "value_cache_bytes": 5000, "listen_client_urls": ["http://127.0.0.1:0"]}
+    with open_node_blocking(**settings) as node:
+        for number in range(20):
+            node.put(b"k%03d" % number, value(number))
+    monkeypatch.setattr(SqliteState, "revisions", lambda *_: pytest.fail("whole records were read"))
+
+    def metrics():
+        page = scrape(node.client_urls[0])
+        names = ("limit_bytes", "bytes", "misses_total", "hits_total")
+        return [page[f"trimaran_value_cache_{name}"].value() for name in names]
+
+    with open_node_blocking(**settings) as node:
+        assert metrics() == [5000, 0, 0, 0]
+        assert [node.get(b"k001").value for _ in range(3)] == [value(1)] * 3
+        _, size_bytes, misses, hits = metrics()
+        assert VALUE_BYTES < size_bytes < 2 * VALUE_BYTES
+        assert (misses, hits) == (1, 2)
