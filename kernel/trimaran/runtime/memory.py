@@ -16,7 +16,7 @@ def memory_bytes(root: Path = Path("/")) -> int:
 
 
 def _limit_files(root: Path) -> Iterator[Path]:
-    """Those of the group and its ancestors. A container may see its own group as the root of the mount."""
+    """The limit files of the group and its ancestors. A container may see its own group as the root of the mount."""
     for line in _text(root / "proc/self/cgroup").splitlines():
         _, controllers, name = line.split(":", 2)
         group = Path(name.lstrip("/"))

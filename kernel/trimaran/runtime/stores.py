@@ -31,7 +31,7 @@ from trimaran.runtime.system import SYSTEM
 from trimaran.runtime.worker import Arrivals, Worker
 from trimaran.runtime.wrappers import NO_WRAPPERS, Wrappers, open_wrappers
 
-#: By default, values may take one part in so many of the memory. The index, responses and the system's file cache need the rest.
+#: The default value cache is the memory divided by this. The index, responses and the file cache need the rest.
 _MEMORY_PARTS: Final = 4
 
 

@@ -1,6 +1,6 @@
 """The optional index with every column of `revisions` but the record, so that a start need not read the values' pages.
 
-Owns the decision to create it. It is no part of the schema's version: every release's SQLite keeps it up to date, and
+Owns the decision to create it. It is not part of the schema's version: every release's SQLite keeps it up to date, and
 every query works without it. It is never dropped.
 Invariants: a commit creates it only while the file is small enough to be read in a moment. A larger file gets it with
 the next install or defragmentation, which take far longer anyway.

@@ -1,4 +1,4 @@
-"""Reads many records at a time on a connection of its own, for a thread beside a busy loop.
+"""Reads many records at a time on a connection of its own, for a thread that runs alongside a busy loop.
 
 Python's sqlite3 releases the interpreter's lock for every row and every column, and a busy thread returns it up to 5 ms
 later. So a statement returns its records as one blob: each has its length before it, in hexadecimal digits.
