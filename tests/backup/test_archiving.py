@@ -5,15 +5,20 @@ import shutil
 import threading
 import time
 
+import grpc
 import pytest
 
 from tests.backup.live import archived, archiving, cli, logged, metrics, newest_catalog, observed, restored, snapshots
 from tests.cluster.harness import wait_for
 from trimaran import StartupError, errors
+from trimaran.api import messages as pb
 from trimaran_backup import directory
+from trimaran_backup.changes import Changes
 from trimaran_backup.errors import ArchiveError
-from trimaran_client import open_node_blocking
+from trimaran_backup.run import request
+from trimaran_client import Permission, open_node_blocking
 from trimaran_maintenance import journal, recent_entries
+from trimaran_support.journal import READ_PATH, SNAPSHOT_PATH, Point, Query
 from trimaran_support.times import format_time
 
 
@@ -107,6 +112,58 @@ def test_destination_that_hangs_or_fails_delays_no_write_and_loses_no_change(tmp
     assert restored(url, tmp_path / "restored") == state
 
 
+def test_snapshot_after_an_outage_does_not_wait_for_the_backoff(tmp_path, url, caplog, monkeypatch):
+    monkeypatch.setattr("trimaran_backup.snapshots._REVIEW_INTERVALS", 1)
+    monkeypatch.setattr("trimaran_backup.snapshots._retry_delay_s", lambda *_: 3600)  # as after a long outage
+    monkeypatch.setattr(recent_entries, "BYTES_MAX", 500_000)
+
+    def fail(*_):
+        raise ArchiveError("the server has gone")
+
+    def has_failed(activity):
+        return any(f"activity={activity}" in line for line in logged(caplog, "backup_failed"))
+
+    with archiving(tmp_path / "data", url) as node:
+        wait_for("the first snapshot", lambda: metrics(node).get("newest_revision"))
+        with monkeypatch.context() as patch:
+            patch.setattr(directory.Directory, "names", fail)
+            patch.setattr(directory.Directory, "create", fail)
+            wait_for("both failures", lambda: has_failed("snapshot") and has_failed("changes"))
+            for _ in range(10):
+                node.put("k", bytes(100_000))
+        wait_for("a snapshot after the gap", lambda: metrics(node)["newest_revision"] == 11)
+        assert metrics(node)["gaps_total"] == 1
+
+
+def test_failed_snapshot_is_not_repeated_whenever_the_changes_resume(tmp_path, url, caplog, monkeypatch):
+    monkeypatch.setattr("trimaran_backup.snapshots._retry_delay_s", lambda *_: 3600)
+    caplog.set_level("INFO", "trimaran")
+    attempts = []
+
+    async def fail_to_save(*_):
+        attempts.append(1)
+        raise ArchiveError("the disk is full")
+
+    monkeypatch.setattr("trimaran_backup.snapshots.Snapshots._save", fail_to_save)
+    with archiving(tmp_path / "data", url) as node:
+        wait_for("an attempt", lambda: attempts)
+        with monkeypatch.context() as patch:
+            patch.setattr(directory, "RESERVE_BYTES", 2**60)
+            wait_for("a failed upload", lambda: metrics(node)["failures_total"] > 1)
+        wait_for("the changes to resume", lambda: logged(caplog, "backup_resumed"))
+        revision = node.put("k", b"v").revision
+        wait_for("the next upload", lambda: newest_catalog(url).tip.revision == revision)
+    assert len(attempts) == 1
+
+
+def test_by_default_changes_are_uploaded_in_time_to_be_at_most_ten_seconds_behind(tmp_path, url, monkeypatch):
+    waits_s, read = [], Changes._read
+    monkeypatch.setattr(Changes, "_read", lambda self, query: waits_s.append(query.wait_s) or read(self, query))
+    with open_node_blocking(data_dir=tmp_path / "data", backup_url=str(url)):
+        wait_for("a read that waits for changes", lambda: any(waits_s))
+    assert max(waits_s) <= 8, "a fifth of the interval is left for the upload"
+
+
 def test_member_stops_while_the_destination_hangs(tmp_path, url, monkeypatch):
     hanging, released = threading.Event(), threading.Event()
     monkeypatch.setattr(directory.Directory, "names", lambda _: hanging.set() or released.wait())
@@ -142,7 +199,7 @@ def test_deleted_file_is_reported_and_followed_by_a_full_snapshot(tmp_path, url,
     assert "are missing" in logged(caplog, "backup_gap")[0]
 
 
-def test_deleted_archive_is_begun_again(tmp_path, url):
+def test_deleted_archive_is_recreated(tmp_path, url):
     with archiving(tmp_path / "data", url) as node:
         node.put("k", b"v")
         archived(url)
@@ -230,6 +287,29 @@ def test_with_auth_the_archive_waits_for_its_user_and_then_has_no_gap(tmp_path, 
         assert [(each.start.revision, each.end.revision) for each in archived(url).ranges] == [(1, 2)]
 
 
+def test_only_an_administrator_can_read_the_log_over_the_network(tmp_path, url):
+    query = request(Query(Point(0, 0, 0, 0)))
+    with archiving(tmp_path / "data", url) as node:
+        for name in ("root", "reader"):
+            node.auth.role_add(name)
+            node.auth.user_add(name, "secret")
+            node.auth.user_grant_role(name, name)
+        node.auth.role_grant_permission("reader", Permission.read("", prefix=True))
+        node.auth.enable()
+        with grpc.insecure_channel(node.client_urls[0].removeprefix("http://")) as channel:
+            log_in = channel.unary_unary("/etcdserverpb.Auth/Authenticate")
+
+            def call(path, name):
+                response = log_in(pb.AuthenticateRequest(name=name, password="secret").SerializeToString())
+                token = pb.AuthenticateResponse.FromString(response).token
+                return list(channel.unary_stream(path)(query, metadata=[("token", token)]))
+
+            for path in (READ_PATH, SNAPSHOT_PATH):
+                assert call(path, "root")
+                with pytest.raises(grpc.RpcError, match="permission denied"):
+                    call(path, "reader")
+
+
 def test_policy_that_hides_keys_denies_the_log_too(tmp_path, url, caplog):
     policy = tmp_path / "policy.toml"
     policy.write_text(
@@ -276,7 +356,7 @@ def test_status_shows_the_range_and_finds_damage(tmp_path, url):
     assert "files are missing" in cli("backup", "status", url, exit_code=1).output
 
 
-def test_what_is_not_an_archive_is_refused(tmp_path):
+def test_path_that_is_not_an_archive_is_refused(tmp_path):
     file = tmp_path / "backup.db"
     file.write_bytes(b"x")
     assert "has no continuous backup" in cli("backup", "status", tmp_path, exit_code=1).output

@@ -36,6 +36,7 @@ class Snapshots:
     def __init__(self, run: Run) -> None:
         self._run = run
         self._failures = Failures(run, "snapshot")
+        self._has_begun_saving = False
 
     async def archive(self) -> None:
         """Until cancelled."""
@@ -43,18 +44,20 @@ class Snapshots:
         await run.review.wait()
         while True:
             run.review = trio.Event()
+            self._has_begun_saving = False
             assert run.position is not None
             try:
                 wait_s = await self._review(run.position)
             except (ArchiveError, StorageError, ApiError) as error:
                 self._failures.failed(error)
-                await trio.sleep(
-                    min(min(run.options.interval_s, 1.0) * 2 ** min(self._failures.count, 20), _RETRY_MAX_S)
-                )
+                wait_s = _retry_delay_s(run.options.interval_s, self._failures.count)
+                if self._has_begun_saving:  # it may have filled the destination, which also causes reviews
+                    await trio.sleep(wait_s)
+                    continue
             else:
                 self._failures.succeeded()
-                with trio.move_on_after(wait_s):
-                    await run.review.wait()
+            with trio.move_on_after(wait_s):  # the end of an outage sets the event
+                await run.review.wait()
 
     async def _review(self, position: Position) -> float:
         """Returns the time until the next review."""
@@ -62,6 +65,7 @@ class Snapshots:
         catalog = await self._list(position)
         key = await run.in_thread(run.active_key)
         if _needs_snapshot(catalog, position, key, options.snapshot_interval_s):
+            self._has_begun_saving = True
             await self._save(position, key)
             catalog = await self._list(position)
         if expired := catalog.expired(now, options.retention_s, options.snapshot_interval_s):
@@ -126,6 +130,10 @@ class Snapshots:
             writer.close()
         except ArchiveError as error:
             self._run.log.warning("backup_part_left", error=str(error))
+
+
+def _retry_delay_s(interval_s: float, failures: int) -> float:
+    return min(min(interval_s, 1.0) * 2.0 ** min(failures, 20), _RETRY_MAX_S)
 
 
 def _needs_snapshot(catalog: Catalog, position: Position, key: Key | None, interval_s: float) -> bool:
