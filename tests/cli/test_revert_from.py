@@ -74,3 +74,11 @@ def test_a_backup_that_cannot_give_the_point_changes_nothing(backup, server, tmp
         done = trimaran(server, "revert", "/app/", "--prefix", "--yes", *flags)
         assert (done.code, message in done.err) == (1, True), done.err
     assert trimaran(server, "get", "", "--prefix").out == "/app/a\nmine\n"
+
+
+def test_a_full_store_may_be_compacted_because_the_keys_are_in_the_backup(backup, tmp_path):
+    with running(trimaran_server(tmp_path, "--quota-backend-bytes", "2000000")) as member:
+        done = trimaran(member, "revert", "/app/", "--prefix", "--yes", "--to-rev", backup.good, *backup.flags)
+    assert (done.code, "database space exceeded" in done.err) == (1, True)
+    assert "do not compact beyond" not in done.err
+    assert f"to finish, run the command again with --to-rev {backup.good}" in done.err

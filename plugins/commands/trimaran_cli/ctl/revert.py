@@ -125,7 +125,8 @@ class Job:
                 with counting("keys written", plan.preview.writes) as progress:
                     await plan.apply(lambda result: progress(result.written + result.skipped))
             except ApiError as error:
-                remedy = _NO_SPACE.format(revision) if isinstance(error, NoSpace) else next_step(error)
+                needs_history = isinstance(error, NoSpace) and not is_foreign
+                remedy = _NO_SPACE.format(revision) if needs_history else next_step(error)
                 steps = "; then ".join(filter(None, (remedy, f"to finish, {again}")))
                 raise Failed(text_of(error), EXIT_ERROR, steps) from error
             finally:
