@@ -1,22 +1,28 @@
 """`trimaran get --at`, `history` and `revert`, against etcd and trimaran."""
 
 import doctest
+import errno
 import json
 import os
 import pty
 import re
 import shlex
 import signal
+import sys
 import time
+from contextlib import suppress
+from subprocess import DEVNULL, Popen
 
 import pytest
 
+from tests.build import PYTHONPATH
 from tests.cli.ctl import lines, process, trimaran
 from tests.cluster.harness import wait_for
 from tests.doc_examples import shown
 from tests.servers import ETCD, REPOSITORY, etcd, running
 from tests.servers import trimaran as trimaran_server
 from trimaran import Put, connect_blocking
+from trimaran_client.undo.spool import Spool
 from trimaran_client.undo.writer import Writer
 
 TIME = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:Z|[+-]\d\d:\d\d)"
@@ -126,6 +132,20 @@ def test_a_terminal_is_asked_and_changes_meanwhile_are_kept(member, typed, code,
     assert ("Skipped /app/0001: it changed after the preview.\nReverted 2 of 3 keys." in out) == (keys == 3)
 
 
+def test_a_terminal_shows_the_progress(member):
+    words = ("--endpoints", member.url, "revert", "/app/", "--prefix", "--to-rev", delete_many(member, 300), "--yes")
+    screen, terminal = pty.openpty()
+    variables, drawn = {"PYTHONPATH": PYTHONPATH, "TERM": "xterm"}, b""
+    with Popen([sys.executable, "-m", "trimaran", *words], env=variables, stdout=DEVNULL, stderr=terminal) as reverting:
+        os.close(terminal)
+        with suppress(OSError):  # how Linux reports that the process has closed the terminal
+            while data := os.read(screen, 4096):
+                drawn += data
+    os.close(screen)
+    assert reverting.returncode == 0, drawn
+    assert re.search(rb"keys compared[^\r\n]* 300 .*keys written[^\r\n]* 300 ", drawn, re.DOTALL), drawn
+
+
 def test_an_interrupted_revert_names_the_revision_that_finishes_it(member, monkeypatch):
     good = delete_many(member, 3000)
     write = Writer.write
@@ -177,6 +197,15 @@ def test_a_full_store_stops_the_revert_with_a_warning_not_to_compact(tmp_path):
         assert (done.code, "database space exceeded" in done.err) == (1, True)
         assert f"Reverted {count(member)} of 300 keys" in done.out
         assert re.search(f"do not compact beyond revision {good}.*--to-rev {good}", done.err)
+
+
+def test_a_full_temporary_directory_is_reported_before_any_write(member, monkeypatch):
+    def fail(*_):
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    monkeypatch.setattr(Spool, "append", fail)
+    done = trimaran(member, "revert", "/app/", "--prefix", "--to-rev", delete_many(member, 3), "--yes")
+    assert (done.code, "set TMPDIR" in done.err, count(member)) == (1, True, 0)
 
 
 def test_a_revert_has_the_permissions_of_its_caller(server):

@@ -62,6 +62,16 @@ async def test_a_revert_previews_then_writes_the_differences_and_can_be_reverted
         assert await contents(client) == before
 
 
+async def test_a_watch_sees_the_writes_of_a_revert(end):
+    async with end.connect() as whole:
+        client = whole.namespace(end.key())
+        good = await mess_up(client)
+        async with client.watch_prefix("") as watch, client.revert("", prefix=True, to_revision=good) as revert:
+            await revert.apply()
+            seen = [(event.kind.value, event.kv.key) for event in (await watch.next_batch()).events]
+        assert seen == [("put", b"changed"), ("put", b"deleted"), ("delete", b"new\xff")]
+
+
 async def test_deleted_only_and_a_single_key_touch_nothing_else(end):
     async with end.connect() as whole:
         client = whole.namespace(end.key())
@@ -162,7 +172,7 @@ async def test_live_leases_are_attached_again_and_ended_ones_reported(end, witho
         assert leases == {b"live": live, b"back": renewed, b"plain": 0, **permanent}
 
 
-async def test_many_leases_are_told_apart(end):
+async def test_ended_leases_are_found_among_many(end):
     async with end.connect() as whole:
         client = whole.namespace(end.key())
         leases = [(await client.lease_grant(600)).id for _ in range(120)]

@@ -1,6 +1,7 @@
 """The times of revisions, as the state machine keeps them."""
 
 import io
+from contextlib import closing
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -10,6 +11,7 @@ from tests.state.world import KINDS, World
 from trimaran.api import messages as pb
 from trimaran.state import times
 from trimaran.state.cluster_version import Step, encode_version
+from trimaran.state.dump import dump, read_parts
 from trimaran.state.entry import Kind, encode_entry, encode_expiry, encode_leader_only
 from trimaran.state.version import VERSIONS, Version
 from trimaran_memory.state import MemoryState
@@ -118,6 +120,17 @@ def test_downgrade_removes_the_times_from_the_state():
     send(world, NOON + 200)
     world.flush()
     assert not list(world.view.scan(times.BUCKET))
+
+
+def test_member_that_catches_up_from_a_snapshot_gets_the_times():
+    leader, state = timed_world(MemoryState()), MemoryState()
+    sent = [send(leader, NOON + second) for second in range(100)]
+    leader.flush()
+    with closing(leader.view.snapshot()) as snapshot:
+        state.install(*read_parts(io.BytesIO(b"".join(dump(snapshot)))))
+    follower = World(state)
+    sent.append(send(follower, NOON + 100))
+    assert [follower.machine.times.second_of(each) for each in sent] == list(range(NOON, NOON + 101))
 
 
 def test_snapshot_file_keeps_the_times_but_gives_none_to_later_revisions():
