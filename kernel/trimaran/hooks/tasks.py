@@ -35,10 +35,10 @@ class RunsOn(Enum):
     """Which of the members that have a task run it."""
 
     EVERY_MEMBER = "every member"
-    """All of them, including learners. If the task returns, it has ended until the member restarts."""
+    """All of them, including learners. If the task returns, it runs again when the member restarts."""
     ONE_MEMBER = "one member"
     """The leader; the task is cancelled when its member stops leading. Runs on two members can overlap briefly.
-    If the task returns, it has ended until the next election."""
+    If the task returns, it runs again after the next election."""
 
 
 @dataclass(frozen=True, slots=True)

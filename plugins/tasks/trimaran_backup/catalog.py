@@ -1,7 +1,7 @@
 """What a timeline's files can restore, and which of them a point needs. Pure, apart from the functions that list them.
 
 A range begins at a snapshot, and continues as far as the changes after it are contiguous. Files may overlap, because two
-members can be archiving at once for a moment.
+members can briefly archive concurrently.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The contents of an archive's files: MAGIC, a body, and a SHA-256 of the file's name and both.
 
-An encrypted file has the same as an encrypted stream that is bound to its name. The body of a snapshot is in the format of
-state/dump.py. That of changes is the fingerprint of the entry before them, and the entries. All functions block.
+An encrypted file wraps all three in an encrypted stream that is bound to its name. A snapshot's body is in the format of
+state/dump.py. A changes file has the fingerprint of the preceding entry, and then its entries. All functions block.
 """
 
 from __future__ import annotations

@@ -34,7 +34,7 @@ class TaskHost:
             nursery.start_soon(runner.serve)
 
     async def stop(self) -> None:
-        """Cancel the tasks, and wait until they have ended, at most for their grace. Cannot be cancelled."""
+        """Cancel the tasks, and wait until they have ended, or their grace period has. Cannot be cancelled."""
         for runner in self._runners:
             runner.stop()
         with trio.CancelScope(shield=True):

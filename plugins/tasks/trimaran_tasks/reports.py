@@ -1,4 +1,4 @@
-"""What the log says about one task's failures and denials, and how many failures there were."""
+"""Logs one task's failures and denials, and counts the failures."""
 
 from __future__ import annotations
 

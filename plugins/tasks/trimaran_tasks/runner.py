@@ -41,7 +41,7 @@ class _Run:
 
 
 class Runner:
-    """`done` is set once the member need not wait for the task any longer: it has ended, or its grace has."""
+    """`done` is set once the member need not wait for the task any longer: it or its grace period has ended."""
 
     def __init__(self, opened: OpenedTask, node: Node, stalls: Stalls) -> None:
         self.name = opened.plugin.name
@@ -132,7 +132,7 @@ class Runner:
                         await run.ended.wait()
                     run.scope.cancel()
                     await self._wait_for_grace(run)
-                finally:  # if the node itself is cancelled, no call would get a response, so there is no grace
+                finally:  # if the node itself is cancelled, no call would get a response, so there is no grace period
                     run.scope.cancel()
                     close_calls(run.calls)
                     with trio.CancelScope(shield=True):
