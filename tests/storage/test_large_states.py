@@ -105,6 +105,15 @@ def test_batched_read_reports_damage_and_a_closed_store(path):
         store.read_revisions([(2, 0)])
 
 
+def test_first_batched_read_does_not_recreate_a_deleted_file(path):
+    with closing(SqliteState(path)) as store:
+        store.commit(batch_of([record(2)]))
+        path.unlink()
+        with pytest.raises(StorageError):
+            store.read_revisions([(2, 0)])
+        assert not path.exists()
+
+
 def test_loading_the_index_of_an_encrypted_state_finds_the_keys_in_use(tmp_path):
     with closing(OPENERS["encrypted"](tmp_path)) as store:
         store.commit(batch_of([record(2)]))

@@ -203,7 +203,7 @@ def rewrite_wal(path: Path) -> None:
 
 def connect_reader(path: Path) -> sqlite3.Connection:
     """Open a connection that cannot write. The caller must use it on one thread at a time."""
-    connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
+    connection = _connect(f"{path.absolute().as_uri()}?mode=rw")  # the default mode would recreate a deleted file
     connection.execute("PRAGMA query_only = ON")
     return connection
 
