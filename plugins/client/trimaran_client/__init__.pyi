@@ -23,6 +23,7 @@ from trimaran_client.embedded.opening import NodeSettings as NodeSettings
 from trimaran_client.embedded.opening import open_node as open_node
 from trimaran_client.leasing import HeldLease as HeldLease
 from trimaran_client.leasing import LeaseLost as LeaseLost
+from trimaran_client.lifetime import NotOpen as NotOpen
 from trimaran_client.maintenance import Maintenance as Maintenance
 from trimaran_client.portal import ForkedClient as ForkedClient
 from trimaran_client.remote.connecting import OldCluster as OldCluster
@@ -38,6 +39,7 @@ from trimaran_client.requests import KeyLike as KeyLike
 from trimaran_client.requests import Op as Op
 from trimaran_client.requests import Put as Put
 from trimaran_client.requests import Txn as Txn
+from trimaran_client.responses import Responses as Responses
 from trimaran_client.snapshot import Snapshot as Snapshot
 from trimaran_client.undo.history import Change as Change
 from trimaran_client.undo.history import History as History

@@ -12,6 +12,8 @@ from dataclasses import replace
 from datetime import datetime
 from typing import TypeVar, overload
 
+from google.protobuf.message import Message
+
 from trimaran.api.errors import EmptyKey
 from trimaran.api.keyrange import KeyRange
 from trimaran_client.auth import Auth
@@ -39,6 +41,7 @@ from trimaran_client.requests import (
     prefix_bounds,
     range_bounds,
 )
+from trimaran_client.responses import Responses
 from trimaran_client.scanning import Scan
 from trimaran_client.undo import times
 from trimaran_client.undo.history import History
@@ -56,6 +59,7 @@ from trimaran_client.values import (
 )
 from trimaran_client.watching import Watch
 
+M = TypeVar("M", bound=Message)
 V = TypeVar("V")
 
 
@@ -349,6 +353,21 @@ class Client:
     def election(self, name: KeyLike) -> Election:
         """An election, to campaign or observe: `async with client.election("db").campaign(b"me") as leadership:`."""
         return Election(self, name)
+
+    # -- services
+
+    async def call(self, path: str, request: Message, response: type[M], *, endpoint: str | None = None) -> M:
+        """Call any unary RPC, such as a services plugin's: `await client.call("/example.Counter/Add", request, Count)`.
+
+        Unknown RPCs count as writes, and are not retried if they may have been applied. `endpoint` selects the member.
+        """
+        return response.FromString(await self.backend.call(path, request.SerializeToString(), endpoint=endpoint))
+
+    def call_stream(
+        self, path: str, request: Message, response: type[M], *, endpoint: str | None = None
+    ) -> Responses[M]:
+        """Call a server-streaming RPC: `async with client.call_stream(...) as responses: async for each in responses:`."""
+        return Responses(self.backend, path, request.SerializeToString(), response, endpoint)
 
     # -- values
 

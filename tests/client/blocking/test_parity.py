@@ -141,12 +141,14 @@ def test_every_async_iterator_has_a_blocking_iterator(of: type) -> None:
 
 
 def entered_by() -> set[str]:
-    """Names of the classes that the blocking API's `entering` methods enter, read from the return annotations."""
+    """Names of the classes that the blocking API's functions and methods enter, read from the return annotations."""
     found = set()
-    for adapter in BLOCKING.values():
-        for member in vars(adapter).values() if inspect.isclass(adapter) else ():
-            if inspect.isfunction(member) and member.__code__.co_qualname == "entering.<locals>.call":
-                found.add(str(inspect.signature(member.__wrapped__).return_annotation))  # type: ignore[attr-defined]
+    for each in BLOCKING.values():
+        for member in filter(inspect.isfunction, vars(each).values() if inspect.isclass(each) else [each]):
+            returned = str(inspect.signature(member).return_annotation)
+            if member.__code__.co_qualname == "entering.<locals>.call":
+                found.add(returned)
+            found.update(re.findall(r"^Entering\[Blocking(\w+)", returned))
     return found
 
 
@@ -156,8 +158,7 @@ def entered_by() -> set[str]:
 def test_every_async_context_manager_has_a_blocking_context_manager(of: type) -> None:
     """The class itself is a context manager, or a method that returns it is one."""
     is_block = hasattr(counterpart(of), "__enter__")
-    made_by_function = of.__name__ == "LeasingClient" and "leasing_blocking" in BLOCKING
-    assert is_block or made_by_function or of.__name__ in entered_by()
+    assert is_block or of.__name__ in entered_by()
 
 
 @pytest.mark.parametrize("name", ENTERED_IN_PLACE)

@@ -1,3 +1,5 @@
+from trimaran_client.blocking.calling import BlockingBackend as BlockingBackend
+from trimaran_client.blocking.calling import BlockingResponses as BlockingResponses
 from trimaran_client.blocking.client import BlockingClient as BlockingClient
 from trimaran_client.blocking.client import BlockingCodecView as BlockingCodecView
 from trimaran_client.blocking.opening import BlockingRemoteClient as BlockingRemoteClient

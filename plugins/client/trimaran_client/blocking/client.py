@@ -7,9 +7,14 @@ ClientClosed. In a forked child, all calls raise ForkedClient.
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
+from google.protobuf.message import Message
+
 from trimaran_client.blocking.adapters import Adapter, blocking, deriving, entering
+from trimaran_client.blocking.calling import BlockingBackend, BlockingResponses
+from trimaran_client.blocking.holding import Entering
 from trimaran_client.blocking.operating import BlockingAuth, BlockingCluster, BlockingMaintenance
 from trimaran_client.blocking.sessions import BlockingElection, BlockingMutex, BlockingSession
 from trimaran_client.blocking.undoing import BlockingHistory, BlockingRevert
@@ -21,6 +26,7 @@ from trimaran_client.portal import Portal
 from trimaran_client.requests import Delete, Get, KeyLike, Op, Put, Txn
 from trimaran_client.values import DeleteResult, OpResult, PutResult, RangePage, TxnResult
 
+M = TypeVar("M", bound=Message)
 P = ParamSpec("P")
 T = TypeVar("T")
 V = TypeVar("V")
@@ -69,6 +75,10 @@ class BlockingClient(Adapter[Client]):
             result: T = ended.value
             return result
         raise AssertionError(f"{method} waits for a loop")
+
+    @property
+    def backend(self) -> BlockingBackend:
+        return BlockingBackend(self.portal, self.inner.backend)
 
     @property
     def cluster(self) -> BlockingCluster:
@@ -142,6 +152,19 @@ class BlockingClient(Adapter[Client]):
     lease_renew = blocking(Client.lease_renew)
     lease_time_to_live = blocking(Client.lease_time_to_live)
     leases = blocking(Client.leases)
+
+    # -- services
+
+    def call(self, path: str, request: Message, response: type[M], *, endpoint: str | None = None) -> M:
+        """Same as Client.call: calls any unary RPC, such as a services plugin's."""
+        return call_in(self.portal, self.inner.call, path, request, response, endpoint=endpoint)
+
+    def call_stream(
+        self, path: str, request: Message, response: type[M], *, endpoint: str | None = None
+    ) -> Entering[BlockingResponses[M]]:
+        """Call a server-streaming RPC: `with client.call_stream(...) as responses: for each in responses:`."""
+        make = partial(self.inner.call_stream, path, request, response, endpoint=endpoint)
+        return Entering(self.portal, make, BlockingResponses[M])
 
     # -- recipes; the others are in recipes.py
 

@@ -1,0 +1,39 @@
+"""The rules that all long-lived objects share: each is opened once, and works only while it is open."""
+
+from __future__ import annotations
+
+
+class NotOpen(RuntimeError):
+    """An object such as a session, watch or cache was used before its block was entered, or after it was exited."""
+
+
+class Lifetime:
+    """`what` names the object in errors, and `usage` is the expression that a program enters."""
+
+    __slots__ = ("_usage", "_was_entered", "_what", "is_closed", "is_open")
+
+    def __init__(self, what: str, usage: str) -> None:
+        self._what = what
+        self._usage = usage
+        self._was_entered = self.is_open = self.is_closed = False
+
+    def begin(self) -> None:
+        """Call this first when the block is entered, so that two tasks cannot both open the object."""
+        if self._was_entered:
+            raise RuntimeError(f"a {self._what} can be entered only once: create another with {self._usage}")
+        self._was_entered = True
+
+    def opened(self) -> None:
+        self.is_open = True
+
+    def close(self) -> None:
+        self.is_open, self.is_closed = False, True
+
+    def check(self) -> None:
+        if self.is_closed:
+            raise NotOpen(f"the {self._what} is closed: its block has exited")
+        if not self.is_open:
+            raise self.not_open()
+
+    def not_open(self) -> NotOpen:
+        return NotOpen(f"enter the {self._what} first: `with {self._usage}`, or `async with` in async code")
