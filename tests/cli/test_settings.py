@@ -10,7 +10,7 @@ import re
 import subprocess
 import sys
 import tomllib
-from dataclasses import fields, replace
+from dataclasses import fields, make_dataclass, replace
 from datetime import timedelta
 
 import pytest
@@ -20,6 +20,7 @@ import trimaran
 from tests.build import REPOSITORY
 from tests.servers import free_port
 from trimaran.hooks.frontend import TlsFiles
+from trimaran.hooks.option_types import checked
 from trimaran.member.config import MemberConfig
 from trimaran.runtime.config import ConfigError, NodeConfig
 from trimaran_cli import main
@@ -184,6 +185,39 @@ def test_retention_period_without_a_unit_is_seconds_and_causes_a_warning(caplog,
     trimaran.open_node_blocking(**keywords).close()
     assert ("retention_without_unit" in caplog.text) == warns
     assert ('give a unit, as in "1s" or "1h"' in caplog.text) == warns
+
+
+def test_timedelta_is_not_a_number_of_revisions():
+    with pytest.raises(ConfigError, match="'1h' is not a number of revisions"):
+        resolve({"auto_compaction_retention": timedelta(hours=1), "auto_compaction_mode": "revision"})
+
+
+def test_every_duration_accepts_a_timedelta():
+    durations = [name for name, each in SETTINGS.items() if each.syntax.name in ("DURATION", "SECONDS", "MILLISECONDS")]
+    in_seconds = [name for name in PYTHON_ONLY if name.endswith("_s")]
+    assert durations
+    assert in_seconds
+    for name in [*durations, *in_seconds]:
+        seconds = 0.125 if name.startswith("heartbeat") else 30.5
+        others = {"backup_url": "s3://bucket/prefix", "learner_mode": "standby"}
+        expected = resolve({name: seconds if name in in_seconds else f"{seconds}s", **others})
+        assert resolve({name: timedelta(seconds=seconds), **others}) == expected, name
+
+
+def test_plugin_option_in_seconds_accepts_a_timedelta():
+    options = make_dataclass("Options", [("poll_s", float), ("ttl", str | float), ("poll_ms", float), ("size", int)])
+    minute = timedelta(minutes=1)
+    assert checked(options, {"poll_s": minute, "ttl": minute}) == {"poll_s": 60.0, "ttl": 60.0}
+    for name in ("poll_ms", "size"):
+        with pytest.raises(ValueError, match=f"{name} is datetime.timedelta"):
+            checked(options, {name: minute})
+
+
+def test_node_that_is_opened_twice_is_reported_as_open_in_this_process(tmp_path):
+    with trimaran.open_node_blocking(data_dir=tmp_path / "data") as node:
+        with pytest.raises(trimaran.StorageLockedError, match=r"already open in this process: .* close that node"):
+            trimaran.open_node_blocking(data_dir=tmp_path / "data")
+        node.put("still", b"open")
 
 
 def test_keywords_of_earlier_releases_keep_their_meaning():

@@ -250,7 +250,7 @@ def test_locked_or_foreign_directory_is_rejected(data_dir: Path, disk: Path) -> 
     with open_data_dir(data_dir):
         result = run(data_dir)
         assert result.exit_code == 1
-        assert "is in use by process" in result.output
+        assert "is already open in this process" in result.output
     (disk / "other").mkdir()
     result = run(disk / "other")
     assert result.exit_code == 1

@@ -137,7 +137,7 @@ def test_locked_directory_is_reported_with_the_owning_process(data_dir: Path) ->
         before = digests(data_dir)
         result = serve(data_dir)
         assert result.exit_code == 1
-        assert "is in use by process" in result.output
+        assert "is already open in this process" in result.output
         assert digests(data_dir) == before
 
 

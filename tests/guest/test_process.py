@@ -5,7 +5,6 @@ import pytest
 import trimaran
 from tests.guest.programs import run
 from tests.servers import free_port
-from trimaran.hooks.storage import StorageLockedError
 
 
 @pytest.fixture
@@ -106,14 +105,6 @@ def test_parent_is_unaffected_by_its_children(tmp_path):
                 print([kv.key for kv in node.get_prefix("").kvs])
     """
     assert run(program, tmp_path, free_port()) == ["0 True", "ForkedClient", "[b'before', b'child']"]
-
-
-def test_lock_error_points_to_the_recipe(tmp_path):
-    with (
-        trimaran.open_node_blocking(data_dir=tmp_path),
-        pytest.raises(StorageLockedError, match="Multi-process servers"),
-    ):
-        trimaran.open_node_blocking(data_dir=tmp_path)
 
 
 def test_exit_functions_can_call_clients_which_are_closed_afterwards(tmp_path, server):

@@ -34,7 +34,7 @@ def test_an_existing_directory_is_made_private(tmp_path: Path) -> None:
 
 
 def test_a_second_open_is_refused_and_names_the_lock_holder(tmp_path: Path) -> None:
-    with open_data_dir(tmp_path), pytest.raises(StorageLockedError, match=f"process {os.getpid()}:"):
+    with open_data_dir(tmp_path), pytest.raises(StorageLockedError, match="already open in this process"):
         open_data_dir(tmp_path)
 
 
@@ -52,7 +52,7 @@ def test_another_process_is_refused_until_the_first_one_exits(tmp_path: Path) ->
     ) as holder:
         assert holder.stdout is not None
         assert holder.stdout.readline() == b"held\n"
-        with pytest.raises(StorageLockedError, match=f"process {holder.pid}:"):
+        with pytest.raises(StorageLockedError, match=f"process {holder.pid}: .*Multi-process servers"):
             open_data_dir(tmp_path)
         # The process was killed and could not clean up: the kernel releases the lock.
         holder.kill()

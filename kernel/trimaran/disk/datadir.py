@@ -359,9 +359,15 @@ def _lock(path: Path) -> int:
         os.pwrite(fd, b"%d\n" % os.getpid(), 0)
     except OSError as error:
         holder = os.pread(fd, 32, 0).decode("ascii", "replace").strip()
+        is_own = _file_id(fd) in _holders  # the ID in the file may be that of a process in another container
         os.close(fd)
         if error.errno not in (errno.EAGAIN, errno.EACCES):
             raise
+        if is_own:
+            raise StorageLockedError(
+                f"{path} is already open in this process: use the node that has it open, close that node first, or "
+                "choose another data directory"
+            ) from error
         who = f"process {holder}" if holder else "another process"
         raise StorageLockedError(
             f"{path} is in use by {who}: stop it first, or choose another data directory. {_WORKERS_ADVICE}"

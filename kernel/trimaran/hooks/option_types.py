@@ -1,7 +1,7 @@
 """Validates the values of a plugin's options against the types of its dataclass.
 
-Flags and environment variables are strings, so a string is converted if a number or a boolean is expected. The plugin
-itself validates types other than strings, numbers, booleans, lists and tables.
+Flags and environment variables are strings, so a string is converted if a number or a boolean is expected. A timedelta
+for a float becomes seconds. The plugin itself validates types other than strings, numbers, booleans, lists and tables.
 
 Neither library tried loads existing options unchanged (22 type and value pairs, each converted by all three). msgspec
 0.23 (`convert(strict=False)`) rejects "yes", "off", ".5" and a string for a `Path`, and base64-decodes a string for
@@ -13,6 +13,7 @@ from __future__ import annotations
 import os
 import typing
 from collections.abc import Mapping, Sequence
+from datetime import timedelta
 from types import NoneType, UnionType
 from typing import Any, Final, Literal
 
@@ -24,6 +25,8 @@ _NAMES: Final[Mapping[object, str]] = {
     Sequence: "a list",
     Mapping: "a table",
 }
+#: Endings of options that are known not to be in seconds.
+_OTHER_UNITS: Final = ("_ns", "_us", "_ms", "_minutes", "_hours", "_days", "per_second", "per_s")
 _SWITCHES: Final = {
     "true": True,
     "yes": True,
@@ -60,6 +63,8 @@ def _fitting(name: str, hint: Any, value: Any) -> Any:
         return value
     if isinstance(value, os.PathLike) and str in kinds:
         return os.fspath(value)
+    if isinstance(value, timedelta) and float in kinds and not name.endswith(_OTHER_UNITS):
+        return value.total_seconds()
     if isinstance(value, (str, int, float)):
         for kind in kinds:
             converted = _converted(kind, str(value))

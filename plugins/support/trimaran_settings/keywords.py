@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from datetime import timedelta
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -40,7 +41,7 @@ def resolve(keywords: Mapping[str, Any]) -> Resolved:
     else:
         file = ConfigFile(Path())
         given.setdefault("data_dir", "default.trimaran")  # whatever its name, as in earlier releases
-    overrides = {field: given[field] for field in _FIELD_KEYWORDS if field in given}
+    overrides = {field: _field_value(field, given[field]) for field in _FIELD_KEYWORDS if field in given}
     for field in overrides:
         # An object must not silently replace several settings of the file, such as those that require certificates.
         others = keywords if field.endswith("_s") else given
@@ -49,6 +50,10 @@ def resolve(keywords: Mapping[str, Any]) -> Resolved:
     values = complete({"listen_client_urls": (), **given})
     options = overlaid(file.plugin_options, checked_tables(given.get("plugin_options", {})))
     return Resolved(node_config(options, values, overrides, default_peer_urls=()), values, file.ignored())
+
+
+def _field_value(field: str, value: Any) -> Any:
+    return value.total_seconds() if field.endswith("_s") and isinstance(value, timedelta) else value
 
 
 def _settings_of(field: str) -> list[str]:

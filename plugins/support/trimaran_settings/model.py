@@ -86,11 +86,11 @@ class _PythonOnly(TypedDict, total=False):
     client_tls: TlsFiles
     peer_tls: PeerTlsFiles
     learner_policy: LearnerPolicy
-    heartbeat_interval_s: float
-    election_timeout_s: float
-    watch_progress_notify_interval_s: float
-    corrupt_check_time_s: float
-    auth_token_ttl_s: float
+    heartbeat_interval_s: float | timedelta
+    election_timeout_s: float | timedelta
+    watch_progress_notify_interval_s: float | timedelta
+    corrupt_check_time_s: float | timedelta
+    auth_token_ttl_s: float | timedelta
 
 
 class NodeSettings(_PythonOnly, total=False):
