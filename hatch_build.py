@@ -77,6 +77,7 @@ HOT = (
     "trimaran/member/pipeline/call.py",
     "trimaran/member/pipeline/pipeline.py",
     "trimaran/member/pipeline/report.py",
+    "trimaran/member/pipeline/results.py",
     "trimaran/member/pipeline/streams.py",
     "trimaran/member/pipeline/watches.py",
     "trimaran/member/proposals.py",

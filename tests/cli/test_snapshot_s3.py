@@ -179,7 +179,7 @@ def test_staged_object_is_kept_if_a_signal_interrupts_the_targets_verification(s
 
 
 def test_silent_server_is_an_error(prefix, monkeypatch):
-    monkeypatch.setattr("trimaran_tools.s3._SILENCE_S", 0.05)
+    monkeypatch.setattr("trimaran_support.s3._SILENCE_S", 0.05)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = f"http://127.0.0.1:{silent.getsockname()[1]}"
         assert "timeout" in cli("snapshot", "status", prefix.url, exit_code=1, AWS_ENDPOINT_URL=url).stderr

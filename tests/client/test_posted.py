@@ -47,7 +47,7 @@ def test_calls_made_together_share_a_write_of_the_log(tmp_path: Path) -> None:
         async with open_node_asyncio(**settings(tmp_path)) as node:
             backend: Any = node.backend
             await node.put("before", b"v")
-            writes = backend._inner.calls.member.metrics.log_batch_entries
+            writes = backend._inner.calls.node.member.metrics.log_batch_entries
             before = sum(writes.counts)
             with held_up(backend._portal):
                 puts = [asyncio.ensure_future(node.put(f"k/{n}", b"v")) for n in range(100)]
@@ -172,7 +172,7 @@ def test_client_works_across_successive_event_loops(tmp_path: Path) -> None:
 @pytest.mark.parametrize("observers", [[], [list]], ids=["no plugins", "observed"])
 def test_embedding_program_can_read_and_write_through_a_learner(observers, tmp_path: Path) -> None:
     with open_node_blocking(**settings(tmp_path), observers=observers) as node:
-        node.inner.backend.calls.member.is_learner = True  # type: ignore[attr-defined]
+        node.inner.backend.calls.node.member.is_learner = True  # type: ignore[attr-defined]
         node.put("leased", b"v", lease=node.lease_grant(60).id)
         node.put("k", b"v")
         found = node.get("k")

@@ -12,6 +12,7 @@ from tests.servers import free_port
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageForeignError
 from trimaran.hooks.transport import KnownPeer, LinkError
+from trimaran.node import check_plugins
 from trimaran.runtime.config import AUTO, NEW, ConfigError, NodeConfig
 from trimaran.runtime.greeting import Greeting, Purpose
 from trimaran.runtime.identity import mark_removed
@@ -19,7 +20,6 @@ from trimaran.runtime.node import open_node
 from trimaran.runtime.stores import open_directory
 from trimaran_autojoin.admission import unproved_claim
 from trimaran_autojoin.protocol import JoinRequest, JoinResponse, Standing
-from trimaran_settings.selection import check_plugins
 
 
 def settings(tmp_path, name="a", **changes):

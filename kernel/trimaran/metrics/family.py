@@ -6,9 +6,10 @@ meaning.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from enum import StrEnum
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from trimaran.metrics.histogram import Histogram
 
@@ -58,3 +59,11 @@ def labelled(kind: FamilyKind, name: str, help: str, label: str, values: Mapping
 def named(name: str, help: str, label: str, value: str) -> Family:
     """For a value that is text: the metric is 1, and the text is a label."""
     return Family(name, FamilyKind.GAUGE, help, (label,), (Sample((value,), 1),))
+
+
+def checked_family(family: Family) -> Family:
+    """Raises for a counter or gauge that would break all of /metrics."""
+    if not all(re.fullmatch("[a-zA-Z_][a-zA-Z0-9_]*", name) for name in (family.name, *family.labels)):
+        raise ValueError(f"{family.name!r} or one of its labels is not a valid metric name")
+    samples = [Sample(tuple(map(str, labels)), float(cast(float, value))) for labels, value in family.samples]
+    return Family(family.name, FamilyKind(family.kind), str(family.help), family.labels, samples)

@@ -44,6 +44,8 @@ REPLACE_ADVICE = (
 
 
 class Identity(NamedTuple):
+    """The IDs of the member and the cluster that a data directory belongs to."""
+
     member: int
     cluster: int
 
@@ -54,7 +56,7 @@ def new_incarnation(random: MemberRandomness) -> int:
 
 
 def read_identity(data_dir: Path) -> Identity | None:
-    """None if the file does not exist. Raises StorageCorruptError if it cannot be read."""
+    """None if no member has been started or restored in the directory. Raises StorageCorruptError."""
     return _read(data_dir)[0]
 
 

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 import trio
 
 from trimaran.runtime.config import ConfigError, NodeConfig
-from trimaran.state.membership import MemberInfo
+from trimaran.state.membership import MemberInfo, initial_members
 
 
 async def checked_initial_cluster(config: NodeConfig) -> dict[str, Sequence[str]]:
@@ -73,3 +73,8 @@ async def _spellings(url: str) -> set[str]:
         return {url}
     user = parts.netloc.rpartition("@")[0]
     return {url, *(f"{parts.scheme}://{user}@[{address[0]}]:{parts.port}" for *_, address in found)}
+
+
+def initial_member_id(config: NodeConfig) -> int:
+    """The ID that this member gets in a new cluster. As in etcd, it follows from its peer URLs and the cluster's token."""
+    return initial_members({config.name: config.initial_advertise_peer_urls}, config.initial_cluster_token)[0].id

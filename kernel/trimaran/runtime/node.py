@@ -51,6 +51,7 @@ from trimaran.runtime.engine import Engine, Resources
 from trimaran.runtime.failure import SPLIT_ADVICE, Failures, NodeError, NodeRemovedError
 from trimaran.runtime.host import TrioHost
 from trimaran.runtime.identity import warn_if_replaced
+from trimaran.runtime.interface import NodeStatus, Timers
 from trimaran.runtime.optional import optional_part
 from trimaran.runtime.peers import Peers
 from trimaran.runtime.persistence import Persistence, SnapshotContent
@@ -83,7 +84,7 @@ MakeTasks = Callable[["Node", StoreWork], Tasks]
 
 
 class Node(Failures):
-    """Created by `open_node`; runs entirely on the trio thread that created it."""
+    """Created by `open_node`; runs entirely on the trio thread that created it. interface.py has its public part."""
 
     def __init__(
         self,
@@ -139,6 +140,27 @@ class Node(Failures):
     @property
     def metrics(self) -> MemberMetrics:
         return self.member.metrics
+
+    @property
+    def timers(self) -> Timers:
+        return self.member.timers
+
+    def status(self) -> NodeStatus:
+        member, order = self.member, self.member.order
+        return NodeStatus(
+            member_id=member.id,
+            cluster_id=member.cluster_id,
+            role=order.role,
+            is_learner=member.is_learner,
+            learner_mode=member.learner_mode,
+            term=order.term,
+            commit_index=order.commit,
+            applied_index=member.machine.applied_index,
+            revision=member.store.revision,
+            keys=len(member.store.index.live),
+            peer_urls=self.peers.urls,
+            storage=self.storage_summary if self.engine.stores_data else None,
+        )
 
     @property
     def installing(self) -> bool:

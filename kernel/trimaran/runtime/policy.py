@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import inspect
-import re
 import traceback
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from itertools import pairwise
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, TypeVar
 
 import trio
 
@@ -24,7 +23,7 @@ from trimaran.member.pipeline.admission import Check
 from trimaran.member.pipeline.agreement import DEFAULT_SUMMARY, Agreement
 from trimaran.member.pipeline.authorizers import Chain, Link
 from trimaran.member.pipeline.pipeline import Pipeline, PolicyPlugins
-from trimaran.metrics.family import Family, FamilyKind, Sample, labelled
+from trimaran.metrics.family import Family, FamilyKind, Sample, checked_family, labelled
 from trimaran.runtime.config import RBAC, NodeConfig
 from trimaran.runtime.observers import Arrive, ObserverQueue, ObserverQueues
 from trimaran.runtime.store_view import MemberStoreView
@@ -270,14 +269,6 @@ def _is_deferred(function: Any) -> bool:
     """Whether calling it would not run it."""
     kinds = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
     return any(is_kind(function) for is_kind in kinds)
-
-
-def checked_family(family: Family) -> Family:
-    """Raises for a counter or gauge that would break all of /metrics."""
-    if not all(re.fullmatch("[a-zA-Z_][a-zA-Z0-9_]*", name) for name in (family.name, *family.labels)):
-        raise ValueError(f"{family.name!r} or one of its labels is not a valid metric name")
-    samples = [Sample(tuple(map(str, labels)), float(cast(float, value))) for labels, value in family.samples]
-    return Family(family.name, FamilyKind(family.kind), str(family.help), family.labels, samples)
 
 
 _OBSERVER_METRICS: Final = (

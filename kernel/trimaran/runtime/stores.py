@@ -74,7 +74,7 @@ class Stores(StoreJobs):
 
 
 class OpenDirectory(NamedTuple):
-    """A locked data directory with its two stores, without threads. `summary` as in Stores."""
+    """A locked data directory with its two stores, without threads. `summary` names their plugins."""
 
     log: LogStore
     state: StateStore

@@ -20,8 +20,8 @@ from trimaran_cli.ctl.progress import counting
 from trimaran_cli.offline import OfflineCommand
 from trimaran_cli.snapshot_save import key_file_flag
 from trimaran_support.journal import Point
+from trimaran_support.s3_url import BACKUP_NAME, S3Url
 from trimaran_support.times import format_time
-from trimaran_tools.s3_url import BACKUP_NAME, S3Url
 from trimaran_tools.snapshot_file import keyring_of
 
 

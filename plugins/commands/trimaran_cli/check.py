@@ -14,7 +14,7 @@ import trio
 
 from trimaran.hooks.loader import PluginError
 from trimaran.hooks.storage import StorageError
-from trimaran.runtime.config import NodeConfig
+from trimaran.node import NodeConfig
 from trimaran_cli.ctl.grammar import CtlGroup, behind_the_command
 from trimaran_cli.storage_flags import data_flags, member_name_flag, stopped_member
 from trimaran_settings.plugin_options import PluginOptions

@@ -19,8 +19,8 @@ from rich.table import Table
 from trimaran.failures import failures_of
 from trimaran.hooks.frontend import FrontendError
 from trimaran.hooks.transport import TransportError
-from trimaran.runtime.config import NodeConfig
-from trimaran.runtime.node import Node
+from trimaran.node import Node, NodeConfig
+from trimaran.order import Role
 from trimaran_cli.values import Duration
 from trimaran_testing.cluster import LocalCluster, QuietLog
 from trimaran_testing.local import LocalNet
@@ -151,7 +151,7 @@ def table(cluster: LocalCluster) -> Table:
     made = Table(box=SIMPLE, pad_edge=False)
     for heading in ("member", "id", "role", "term", "commit", "applied", "lag", "revision", "keys", "endpoint"):
         made.add_column(heading, no_wrap=True)
-    commit = max((node.member.order.commit for node in cluster.nodes.values()), default=0)
+    commit = max((node.status().commit_index for node in cluster.nodes.values()), default=0)
     for name in cluster.configs:
         node = cluster.nodes.get(name)
         made.add_row(name, *(_cells(node, commit) if node is not None else ["", "[red]stopped"]), style=_style(node))
@@ -159,22 +159,16 @@ def table(cluster: LocalCluster) -> Table:
 
 
 def _cells(node: Node, commit: int) -> Iterable[str]:
-    member = node.member
-    role = member.order.role.name.lower().replace("_", "-")
-    if member.is_learner:
-        mode = member.learner_mode
+    status = node.status()
+    role = status.role.name.lower().replace("_", "-")
+    if status.is_learner:
+        mode = status.learner_mode
         role = f"learner ({mode.name.lower().replace('_', '-')})" if mode else "learner"
-    numbers = (
-        member.order.term,
-        member.order.commit,
-        member.machine.applied_index,
-        commit - member.machine.applied_index,
-        member.store.revision,
-        len(member.store.index.live),
-    )
+    lag = commit - status.applied_index
+    numbers = (status.term, status.commit_index, status.applied_index, lag, status.revision, status.keys)
     urls = [url.partition("://")[2] for frontend in node.frontends for url in frontend.urls]
-    return [f"{member.id:x}", role, *map(str, numbers), ", ".join(urls)]
+    return [f"{status.member_id:x}", role, *map(str, numbers), ", ".join(urls)]
 
 
 def _style(node: Node | None) -> str:
-    return "bold" if node is not None and node.member.is_leader else ""
+    return "bold" if node is not None and node.status().role is Role.LEADER else ""

@@ -12,10 +12,10 @@ import trio
 from trimaran.failures import StartupError
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import QuietLog
+from trimaran.node import check_plugins
 from trimaran_cli.ctl.gotext import boolean
 from trimaran_cli.serve import checked_settings, serve
 from trimaran_cli.settings import SettingOption, SettingsCommand, option_source, source_of
-from trimaran_settings.selection import check_plugins
 from trimaran_support.secrets import without_secrets
 
 _DEFAULT = "default"

@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from trimaran.runtime.config import ConfigError
+from trimaran.node import ConfigError
 from trimaran_cli.protections import is_plain
 
 PREFIX: Final = "TRIMARAN_FALLBACK_"

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from trimaran.hooks.loader import Plugins
-from trimaran.runtime.config import ConfigError, NodeConfig
+from trimaran.node import ConfigError, NodeConfig
 from trimaran_settings.plugin_options import merged
 from trimaran_tools.fill_log import fill_log, open_new_log
 

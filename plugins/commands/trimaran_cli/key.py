@@ -9,7 +9,7 @@ import click
 
 from trimaran.hooks.loader import PluginError, Plugins
 from trimaran.hooks.transport import PeerKeys, TransportError
-from trimaran.runtime.config import NodeConfig
+from trimaran.node import NodeConfig
 from trimaran_support.sockets import DEFAULT_PORT, address_of
 
 _transport = click.option(

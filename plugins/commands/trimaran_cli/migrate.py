@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 import click
 import trio
 
-from trimaran.runtime.config import DEFAULT_NAME
+from trimaran.node import DEFAULT_NAME
 from trimaran_cli.ctl.exits import EXIT_BAD_ARGS, Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command, credentials
 from trimaran_cli.ctl.grammar import flag
@@ -99,7 +99,7 @@ class MigrateCommand:
         from trimaran.hooks.loader import PluginError
         from trimaran.hooks.order import AwayError, SharedLogError
         from trimaran.hooks.storage import StorageError
-        from trimaran.runtime.config import ConfigError
+        from trimaran.node import ConfigError
         from trimaran_cli.into_log import target_directory
         from trimaran_cli.migration.fence import MigrationFailed
         from trimaran_client.recipes.snapshot import SnapshotIncomplete

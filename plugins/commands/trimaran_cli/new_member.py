@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from trimaran.runtime.config import DEFAULT_PEER_URL, DEFAULT_TOKEN
+from trimaran.node import DEFAULT_PEER_URL, DEFAULT_TOKEN
 from trimaran_cli.settings import F
 from trimaran_cli.storage_flags import data_flags
 from trimaran_cli.values import PluginOption, Urls

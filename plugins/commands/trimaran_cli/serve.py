@@ -19,8 +19,7 @@ from trimaran.build import running_build
 from trimaran.failures import StartupError, failures_of
 from trimaran.hooks.loader import PluginError, Plugins
 from trimaran.hooks.log import Logger
-from trimaran.runtime.config import DEFAULT_CLIENT_URL, ConfigError, NodeConfig
-from trimaran.runtime.node import Node, NodeRemovedError, open_node
+from trimaran.node import DEFAULT_CLIENT_URL, ConfigError, Node, NodeConfig, NodeRemovedError, open_node
 from trimaran_cli.memory import keep_freed_memory
 from trimaran_cli.settings import SettingsCommand, not_followed, refuse_variables, serve_flags, with_places
 from trimaran_cli.supervisor import Supervisor
@@ -137,22 +136,23 @@ async def _serve(config: NodeConfig, discovery: Discovery, log: Logger) -> None:
 
 
 def _kept(node: Node) -> str:
-    if not node.engine.stores_data:
+    storage = node.status().storage
+    if storage is None:
         return f"shares its data with the other members, over {node.config.order}"
-    return f"stores its data in {node.config.data_dir} ({node.storage_summary})"
+    return f"stores its data in {node.config.data_dir} ({storage})"
 
 
 def _greet(node: Node) -> None:
     """Print what runs and what to try next, only on a terminal: programs that collect logs get only JSON."""
-    member, config = node.member, node.config
+    status, config = node.status(), node.config
     urls = [url for frontend in node.frontends for url in frontend.urls]
     endpoint = "" if DEFAULT_CLIENT_URL in urls or not urls else f" --endpoints {urls[0]}"
-    build = running_build()
+    build, member = running_build(), f"member {config.name} ({status.member_id:x})"
     lines = [
-        f"trimaran {__version__} ({build.kind}): member {config.name} ({member.id:x}) of cluster {member.cluster_id:x}",
-        f"  {_kept(node)}, revision {member.store.revision}",
+        f"trimaran {__version__} ({build.kind}): {member} of cluster {status.cluster_id:x}",
+        f"  {_kept(node)}, revision {status.revision}",
         f"  serves etcd v3 clients on {', '.join(urls)}",
-        *([f"  listens for other members on {', '.join(node.peers.urls)}"] if node.peers.urls else []),
+        *([f"  listens for other members on {', '.join(status.peer_urls)}"] if status.peer_urls else []),
         *([f"  runs in {build}"] if build.reason else []),
         "",
         "Try, in another terminal:",

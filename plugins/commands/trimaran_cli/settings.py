@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 import click
 from click.core import ParameterSource
 
-from trimaran.runtime.config import ConfigError
+from trimaran.node import ConfigError
 from trimaran_cli import fallbacks
 from trimaran_cli.health_check import SOCKET_VARIABLE
 from trimaran_cli.protections import WEAKENS

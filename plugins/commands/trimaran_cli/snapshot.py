@@ -11,7 +11,7 @@ import click
 from trimaran.hooks.loader import PluginError
 from trimaran.hooks.order import AwayError, SharedLogError
 from trimaran.hooks.storage import StorageError
-from trimaran.runtime.config import DEFAULT_NAME, ConfigError, NodeConfig
+from trimaran.node import DEFAULT_NAME, ConfigError, NodeConfig
 from trimaran_backup.catalog import Target
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.recovery import restore_archive
@@ -26,9 +26,9 @@ from trimaran_cli.offline import OfflineCommand
 from trimaran_cli.snapshot_save import key_file_flag, save
 from trimaran_cli.snapshot_source import SnapshotSource, local_file
 from trimaran_cli.values import TimeType
+from trimaran_support.s3_url import S3Url
 from trimaran_tools.new_directory import check_target
 from trimaran_tools.restore import run_restore
-from trimaran_tools.s3_url import S3Url
 from trimaran_tools.snapshot_file import RestoreError, keyring_of, snapshot_status, snapshot_version
 
 _COLUMNS = ("HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION")

@@ -31,8 +31,8 @@ from trimaran_client.remote.connecting import RemoteClient
 from trimaran_encrypted import Keyring
 from trimaran_encrypted.files import StreamEncoder
 from trimaran_encrypted.key_file import KeyFileError
-from trimaran_tools.s3 import S3Store
-from trimaran_tools.s3_url import SCHEME, S3Error, S3Url
+from trimaran_support.s3 import S3Store
+from trimaran_support.s3_url import SCHEME, S3Error, S3Url
 
 #: The interval between updates of the progress display.
 _UPDATE_S = 0.1

@@ -15,8 +15,8 @@ import click
 
 from trimaran.hooks.storage import StorageError
 from trimaran_cli.ctl.progress import counting
-from trimaran_tools.s3 import S3Store
-from trimaran_tools.s3_url import SCHEME, S3Error, S3Url
+from trimaran_support.s3 import S3Store
+from trimaran_support.s3_url import SCHEME, S3Error, S3Url
 from trimaran_tools.snapshot_file import RestoreError
 
 STDIN = Path("-")

@@ -9,7 +9,7 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from trimaran.runtime.config import ConfigError, NodeConfig
+from trimaran.node import ConfigError, NodeConfig
 from trimaran_cli.settings import F, file_flag, setting_flag, take_file
 from trimaran_settings.plugin_options import PluginOptions, with_option_flags
 

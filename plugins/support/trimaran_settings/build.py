@@ -9,8 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from trimaran.api.learner_policy import LearnerMode, LearnerPolicy
-from trimaran.member.config import AutoCompactionMode
-from trimaran.runtime.config import DEFAULT_PEER_URL, ConfigError, NodeConfig
+from trimaran.node import DEFAULT_PEER_URL, AutoCompactionMode, ConfigError, NodeConfig
 from trimaran_settings.model import BACKUP, SETTINGS
 from trimaran_settings.plugin_options import PluginOptions, checked_tables, merged, with_option, with_option_flags
 from trimaran_settings.syntax import MILLISECONDS, parse_retention

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from trimaran.runtime.config import ConfigError
+from trimaran.node import ConfigError
 from trimaran_settings.etcd_settings import OFF, SECURITY_BLOCKS, SECURITY_KEYS, UNSUPPORTED, own_name, refusal
 from trimaran_settings.members import member_settings
 from trimaran_settings.model import SETTINGS

@@ -7,7 +7,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from trimaran.runtime.config import ConfigError, NodeConfig
+from trimaran.node import ConfigError, NodeConfig
 from trimaran_settings.build import LEARNER_SETTINGS, complete, node_config
 from trimaran_settings.config_file import ConfigFile, ConfigFileError, read_config_file
 from trimaran_settings.model import PYTHON_ONLY, SETTINGS

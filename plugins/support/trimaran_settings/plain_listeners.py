@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import asdict
 from typing import Any, Final
 
-from trimaran.runtime.config import NodeConfig
+from trimaran.node import NodeConfig
 
 #: A transport with another scheme may use the certificates.
 _WITHOUT_TLS: Final = ("http:", "unix:", "tcp:", "nacl:")

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from trimaran.hooks.commands import COMMANDS
 from trimaran.hooks.loader import KINDS
-from trimaran.runtime.config import ConfigError
+from trimaran.node import ConfigError
 from trimaran_settings.syntax import suggestion
 
 PluginOptions = Mapping[str, Mapping[str, Any]]

@@ -1,27 +1,12 @@
-"""Checks a configuration against its plugins, without opening a store or a configured port."""
+"""Finds options of plugins that have no effect, or whose errors would not prevent the start."""
 
 from __future__ import annotations
 
-from dataclasses import replace
-from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Any, Final, NamedTuple
 
-from trimaran.hooks.frontend import FrontendOptions
 from trimaran.hooks.loader import KINDS, PluginError, Plugins, installed, make_options
 from trimaran.hooks.log import Logger
-from trimaran.hooks.pages import PagesOptions
-from trimaran.hooks.transport import KnownPeer
-from trimaran.runtime.auth import open_plugins, token_setting
-from trimaran.runtime.config import AUTH_CALLERS, AUTH_PASSWORDS, AUTH_TOKENS, AUTO, RBAC, ConfigError, NodeConfig
-from trimaran.runtime.identity import read_identity
-from trimaran.runtime.initial_cluster import checked_initial_cluster
-from trimaran.runtime.optional import optional_part
-from trimaran.runtime.peers import Peers
-from trimaran.runtime.policy import open_policies
-from trimaran.runtime.services import open_services
-from trimaran.runtime.stores import storage_plugins
-from trimaran.runtime.wrappers import open_wrappers
+from trimaran.node import ConfigError, NodeConfig, is_required_at_start, selected_plugins
 from trimaran_settings.model import BACKUP
 from trimaran_settings.plain_listeners import ignored_certificates
 from trimaran_settings.syntax import suggestion
@@ -44,8 +29,6 @@ _SELECTED_BY: Final = {
 #: Without such a plugin, or such an option of the frontend, the member would be less protected than its operator thinks.
 _PROTECTING_KINDS: Final = ("wrapper", "authorizer", "admission", "observer")
 _PROTECTING_OPTIONS: Final = ("client_cert_allowed_cn", "client_cert_allowed_hostname", "client_crl_file")
-#: A member may start without these defaults if they cannot be opened. Also, it opens a transport only at its first use.
-_OPTIONAL: Final = (f"auth.{AUTH_TOKENS}", f"auth.{AUTH_PASSWORDS}", f"auth.{AUTH_CALLERS}", f"authorizer.{RBAC}")
 
 
 class OptionsReport(NamedTuple):
@@ -65,35 +48,10 @@ class OptionsReport(NamedTuple):
             log.warning("invalid_plugin_options", reason=line, next_step="correct or remove them, then restart")
 
 
-def _selected(config: NodeConfig, plugins: Plugins, kind: str) -> list[Any]:
-    if kind == "storage":
-        return list(storage_plugins(config, plugins))
-    if kind == "transport":  # a member that joins later may bring any scheme
-        return [*config.transports.values(), *(point.name for point in installed(_KINDS[kind]))]
-    if kind == "auth":
-        callers = config.auth_callers
-        if callers is None:
-            callers = [AUTH_CALLERS] if config.client_tls.client_cert_auth else []
-        # The defaults also serve beside plugins whose tokens or passwords come from elsewhere.
-        return [token_setting(config.auth_token)[0], config.auth_passwords, AUTH_TOKENS, AUTH_PASSWORDS, *callers]
-    chosen: dict[str, Any] = {
-        "wrapper": config.wrappers,
-        "order": [config.order],
-        "frontend": [config.frontend] if config.listen_client_urls else [],
-        "pages": config.pages if config.listen_client_urls else [],
-        "services": [*config.default_services, *config.services],
-        "authorizer": config.authorization,
-        "admission": config.admission,
-        "observer": config.observers,
-        "tasks": config.tasks,
-    }
-    return list(chosen[kind])
-
-
 def _selected_plugin(config: NodeConfig, plugins: Plugins, table: str) -> Any:
     """The name or declaration of the plugin that gets this table; None if there is none."""
     kind, _, name = table.partition(".")
-    return next((each for each in _selected(config, plugins, kind) if getattr(each, "name", each) == name), None)
+    return next((each for each in selected_plugins(config, plugins, kind) if getattr(each, "name", each) == name), None)
 
 
 def check_options(config: NodeConfig, plugins: Plugins) -> OptionsReport:
@@ -107,7 +65,7 @@ def check_options(config: NodeConfig, plugins: Plugins) -> OptionsReport:
         plugin = _selected_plugin(config, plugins, table)
         if plugin is None:
             _report_unused(config, table, report)
-        elif kind == "transport" or table in _OPTIONAL:
+        elif not is_required_at_start(table):
             try:
                 make_options(plugins.load(_KINDS[kind], plugin) if isinstance(plugin, str) else plugin, options)
             except PluginError as error:
@@ -132,49 +90,3 @@ def _report_unused(config: NodeConfig, table: str, report: OptionsReport) -> Non
     ):
         raise ConfigError(text)
     found.append(text)
-
-
-async def check_plugins(config: NodeConfig, plugins: Plugins, log: Logger) -> None:
-    """Raises the errors that `open_node` would raise for the plugins, their options and their files.
-
-    Observers are not opened: their files would be created, possibly with another owner than the member's.
-    """
-    order = plugins.order(config.order)
-    make_options(order, config.order_options)
-    for storage in storage_plugins(config, plugins):
-        make_options(storage, config.plugin_options.get(f"storage.{storage.name}", {}))
-    for name in config.observers:
-        make_options(plugins.load(_KINDS["observer"], str(name)), config.plugin_options.get(f"observer.{name}", {}))
-    open_wrappers(config, plugins, log)
-    open_services(config, plugins, log)
-    if config.tasks:
-        optional_part("tasks")(config, plugins, log)
-    open_plugins(config, plugins, log)
-    async with open_policies(replace(config, observers=()), plugins, log):
-        pass
-    joins_unlisted = config.initial_cluster_state == AUTO and config.name not in config.initial_peer_urls()
-    if order.open_consensus is not None and read_identity(config.data_dir) is None and not joins_unlisted:
-        await checked_initial_cluster(config)
-    if order.open_consensus is not None and not config.peer_auto_tls:
-        initial = [KnownPeer(0, url) for urls in config.initial_peer_urls().values() for url in urls]
-        Peers(config, plugins, log, initial if config.clustered else (), listen=False).close()
-    if config.listen_client_urls and config.auto_tls:
-        with TemporaryDirectory() as folder:  # the TLS options can be checked only with a certificate
-            _check_frontend(optional_part("self_signed")(replace(config, data_dir=Path(folder))), plugins)
-    elif config.listen_client_urls:
-        _check_frontend(config, plugins)
-
-
-def _check_frontend(config: NodeConfig, plugins: Plugins) -> None:
-    for pages in map(plugins.pages, config.pages):
-        pages.open(PagesOptions({}, make_options(pages, config.plugin_options.get(f"pages.{pages.name}", {}))))
-    plugin = plugins.frontend(config.frontend)
-    values = config.plugin_options.get(f"frontend.{plugin.name}", {})
-    make_options(plugin, values)
-    uses_files = config.client_tls.cert_file and any(
-        url.startswith(("https", "unixs")) for url in config.listen_client_urls
-    )
-    if plugin.check is not None and uses_files:
-        # The member may be running, so the certificates are tried on a free port.
-        others = {name: value for name, value in values.items() if not name.startswith("listen")}
-        plugin.check(FrontendOptions(["https://127.0.0.1:0"], config.client_tls, make_options(plugin, others)))

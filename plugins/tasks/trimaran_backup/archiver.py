@@ -9,6 +9,7 @@ from typing import Final
 import trio
 
 from trimaran.api.errors import ApiError
+from trimaran.client import Client
 from trimaran.failures import failures_of
 from trimaran.hooks.tasks import Family, TaskOptions, counter, gauge
 from trimaran_backup.changes import Changes
@@ -16,7 +17,6 @@ from trimaran_backup.destination import open_destination
 from trimaran_backup.options import BackupOptions
 from trimaran_backup.run import Counters, Run
 from trimaran_backup.snapshots import Snapshots
-from trimaran_client.client import Client
 from trimaran_encrypted import Keyring
 from trimaran_encrypted.cipher import Key
 from trimaran_support.journal import Point

@@ -10,7 +10,7 @@ from typing import BinaryIO, Final, Protocol
 
 from trimaran_backup.directory import Directory
 from trimaran_backup.errors import ArchiveError
-from trimaran_tools.s3_url import SCHEME
+from trimaran_support.s3_url import SCHEME
 
 #: Also a mistyped URL, such as s3:/bucket, which must not become a local directory.
 _HAS_SCHEME: Final = re.compile(r"\s*([a-z][a-z0-9+]*:/|s3:|s3//)", re.IGNORECASE)

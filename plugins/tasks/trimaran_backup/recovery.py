@@ -13,21 +13,16 @@ from tempfile import TemporaryDirectory
 
 import trio
 
-from trimaran.hooks.storage import StateSnapshot, StateStore
-from trimaran.mvcc.batch import WriteBatch
+from trimaran.hooks.loader import Plugins
+from trimaran.hooks.storage import StateSnapshot, StateStore, StorageOptions
 from trimaran.mvcc.revision import Revision
-from trimaran.mvcc.store import Store
-from trimaran.runtime.config import NodeConfig
-from trimaran.state import times
+from trimaran.node import NodeConfig
 from trimaran_backup.catalog import Catalog, Plan, only_catalog
 from trimaran_backup.catalog import Target as Target
 from trimaran_backup.destination import open_destination
 from trimaran_backup.replay import replay
 from trimaran_encrypted import Encryption, Keyring
-from trimaran_sqlite import SqliteState
-from trimaran_tools.restore import ReadState, Restored, StateSource, restore_state
-from trimaran_tools.snapshot_file import Pairs
-from trimaran_tools.value_cache import VALUE_CACHE_BYTES
+from trimaran_tools import Pairs, ReadState, Restored, StateSource, StoredKeys, restore_state
 
 Progress = Callable[[int], None]
 
@@ -36,29 +31,12 @@ def _no_progress(_files: int) -> None:
     return
 
 
-class RecoveredPoint:
-    """`second` is the time of `revision`; None if it has none."""
-
-    def __init__(self, state: StateStore) -> None:
-        self._store = Store(state, WriteBatch(), VALUE_CACHE_BYTES, load_values=False)
-        self._store.load()
-        self.revision = self._store.revision
-        kept = times.RevisionTimes()
-        kept.load(state.scan(times.BUCKET))
-        self.second = kept.second_of(self.revision)
-
-    def key_values(self, key: bytes, range_end: bytes) -> Iterator[bytes]:
-        """Serialized KeyValues in key order; the bounds are those of a RangeRequest."""
-        for part in self._store.range_slices(key, range_end):
-            yield from part
-
-
 @contextmanager
-def recover(url: str, target: Target, keys: Keyring | None = None) -> Iterator[RecoveredPoint]:
+def recover(url: str, target: Target, keys: Keyring | None = None) -> Iterator[StoredKeys]:
     """Raises ArchiveError, StorageError."""
     catalog = only_catalog(open_destination(url))
     with _rebuilt(catalog, catalog.plan(target), target, keys, None, _no_progress) as state:
-        yield RecoveredPoint(state)
+        yield StoredKeys(state)
 
 
 def restore_archive(
@@ -69,7 +47,7 @@ def restore_archive(
     bump_revision: int = 0,
     progress: Progress = _no_progress,
 ) -> Restored:
-    """Like trimaran_tools.restore.run_restore, and also raises ArchiveError."""
+    """Like trimaran_tools.restore_snapshot, and also raises ArchiveError."""
     catalog = only_catalog(open_destination(url))
     plan = catalog.plan(target)
 
@@ -90,7 +68,9 @@ def _rebuilt(
     catalog: Catalog, plan: Plan, target: Target, keys: Keyring | None, scratch: Path | None, progress: Progress
 ) -> Iterator[StateStore]:
     with TemporaryDirectory(prefix="trimaran-", dir=scratch) as folder:
-        plain = SqliteState(Path(folder, "state.db"))
+        open_state = Plugins().storage("sqlite").open_state
+        assert open_state is not None
+        plain = open_state(StorageOptions(Path(folder)))
         with closing(plain if keys is None else Encryption(keys).wrap_state(plain)) as state:
             replay(catalog, plan, target, keys, state, progress)
             yield state

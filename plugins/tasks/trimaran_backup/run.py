@@ -9,10 +9,10 @@ from typing import NamedTuple, TypeVar
 import trio
 from google.protobuf.wrappers_pb2 import BytesValue
 
+from trimaran.client import Client
 from trimaran.hooks.log import Logger
 from trimaran_backup.destination import Destination
 from trimaran_backup.options import BackupOptions
-from trimaran_client.client import Client
 from trimaran_encrypted.cipher import Key
 from trimaran_support.journal import Point, Query
 

@@ -11,8 +11,8 @@ from tempfile import TemporaryFile
 from typing import Any, BinaryIO, Final
 
 from trimaran_backup.errors import ArchiveError
-from trimaran_tools.s3 import new_client, reported
-from trimaran_tools.s3_url import S3Error, S3Url
+from trimaran_support.s3 import new_client, reported
+from trimaran_support.s3_url import S3Error, S3Url
 
 #: An upload has at most 10,000 parts, each of at least 5 MiB. So a file can have 156 GiB.
 PART_BYTES = 16 * 1024 * 1024

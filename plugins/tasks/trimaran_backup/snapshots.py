@@ -5,6 +5,7 @@ Each decision is made from a listing of the destination, so it does not matter w
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -20,7 +21,6 @@ from trimaran_backup.errors import ArchiveError
 from trimaran_backup.files import FileWriter
 from trimaran_backup.names import ArchiveFile, FileKind
 from trimaran_backup.run import Failures, Position, Run, request
-from trimaran_client.backend import ResponseStream
 from trimaran_encrypted.cipher import Key
 from trimaran_support.journal import REPORT_BYTES, SNAPSHOT_PATH, Link, Query, Report
 
@@ -101,7 +101,7 @@ class Snapshots:
         run = self._run
         stream = await run.client.backend.stream(SNAPSHOT_PATH, request(Query(position.tip)))
         try:
-            data, remaining = await _receive(stream)
+            data, remaining = await _receive(stream.receive)
             report = Report.decode(data)
             if report.link is Link.DIVERGES:
                 raise ArchiveError(f"the cluster no longer continues the history in {position.folder}")
@@ -111,14 +111,14 @@ class Snapshots:
             try:
                 await run.in_thread(partial(writer.write, data[REPORT_BYTES:]))
                 while remaining:
-                    data, remaining = await _receive(stream)
+                    data, remaining = await _receive(stream.receive)
                     await run.in_thread(partial(writer.write, data))
                 await run.in_thread(writer.commit)
             finally:
                 trio.lowlevel.start_thread_soon(partial(self._close, writer), lambda outcome: outcome.unwrap())
             with suppress(anyio.EndOfStream):  # the call ends after its checksum, which no network can have changed
-                await _receive(stream)
-                await _receive(stream)
+                await _receive(stream.receive)
+                await _receive(stream.receive)
         finally:
             with trio.CancelScope(shield=True):
                 await stream.close()
@@ -150,11 +150,11 @@ def _snapshot_age_s(catalog: Catalog, now: int) -> int:
     return abs(now - catalog.ranges[-1].snapshots[-1].end.second) if catalog.ranges else 0
 
 
-async def _receive(stream: ResponseStream) -> tuple[bytes, int]:
+async def _receive(receive: Callable[[], Awaitable[bytes]]) -> tuple[bytes, int]:
     """The next part of a snapshot, and the number of bytes after it."""
     data = bytearray()
     while True:
-        part = SnapshotResponse.FromString(await stream.receive())
+        part = SnapshotResponse.FromString(await receive())
         data += part.blob
         if len(data) >= _WRITE_BYTES or not part.remaining_bytes:
             return bytes(data), part.remaining_bytes

@@ -6,9 +6,8 @@ from collections.abc import Iterator, Sequence
 
 import trio
 
-from trimaran.metrics.family import Family, FamilyKind, labelled
+from trimaran.metrics.family import Family, FamilyKind, checked_family, labelled
 from trimaran.runtime.node import Node
-from trimaran.runtime.policy import checked_family
 from trimaran.runtime.stores import StoreWork
 from trimaran_tasks.opening import OpenedTask
 from trimaran_tasks.runner import Runner

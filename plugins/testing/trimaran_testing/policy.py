@@ -41,9 +41,9 @@ from trimaran.hooks.policy import (
     Request,
     StoreView,
     Verb,
+    checked_admission,
+    checked_opinion,
 )
-from trimaran.member.pipeline.admission import Check
-from trimaran.member.pipeline.authorizers import Link
 from trimaran_testing.policy_names import Impostor, in_other_case, with_injections
 from trimaran_testing.promises import equal, fail, promised, short
 from trimaran_testing.recording import KeptLog
@@ -247,7 +247,7 @@ class AuthorizerContract(_DecidingContract):
     _settings = Authorizer
 
     def _allows(self, opened: Authorizer, case: tuple[Principal, Action]) -> bool:
-        [opinion] = Link("", opened).ask(case[0], [case[1]])
+        opinion = checked_opinion(opened.authorize(*case))
         return opinion is not None and opinion.allowed
 
     def _unusual(self, example: PolicyExample) -> Iterator[tuple[Principal, Action]]:
@@ -358,7 +358,9 @@ class AdmissionContract(_DecidingContract):
     _settings = AdmissionCheck
 
     def _allows(self, opened: AdmissionCheck, case: Request) -> bool:
-        accepted = Check("", opened).ask(case) is None  # neither an error nor a Delay
+        if any(isinstance(prefix, str) for prefix in opened.prefixes or ()):
+            fail(f"`prefixes` must be bytes, not text: {opened.prefixes!r}")
+        accepted = checked_admission("", opened.admit(case)) is None  # neither an error nor a Delay
         if accepted and opened.finished is not None:
             opened.finished(case)
         return accepted

@@ -22,7 +22,7 @@ import trio
 from trimaran.hooks import tasks as interface
 from trimaran.hooks.loader import PluginError, make_options
 from trimaran.hooks.tasks import Task, TaskOptions, TaskPlugin
-from trimaran.runtime.policy import checked_family
+from trimaran.metrics.family import checked_family
 from trimaran_client.client import Client
 from trimaran_testing.cluster import LocalCluster, open_cluster
 from trimaran_testing.promises import equal, fail, promised

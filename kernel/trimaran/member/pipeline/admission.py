@@ -4,18 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from math import inf
-from typing import Any, Final
+from typing import Any
 
-from trimaran.api.errors import ApiError, Canceled, StatusCode, StatusError, is_valid_status
+from trimaran.api.errors import ApiError, Canceled, StatusCode, StatusError
 from trimaran.api.keyrange import prefix_range
 from trimaran.api.policy import AdmissionCheck, Delay, Request
 from trimaran.api.spans import Spans
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.port import PolicyPort
-
-#: A reason is sent in a header, and many gRPC clients accept only 8 KiB of headers.
-REASON_BYTES_MAX: Final = 2000
+from trimaran.member.pipeline.results import checked_admission
 
 
 class Check:
@@ -37,25 +34,7 @@ class Check:
 
     def ask(self, request: Request) -> ApiError | Delay | None:
         """Raises what the plugin raises, and TypeError for an invalid result."""
-        result: Any = self.admit(request)
-        if result is None:
-            return None
-        if isinstance(result, str) and result:
-            return StatusError(StatusCode.INVALID_ARGUMENT, _short(f"trimaran: rejected by {self.name}: {result}"))
-        if isinstance(result, ApiError) and is_valid_status(result):
-            text = _short(result.text)
-            return (
-                result
-                if text == result.text and type(result.code) is StatusCode
-                else StatusError(StatusCode(result.code), text)
-            )
-        if type(result) is Delay and 0 <= result[0] < inf:
-            return result
-        raise TypeError(f"it returned {type(result).__name__}: return None, a reason, an ApiError or a Delay")
-
-
-def _short(text: str) -> str:
-    return text.encode(errors="backslashreplace")[:REASON_BYTES_MAX].decode(errors="ignore")
+        return checked_admission(self.name, self.admit(request))
 
 
 def checks_for(checks: list[Check], request: Request) -> list[Check]:

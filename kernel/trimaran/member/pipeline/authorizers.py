@@ -10,6 +10,7 @@ from trimaran.api.policy import Action, Authorizer, Decision, Principal
 from trimaran.member.auth import CallerResolver
 from trimaran.member.member import Member
 from trimaran.member.pipeline.port import PolicyPort
+from trimaran.member.pipeline.results import checked_opinion
 
 #: Cached opinions of one authorizer; the cache is emptied when it is full. Long keys are not cached.
 CACHED_MAX: Final = 10_000
@@ -56,11 +57,7 @@ class Link:
 
     def opinion(self, principal: Principal, action: Action) -> Decision | None:
         """Raises what the plugin raises, and TypeError for an invalid result."""
-        result: Any = self.authorize(principal, action)
-        if result is not None and not _is_decision(result):
-            raise TypeError(f"it returned {type(result).__name__}: return allow(reason), deny(reason) or None")
-        opinion: Decision | None = result
-        return opinion
+        return checked_opinion(self.authorize(principal, action))
 
     def ask(self, principal: Principal, actions: Sequence[Action]) -> list[Decision | None]:
         """The opinions up to the first denial."""
@@ -89,13 +86,6 @@ class Link:
                 if len(self.cache) >= CACHED_MAX:
                     self.cache.clear()
                 self.cache[principal, action] = (asked_at + self.cache_s, opinion)
-
-
-def _is_decision(value: Any) -> bool:
-    if type(value) is not Decision:
-        return False
-    fields: Any = value  # compiled code would trust the declared types
-    return isinstance(fields[0], bool) and isinstance(fields[1], str)
 
 
 class Chain:

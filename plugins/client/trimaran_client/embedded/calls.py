@@ -16,12 +16,10 @@ import trio
 from trimaran.api import errors
 from trimaran.api.call import Method
 from trimaran.api.errors import ApiError
-from trimaran.member.timers import Timer
 from trimaran_client.embedded.task_calls import NO_METADATA, LocalCall, LocalUnaryCall
 
 if TYPE_CHECKING:
-    from trimaran.member.member import Member
-    from trimaran.runtime.node import Node
+    from trimaran.node import Node, Timer
 
 #: The number of reads without a wait before other tasks run: at about 5 us each, well below a millisecond.
 READS_PER_YIELD: Final = 64
@@ -44,7 +42,7 @@ class EmbeddedCalls:
 
     def __init__(self, node: Node, methods: Mapping[str, Method] | None = None, *, takes_turns: bool = True) -> None:
         """`methods` replace the node's. Without `takes_turns`, the member's turn never runs inside a caller's task."""
-        self.member: Member = node.member
+        self.node = node
         self.closed: ApiError | None = None
         self.open: set[LocalCall] = set()
         self.holds: set[LeaseKeeper] = set()
@@ -148,8 +146,8 @@ class EmbeddedCalls:
         self.holds.discard(hold)
 
     def call_after(self, delay_s: float, callback: Callable[[], None]) -> Timer:
-        return self.member.timers.call_after(delay_s, callback)
+        return self.node.timers.call_after(delay_s, callback)
 
     @property
     def now(self) -> float:
-        return self.member.timers.now
+        return self.node.timers.now

@@ -16,9 +16,7 @@ from urllib.parse import urlsplit
 import trio
 
 from trimaran.hooks.log import Logger
-from trimaran.runtime.config import ConfigError, NodeConfig
-from trimaran.runtime.identity import read_identity
-from trimaran.state.membership import initial_members
+from trimaran.node import ConfigError, NodeConfig, initial_member_id, read_identity
 
 if TYPE_CHECKING:
     from trimaran_client.client import Client
@@ -116,7 +114,7 @@ async def register(client: Client, config: NodeConfig, token: str) -> Sequence[s
             f"set it first, for example with `etcdctl put {prefix}/_config/size 3`"
         )
     urls = list(config.initial_advertise_peer_urls)
-    own_key = f"{prefix}/members/{initial_members({config.name: urls}, token)[0].id:x}".encode()
+    own_key = f"{prefix}/members/{initial_member_id(replace(config, initial_cluster_token=token)):x}".encode()
     own = ",".join(f"{config.name}={url}" for url in urls)
     async with client.watch_prefix(f"{prefix}/members/") as changes:
         before = await _listed(client, prefix, int(size.value))

@@ -8,7 +8,7 @@ import trio
 
 from trimaran.api import messages as pb
 from trimaran.api.call import StreamHandler
-from trimaran.member.timers import Timer
+from trimaran.node import Timer
 from trimaran_client.backend import LEASE_KEEP_ALIVE
 from trimaran_client.embedded.calls import EmbeddedCalls
 from trimaran_client.embedded.task_calls import NO_METADATA, LocalStreamCall

@@ -1,6 +1,6 @@
 """Opens an embedded node, for trio. Settings are keyword arguments.
 
-Differences from runtime.node: listeners only if configured, log events go to the standard library's `logging` (logger
+Differences from trimaran.node: listeners only if configured, log events go to the standard library's `logging` (logger
 "trimaran", which is not configured here), and all calls end when the node stops.
 """
 
@@ -18,9 +18,8 @@ import trio
 from trimaran.api import errors
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
-from trimaran.runtime.config import ConfigError, NodeConfig
-from trimaran.runtime.node import Node
-from trimaran.runtime.node import open_node as assemble
+from trimaran.node import ConfigError, Node, NodeConfig
+from trimaran.node import open_node as assemble
 from trimaran_client import log_relay
 from trimaran_client.client import Client
 from trimaran_client.embedded.backend import EmbeddedBackend

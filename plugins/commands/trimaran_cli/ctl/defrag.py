@@ -77,7 +77,7 @@ def _defragment_directory(
     from trimaran.disk.datadir import is_used
     from trimaran.hooks.loader import PluginError, Plugins
     from trimaran.hooks.storage import StorageError
-    from trimaran.runtime.stores import open_directory
+    from trimaran.node import open_directory
     from trimaran_tools.ownership import keeping_owner
 
     if not is_used(data_dir):

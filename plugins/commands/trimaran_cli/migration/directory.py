@@ -26,8 +26,7 @@ import anyio.to_thread
 from trimaran.api import errors
 from trimaran.failures import failures_of
 from trimaran.hooks.loader import Plugins
-from trimaran.runtime.config import NodeConfig
-from trimaran.runtime.initial_cluster import checked_initial_cluster
+from trimaran.node import NodeConfig, checked_initial_cluster
 from trimaran_cli.migration.cutover import Follower, MigrationProgress
 from trimaran_cli.migration.fence import MigrationFailed, WriteFreeze, check_no_fence
 from trimaran_client.client import Client

@@ -17,7 +17,7 @@ from contextlib import AbstractContextManager, closing, contextmanager
 from pathlib import Path
 from typing import Any
 
-from trimaran_tools.s3_url import BACKUP_NAME, S3Error, S3Url
+from trimaran_support.s3_url import BACKUP_NAME, S3Error, S3Url
 
 #: Takes a description and a total in bytes, and yields a function that takes the bytes done so far.
 Progress = Callable[[str, float], AbstractContextManager[Callable[[float], None]]]

@@ -1,0 +1,86 @@
+"""The part of a node that is promised to the programs that run one. trimaran.node exports it.
+
+Imports little, so that a command can read its flags before the runtime is loaded.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import AbstractAsyncContextManager
+from typing import NamedTuple, Protocol
+
+from trimaran.api.learner_policy import LearnerMode
+from trimaran.hooks.frontend import Frontend, Served
+from trimaran.hooks.loader import Plugins
+from trimaran.hooks.log import Logger
+from trimaran.order import Role
+from trimaran.runtime.config import NodeConfig
+
+
+class NodeStatus(NamedTuple):
+    """A member's own view at one moment, which may be behind the cluster's."""
+
+    member_id: int
+    cluster_id: int
+    role: Role
+    is_learner: bool
+    learner_mode: LearnerMode | None
+    term: int
+    commit_index: int
+    applied_index: int
+    revision: int
+    keys: int
+    #: Where it listens for other members, with the actual ports.
+    peer_urls: Sequence[str]
+    #: The storage plugins of its data directory, as text. None if the data is in a shared log.
+    storage: str | None
+
+
+class Timer(Protocol):
+    def cancel(self) -> None:
+        """Does nothing if the callback has already run."""
+        ...
+
+
+class Timers(Protocol):
+    """The member's clock, in seconds. It advances once per heartbeat interval."""
+
+    now: float
+
+    def call_after(self, delay_s: float, callback: Callable[[], None]) -> Timer:
+        """The callback must not block or raise."""
+        ...
+
+
+class Node(Served, Protocol):
+    """A running node: what it offers to a frontend (`trimaran.hooks.frontend.Served`), and the following.
+
+    Use it only on the trio thread that opened it. Attributes that are not listed here are internal.
+    """
+
+    config: NodeConfig
+    frontends: list[Frontend]
+
+    @property
+    def timers(self) -> Timers: ...
+
+    def status(self) -> NodeStatus:
+        """Does not wait or contact other members."""
+        ...
+
+    def arrive(self, work: Callable[[], None]) -> None:
+        """Like `with_turn`, for a callback outside any trio task. If `work` raises, the node ends with that error."""
+        ...
+
+
+def open_node(
+    config: NodeConfig, *, plugins: Plugins | None = None, log: Logger | None = None
+) -> AbstractAsyncContextManager[Node]:
+    """Run a node under trio. The body starts once the member has a leader and its listeners accept calls.
+
+    Raises a StartupError before the body. If a store fails or the member is removed, the body is cancelled and NodeError
+    is raised. Without `log`, events go to structlog.
+    """
+    from trimaran.runtime import node
+
+    return node.open_node(config, plugins=plugins, log=log)

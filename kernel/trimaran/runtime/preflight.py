@@ -1,0 +1,105 @@
+"""Checks a configuration against its plugins, without opening a store or a configured port."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, Final
+
+from trimaran.hooks.frontend import FrontendOptions
+from trimaran.hooks.loader import KINDS, Plugins, installed, make_options
+from trimaran.hooks.log import Logger
+from trimaran.hooks.pages import PagesOptions
+from trimaran.hooks.transport import KnownPeer
+from trimaran.runtime.auth import open_plugins, token_setting
+from trimaran.runtime.config import AUTH_CALLERS, AUTH_PASSWORDS, AUTH_TOKENS, AUTO, RBAC, NodeConfig
+from trimaran.runtime.identity import read_identity
+from trimaran.runtime.initial_cluster import checked_initial_cluster
+from trimaran.runtime.optional import optional_part
+from trimaran.runtime.peers import Peers
+from trimaran.runtime.policy import open_policies
+from trimaran.runtime.services import open_services
+from trimaran.runtime.stores import storage_plugins
+from trimaran.runtime.wrappers import open_wrappers
+
+_KINDS: Final = {kind.name: kind for kind in KINDS}
+#: A member may start without these defaults if they cannot be opened.
+_OPTIONAL: Final = (f"auth.{AUTH_TOKENS}", f"auth.{AUTH_PASSWORDS}", f"auth.{AUTH_CALLERS}", f"authorizer.{RBAC}")
+
+
+def selected_plugins(config: NodeConfig, plugins: Plugins, kind: str) -> list[Any]:
+    """The names or declarations of the plugins of this kind that the node may open. Raises PluginError."""
+    if kind == "storage":
+        return list(storage_plugins(config, plugins))
+    if kind == "transport":  # a member that joins later may bring any scheme
+        return [*config.transports.values(), *(point.name for point in installed(_KINDS[kind]))]
+    if kind == "auth":
+        callers = config.auth_callers
+        if callers is None:
+            callers = [AUTH_CALLERS] if config.client_tls.client_cert_auth else []
+        # The defaults are also used with plugins whose tokens or passwords come from elsewhere.
+        return [token_setting(config.auth_token)[0], config.auth_passwords, AUTH_TOKENS, AUTH_PASSWORDS, *callers]
+    chosen: dict[str, Any] = {
+        "wrapper": config.wrappers,
+        "order": [config.order],
+        "frontend": [config.frontend] if config.listen_client_urls else [],
+        "pages": config.pages if config.listen_client_urls else [],
+        "services": [*config.default_services, *config.services],
+        "authorizer": config.authorization,
+        "admission": config.admission,
+        "observer": config.observers,
+        "tasks": config.tasks,
+    }
+    return list(chosen[kind])
+
+
+def is_required_at_start(table: str) -> bool:
+    """Whether invalid options of a selected plugin, KIND.NAME, prevent the start. A transport is opened on first use."""
+    return not table.startswith("transport.") and table not in _OPTIONAL
+
+
+async def check_plugins(config: NodeConfig, plugins: Plugins, log: Logger) -> None:
+    """Raises the errors that `open_node` would raise for the plugins, their options and their files.
+
+    Observers are not opened: their files would be created, possibly with another owner than the member's.
+    """
+    order = plugins.order(config.order)
+    make_options(order, config.order_options)
+    for storage in storage_plugins(config, plugins):
+        make_options(storage, config.plugin_options.get(f"storage.{storage.name}", {}))
+    for name in config.observers:
+        make_options(plugins.load(_KINDS["observer"], str(name)), config.plugin_options.get(f"observer.{name}", {}))
+    open_wrappers(config, plugins, log)
+    open_services(config, plugins, log)
+    if config.tasks:
+        optional_part("tasks")(config, plugins, log)
+    open_plugins(config, plugins, log)
+    async with open_policies(replace(config, observers=()), plugins, log):
+        pass
+    joins_unlisted = config.initial_cluster_state == AUTO and config.name not in config.initial_peer_urls()
+    if order.open_consensus is not None and read_identity(config.data_dir) is None and not joins_unlisted:
+        await checked_initial_cluster(config)
+    if order.open_consensus is not None and not config.peer_auto_tls:
+        initial = [KnownPeer(0, url) for urls in config.initial_peer_urls().values() for url in urls]
+        Peers(config, plugins, log, initial if config.clustered else (), listen=False).close()
+    if config.listen_client_urls and config.auto_tls:
+        with TemporaryDirectory() as folder:  # the TLS options can be checked only with a certificate
+            _check_frontend(optional_part("self_signed")(replace(config, data_dir=Path(folder))), plugins)
+    elif config.listen_client_urls:
+        _check_frontend(config, plugins)
+
+
+def _check_frontend(config: NodeConfig, plugins: Plugins) -> None:
+    for pages in map(plugins.pages, config.pages):
+        pages.open(PagesOptions({}, make_options(pages, config.plugin_options.get(f"pages.{pages.name}", {}))))
+    plugin = plugins.frontend(config.frontend)
+    values = config.plugin_options.get(f"frontend.{plugin.name}", {})
+    make_options(plugin, values)
+    uses_files = config.client_tls.cert_file and any(
+        url.startswith(("https", "unixs")) for url in config.listen_client_urls
+    )
+    if plugin.check is not None and uses_files:
+        # The member may be running, so the certificates are tried on a free port.
+        others = {name: value for name, value in values.items() if not name.startswith("listen")}
+        plugin.check(FrontendOptions(["https://127.0.0.1:0"], config.client_tls, make_options(plugin, others)))

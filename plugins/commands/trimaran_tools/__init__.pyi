@@ -1,0 +1,13 @@
+from trimaran_tools.restore import ReadState as ReadState
+from trimaran_tools.restore import Restored as Restored
+from trimaran_tools.restore import StateSource as StateSource
+from trimaran_tools.restore import restore_snapshot as restore_snapshot
+from trimaran_tools.restore import restore_state as restore_state
+from trimaran_tools.snapshot_file import Pairs as Pairs
+from trimaran_tools.snapshot_file import RestoreError as RestoreError
+from trimaran_tools.stored_state import CLOCK_SKEW_MAX_S as CLOCK_SKEW_MAX_S
+from trimaran_tools.stored_state import Replay as Replay
+from trimaran_tools.stored_state import ReplayError as ReplayError
+from trimaran_tools.stored_state import StoredKeys as StoredKeys
+from trimaran_tools.stored_state import install_snapshot as install_snapshot
+from trimaran_tools.stored_state import proposed_second as proposed_second
