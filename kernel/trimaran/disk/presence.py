@@ -37,7 +37,7 @@ class Presence:
         self._seen = self._files()
 
     def check(self) -> None:
-        """Raises StorageError with what is missing; OSError if that cannot be determined."""
+        """Raises StorageError if a file is missing; OSError if that cannot be determined."""
         if not self._has_lock():
             raise StorageError(f"the data directory {self._path} was deleted, moved or replaced")
         if self._seen is not None:

@@ -18,7 +18,7 @@ LOG_WRITE: Final = "a write to the log"
 
 
 class Waits(NamedTuple):
-    """Where a call's time went, in seconds. With the call's `work_s` and `plugin_s`, they add up to its duration.
+    """The time that a call spent in each stage, in seconds. With the call's `work_s` and `plugin_s`, they add up to its duration.
 
     `quorum_s` is the wait for other members, or for the shared log. `other_s` is mostly the work for other requests.
     `plugin` is the authorizer or admission check that took longest meanwhile, or "observers".

@@ -157,7 +157,7 @@ class CorruptionCheck:
 
 
 def serve_hash(member: Member, body: bytes) -> Generator[Wait, Any, bytes]:
-    """Answer the peer RPC HASH_KV. A member that lags waits until it has the revision, up to the request timeout."""
+    """Serve the peer RPC HASH_KV. A member that lags waits until it has the revision, up to the request timeout."""
     (revision,) = _REVISION.unpack(body)
     deadline = member.deadline()
     while member.store.revision < revision and member.timers.now < deadline:

@@ -1,9 +1,9 @@
 """One member, without I/O: the order of its entries, the replicated state, and the requests that wait for either.
 
-Owns the sequence of persist / send / apply / reply. A proposal is answered when its entry is committed and has been
+Owns the sequence of persist / send / apply / reply. A proposal gets its response when its entry is committed and has been
 applied. Messages that promise entries are sent after those are durable. A linearizable read runs once the
 state has caught up with the commit index that a quorum has confirmed. Knows no trio, sockets, threads or clock: the
-runtime feeds it (`pump`, `log_written`, `tick`, `background`, `step`, `receive_rpc`) and carries out what it asks for
+runtime feeds it (`pump`, `log_written`, `tick`, `background`, `step`, `receive_rpc`) and performs the work that it returns
 (`take_log_write`, `take_messages`, `take_rpcs`, the state batch). Callbacks are called on the caller's thread, from
 inside those methods.
 
@@ -74,7 +74,7 @@ class MemberListener(Protocol):
     """The request pipeline, as its member sees it."""
 
     def auth_changed(self, dead_tokens: Sequence[str | None]) -> None:
-        """Users or roles have changed. The tokens of these users are void; None stands for all users."""
+        """Users or roles have changed. The tokens of these users are revoked; None stands for all users."""
         ...
 
     def leases_expired(self, result: ApplyResult) -> None:
@@ -181,7 +181,7 @@ class Member(MemberCore):
     ) -> None:
         """Put a request in the log. Calls `done` with the outcome once it is applied, or with the reason for a failure.
 
-        `who` is the user that asks; permissions are checked again when the entry is applied. MEMBER is the cluster
+        `who` is the requesting user; permissions are checked again when the entry is applied. MEMBER is the cluster
         itself, which may do anything. `added_bytes` is what the request would add to the store (state.cost), counted
         against the quota. After a timeout the request may still be applied: the caller must not treat it as refused.
         """
@@ -399,7 +399,7 @@ class Member(MemberCore):
         return self._batches_taken + (1 if self.unsaved else 0)
 
     def measured(self, total: int, in_use: int) -> None:
-        """Take over the state store's measured size; the quota is checked against it until the next measurement."""
+        """Adopt the state store's measured size; the quota is checked against it until the next measurement."""
         self.stored_bytes = total
         self.used_bytes = in_use
 
@@ -426,7 +426,7 @@ class Member(MemberCore):
         self.reads.restored(machine.applied_index)
 
     def end_streams(self, error: ApiError) -> None:
-        """End all calls that stay open. Their clients begin again."""
+        """End all calls that stay open. Their clients reopen them."""
         for call in list(self._open_calls):
             call.fail(error)
 

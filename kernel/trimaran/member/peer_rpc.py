@@ -1,6 +1,6 @@
 """Peer RPCs: requests between members besides the messages of their consensus, and their responses.
 
-Owns their binary form; the first byte tells them from those. They are for data that only the leader has (the
+Owns their binary form; the first byte distinguishes the two. They are for data that only the leader has (the
 remaining time of a lease, the progress of a learner) or only the member itself (the hash of its state). Everything else
 goes through the log. Messages may be lost, so each call has a deadline.
 """

@@ -39,7 +39,7 @@ Handler = Callable[[bytes, Done], None]
 
 
 class UnsupportedPeerRpc(ApiError):
-    """The other member is of an older release."""
+    """The other member runs an older release."""
 
 
 class _Call:

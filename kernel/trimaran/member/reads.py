@@ -119,7 +119,7 @@ class Reads:
                 del self._asked[context]
                 self._finish(reads, errors.Timeout())
             elif now - asked_at >= READ_RETRY_S or (context == b"" and self._member.has_leader):
-                if context:  # it was sent, but not answered in time
+                if context:  # it was sent, but the response did not arrive in time
                     metrics.slow_read_indexes += 1
                 fresh = self._ask()
                 if fresh is not None:

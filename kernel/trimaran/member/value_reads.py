@@ -1,6 +1,6 @@
 """Reads of evicted values for requests, on another thread, so that the disk delays only the requests that need it.
 
-One job runs at a time, and takes the reads that have gathered meanwhile.
+One job runs at a time, and takes the reads that were queued during the previous one.
 Invariant: every callback is called exactly once.
 """
 

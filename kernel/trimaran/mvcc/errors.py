@@ -7,7 +7,7 @@ from __future__ import annotations
 
 
 class RevisionError(Exception):
-    """The store cannot answer for this revision."""
+    """The store cannot serve this revision."""
 
 
 class CompactedRevision(RevisionError):

@@ -63,7 +63,7 @@ class HistoryEvent:
 
 class Joined(NamedTuple):
     fields: bytes
-    count: int  # type: ignore[assignment]  # hides tuple.count, which nobody asks
+    count: int  # type: ignore[assignment]  # hides tuple.count, which is never used
 
 
 class Events:

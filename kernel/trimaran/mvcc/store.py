@@ -1,7 +1,7 @@
 """The store: every key at every revision since the last compaction.
 
 Owns the revision counter, the compaction revision, the key index, and the records that are not in the view yet. It
-answers reads; writes use one WriteTxn at a time. Changes are recorded in `batch`, which the owner takes and commits at
+serves reads; writes use one WriteTxn at a time. Changes are recorded in `batch`, which the owner takes and commits at
 any time, replacing it between transactions. Knows nothing of users, watches or time, and of leases only that a KeyValue
 names one.
 
@@ -61,7 +61,7 @@ class RangeResult(NamedTuple):
 
     revision: int
     kvs: list[bytes]
-    count: int  # type: ignore[assignment]  # hides tuple.count, which nobody asks
+    count: int  # type: ignore[assignment]  # hides tuple.count, which is never used
 
 
 class RangeSlice(NamedTuple):
@@ -375,7 +375,7 @@ class Store:
         return index.current(first, stop), index.keys[stop] if stop < last else None
 
     def _older(self, key: bytes, end: bytes | None, revision: int) -> tuple[list[bytes | Position], bytes | None]:
-        """What is visible at `revision` of the next SLICE_KEYS known keys in [key, end), and the key to continue from, if
+        """The versions at `revision` of the next SLICE_KEYS known keys in [key, end), and the key to continue from, if
         any.
         """
         known = self.index.known(key, end, SLICE_KEYS)
@@ -490,7 +490,7 @@ class Store:
             self.pending.stored(batch.revisions[-1])
 
     def retire(self) -> None:
-        """A snapshot is about to replace the view's content. Reads of what is in memory continue to work."""
+        """A snapshot is about to replace the view's content. Reads from memory continue to work."""
         self.retired = True
         self.pending.detach()
 

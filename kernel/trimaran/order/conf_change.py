@@ -1,6 +1,6 @@
 """Changes of a configuration, and their binary form.
 
-Knows neither the log nor when a change may be proposed. Its effect on a configuration is the consensus's business.
+Knows neither the log nor when a change may be proposed. Its effect on a configuration is up to the consensus.
 Source: etcd-io/raft confchange (behaviour).
 """
 
@@ -26,7 +26,7 @@ class ConfChangeKind(IntEnum):
 
 
 class ConfChangeTransition(IntEnum):
-    """The way to the new configuration. Stored in the log: the numbers never change.
+    """How the new configuration is reached. Stored in the log: the numbers never change.
 
     AUTO changes a single member directly, and several through a joint configuration that the leader leaves
     automatically. The other two always use a joint configuration. The leader leaves it automatically (JOINT_IMPLICIT),

@@ -1,6 +1,6 @@
-"""Errors of an order, with separate classes for refused requests and for members that break the protocol.
+"""Errors of a replication backend, with separate classes for refused requests and for members that break the protocol.
 
-After each of them, the order is in a consistent state and can continue. Each class says what else holds.
+After each of them, the order is in a consistent state and can continue. Each class documents its other guarantees.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ class ConfChangePending(ProposalDropped):
 
 
 class ConfChangeError(OrderError):
-    """The change does not fit the configuration, which stays unchanged. Every member decides the same."""
+    """The change does not fit the configuration, which stays unchanged. Every member reaches the same decision."""
 
 
 class LeaderUnknown(OrderError):

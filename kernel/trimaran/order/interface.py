@@ -49,7 +49,7 @@ class Order(Protocol):
 
     @property
     def forwards_to(self) -> int:
-        """The member that gets what is proposed here, if that is another one; otherwise 0."""
+        """The member that proposals are forwarded to; 0 if they are not forwarded."""
         ...
 
     def propose(self, payloads: Sequence[bytes]) -> None:
@@ -81,7 +81,7 @@ class Order(Protocol):
         ...
 
     def persisted(self, number: int) -> None:
-        """What Ready `number`, and all before it, gave to write is durable."""
+        """The writes of Ready `number`, and of all earlier ones, are durable."""
         ...
 
     def applied_to(self, index: int) -> None:
@@ -127,7 +127,7 @@ class Consensus(Order, Protocol):
         ...
 
     def announcement(self, asked: Any) -> Message:
-        """The message that goes ahead of a snapshot of the state as of now, to the receiver of `asked`."""
+        """The message that announces a snapshot of the current state to the receiver of `asked`."""
         ...
 
     def propose_conf_change(self, change: ConfChange) -> None:

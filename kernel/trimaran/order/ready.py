@@ -1,4 +1,4 @@
-"""What an order returns to its owner: work to do (Ready), and the current state of a consensus (Status)."""
+"""The output of a replication backend: work to do (Ready), and the current state of a consensus (Status)."""
 
 from __future__ import annotations
 
@@ -48,8 +48,8 @@ class Ready:
         messages_after_persist: send them once this Ready, and all earlier ones, are durable.
         committed: apply them in order; they are already durable here.
         reads: these reads are linearizable once their index is applied.
-        reads_dropped: contexts of reads from this member that will not be answered, because leadership was lost. Ask
-            again.
+        reads_dropped: contexts of reads from this member that get no response, because leadership was lost. Retry
+            them.
         soft: leader or role have changed.
     """
 

@@ -1,4 +1,4 @@
-"""What an order consists of: entries, hard state, configurations, roles, and parts of a Ready.
+"""The data types of replication: entries, hard state, configurations, roles, and parts of a Ready.
 
 Plain data. Payloads are opaque bytes; this module does not know their meaning, storage or transport.
 Invariants: every tuple of member ids is sorted, so that iteration is deterministic; 0 is never a member's id.
@@ -99,7 +99,7 @@ class ConfState(NamedTuple):
 class SnapshotMeta(NamedTuple):
     """The log prefix that a snapshot includes: up to and including (index, term), under `conf`."""
 
-    index: int  # type: ignore[assignment]  # Raft's word for it; nobody looks for a place in this tuple
+    index: int  # type: ignore[assignment]  # Raft's word for it; tuple.index is never used
     term: int
     conf: ConfState
 

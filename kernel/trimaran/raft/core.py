@@ -14,7 +14,7 @@ The owner must do this, in order:
    after the entries call `applied_to`.
 4. If a write fails, stop: make no further call.
 
-These messages wait for the disk: votes and vote requests (they promise a vote, and name the log's end), and answers to
+These messages wait for the disk: votes and vote requests (they promise a vote, and name the log's end), and responses to
 appends. A leader may send appends before it has written them: its own progress counts only durable entries (thesis
 10.2.1).
 Source: Raft paper and thesis; etcd-io/raft raft.go (behaviour).
@@ -91,9 +91,9 @@ class Raft:
         self._membership = ConfHistory(conf, applied)
         self._leadership: LeaderState | None = None
         self._votes: dict[int, bool] = {}
-        #: Proposals of other members that came while leadership was changing. The next leader gets them.
+        #: Proposals of other members that arrived while leadership was changing. The next leader gets them.
         self._postponed: list[Message] = []
-        #: Up to this index, entries here are also on the leader's disk, as far as the leader has said.
+        #: Up to this index, entries here are also on the leader's disk, according to the leader.
         self._vouched = 0
         self._elapsed_ticks = 0
         self._heartbeat_elapsed_ticks = 0
@@ -194,7 +194,7 @@ class Raft:
         return self._log.commit
 
     def announcement(self, asked: Message) -> Message:
-        """The message that goes ahead of a snapshot of the state as of now. It may be newer than `asked` says."""
+        """The message that announces a snapshot of the current state, which may be newer than the one in `asked`."""
         meta = self.snapshot_meta()
         return Message(MessageKind.SNAPSHOT, to=asked.to, sender=asked.sender, term=asked.term, snapshot=meta)
 
@@ -366,7 +366,7 @@ class Raft:
     def apply_conf_change(self, change: ConfChange) -> ConfState:
         """Apply a committed change, before `applied_to` is called for its entry. Returns the new configuration.
 
-        Raises ConfChangeError, with nothing changed, on every member alike.
+        Raises ConfChangeError, with nothing changed, identically on every member.
         """
         conf = self._membership.apply(change, self._log)
         if self._leadership is not None:
@@ -516,7 +516,7 @@ class Raft:
         return self._config.check_quorum and self.leader != 0 and self._elapsed_ticks < self._config.election_ticks
 
     def _older_term(self, message: Message) -> None:
-        """Ignore the message, but answer if the sender cannot learn the current term otherwise.
+        """Ignore the message, but respond if the sender cannot learn the current term otherwise.
 
         With pre-vote or check-quorum, a member with a newer term does not replace a leader by asking for votes. It
         would be stuck: it and the leader would ignore each other. The term in the response makes the leader step down.

@@ -2,7 +2,7 @@
 
 Created when an election is won, and dropped at the end of the term. Owns what only a leader knows: the progress of each
 member, waiting reads, and the target of a transfer. core.py changes term and role, this module never does. Appends and
-heartbeats are collected and sent by `flush`, so that one message has everything of a turn.
+heartbeats are collected and sent by `flush`, so that a turn sends each member one message.
 Invariants: the leader's own progress counts only what is durable on its disk; only entries of its own term are
 committed by counting (paper 5.4.2); one configuration change is in progress at a time; a leader does not commit its
 own removal, but transfers leadership to a voter that does. Otherwise it could leave as the only member that knows of
@@ -82,14 +82,14 @@ class LeaderState:
         self._membership = membership
         self._outbox = outbox
         self._reads = ReadIndex()
-        #: The members asked to confirm reads: a quorum of those that answered last. None means all members: at first,
+        #: The members asked to confirm reads: a quorum of those that responded last. None means all members: at first,
         #: after each heartbeat interval, and if one of them becomes unreachable.
         self._witnesses: tuple[Progress, ...] | None = None
         self._beat_due = False
         self._uncommitted_bytes = 0
         self._committed = log.commit
-        #: Up to this index, a follower was told that entries are on this disk. It may know of their commit before this
-        #: leader.
+        #: Up to this index, entries were reported to a follower as durable here. It may learn of their commit before
+        #: this leader does.
         self._vouched = 0
         self._progress: dict[int, Progress] = {}
         self._peers: tuple[Progress, ...] = ()
@@ -301,7 +301,7 @@ class LeaderState:
     # Reads.
 
     def read(self, read: Read, *, follows: bool = False) -> None:
-        """`follows`: the asking member was a follower in this term when it asked, after the read had begun.
+        """`follows`: the requester was a follower in this term when it sent the request, after the read had begun.
 
         Together with this leader's own state, this proves that no other leader existed before, if the two are a quorum,
         as in a cluster of three.
@@ -321,7 +321,7 @@ class LeaderState:
         self.dirty = True
 
     def _respond_to_reads(self) -> bool:
-        """Answer the confirmed reads. Returns whether there were any."""
+        """Respond to the confirmed reads. Returns whether there were any."""
         confirmed = self._reads.advance(self._membership.conf, self._id)
         for index, read in confirmed:
             self._answer(index, read)
@@ -475,7 +475,7 @@ class LeaderState:
             progress.sent_commit = log.commit  # the follower knows of the commit already
         if not entries and not progress.forced and not progress.owes_commit(log.commit) and not vouched:
             return False
-        # The follower has already answered for the entries. A response to the new commit index alone would be useless.
+        # The follower has already acknowledged the entries. A response to the new commit index alone would be useless.
         no_ack = not entries and not progress.forced and progress.state is ProgressState.REPLICATE
         awaited = progress.awaited_index > progress.sent_commit and not progress.quorum_with_leader
         self._send(
@@ -517,7 +517,7 @@ class LeaderState:
         return index
 
     def _send_farewell(self, progress: Progress) -> None:
-        """Tell a removed member of the commit, even if it has not answered a probe yet. No later message will."""
+        """Tell a removed member of the commit, even if it has not responded to a probe yet. No later message will."""
         if (
             progress.sent_commit < self._log.commit
             and progress.next > self._log.start_index

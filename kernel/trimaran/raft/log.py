@@ -44,7 +44,7 @@ class Log:
     Attributes:
         commit: the last entry known to be committed.
         config: the last configuration change, if it is after `commit`; otherwise any earlier index.
-        owed: entries up to here are committed too, as soon as a hard state that says so is durable.
+        owed: entries up to here are committed too, as soon as a hard state with that commit index is durable.
         applied: the last entry that the owner has reported as applied.
         handed: the last entry given to the owner to apply.
         given: the last entry given to the owner to write.
@@ -278,7 +278,7 @@ class Log:
         return bool(self._writes)
 
     def take_unwritten(self) -> list[Entry]:
-        """The entries that no write has yet. They belong to the current write now."""
+        """The entries that are not yet part of a write. They belong to the current write now."""
         if self.given == self.last_index:
             return []
         entries = self.entries[self.given - self.start_index :]

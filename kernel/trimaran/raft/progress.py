@@ -38,7 +38,7 @@ class Inflights:
         self._bytes += size_bytes
 
     def free_to(self, index: int) -> None:
-        """Appends whose last entry is at or before `index` are answered."""
+        """Appends whose last entry is at or before `index` are acknowledged."""
         while self._sent and self._sent[0][0] <= index:
             self._bytes -= self._sent.popleft()[1]
 
@@ -60,7 +60,7 @@ class Progress:
         retry: the next heartbeat's response may force an append; once per heartbeat interval.
         quorum_with_leader: this member and the leader are a quorum.
         awaited_index: the last entry whose commit it waits for, and must be notified of immediately.
-        vouched: up to this index, it was told that entries are on the leader's disk.
+        vouched: up to this index, the leader has reported its own entries to it as durable.
         active: it has sent a message since the last quorum check.
         pending_snapshot: the index of the snapshot sent to it; 0 outside SNAPSHOT.
     """

@@ -1,6 +1,6 @@
 """Linearizable reads that wait until the leader has proved that it still leads.
 
-A read's index is the commit index at its arrival. It is answered once a quorum has answered a heartbeat sent after
+A read's index is the commit index at its arrival. It is confirmed once a quorum acknowledges a heartbeat sent after
 that. Reads are numbered, and a heartbeat has the number of the newest one, so one round confirms all reads that were
 waiting when it started. Before the leader has committed an entry of its own term, its commit index may be lower than
 its predecessor's, so reads wait for that first.
@@ -15,7 +15,7 @@ from collections import deque
 from trimaran.order.types import ConfState
 from trimaran.raft.quorum import conf_acked
 
-#: The asking member and the context of its request.
+#: The requesting member and the context of its request.
 Read = tuple[int, bytes]
 
 
@@ -60,7 +60,7 @@ class ReadIndex:
             self._acked[member] = number
 
     def has_confirmed(self, member: int) -> bool:
-        """Whether the member had confirmed the last answered read."""
+        """Whether the member had confirmed the last completed read."""
         return self._acked.get(member, 0) >= self._confirmed
 
     def advance(self, conf: ConfState, leader: int) -> list[tuple[int, Read]]:
@@ -79,7 +79,7 @@ class ReadIndex:
         return confirmed
 
     def abandon(self) -> list[Read]:
-        """Take all reads, because the leader has lost leadership and will not answer them."""
+        """Take all reads, because the leader has lost leadership and will not respond to them."""
         reads = [*(read for _, read in self._waiting), *self._early]
         self._waiting.clear()
         self._early.clear()

@@ -116,7 +116,7 @@ class NodeActivity:
         if self._is_attached:
             self._member.activity.set_listeners(list(self._listeners.values()))
 
-    # What is open.
+    # Open connections, watches and leases.
 
     def connections(self) -> Iterator[OpenConnection]:
         users = {call.address: call.user for call in self._member.activity.streams}

@@ -103,7 +103,7 @@ class AuthProviders:
         self._token_groups = getattr(opened.tokens, "groups_of_token", None)
         self._log = log
         self._threads = _Threads("auth", turns, self._failed)
-        # Of their own: another system may take seconds to respond, and stored passwords must not wait for it.
+        # Separate threads: another system may take seconds to respond, and stored passwords must not wait for it.
         self._asking = _Threads("auth-elsewhere", turns, self._failed)
 
     # On the threads.
@@ -119,9 +119,9 @@ class AuthProviders:
         done: Callable[[bool | ApiError], None],
         is_cancelled: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Every failure takes a check of a hash and, if there are passwords elsewhere, a question there.
+        """Every failure costs one hash check and, with external passwords, one request to their system.
 
-        So the time shows neither which users exist, nor where their passwords are. A right password of a stored hash is
+        So timing reveals neither which users exist nor where their passwords are. A password that matches a stored hash is
         accepted immediately, so it works even while the other system is down.
         """
 
@@ -140,8 +140,8 @@ class AuthProviders:
     def _ask(self, elsewhere: UserPasswords, user: str, kept: bytes | None, password: bytes) -> bool | ApiError:
         asked = user, password
         if kept or not password:
-            # Nobody has this name. The real one would count as a failure there, and its password is not for others to
-            # see. An empty one is right for many LDAP servers, whoever asks: RFC 4513, 5.1.2.
+            # No user has this name. The real one would count as a failure there, and its password is not for others to
+            # see. Many LDAP servers accept an empty one for any user: RFC 4513, 5.1.2.
             asked = secrets.token_hex(16), secrets.token_hex(16).encode()
         try:
             found = elsewhere.verify_user(*asked)
@@ -161,7 +161,7 @@ class AuthProviders:
         return StatusError(StatusCode.INTERNAL, "trimaran: the auth plugin failed; see the member's log")
 
     async def close(self) -> None:
-        """Stop the threads. Waiting passwords are not checked any more."""
+        """Stop the threads. Waiting passwords are no longer checked."""
         self._threads.closed = self._asking.closed = True
         await self._threads.close()
         await self._asking.close()
@@ -267,7 +267,7 @@ class _Threads:
 
 
 class ClosedProviders(NoProviders):
-    """Stands in where the default plugins are not installed. There is nothing to close."""
+    """A placeholder if the default plugins are not installed. There is nothing to close."""
 
     async def close(self) -> None:
         """Does nothing: there are no threads."""

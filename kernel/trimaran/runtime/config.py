@@ -151,7 +151,7 @@ class NodeConfig(SharedSettings):
     observers: Sequence[str | ObserverPlugin | Observer | Record] = ()
     #: Wrappers of the stores and the shared log. The first is the closest to the kernel.
     wrappers: Sequence[str | WrapperPlugin] = ()
-    #: While this member leads, it removes members that have been silent for so many seconds. 0: never.
+    #: While this member leads, it removes members that have been silent for this many seconds. 0: never.
     remove_dead_members_after: float = 0
     auto_defragment: bool = _MEMBER.auto_defragment
     auto_disarm_nospace: bool = _MEMBER.auto_disarm_nospace

@@ -59,7 +59,7 @@ class DiskMonitor:
             check()
         except StorageError as error:
             self._lost(str(error))
-        except OSError as error:  # such as too many open files, which says nothing about the data
+        except OSError as error:  # such as too many open files, which does not mean that data is lost
             if str(error) != self._failure:
                 self._failure = str(error)
                 self._member.host.warn("disk_not_checked", error=self._failure)

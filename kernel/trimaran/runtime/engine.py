@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Resources:
-    """What is open before a member starts."""
+    """The resources that are opened before a member starts."""
 
     config: NodeConfig
     order: OrderPlugin

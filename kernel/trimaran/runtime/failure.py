@@ -100,7 +100,7 @@ class Failures:
             self.log.error("order_failed", error=repr(error))
 
     def removed(self, why: str) -> None:
-        """Stop after one election timeout, so that requests in progress can be answered first."""
+        """Stop after one election timeout, so that requests in progress can complete first."""
         if self._removal_logged:
             return
         self._removal_logged = True

@@ -143,7 +143,7 @@ def check_greeting(
         return GreetingResult.REFUSED, f"the sender claims to be member {greeting.sender:x}, without proof"
     if greeting.version < version:
         if target is not None and greeting.version >= target:
-            return GreetingResult.WELCOME, ""  # this member may need the link to hear of the downgrade's next step
+            return GreetingResult.WELCOME, ""  # this member may need the link to learn of the downgrade's next step
         return (
             GreetingResult.OUTDATED if leads else GreetingResult.REFUSED,
             f"the sender has version {greeting.version}, but the cluster is at {version}: start the newer build",

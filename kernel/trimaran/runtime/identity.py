@@ -66,7 +66,7 @@ def read_incarnation(data_dir: Path) -> int:
 
 
 def mark_removed(data_dir: Path) -> None:
-    """Record that the cluster has removed this member, which its own log may never say. Raises OSError."""
+    """Record that the cluster has removed this member, which its own log may never show. Raises OSError."""
     identity, incarnation = _read(data_dir)
     if identity is not None:
         write_identity(data_dir, identity, incarnation, removed=True)

@@ -1,7 +1,7 @@
 """Installs a peer's snapshot: it replaces the state store first, then the log, then the state in memory.
 
-The first two steps are atomic and durable. After a crash between them, the state store says where it came from, and
-`settle` completes the log at the next start. Until the new state is loaded, the member answers from the old one in
+The first two steps are atomic and durable. After a crash between them, the state store records its origin, and
+`settle` completes the log at the next start. Until the new state is loaded, the member serves from the old one in
 memory, and reads of its history wait (`Store.retire`).
 """
 

@@ -26,7 +26,7 @@ QUEUE_MESSAGES_MAX = 8_192
 #: The first wait before a peer is dialed again, and the longest. Up to half of each wait is random.
 REDIAL_S = 0.05
 REDIAL_MAX_S = 1.0
-#: Sent on a link for messages: the other side answers a PING with a PONG. No message or peer RPC begins with these
+#: Sent on a link for messages: the other side responds to a PING with a PONG. No message or peer RPC begins with these
 #: bytes.
 PING, PONG = b"\x70", b"\x71"
 #: Number of pings sent within the time after which a silent link is closed.

@@ -1,8 +1,8 @@
 """Links to the other members. Messages go out over one link per peer, dialed here, and come in over links dialed by the
 peers.
 
-Owns the transports, which members are dialed (peer.py keeps the link to each), and which links are accepted. Of a
-message it knows only sender and receiver.
+Owns the transports, which members are dialed (peer.py keeps the link to each), and which links are accepted. It knows
+only the sender and receiver of a message.
 Invariants: a message reaches the member only over an accepted link of its sender; queues for peers are bounded; links
 of removed members and of other incarnations are closed.
 """
@@ -92,7 +92,7 @@ class Inbox(Protocol):
     def not_understood(self, reason: str) -> None: ...
 
     def data_lost(self, reason: str) -> None:
-        """Another member has recorded a different incarnation of this one. That member may be the one in the wrong."""
+        """Another member has recorded a different incarnation of this one. That member may be mistaken."""
         ...
 
     def log_lost(self, reason: str) -> None:
@@ -132,7 +132,7 @@ class Peers:
         self._own = self._cluster = 0
         #: The incarnation of the data directory; set during startup.
         self.incarnation = 0
-        #: Set for `--initial-cluster-state auto`: serves a JOIN link; and is told who dials while this member starts.
+        #: Set for `--initial-cluster-state auto`: serves a JOIN link, and learns who dials while this member starts.
         self.on_join: Callable[[Link], Awaitable[None]] | None = None
         self.on_dialed: Callable[[int], None] | None = None
         #: A link without any response for this long is closed and dialed again.
@@ -410,7 +410,7 @@ class Peers:
             raise LinkError(f"{link.remote}: member {greeting.sender:x} sent an invalid message: {error}") from error
 
     def _log_refusal(self, remote: str, sender: int, reason: str) -> None:
-        """Log a refusal. A refused member dials again and again, so the same one is logged once per REFUSAL_LOG_INTERVAL_S."""
+        """Log a refusal. A refused member dials repeatedly, so the same one is logged once per REFUSAL_LOG_INTERVAL_S."""
         now, key = trio.current_time(), (sender, reason)
         if now - self._refusals.get(key, float("-inf")) < REFUSAL_LOG_INTERVAL_S:
             return

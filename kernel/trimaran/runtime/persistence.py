@@ -1,7 +1,7 @@
 """What a member stores and when: its log, its state, and received snapshots that replace both.
 
 Owns the order of a turn: first finished jobs, then the next write of the log. Then durable entries are applied and
-answered, and the state's changes are saved if enough have gathered. One batch is applied while the next is being
+their responses sent, and the state's changes are saved if enough have accumulated. One batch is applied while the next is being
 written. Knows no trio, thread or clock: jobs.py runs the work, and `PersistenceOwner` gives the time. Production and simulator
 both use this.
 
@@ -36,7 +36,7 @@ _STATE_RECORDS: Final = 1_000
 _STATE_DELAY_S: Final = 0.1
 #: Changes that may wait for the state store. Above this, writes of the log wait too, and so do proposals.
 _STATE_BACKLOG: Final = 100_000
-#: A log write up to this size takes hardly longer than its sync, so it does not need another thread.
+#: A log write up to this size takes barely longer than its sync, so it does not need another thread.
 _SHORT_BYTES: Final = 256 * 1024
 
 
@@ -129,11 +129,11 @@ class Persistence:
             member.pump()
             self._write_log()
         self._advancing = False
-        if self._written:  # written on this thread just now: answer the last batch before applying this one
+        if self._written:  # written on this thread just now: respond to the last batch before applying this one
             self._owner.wake()
 
     def save(self) -> None:
-        """Save the state's changes if enough have gathered or they have waited long enough."""
+        """Save the state's changes if enough have accumulated or they have waited long enough."""
         if self.installing:
             return
         size = self._member.unsaved
@@ -231,7 +231,7 @@ class Persistence:
     # The state.
 
     def _start_save(self) -> None:
-        """Commit the gathered changes. If the log is long, also sync the state, so that the log can be truncated."""
+        """Commit the accumulated changes. If the log is long, also sync the state, so that the log can be truncated."""
         batch = self._member.take_batch()
         truncation = self._member.replication.truncation_due(self._member.machine)
         state = self._stores.state

@@ -32,7 +32,7 @@ class Slowness:
     """The limits follow from the timers: a delay of half an election timeout can make the leader lose its leadership.
 
     Attributes:
-        round_trips: seconds between the last answered heartbeat and its response, by member. Only on the leader.
+        round_trips: seconds between the last acknowledged heartbeat and its response, by member. Only on the leader.
     """
 
     def __init__(self, log: Logger, heartbeat_s: float, election_s: float) -> None:

@@ -183,7 +183,7 @@ async def _found(config: NodeConfig, stores: Stores, peers: Peers, machine: Mach
 
 
 async def _added_place(config: NodeConfig, peers: Peers, log: Logger) -> Place:
-    """The place that `member add` has made for this member."""
+    """The membership that `member add` has created for this member."""
     wanted = await checked_initial_cluster(config)
     others = [url for name, urls in wanted.items() if name != config.name for url in urls]
     roster = await find_cluster(peers, others, log)
@@ -209,7 +209,7 @@ def _join(place: Place, stores: Stores, peers: Peers, machine: Machine, log: Log
 async def _check_not_here_before(
     peers: Peers, own: MemberInfo, cluster: int, initial: Sequence[MemberInfo], log: Logger
 ) -> None:
-    """Refuse to start a member of a new cluster if the others know it as started: it has lost its data and its votes.
+    """Refuse to start a member of a new cluster if the others know that it has started before: it has lost its data and its votes.
 
     At the very first start no other member may be up, so silence is accepted: the others check this member's
     incarnation at every connection. This check also covers a cluster that has not recorded one. Raises ConfigError.

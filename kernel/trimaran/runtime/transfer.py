@@ -1,8 +1,8 @@
 """The transfer of a snapshot between members, over its own link.
 
-The stream is the message of the consensus that announces the snapshot, the snapshot in parts, and its SHA-256. The receiver answers
-when it has everything and the hash is correct. Both sides keep one part in memory at a time. An interrupted transfer is
-dropped and starts again with the then current state.
+The stream is the consensus message that announces the snapshot, the snapshot in parts, and its SHA-256. The receiver
+responds when it has everything and the hash is correct. Both sides keep one part in memory at a time. An interrupted
+transfer is discarded, and restarts with the latest state.
 Invariant: a snapshot is only used after its hash was verified.
 """
 

@@ -1,4 +1,4 @@
-"""Remembers how far each peer has come, so that a peer whose volume was rolled back can be told.
+"""Remembers each peer's progress, so that a peer can detect that its volume was rolled back.
 
 A member reports its applied index with each PONG. Those entries are committed and on its disk, so its log never again
 ends before that index. When it dials, the response to its greeting has the highest index that it has reported, and it

@@ -10,7 +10,7 @@ Invariants: a lease has at most one valid entry in each heap, so renewing costs 
 per lease (outdated entries are skipped when they reach the top).
 Source: etcd server/lease/lessor.go (behaviour). The checkpoint interval differs: a lease is checkpointed half its TTL
 after its last renewal (etcd: 5 minutes after the grant). So a lease that is kept alive costs no entries, yet a lease
-shorter than 5 minutes that nobody renews still expires despite elections (etcd issue 14253).
+shorter than 5 minutes that is never renewed still expires despite elections (etcd issue 14253).
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class NotPrimaryError(Exception):
 
 
 class LeaseExpiringError(Exception):
-    """The lease has expired and is being revoked: answer when that is applied, or when leadership is lost."""
+    """The lease has expired and is being revoked: respond when that is applied, or when leadership is lost."""
 
 
 class Checkpoint(NamedTuple):

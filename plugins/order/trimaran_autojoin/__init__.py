@@ -1,6 +1,6 @@
-"""`--initial-cluster-state auto` and `--remove-dead-members-after`: members that found, join and rejoin a cluster.
+"""`--initial-cluster-state auto` and `--remove-dead-members-after`: automatic bootstrap, join and rejoin.
 
-protocol.py   what a member without data asks, and what it concludes from the responses
+protocol.py   the requests of a member without data, and its decision from the responses
 admission.py  how running members respond, and how the leader changes the membership
 engine.py     runs both over the links between members
 

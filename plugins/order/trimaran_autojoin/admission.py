@@ -1,6 +1,6 @@
 """How running members respond to a newcomer, and how the leader replaces and removes members that are gone. No I/O.
 
-All changes go through the checks of the Cluster service, so none is made that could cost the quorum.
+All changes go through the checks of the Cluster service, which reject any that could lose the quorum.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Admission:
         self._pre_vote = pre_vote
         self._remove_after_s = remove_after_s
         self._changed = changed
-        #: While this member leads: the checks since each other member was last heard, and that time.
+        #: While this member leads: the checks since each other member's last message, and its time.
         self._silent: dict[int, tuple[int, float | None]] = {}
         self._term = 0
         self._removing = False
@@ -72,7 +72,7 @@ class Admission:
         if own is not None and self._has_no_history():
             return JoinResponse(Standing.EMPTY, cluster=member.cluster_id)
         for each in members.all():
-            # Added with `member add`. It may count as a voter already, so that there is no leader without it.
+            # Added with `member add`. It may count as a voter already, so no leader can be elected without it.
             if not each.name and not each.incarnation and _addresses(each) == _addresses(request):
                 return self._admitted(each.id)
         if not member.has_leader:
@@ -125,7 +125,7 @@ class Admission:
         return self._admitted(new.id).encode()
 
     def _replaced_by(self, request: JoinRequest) -> list[MemberInfo]:
-        """Its former self, and newcomers that have died before they started: they would take up a learner's place."""
+        """The newcomer's previous member, and newcomers that died before they started: they count as learners."""
         replaced = []
         for each in self._member.machine.members.all():
             silent_s, has_address = self._silent_s(each), not _addresses(each).isdisjoint(_addresses(request))
@@ -198,7 +198,7 @@ def _addresses(of: MemberInfo | JoinRequest) -> set[str]:
 
 
 def unproved_claim(request: JoinRequest, proved: Collection[int] | None, known: Iterable[KnownPeer]) -> str:
-    """Why a request over an authenticated link asks for more than its sender has proved; empty if it does not.
+    """Why a request over an authenticated link claims more than its sender has proved; empty if it does not.
 
     `proved` is that of the link. Without this, any accepted certificate could have a silent member replaced, or have
     the data sent unencrypted.

@@ -1,4 +1,4 @@
-"""Finds a place for a member without data, and answers other newcomers, over the links between members."""
+"""Bootstraps or joins for a member without data, and responds to other newcomers, over the links between members."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ from trimaran_autojoin.protocol import LISTEN_S, ROUND_S, Found, JoinRequest, Jo
 if TYPE_CHECKING:
     from trimaran.runtime.node import Node
 
-#: The pause between two rounds of questions, the wait at its own URL, and how often a reason to wait is logged.
+#: The pause between two rounds of requests, the wait at its own URL, and how often a reason to wait is logged.
 _ROUND_PAUSE_S: Final = 0.1
 _PROBE_S: Final = 2.0
 _LOG_AGAIN_S: Final = 30.0
@@ -127,7 +127,7 @@ async def _ask_until_placed(newcomer: Newcomer, peers: Peers, log: Logger) -> Fo
     failed = partial(log_rarely, "member_not_asked")
     while True:
         newcomer.has_listened = trio.current_time() - began >= LISTEN_S or not peers.urls
-        # If a running member answers at this one's own URL, the leader must not be told that the address is free.
+        # If a running member responds at this one's own URL, do not report the address to the leader as free.
         responses = await _ask_all(
             peers, newcomer.request, newcomer.request.peer_urls if peers.urls else (), _PROBE_S, failed
         )

@@ -1,7 +1,7 @@
-"""What a member without data asks the others, and what it concludes. Pure.
+"""The requests of a member without data, and its decision from the responses. Pure.
 
-It founds the cluster only if every founder confirms that it has no history. Silence is never taken for that: the silent
-one may hold the only copy of a write. Otherwise it waits until a leader admits it under a new ID, because a member that
+It bootstraps the cluster only if every founder confirms that it has no history. Silence never counts: a silent
+member may hold the only copy of a write. Otherwise it waits until a leader admits it under a new ID, because a member that
 has lost its votes must not return under the old one.
 """
 
@@ -16,7 +16,7 @@ from trimaran.runtime.join import Place, decode_roster
 from trimaran.runtime.peer import REDIAL_MAX_S
 from trimaran.state.membership import cluster_id, initial_members
 
-#: How long a newcomer listens before it agrees to found a cluster. Running members dial it several times meanwhile.
+#: How long a newcomer listens before it agrees to bootstrap a cluster. Running members dial it several times meanwhile.
 LISTEN_S: Final = 3 * REDIAL_MAX_S
 #: How long it waits for the responses of one round.
 ROUND_S: Final = 5.0
@@ -59,14 +59,14 @@ class Standing(StrEnum):
     UNSURE = "unsure"
     """It has no data, and cannot rule out that a cluster exists."""
     EMPTY = "empty"
-    """It has no data, or has founded the cluster but has no log entry yet."""
+    """It has no data, or has bootstrapped the cluster but has no log entry yet."""
     RUNNING = "running"
-    """It is a member of a cluster with a history. The asker is not admitted yet."""
+    """It is a member of a cluster with a history. The requester is not admitted yet."""
     ADMITTED = "admitted"
 
 
 class JoinResponse(NamedTuple):
-    """`cluster` is the ID that an EMPTY member founds. `member` and `roster` come with ADMITTED."""
+    """`cluster` is the ID that an EMPTY member would bootstrap. `member` and `roster` come with ADMITTED."""
 
     standing: Standing
     reason: str = ""
@@ -114,7 +114,7 @@ class Newcomer:
     """A member without data. `founders` are the peer URLs in `--initial-cluster`, by name; it need not be one of them.
 
     Attributes:
-        has_listened: it has been reachable for so long that any running member would have dialed it.
+        has_listened: it has been reachable long enough that any running member would have dialed it.
         cluster_exists: it has evidence of a cluster with a history. That never expires.
     """
 
@@ -132,7 +132,7 @@ class Newcomer:
         return [url for urls in self._others.values() for url in urls]
 
     def dialed_by(self, member: int) -> None:
-        """A member that is no founder exists only in a cluster with a history."""
+        """A member that is not a founder exists only in a cluster with a history."""
         self.cluster_exists |= member not in self._founder_ids
 
     def respond(self) -> JoinResponse:

@@ -4,7 +4,7 @@ log.py        the shared log (trimaran.hooks.order.SharedLog)
 snapshots.py  its snapshots and trimming, paced by throttle.py
 view.py       the result of a read or an append
 schema.py     the tables and their migrations; format4.py has the procedures that members call
-session.py    a connection that is reopened after it broke, with a deadline.py for each call
+session.py    a connection that is reopened after it broke, and deadline.py, which limits each call
 servers.py    finds the primary; dial.py connects to one address
 timeline.py   recognizes a primary that has been replaced
 dsn.py        validates the DSN

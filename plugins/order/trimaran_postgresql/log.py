@@ -4,8 +4,8 @@ A commit becomes visible before a synchronous standby has it if its wait is canc
 returned only after a later commit has waited for the standby: the append itself, or one that the read makes if the view is
 new to this member.
 
-Notifications only reduce latency: what they announce is read from the tables, with or without them. Under heavy write
-load each commit would wake every member, so members then turn them off and poll the log instead.
+Notifications only reduce latency: the data is always read from the tables. Under heavy write load each commit would wake
+every member, so members then turn them off and poll the log instead.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ _starting: Final[dict[str, Timelines]] = {}
 
 @dataclass(frozen=True, slots=True)
 class PostgresqlOptions:
-    """Where the cluster is stored.
+    """The database and schema that store the cluster.
 
     Attributes:
         dsn: a libpq URL, or `host=... dbname=...`. Missing parameters come from `PGPASSWORD` and similar variables.
@@ -105,7 +105,7 @@ class PostgresqlLog:
         # The first read lowers this to the newest message: earlier ones were not for this process.
         self._messages_seen = _ID_MAX
         self._messages_read_at = -inf
-        # The newest message at some time, and those deleted before.
+        # The newest message at some earlier time, and how far messages have been deleted.
         self._messages_at = (time.monotonic(), 0)
         self._messages_deleted = 0
         self._throttle = Throttle()

@@ -2,9 +2,9 @@
 
 There is no row that every append changes: while any long transaction runs in the database, such as a backup or a report,
 PostgreSQL keeps all versions of a row, and reading it would become slower with each. Batches are only inserted, and
-appends take turns by an advisory lock.
+appends are serialized by an advisory lock.
 
-Only notifications depend on the state of a session. So a pooler may give each transaction another one, and the log is polled.
+Only notifications depend on the state of a session. So a pooler may give each transaction a different one, and the log is polled.
 
 Invariants: `last` of the batches has no gap; batches become visible in the order of `last`, as the lock is held until
 the commit; `term` never decreases along the batches. A visible batch may not be replicated yet (format4.py).

@@ -125,7 +125,7 @@ class Servers:
     def _probe(
         self, attempts: Iterable[Mapping[str, Any]], cancelled: Callable[[], bool], watched: Callable[[Deadline], None]
     ) -> dict[Identity, str]:
-        """Note the timelines of these servers. Returns those that accept writes, with their addresses."""
+        """Record the timelines of these servers. Returns those that accept writes, with their addresses."""
         found = {}
         for attempt in attempts:
             if cancelled():
@@ -178,7 +178,7 @@ class Surveyor:
 
     def _watch(self, deadline: Deadline) -> None:
         self._deadline = deadline
-        if self._closed.is_set():  # meanwhile, by another thread
+        if self._closed.is_set():  # closed concurrently by another thread
             deadline.interrupt()
 
     def close(self) -> None:
@@ -210,7 +210,7 @@ def _open(
 
 
 def _check_primary(link: Link, timelines: Timelines) -> tuple[int, Identity]:
-    """Note the server's timeline. Returns its process ID and identity. Raises AwayError unless it accepts writes."""
+    """Record the server's timeline. Returns its process ID and identity. Raises AwayError unless it accepts writes."""
     link.deadline.start()
     try:
         [(process, standby, read_only)] = link.connection.execute(_ROLE).fetchall()

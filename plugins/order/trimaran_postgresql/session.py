@@ -170,7 +170,7 @@ class Session:
             return line.socket
 
     def poll_rows(self) -> list[list[bytes]] | None:
-        """The rows for `ask`, or None as long as they are not complete. Raises what `rows` raises."""
+        """The rows for `ask`, or None until they are complete. Raises what `rows` raises."""
         with self._in_use:
             link = self._open_link()
             line = link.connection.pgconn
@@ -217,7 +217,7 @@ class Session:
 
     def _watch(self, deadline: Deadline) -> None:
         self._deadline = deadline
-        if self._closed:  # meanwhile, by another thread
+        if self._closed:  # closed concurrently by another thread
             deadline.interrupt()
 
     def _open_link(self) -> Link:

@@ -120,7 +120,7 @@ class Snapshots:
             connection.execute(self._query("CALL {s}.mark_trimmed(" + checked("%s::bigint") + ")"), [index])
             self._delete_old_snapshots(connection)
             # In slices, so that no transaction is long. Each begins after the last one: while a long transaction runs in the
-            # database, deleted rows stay, and finding what is left among them would take longer each time.
+            # database, deleted rows stay, and finding the remaining ones among them would take longer each time.
             delete = self._query(_DELETE_BATCHES)
             while deleted := connection.execute(delete, [self._deleted, index, _TRIM_BYTES]).fetchone():
                 self._deleted, size_bytes = deleted

@@ -32,7 +32,7 @@ _BEGIN, _END = "/*check*/", "/*checked*/"
 
 
 class Identity(NamedTuple):
-    """Tells running servers apart. A value that the server does not reveal is 0 or empty."""
+    """Identifies a running server. A value that the server does not reveal is 0 or empty."""
 
     system: str = ""
     timeline: int = 0
@@ -75,7 +75,7 @@ class Timelines:
         return server.timeline > 0 and server.timeline < self._newest[server.system][0]
 
     def check(self, server: Identity, address: str) -> None:
-        """Raises AwayError for a noted server that has been replaced."""
+        """Raises AwayError for a recorded server that has been replaced."""
         if self.is_outdated(server):
             newest, seen_at = self._newest[server.system]
             raise AwayError(

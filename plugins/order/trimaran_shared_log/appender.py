@@ -1,9 +1,9 @@
-"""Adds what is proposed to a shared log: one batch at a time, each of all that was proposed meanwhile.
+"""Appends proposals to a shared log, one batch at a time. Proposals that arrive during an append form the next batch.
 
-A transaction of a database costs as much for a hundred entries as for one. So while many clients write, the next batch
-waits a moment for those that were just answered. No I/O: calls.py makes the calls.
-Invariant: each payload gets at most one place. A call whose outcome is unknown is repeated with the same mark, and what
-may have been trimmed meanwhile is given up: its client hears of a timeout.
+A database transaction costs as much for a hundred entries as for one. So while many clients write, the next batch
+waits briefly for those that have just received a response. No I/O: calls.py makes the calls.
+Invariant: each payload is appended at most once. A call whose outcome is unknown is repeated with the same mark. A batch
+that may have been trimmed in the meantime is abandoned, and its clients time out.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from trimaran_shared_log.calls import Calls
 #: Limits of a batch. A single larger payload is still added, alone.
 ENTRIES_MAX: Final = 10_000
 BATCH_BYTES_MAX: Final = 1024 * 1024
-#: With this many concurrent requests, a batch waits for the clients that were just answered.
+#: With this many concurrent requests, a batch waits for the clients that have just received a response.
 GATHER_THRESHOLD: Final = 16
-#: How long at most, in seconds.
+#: The limit of that wait, in seconds.
 GATHER_S: Final = 0.003
 
 
@@ -41,13 +41,13 @@ class AppenderOwner(Protocol):
         ...
 
     def added(self, end: Position, mark: int, payloads: Sequence[bytes], view: View) -> None:
-        """A batch is in the log, which is now as in `view`, from `end` on."""
+        """A batch was appended. `view` is the log from `end` on."""
         ...
 
     def call_failed(self, error: Exception) -> None: ...
 
     def appender_idle(self) -> None:
-        """No call is in progress or near: what others add is not noticed by the way any more."""
+        """No append is running or due, so other members' entries no longer arrive with its response."""
         ...
 
     def after(self, seconds: float, work: Callable[[], None]) -> None:
@@ -79,7 +79,7 @@ class Appender:
         gather_threshold: int,
         owner: AppenderOwner,
     ) -> None:
-        """A payload that has waited for `patience_ticks` is dropped: its client has had a timeout."""
+        """A payload that has waited for `patience_ticks` is dropped: its client has timed out."""
         self._calls = calls
         self._random = random
         self._patience_ticks = patience_ticks
@@ -91,7 +91,7 @@ class Appender:
         self._calling = False
         self._backoff = backoff
         self.gather_threshold = gather_threshold
-        #: The next batch waits until it has so many payloads, or until `_gathered` is called with its number.
+        #: The next batch waits until it has this many payloads, or until `_gathered` is called with its number.
         self._gathering = 0
         self._number = 0
         self._probe_mark = 0
@@ -105,7 +105,7 @@ class Appender:
 
     @property
     def busy(self) -> bool:
-        """Whether a batch is on its way, or soon. Its response has what others have added before it."""
+        """Whether an append is running or due. Its response includes the entries that others added before it."""
         return self._calling or self._gathering > 0
 
     @property
@@ -181,13 +181,13 @@ class Appender:
             self._backoff.end()
             together = len(sent.payloads) + len(self._waiting)
             if together >= self.gather_threshold:
-                self._gathering = together * 4 // 5  # some come late, or not at all
+                self._gathering = together * 4 // 5  # some clients write again late, or never
                 self._owner.after(GATHER_S, partial(self._gathered, self._number))
             self._owner.added(sent.end, sent.mark, sent.payloads, result)
         self._go_on()
 
     def _gathered(self, number: int) -> None:
-        """The wait for the clients that were just answered is over."""
+        """The wait for more proposals is over."""
         if self._gathering and number == self._number:
             self._gathering = 0
             self._go_on()

@@ -1,4 +1,4 @@
-"""The data of a batch: its entries' payloads, each behind its length."""
+"""The data of a batch: its entries' payloads, each prefixed with its length."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """The state store of a member that has --state-cache-dir: a copy of the state on disk, which may be lost at any time.
 
 The layers are this class, the node's wrappers, checksums.py, and the storage plugin. Each batch is stored with the
-member's progress, so whatever part of them survives a crash says where it is in the log. resume.py verifies that.
+member's progress, so the batches that survive a crash identify their position in the log. resume.py verifies that.
 Invariants: no snapshot is taken from files that were deleted or replaced; a cache that has failed is not used again.
 """
 
@@ -90,7 +90,7 @@ class StateCache(ForwardingState):
         return decode_progress(stored)
 
     def create(self, number: int) -> None:
-        """Replace the cache with an empty one. `number` is random, of 64 bits. Raises StorageError."""
+        """Replace the cache with an empty one. `number` is 64 random bits. Raises StorageError."""
         self._opened.close()
         try:
             self._open(self._directory.new_store(number))

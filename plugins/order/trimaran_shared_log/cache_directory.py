@@ -64,7 +64,7 @@ class CacheDirectory:
         return [self.path / name for name in os.listdir(self.path) if _STORE.fullmatch(name)]
 
     def find_store(self) -> Path | None:
-        """None if the cache is empty. Raises StorageError if this release cannot use what it has; OSError."""
+        """None if the cache is empty. Raises StorageError if this release cannot use its contents; OSError."""
         stores = self._stores()
         if len(stores) > 1:
             raise StorageError(f"it has {len(stores)} stores")
@@ -73,7 +73,7 @@ class CacheDirectory:
         return stores[0] if stores else None
 
     def new_store(self, number: int) -> Path:
-        """Delete the cache, and return the path for a new store. `number` is random, of 64 bits. Raises OSError."""
+        """Delete the cache, and return the path for a new store. `number` is 64 random bits. Raises OSError."""
         for store in self._stores():
             if store.is_symlink() or not store.is_dir():
                 store.unlink()

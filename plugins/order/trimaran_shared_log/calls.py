@@ -12,7 +12,7 @@ from trimaran.runtime.jobs import Jobs
 
 class Poller(Protocol):
     def expect(self, asked: PendingCall, done: Callable[[View | Exception], None]) -> None:
-        """Call `done` with the response, or with the exception it raises, between the member's turns."""
+        """Call `done` with the response, or with the call's exception, between the member's turns."""
         ...
 
 

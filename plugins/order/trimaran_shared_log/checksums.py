@@ -1,7 +1,7 @@
 """Detects damage in a cached state, in any storage backend.
 
 A member saves its state as the snapshot of the whole cluster, so a flipped bit on its disk must not go unnoticed. Each
-value ends with a CRC-32C that includes its place. A record's key ends with another one for the fields of the index, which
+value ends with a CRC-32C that also covers its location. A record's key ends with another one for the fields of the index, which
 are loaded without the values. A sum over the positions of all records, stored with each batch, reveals missing ones.
 """
 

@@ -1,14 +1,14 @@
-"""The order of entries in a shared log: what the member proposes goes there, and what any member added comes back.
+"""The order of entries in a shared log: appends this member's proposals, and delivers the entries of all members.
 
 Without I/O: calls.py and jobs.py make the calls, and their results arrive between the member's turns. Production and
 simulator both use this.
 
-A linearizable read needs the log's end as of a moment after it arrived, so all reads that wait share the next call of
-`SharedLog.read`. Whoever adds a batch learns by the same call what others have added before it. The leader is decided
-by the log; here it keeps the time of leases, saves snapshots, and trims.
+A linearizable read needs the log's end as of a moment after it arrived, so all waiting reads share the next call of
+`SharedLog.read`. An append also returns the batches that others added before it. The log elects the leader, which
+expires leases, saves snapshots, and trims the log.
 
-Invariants: entries are handed out without a gap, each once; a position that the log does not have any more is never
-continued: the member then starts again from the log's snapshot.
+Invariants: each entry is delivered once, without gaps; if the log no longer has the member's position, the member
+restarts from the log's snapshot.
 """
 
 from __future__ import annotations
@@ -49,9 +49,9 @@ from trimaran_shared_log.snapshot import LoadedSnapshot, load_snapshot, save_sna
 
 #: The log is read at least this often, in seconds: its notifications may be lost.
 READ_S: Final = 0.5
-#: How often the member says that it is alive, in seconds.
+#: How often the member reports that it is alive, in seconds.
 ATTEND_S: Final = 1.0
-#: A member that has added nothing for this long tests whether it could, and waits as long for the result. In seconds.
+#: A member that has added nothing for this long probes the log with a write, and waits as long for the result. In seconds.
 PROBE_S: Final = 2.0
 
 
@@ -69,7 +69,7 @@ PACE: Final = SnapshotPace()
 
 
 class SharedJobs(NamedTuple):
-    """What runs the calls of a SharedLog that have a thread together."""
+    """Runs the calls of a SharedLog that share a thread."""
 
     append: Jobs
     read: Jobs
@@ -78,7 +78,7 @@ class SharedJobs(NamedTuple):
 
 
 class SharedOwner(Protocol):
-    """The node, as the order sees them."""
+    """The node, as the order sees it."""
 
     def wake(self) -> None:
         """Run a turn soon."""
@@ -89,7 +89,7 @@ class SharedOwner(Protocol):
         ...
 
     def alive(self, members: Sequence[int]) -> None:
-        """These members run, as the log knows it."""
+        """These members are running, according to the log."""
         ...
 
     def state_bytes(self) -> int:
@@ -105,7 +105,7 @@ class SharedOwner(Protocol):
         ...
 
     def snapshot_superseded(self) -> None:
-        """The snapshot was not saved, because the log has one as new."""
+        """The snapshot was not saved, because the log has one that is at least as new."""
         ...
 
     def snapshot_failed(self, error: Exception) -> None:
@@ -113,11 +113,11 @@ class SharedOwner(Protocol):
         ...
 
     def history_lost(self, position: Position) -> None:
-        """The log does not have this position any more, although entries after it were not trimmed."""
+        """The log no longer has this position, although entries after it were not trimmed."""
         ...
 
     def reached(self, error: Exception | None) -> None:
-        """The log was reached again, or the reason why it was not. Called for every failed call."""
+        """Report that the log is reachable again, or why it is not. Called for every failed call."""
         ...
 
     def written(self) -> None:
@@ -188,7 +188,7 @@ class SharedOrder:
         # Reading.
         self._reading = self._read_again = False
         self._read_backoff = Backoff(self._read_ticks)
-        #: Others have added something, and an append on its way may bring it.
+        #: Others have added something, and the append in progress may return it.
         self._log_changed = False
         self._contexts: list[bytes] = []
         self._reads: list[ReadState] = []
@@ -218,7 +218,7 @@ class SharedOrder:
         self._wait()
 
     def stop(self) -> None:
-        """The log is being closed: failed calls do not matter any more."""
+        """The log is being closed: failed calls no longer matter."""
         self.ended = True
 
     # For the member (trimaran.order.Order).
@@ -374,7 +374,7 @@ class SharedOrder:
     # Reading.
 
     def _read(self) -> None:
-        """Read what is new. If a call is in progress, there will be another one."""
+        """Read new entries. If a read is in progress, another one follows it."""
         is_throttled = self._ticks - self._read_at < self._read_ticks and self.is_backlogged()
         if self._reading or self._loading or is_throttled or not self._read_backoff.over(self._ticks):
             self._read_again = True
@@ -394,13 +394,13 @@ class SharedOrder:
         self._read_backoff.end()
         self._lead(view.term, view.leader)
         self._have_view(end, view)
-        if self._loading:  # the present state may have what is lost: read again when it is replaced
+        if self._loading:  # the current state may include lost entries: read again once it is replaced
             self._contexts = contexts + self._contexts
         else:
             self._reads += [ReadState(view.last, context) for context in contexts]
 
     def _have_view(self, end: Position, view: View, mark: int = 0, payloads: Sequence[bytes] = ()) -> None:
-        """The log from `end` on, for which this member has asked. `payloads` are its own batch with this mark."""
+        """Handle the requested view of the log from `end` on. `payloads` are its own batch with this mark."""
         self._reached_at = self._ticks
         self._owner.reached(None)
         try:
@@ -417,7 +417,7 @@ class SharedOrder:
         """Take the new entries of `view`, if it continues from `end`. Raises ValueError for a malformed batch."""
         batches = view.batches
         if end.index > self.end.index:
-            return  # asked before this member started again from a snapshot
+            return  # requested before this member restarted from a snapshot
         if self.end.index < view.trimmed:
             self._restart()
         elif any(_lacks(view, position) for position in {end, self.end}) or (end.index and not batches):
@@ -440,7 +440,7 @@ class SharedOrder:
         self._bytes_since += sum(map(len, payloads))
 
     def _lead(self, term: int, leader: int) -> None:
-        """As the log says. Between two terms of its own, a member follows for a moment: another one may have led."""
+        """Adopt the log's term and leader. Between two of its own terms a member briefly follows: another may have led."""
         followed = self._given_soft.role is not Role.LEADER or self._given_term == term
         self.term, self.leader = term, leader
         self.role = Role.LEADER if leader == self.id and followed else Role.FOLLOWER
@@ -492,7 +492,7 @@ class SharedOrder:
             self.call_failed(result)
 
     def leave(self, done: Callable[[], None]) -> None:
-        """This member stops: another one may take over immediately. Calls `done` even if the log cannot be reached."""
+        """This member is stopping, so another one may take over immediately. Calls `done` even if the log cannot be reached."""
 
         def left(result: Exception | None) -> None:
             self._have_done(result)
@@ -503,7 +503,7 @@ class SharedOrder:
     # Snapshots.
 
     def _restart(self) -> None:
-        """Start again from the log's snapshot."""
+        """Restart from the log's snapshot."""
         self._loading = True
         self._entries.clear()
         self._unapplied.clear()
@@ -536,7 +536,7 @@ class SharedOrder:
         )
 
     def save(self, position: Position, snapshot: StateSnapshot) -> None:
-        """Save a snapshot of the state at `position`, and close it. Then trim the log up to the one before."""
+        """Save a snapshot of the state at `position`, and close it. Then trim the log up to the previous one."""
         self._bytes_since = 0
         job = partial(save_snapshot, self._log, position, snapshot)
         self._jobs.snapshot.submit(job, partial(self._have_saved, position))
@@ -554,7 +554,7 @@ class SharedOrder:
             self._owner.snapshot_saved(position, size_bytes)
         else:
             self._owner.snapshot_superseded()
-        if self._loading:  # the log may be another one now
+        if self._loading:  # the log may have been replaced
             self._saving_ended(None)
             return
         before, self._saved = self._saved, position.index
@@ -566,7 +566,7 @@ class SharedOrder:
             self._have_done(result)
 
     def snapshot_failed(self) -> None:
-        """No snapshot could be taken. The next one is due after as many entries."""
+        """No snapshot could be taken. The next one is due after the same amount of entries."""
         self._saving, self._bytes_since = False, 0
 
 

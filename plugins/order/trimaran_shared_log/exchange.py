@@ -1,6 +1,6 @@
-"""What a node exchanges with the other members of a shared log: messages, signs of life, and snapshots.
+"""What a node exchanges with the other members of a shared log: messages, heartbeats, and snapshots.
 
-The members are the processes that run. Each adds itself to the state, and the leader removes those that are silent.
+The members are the running processes. Each adds itself to the state, and the leader removes those that are silent.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from trimaran_shared_log.snapshot import LoadedSnapshot
 
 #: A member leaves the list after this many calls of `attend` in a row did not name it.
 _ABSENT_MAX: Final = 5
-#: The same problem is logged once in this time, in seconds.
+#: The same problem is logged at most once in this interval, in seconds.
 _QUIET_S: Final = 10.0
 #: The size of the records that may wait for the state cache before the member reads the log more slowly.
 _BACKLOG_BYTES: Final = 16 * 1024 * 1024
@@ -213,7 +213,7 @@ class SharedExchange:
             propose_nothing(self._member)
 
     def written(self) -> None:
-        """Reads continue while writes are refused, so only a write shows that this is over."""
+        """Reads continue while writes are refused, so only a write shows that the outage is over."""
         if self._refused:
             self._refused = False
             self._owner.log.info("order_accepts_writes")

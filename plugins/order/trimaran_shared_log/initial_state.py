@@ -1,4 +1,4 @@
-"""The state of a new log: it names the cluster, and has nothing else."""
+"""The state of a new log: it contains only the cluster ID."""
 
 from __future__ import annotations
 

@@ -29,7 +29,7 @@ async def resume(
     first_index: int,
     log: Logger,
 ) -> tuple[Machine, Progress] | None:
-    """The cached state, if it is that of this log at `first_index` or later. Raises SharedLogError from `read`."""
+    """The cached state, if it belongs to this log at `first_index` or later. Raises SharedLogError from `read`."""
     try:
         progress = await stores.state_worker.run(cache.open)
         if progress is None:
@@ -41,9 +41,9 @@ async def resume(
         machine = await load_machine(stores, log)
         cache.checksums.check_loaded()
         _check_machine(machine, progress, cluster_id)
-    except SharedLogError:  # says nothing about the cache
+    except SharedLogError:  # not a fault of the cache
         raise
-    except Exception as error:  # damaged files can cause any error, and the snapshot is always a way out
+    except Exception as error:  # damaged files can cause any error, and the snapshot is always a safe fallback
         log.warning("state_cache_discarded", path=str(cache.path), reason=str(error) or repr(error))
         return None
     return machine, progress
@@ -74,7 +74,7 @@ def _check_machine(machine: Machine, progress: Progress, cluster_id: int) -> Non
 
 
 def monitor(cache: StateCache, node: Node) -> None:
-    """Runs as long as the member. Until a check notices that they are deleted, the open files still give right results."""
+    """Runs as long as the member. Until a check notices that they are deleted, the open files still return correct results."""
 
     def check() -> None:
         if node.member.stopped is not None:
@@ -84,7 +84,7 @@ def monitor(cache: StateCache, node: Node) -> None:
             cache.check()
         except StorageError as error:
             node.store_failed("state", error)
-        except OSError as error:  # such as too many open files, which says nothing about the cache
+        except OSError as error:  # such as too many open files, which is not a fault of the cache
             node.member.host.warn("disk_not_checked", error=str(error))
 
     node.member.timers.call_after(_CHECK_S, check)

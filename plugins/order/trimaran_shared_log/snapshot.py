@@ -20,7 +20,7 @@ _PART_BYTES: Final = 512 * 1024
 
 
 class LoadedSnapshot(NamedTuple):
-    """A snapshot in a temporary file without a name."""
+    """A snapshot in an anonymous temporary file."""
 
     position: Position
     file: BinaryIO
@@ -63,7 +63,7 @@ def _load_into(file: BinaryIO, log: SharedLog) -> LoadedSnapshot | None:
 
 
 def save_snapshot(log: SharedLog, position: Position, snapshot: StateSnapshot) -> int:
-    """Save `snapshot`, and close it. Returns its size, or 0 if the log has one as new. Raises what `SharedLog.save` does."""
+    """Save `snapshot`, and close it. Returns its size, or 0 if the log's is at least as new. Raises what `SharedLog.save` does."""
     size_bytes = 0
 
     def parts() -> Iterator[bytes]:

@@ -1,6 +1,6 @@
 """Starts a member over a shared log: from its state cache if it has a valid one, otherwise from the log's snapshot.
 
-Every start is that of a new member, with a new id. The first one saves the first snapshot: the state without entries.
+Every start creates a new member, with a new ID. The first one saves the first snapshot: the state without entries.
 """
 
 from __future__ import annotations
@@ -170,7 +170,7 @@ async def _reached(worker: Worker, job: Callable[[], T], log: Logger) -> T:
 async def _first_state(
     resources: Resources, shared: SharedLog, unwrapped: SharedLog, worker: Worker, cache: StateCache | None
 ) -> tuple[Machine, Progress, str]:
-    """The state to start with, its place in the log, and the event to log. `worker` calls the log."""
+    """The state to start with, its position in the log, and the event to log. `worker` calls the log."""
     stores, log = resources.stores, resources.host.log
     job = partial(first_load, shared, stores.wrappers, resources.config.state_cache_dir)
     # A wrapper must see the snapshot and all later entries: that is how `encrypted` learns which keys the log needs.

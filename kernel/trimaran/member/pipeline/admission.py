@@ -117,5 +117,5 @@ class Admission:
 
 
 def _on_thread(check: Check, request: Request) -> list[ApiError | Delay | None]:
-    """In a list, to tell a returned error from a raised one."""
+    """In a list, to distinguish a returned error from a raised one."""
     return [check.ask(request)]

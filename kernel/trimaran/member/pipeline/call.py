@@ -293,7 +293,7 @@ class ServedCall:
         return record is not None and record.end(self, outcome, error, response, size_bytes)
 
     def report(self, error: str, size_bytes: int) -> None:
-        """Tell the listeners of the member's activity. This follows the response, whose encoding is part of the work."""
+        """Notify the listeners of the member's activity. This follows the response, whose encoding is part of the work."""
         spec, timer, member = self.spec, self.timer, self.member
         if self._is_reported or spec.client_streaming:
             return
@@ -346,7 +346,7 @@ def _expire(call: ServedCall) -> None:
 
 
 class CallRecord:
-    """What plugins are told about a call. `origin` is the record of the service's call that has made this one."""
+    """A call as plugins see it. `origin` is the record of the service's call that has made this one."""
 
     def __init__(self, observers: Observers | None, principal: Principal, origin: ServedCall | None) -> None:
         self.observers = observers

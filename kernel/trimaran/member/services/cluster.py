@@ -138,7 +138,7 @@ class ClusterService:
         return self._member
 
     def _change(self, change: MemberChange, reply: Callable[[], None]) -> Steps:
-        """Let the leader make the change, and answer once it has taken effect here too."""
+        """Let the leader make the change, and respond once it has taken effect here too."""
         member = self._member
         leader = member.order.leader
         result: bytes | ApiError = yield called_at_leader(member, PeerMethod.MEMBER_CHANGE, change.encode())

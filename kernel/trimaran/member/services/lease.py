@@ -1,7 +1,7 @@
 """Lease: grant, revoke, keep alive, look up.
 
 Grants and revocations go through the log. Renewals do not: they move a deadline that only the leader keeps, so other
-members ask the leader. The leader answers after confirming that it still leads: a newer leader may have revoked the
+members ask the leader. The leader responds after confirming that it still leads: a newer leader may have revoked the
 lease.
 Source: etcd server/etcdserver/api/v3rpc/lease.go and server/lease/lessor.go (behaviour).
 """
@@ -134,7 +134,7 @@ class KeepAliveStream:
         self._asked: deque[int] = deque()
         self._renewing: Running | None = None
         self._confirming = False
-        #: That of the permissions when the oldest waiting renewal was authorized; -1 once they have waited for the client.
+        #: The permissions' generation when the oldest waiting renewal was authorized; -1 after a wait for the client.
         self._generation = 0
         self._half_closed = False
 
@@ -202,7 +202,7 @@ class KeepAliveStream:
             self._renewing.cancel()
 
     def _renew_all(self, *, full: bool = False) -> Steps:
-        """Answer the waiting renewals in order.
+        """Respond to the waiting renewals in order.
 
         `full`: the send buffer is full, so first wait for the client to read.
         """
@@ -269,7 +269,7 @@ class Primary:
                 raise outcome.error
 
     def renew_at_once(self, lease_id: int, confirmed: bool) -> int | None:
-        """Like `renew`, if this member can answer without asking others and without waiting; otherwise None.
+        """Like `renew`, if this member can respond without contacting others or waiting; otherwise None.
 
         `confirmed`: others have just confirmed that the state has every acknowledged write.
         """

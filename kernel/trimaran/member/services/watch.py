@@ -224,7 +224,7 @@ class ServedWatch:
         self.caught_up()  # a progress request may have waited for this watch only
 
     def caught_up(self) -> None:
-        """Answer a waiting progress request if every watch of the stream is up to date."""
+        """Respond to a waiting progress request if every watch of the stream is up to date."""
         if not self._progress_asked or self._held:
             return
         revision = self._member.store.revision
