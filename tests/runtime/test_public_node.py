@@ -36,7 +36,7 @@ def test_node_is_checked_and_run_and_its_keys_are_read_offline(tmp_path):
 
     status = trio.run(run)
     assert (status.role, status.is_learner, status.revision, status.keys) == (Role.LEADER, False, 3, 1)
-    assert status.member_id == public.initial_member_id(config)
+    assert status.member_id == status.leader_id == public.initial_member_id(config)
     assert public.read_identity(config.data_dir) == (status.member_id, status.cluster_id)
     with closing(public.open_directory(config, Plugins())) as directory:
         assert directory.summary == status.storage

@@ -22,6 +22,8 @@ class NodeStatus(NamedTuple):
 
     member_id: int
     cluster_id: int
+    #: 0 if no leader is known.
+    leader_id: int
     role: Role
     is_learner: bool
     learner_mode: LearnerMode | None

@@ -150,6 +150,7 @@ class Node(Failures):
         return NodeStatus(
             member_id=member.id,
             cluster_id=member.cluster_id,
+            leader_id=order.leader,
             role=order.role,
             is_learner=member.is_learner,
             learner_mode=member.learner_mode,

@@ -104,7 +104,10 @@ def storage_plugins(config: NodeConfig, plugins: Plugins) -> tuple[StoragePlugin
 def open_directory(
     config: NodeConfig, plugins: Plugins, wrappers: Wrappers | None = None, *, to_serve: bool = False
 ) -> OpenDirectory:
-    """Open the data directory. Raises StorageError or PluginError; a refused directory is unchanged."""
+    """Lock the data directory, or create it, and open its stores. Blocks. `wrappers` and `to_serve` are internal.
+
+    Raises StorageError or PluginError; a refused directory is unchanged.
+    """
     state_plugin, log_plugin = storage_plugins(config, plugins)
     assert state_plugin.open_state is not None
     assert log_plugin.open_log is not None

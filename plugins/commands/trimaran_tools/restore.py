@@ -86,10 +86,10 @@ async def restore_snapshot(
 ) -> Restored:
     """Make `config.data_dir` from the snapshot, for a new cluster of the members in `config`.
 
-    `bump_revision` is added to the revision, and everything up to the result is compacted (revision_bump.py).
+    `bump_revision` is added to the revision, and everything up to the result is compacted.
     `keys` decrypts an encrypted snapshot.
 
-    Works in a temporary folder, which replaces the target at the end (new_directory.py). A crash may leave this folder,
+    Works in a temporary folder, which replaces the target at the end. A crash may leave this folder,
     whose name begins with a dot. Blocks the loop meanwhile.
     Raises RestoreError, ConfigError, StorageError, PluginError; then there is no new directory.
     """

@@ -47,7 +47,7 @@ def proposed_second(entry: Entry) -> int:
 
 
 class Replay:
-    """Applies the entries that follow the state in a store. Changes reach the store only with `commit`.
+    """Applies the entries that follow the state in a store. Changes reach the store with `commit`.
 
     So a caller can apply an entry to see its effect, and discard it by calling `finish` without a commit.
     All methods may raise ReplayError.

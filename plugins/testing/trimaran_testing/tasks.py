@@ -159,7 +159,7 @@ class _Trial:
 
 async def _make_leader(cluster: LocalCluster, name: str) -> None:
     await cluster.until(lambda: cluster.leader)
-    leader, wanted = cluster.leader, cluster.nodes[name].member.id
+    leader, wanted = cluster.leader, cluster.nodes[name].status().member_id
     assert leader is not None
     await cluster.clients[leader.config.name].maintenance.move_leader(wanted)
-    await cluster.until(lambda: all(node.member.order.leader == wanted for node in cluster.nodes.values()))
+    await cluster.until(lambda: all(node.status().leader_id == wanted for node in cluster.nodes.values()))
