@@ -68,7 +68,7 @@ class Listener:
 
 
 class RecentSpans:
-    """The latest periods of one kind of activity, in the order of their ends."""
+    """The latest periods of one kind of activity, ordered by end time."""
 
     def __init__(self) -> None:
         self._spans: deque[tuple[float, float, str]] = deque(maxlen=_SPANS_MAX)
@@ -166,7 +166,7 @@ class CallTimer:
         self._read_s = 0.0
 
     def resume(self) -> bool:
-        """False if it is working already. The caller must then not pause it."""
+        """False if it is already working, in which case the caller must not pause it."""
         if self._is_working:
             return False
         self._is_working, self._resumed_at = True, self._activity.stopwatch()
@@ -196,7 +196,7 @@ class CallTimer:
             self.catch_up_s += self._activity.stopwatch() - self._catch_up_began
 
     def plugins_done(self) -> None:
-        """All time so far was that of authorizers and admission checks."""
+        """Attribute all time so far to authorizers and admission checks."""
         self._resumed_at = self._activity.stopwatch()
         self.work_s, self.plugin_s = 0.0, self._resumed_at - self.began - self.catch_up_s
 

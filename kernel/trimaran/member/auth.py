@@ -1,4 +1,4 @@
-"""Finds out who makes a call, from its token or its connection, and tells long-lived readers when permissions change.
+"""Identifies the caller from its token or its connection, and notifies long-lived readers when permissions change.
 
 The permissions themselves are replicated state (state/auth.py), and the pipeline checks them.
 Source: etcd server/auth/store.go, AuthInfoFromCtx (behaviour).
@@ -19,7 +19,7 @@ from trimaran.state.auth import MEMBER, NAME_BYTES_MAX, NOBODY, Who
 #: Metadata fields that carry a token: the one of gRPC clients, then the one of HTTP.
 TOKEN_FIELDS: Final = ("token", "authorization")
 _BEARER: Final = "bearer "
-#: A connection's token is verified once in this time. So it may be accepted this long after its expiry.
+#: A connection's token is verified once per this interval. So it may be accepted this long after its expiry.
 TOKENS_KEPT_S: Final = 0.05
 _NO_GROUPS: Final[frozenset[str]] = frozenset()
 
@@ -42,7 +42,7 @@ class _Verified:
 class CallerResolver:
     """Attributes:
     port: the auth plugins.
-    voided_at: the auth revision at which all tokens became void.
+    voided_at: the auth revision at which all tokens were invalidated.
     generation: increases whenever users, roles or an authorizer's rules change.
     """
 
@@ -116,7 +116,7 @@ class CallerResolver:
         revision = self._member.machine.auth.revision
         if self.port.tokens_survive:
             return Who(_short(user), revision)
-        # Such a token cannot be revoked. So any auth change ends it, for every use.
+        # Such a token cannot be revoked. So any auth change invalidates it.
         if given_at < revision:
             raise AuthOldRevision
         return Who(_short(user), given_at)

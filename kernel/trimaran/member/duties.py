@@ -1,4 +1,4 @@
-"""What a running member does on its own initiative. The node and the simulator both start it from here."""
+"""The background duties of a running member. The node and the simulator both start them from here."""
 
 from __future__ import annotations
 

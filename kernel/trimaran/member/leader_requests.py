@@ -21,7 +21,7 @@ class LeaderRequests:
     def __init__(self, member: MemberCore, proposals: Proposals) -> None:
         self._proposals = proposals
         self.member = member
-        # Those of the last request.
+        # The term and sequence number of the last request.
         self._term = 0
         self._sequence = 0
         self._settling = False
@@ -50,7 +50,7 @@ class LeaderRequests:
         return self._term != member.order.term or self._sequence <= member.machine.leader_sequence or not self.fenced
 
     def settle(self) -> None:
-        """Overtake the outstanding requests with one that has no effect."""
+        """Supersede the outstanding requests with one that has no effect."""
         if not self.settled and not self._settling:
             self._settling = True
             self.propose(Kind.LEASE_CHECKPOINT, b"", self._settle_ended)

@@ -22,7 +22,7 @@ CHECKPOINTS_PER_TICK: Final = 1_000
 
 
 def take_over_leases(requests: LeaderRequests) -> bool:
-    """Let a leader start keeping the time of leases as soon as that is safe. Returns whether it keeps it.
+    """Let a leader start the lease timers as soon as that is safe. Returns whether they are running.
 
     It is safe once no older checkpoint or expiry can still take effect: neither one of an earlier term, nor its own
     from before it lost contact with a shared log.

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from trimaran.member.member import Member
     from trimaran.state.machine import ApplyResult
 
-#: Interval between two rounds of asking; etcd's monitorVersionInterval is 4 s.
+#: Interval between two rounds of requests; etcd's monitorVersionInterval is 4 s.
 CHECK_INTERVAL_S = 1.0
 
 

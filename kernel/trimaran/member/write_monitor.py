@@ -1,7 +1,7 @@
 """Notices when a member has a leader but its writes do not commit, as when a database waits for its standby.
 
 Reads may still succeed then, so no read shows it. If none of the waiting proposals is applied for an election timeout,
-the monitor proposes entries without effect. They distinguish a lost proposal from an outage, and they show when the outage is
+the monitor proposes entries without effect. They distinguish a lost proposal from an outage, and show when the outage is
 over, even if a load balancer has sent all clients elsewhere. A member without writes proposes nothing; a shared
 log is then probed by its order (trimaran_shared_log).
 Time is counted in ticks, so a pause of the process does not count.

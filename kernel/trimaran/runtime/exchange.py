@@ -1,6 +1,6 @@
 """What a node exchanges with the other members of a consensus: messages, snapshots, and at a stop its leadership.
 
-Stands between the links (peers.py) and the member. Knows no clients and no stores.
+Sits between the links (peers.py) and the member. Knows no clients and no stores.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Jobs: blocking work on a store, run elsewhere one at a time, as the code that orders it sees them.
+"""Jobs: blocking work on a store, run elsewhere one at a time, as the code that submits it sees them.
 
 The runtime gives each store its own thread (worker.py); the simulator runs jobs in its loop. Nothing here awaits.
 """

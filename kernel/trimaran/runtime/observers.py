@@ -182,7 +182,7 @@ class ObserverQueue:
     # On the thread.
 
     def _drain(self, delay_s: float) -> None:
-        """Hand over the events. A required observer's failed batch is kept for the next call."""
+        """Pass the events to the plugin. A required observer's failed batch is kept for the next call."""
         self._system.pause(delay_s, self._closing)
         while self._batch or self._sizes:
             count = min(len(self._sizes), BATCH_EVENTS_MAX)

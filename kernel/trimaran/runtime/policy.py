@@ -198,7 +198,7 @@ class Policies:
                 self.failed(plugin, error)
 
     async def _on_thread(self, job: Callable[[], Any], timeout_s: float, limiter: trio.CapacityLimiter | None) -> Any:
-        """The result or the exception. A thread that has timed out keeps its place in the limiter until it returns."""
+        """The result or the exception. A thread that has timed out keeps its slot in the limiter until it returns."""
 
         def guarded() -> Any:
             try:

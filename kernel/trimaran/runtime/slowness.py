@@ -21,7 +21,7 @@ _DISK_ADVICE: Final = "put the log on a dedicated disk"
 
 @dataclass(slots=True)
 class _Warnings:
-    """Of one kind: when it was last logged, and what has happened since."""
+    """The warnings of one kind: when one was last logged, and what has happened since."""
 
     at: float = float("-inf")
     count: int = 0
@@ -68,7 +68,7 @@ class Slowness:
             )
 
     def ticked(self, late_s: float, now: float, longest: object = None, longest_s: float = 0.0) -> bool:
-        """Note how late a tick came, and the longest work since the last one. Returns whether that is too late."""
+        """Record how late a tick was, and the longest work since the last one. Returns whether that is too late."""
         self._now = now
         too_late = late_s > self._late_max_s
         if too_late:

@@ -41,7 +41,7 @@ class Stores(StoreJobs):
 
     A third thread writes and reads snapshots; otherwise commits would wait for gigabytes of them. A fourth reads
     evicted values, once there are any.
-    `summary` names the plugins of log and state, for people.
+    `summary` names the plugins of log and state, for display.
     """
 
     log_worker: Worker
@@ -188,7 +188,7 @@ class StoresOwner(Protocol):
     def metrics(self) -> MemberMetrics: ...
 
     def stopwatch(self) -> float:
-        """Seconds of any steady clock; callable from any thread."""
+        """Seconds of any monotonic clock; callable from any thread."""
         ...
 
 

@@ -3,8 +3,8 @@
 A job costs one queue operation and one `run_sync_soon`, about a third less than trio's thread pool. Jobs run in the
 order of submission: writes of a log must not overtake each other.
 
-Switching threads still costs as much as the sync of a fast disk, and under load the two threads also wait for Python's
-lock. So a job marked as short runs directly on the trio thread, as long as most such jobs take at most IN_PLACE_S. If a
+Switching threads still costs as much as the sync of a fast disk, and under load the two threads also wait for the
+GIL. So a job marked as short runs directly on the trio thread, as long as most such jobs take at most IN_PLACE_S. If a
 disk becomes slow, it blocks the loop for a few jobs, and then for one job every TRY_AGAIN_S.
 """
 
@@ -23,18 +23,17 @@ T = TypeVar("T")
 
 #: How long a job may regularly block the loop, in seconds: a fiftieth of a heartbeat interval.
 IN_PLACE_S = 0.002
-#: How often to test whether a slow disk has become fast. Jobs on the thread do not show it: they wait for Python's
-#: lock.
+#: How often to test whether a slow disk has become fast. Jobs on the thread do not show it: they wait for the GIL.
 TRY_AGAIN_S = 1.0
 #: After this many more slow jobs than fast ones, jobs go to the thread. A few are slow on any disk, because they also
-#: wait for Python's lock.
+#: wait for the GIL.
 _SLOW_MAX = 8
 
 _Job = tuple[Callable[[], Any], Callable[[Any], None]]
 
 
 class Arrivals:
-    """How results come to the trio thread. A node sets `run` to run the turn that they need immediately."""
+    """How results reach the trio thread. A node sets `run` to run the turn that they need immediately."""
 
     def __init__(self) -> None:
         self.run: Callable[[Callable[[], None]], None] = _directly
@@ -62,7 +61,7 @@ class Worker:
         self._thread.start()
 
     def submit(self, job: Callable[[], T], done: Callable[[T | Exception], None], *, short: bool = False) -> None:
-        """`short`: the job may run immediately on this thread if none is before it.
+        """`short`: the job may run immediately on this thread if the queue is empty.
 
         Then `done` is called before this returns.
         """

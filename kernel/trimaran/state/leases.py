@@ -173,7 +173,7 @@ class Lessor:
             self._leases[lease] = Lease(lease, ttl, remaining)
 
     def grant(self, lease: int, ttl: int, batch: WriteBatch) -> Lease:
-        """Raises LeaseNotFound (id 0, as etcd has it), LeaseTTLTooLarge, LeaseExist; nothing changed."""
+        """Raises LeaseNotFound (id 0, as in etcd), LeaseTTLTooLarge, LeaseExist; nothing changed."""
         if lease == 0:
             raise LeaseNotFound
         if ttl > MAX_TTL_S:
@@ -359,7 +359,7 @@ class Lessor:
         lease.expiry = self.now + lease.ttl
         self._fresh[lease.id] = lease
         lease.refreshed = self._refreshes = self._refreshes + 1
-        # An entry with too early a time is moved when it reaches the top. One with too late a time needs a new entry
+        # An entry that is too early is moved when it reaches the top. One that is too late needs a new entry
         # now.
         if lease.expiry < lease.expiry_due:
             lease.expiry_due = lease.expiry

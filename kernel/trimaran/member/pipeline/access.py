@@ -39,7 +39,7 @@ class AccessControl:
 
     @property
     def identifies(self) -> bool:
-        """Whether it matters who calls."""
+        """Whether the caller's identity matters."""
         return self.enforces or self.member.machine.auth.enabled
 
     def check_roles(self, call: Call, needs: Needs, checks_token: bool = True) -> Who:
@@ -76,7 +76,7 @@ class Authorization:
         lease_keys: the sorted keys of each lease in the needs, as the authorizers saw them.
         condition: what must still hold for these keys when the request is applied.
         caught_up: it has waited for the member to catch up.
-        timer: may be set to that of the call, which is then told of that wait.
+        timer: may be set to the call's timer, which then records that wait.
         principal: may be set to the caller, if its credentials were verified in this turn.
         wants_lease_keys: set this to get `lease_keys` even if the stored roles decide.
         is_contended: set this if an earlier condition of the request has failed. The next one is then as wide as possible.

@@ -34,7 +34,7 @@ class Verdict:
         self.by_others = False
 
     def take(self, link: Link, opinion: Decision) -> bool:
-        """Note an opinion about one action. Returns whether it allows that."""
+        """Record an opinion about one action. Returns whether it allows that."""
         self.plugin, self.reason = link.name, opinion.reason
         if opinion.allowed and link.stored_roles:
             self.by_roles = True
@@ -89,7 +89,7 @@ class Link:
 
 
 class Chain:
-    """`enforces`: it has other authorizers than the stored roles, so every request is put to it."""
+    """`enforces`: it has other authorizers than the stored roles, so it checks every request."""
 
     def __init__(
         self, member: Member, callers: CallerResolver, port: PolicyPort, links: list[Link], *, enforces: bool
@@ -209,7 +209,7 @@ class _Deciding:
         return self._changes != chain.changes or (self._verdict.by_roles and self._generation != chain.generation)
 
     def _settled_by(self, link: Link, opinions: list[Decision | None]) -> bool:
-        """Take the link's opinions. If they settle the request, call `done`."""
+        """Process the link's opinions. If they settle the request, call `done`."""
         verdict = self._verdict
         undecided: list[Action] = []
         for number, opinion in enumerate(opinions):

@@ -65,7 +65,7 @@ class ServedCall:
         self.ended = False
         self.key_count = self.sent_bytes = 0
         self.timer = CallTimer(self.member.activity)
-        #: Whether authorizers or admission checks are deciding about it.
+        #: Whether authorizers or admission checks are still checking it.
         self.awaits_plugins = False
         self._has_proposed = self._is_reported = False
         self._user = ""
@@ -79,7 +79,7 @@ class ServedCall:
         self.wrap: Callable[[Kind], tuple[Kind, bytes]] | None = None
         #: Called if that condition fails.
         self.retry: Callable[[], None] | None = None
-        #: Called once, however a call ends that has a record or follows its client.
+        #: Called once when the call ends in any way, if it has a record or follows its client.
         self.on_end: Callable[[], None] | None = None
         #: The call continues if its client goes away, so that its true outcome is observed.
         self.shielded = False
@@ -98,7 +98,7 @@ class ServedCall:
 
     @property
     def user(self) -> str:
-        """For operators: the caller's name, or else that in its certificate. A stream keeps it when its token expires."""
+        """For operators: the caller's name, or else the name in its certificate. A stream keeps it when its token expires."""
         if not self._user:
             if self.record is not None:
                 self._user = self.record.principal.name
@@ -123,7 +123,7 @@ class ServedCall:
 
     @property
     def is_identified(self) -> bool:
-        """Whether it matters who calls. If not, `require` allows everything."""
+        """Whether the caller's identity matters. If not, `require` allows everything."""
         return self.access.identifies
 
     @property

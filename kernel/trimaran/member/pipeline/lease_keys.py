@@ -16,7 +16,7 @@ from trimaran.member.pipeline.authorizers import Chain, Verdict
 from trimaran.member.steps import Wait
 from trimaran.state.lease_condition import index_after
 
-#: Up to this many keys are simply asked about one by one.
+#: Up to this many keys are checked one by one.
 FEW_KEYS: Final = 16
 #: The search for prefixes ends after this many were found, or after FEW_KEYS keys that have none.
 _PREFIXES_MAX: Final = 256

@@ -84,7 +84,7 @@ class Pipeline:
         self.checks = checks
         self.observers = observers
         self.has_plugins = enforces or bool(checks) or observers is not None
-        #: Of the messages of all streams.
+        #: Shared by the messages of all streams.
         self.waiting_bytes = FairQuota(WAITING_BYTES_ALL_MAX)
         self.methods: dict[str, Method] = {}
         #: The etcd API level that is reported to clients.
@@ -181,7 +181,7 @@ class _Route:
                 call.request = spec.decode(data)
                 record.needs, record.details = call.needs, _details(call, is_allowed=False)
         except ApiError:
-            pass  # a malformed request is denied all the same
+            pass  # a malformed request is still denied
         if record is not None:
             record.decided(plugin, "", Outcome.DENIED)
         call.fail(error)
@@ -338,7 +338,7 @@ def _require_leader(call: ServedCall) -> None:
 
 
 def _check_learner(call: ServedCall) -> None:
-    """Clients can turn to another member. Tasks and the embedding program cannot, so a learner serves them too."""
+    """Clients can use another member. Tasks and the embedding program cannot, so a learner serves them too."""
     served_on = call.spec.learners_for(call.request)
     is_embedded = isinstance(call.outer, InProcess) and (
         isinstance(call.outer, OnBehalf) or not isinstance(call.outer, Internal)

@@ -82,7 +82,7 @@ class Messages:
     def authorize(self) -> None:
         call = self.call
         needs = call.spec.describe(self.request)
-        needs.is_local = True  # the messages behind it must not wait for a leader
+        needs.is_local = True  # the messages after it must not wait for a leader
         Authorization(call.access, call.outer, needs, True, self.authorized).begin()
 
     def authorized(self, result: Authorization) -> None:
