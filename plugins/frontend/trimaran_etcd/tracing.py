@@ -18,8 +18,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from trimaran.api.call import Method
-from trimaran.hooks.frontend import FrontendError, Served
-from trimaran.member.request_trace import RequestTrace, RequestTraces
+from trimaran.hooks.frontend import FrontendError, RequestTrace, RequestTraces, Served
 from trimaran_etcd.options import PER_MILLION, TracingOptions
 
 if TYPE_CHECKING:

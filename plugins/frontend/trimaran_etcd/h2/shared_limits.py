@@ -1,7 +1,7 @@
 """Limits shared by all connections of one frontend, and which requests end when a limit is reached.
 
 Pure: the time is an argument. With many connections, limits per connection are not enough. So there are total limits
-(`trimaran.member.quota`) for open streams, bytes of incomplete requests, and bytes of unread responses. Above a limit,
+(`trimaran.hooks.frontend`) for open streams, bytes of incomplete requests, and bytes of unread responses. Above a limit,
 clients with more than an equal share are refused. If that is not enough, requests and responses without progress are
 ended, so that slow clients cannot block the large requests and responses of others permanently.
 
@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Final, Protocol
 
-from trimaran.member.quota import FairQuota
+from trimaran.hooks.frontend import FairQuota
 from trimaran_etcd.h2.turns import Turns, WaitingCall
 from trimaran_h2.frames import ErrorCode
 
