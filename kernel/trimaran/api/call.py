@@ -9,9 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any, Protocol, cast
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from trimaran.api.errors import ApiError
+
+if TYPE_CHECKING:
+    from google.protobuf.message import Message
 
 
 class Call(Protocol):
@@ -120,7 +123,8 @@ class Method:
     `start(call, message)` begins a call whose client sends one message. `start(call)` begins one whose client sends a
     stream, and returns a `StreamHandler`. `start` never raises for bad input: it ends the call. `served` is False for a
     method that only returns UNIMPLEMENTED. `deny(call, message, error, plugin)` ends a call instead of `start`, and reports
-    that to observers; a member's methods have it.
+    that to observers; a member's methods have it. `request`, `response` and `read_only` are set only for the methods of
+    services plugins, from their declarations.
     """
 
     path: str
@@ -129,3 +133,6 @@ class Method:
     start: Callable[..., Any]
     served: bool = True
     deny: Callable[[Call, bytes, ApiError, str], None] | None = None
+    request: type[Message] | None = None
+    response: type[Message] | None = None
+    read_only: bool = False

@@ -111,6 +111,8 @@ class ServiceMethod:
 
     `path` is gRPC's, "/package.Service/Method". `request` is a protobuf message class from any descriptor pool.
     `streaming` is for a method that responds with a stream. `access` is what a caller needs while auth is enabled.
+    With `response`, the class of its responses, the method also has the JSON route /v3/services/package.Service/Method.
+    `read_only` declares that it has no effects, so a read-only console may call it. Its requests must then be reads.
     """
 
     path: str
@@ -119,6 +121,8 @@ class ServiceMethod:
     streaming: bool = False
     access: Access = Access.ROOT
     on_learners: OnLearners = OnLearners.NONE
+    response: type[Message] | None = None
+    read_only: bool = False
 
 
 @dataclass(frozen=True, slots=True)

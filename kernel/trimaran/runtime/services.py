@@ -12,6 +12,7 @@ import re
 import traceback
 from collections.abc import Callable, Container, Generator, Iterable, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -82,6 +83,8 @@ def _check(method: ServiceMethod, taken: Container[str]) -> None:
         raise ValueError(f"{path} belongs to the kernel or to another plugin")
     if not isinstance(method.request, type) or not issubclass(method.request, Message):
         raise ValueError(f"the request of {path} must be a protobuf message class")  # noqa: TRY004
+    if method.response is not None and not (isinstance(method.response, type) and issubclass(method.response, Message)):
+        raise ValueError(f"the response of {path} must be a protobuf message class")
     if not isinstance(method.access, Access) or not isinstance(method.on_learners, OnLearners):
         raise ValueError(f"{path} needs members of Access and OnLearners, from trimaran.api.call")  # noqa: TRY004
     if inspect.iscoroutinefunction(method.handle) or inspect.isasyncgenfunction(method.handle):
@@ -89,7 +92,10 @@ def _check(method: ServiceMethod, taken: Container[str]) -> None:
 
 
 def serve_all(pipeline: Pipeline, store_work: StoreWork, services: Iterable[ServiceMethod] = ()) -> None:
-    """Give the pipeline the handlers of the kernel, of its optional parts and of the services plugins."""
+    """Give the pipeline the handlers of the kernel, of its optional parts and of the services plugins.
+
+    Raises PluginError for a plugin's method that would replace a built-in one.
+    """
     member = pipeline.member
     for service in (cluster, kv, lease, watch):
         pipeline.serve(service.handlers(member))
@@ -99,7 +105,12 @@ def serve_all(pipeline: Pipeline, store_work: StoreWork, services: Iterable[Serv
         except PluginError as error:
             member.host.warn("service_missing", service=name, error=str(error), next_step="reinstall trimaran")
     for each in services:
+        if each.path in pipeline.methods:
+            raise PluginError(f"a services plugin declares {each.path}, which belongs to the kernel: use another path")
         pipeline.add(*hosted(pipeline.methods, each))
+        pipeline.methods[each.path] = replace(
+            pipeline.methods[each.path], request=each.request, response=each.response, read_only=each.read_only is True
+        )
 
 
 def hosted(methods: Mapping[str, Method], method: ServiceMethod) -> tuple[RpcSpec, Handler]:
@@ -148,7 +159,7 @@ class HandlerCall:
                 raise TypeError("a streaming handler must `send` its responses, and return None")
             if not method.streaming and not isinstance(response, Message):
                 raise TypeError(f"the handler returned {type(response)}, which is not a protobuf message")
-            data = b"" if method.streaming else response.SerializeToString()
+            data = b"" if method.streaming else self._encoded(response)
         except Exception as error:
             if isinstance(error, ApiError) and is_valid_status(error):
                 raise
@@ -161,6 +172,17 @@ class HandlerCall:
             self._call.finish()
         else:
             self._call.reply(data)
+
+    def _encoded(self, response: Message) -> bytes:
+        declared = self._method.response
+        if declared is not None and not isinstance(response, declared):
+            raise TypeError(f"the method declares the response {declared}, but its handler gave {type(response)}")
+        return response.SerializeToString()
+
+    def _permitted(self, inner: _InnerCall) -> _InnerCall:
+        if self._method.read_only and not SPECS[inner.path].only_reads(inner.data):
+            raise TypeError(f"the method is declared read_only, but its request to {inner.path} is not a read")
+        return inner
 
     def _drive(self, handler: object) -> Steps:
         if not isinstance(handler, Generator):
@@ -252,11 +274,11 @@ class HandlerCall:
             if isinstance(result, ApiError) and not self.stopping:
                 self._member.host.warn("service_clean_up_failed", rpc=self._call.path, error=result.text)
 
-        _CleanUpCall(self._call, message).start(self._methods, ended)
+        self._permitted(_CleanUpCall(self._call, message)).start(self._methods, ended)
 
     def _request(self, message: Message) -> Waiting[Any]:
         while True:
-            inner = _inner_call(self._call, message)
+            inner = self._permitted(_inner_call(self._call, message))
             try:
                 result = yield _Wait(partial(inner.start, self._methods))
             finally:
@@ -288,7 +310,7 @@ class HandlerCall:
     def _send(self, message: Message) -> Waiting[None]:
         if not self._method.streaming:
             raise TypeError("`send` is only for a method that is declared with streaming=True")
-        has_space = self._call.send(message.SerializeToString())
+        has_space = self._call.send(self._encoded(message))
         yield _Wait((lambda resume: resume(None)) if has_space else writable(self._call))
 
     def _sleep(self, seconds: float) -> Waiting[None]:
@@ -321,12 +343,12 @@ class _InnerCall(OnBehalf):
         self.cancelled = False
         self.on_cancel: Callable[[], None] | None = None
         self.on_writable: Callable[[], None] | None = None
-        self._data = message.SerializeToString()
+        self.data = message.SerializeToString()
         self._done: Resume | None = None
 
     def start(self, methods: Mapping[str, Method], done: Resume) -> None:
         self._done = done
-        methods[self.path].start(self, self._data)
+        methods[self.path].start(self, self.data)
 
     def cancel(self) -> None:
         if self._done is not None:

@@ -1,7 +1,8 @@
 """The methods that the console's scripts may call if it is read-only. All other calls are refused here.
 
 The page itself offers no writes then, but that alone would not stop a script.
-Source: the calls in static/*.js. An RPC that is not in the list is refused, including new ones.
+Source: the calls in static/*.js. An RPC that is not in the list is refused, including new ones, unless a
+services plugin has declared it `read_only`.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ def read_only_methods(methods: Mapping[str, Method]) -> Mapping[str, Method]:
 
 
 def _reading(path: str, method: Method) -> Method:
-    if path in READS:
+    if path in READS or method.read_only:
         return method
     return replace(method, start=partial(_start, method))
 

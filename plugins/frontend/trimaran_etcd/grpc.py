@@ -114,17 +114,18 @@ def head_parser(
             length = int(metadata.get("content-length", "-1"))
             units = list_bytes(fields) // HEAVY_BYTES
             return RequestHead(path, metadata, content_length=length, units=units, web=WebHead(pseudo[":method"]))
-        refusal = _refusal(fields, pseudo, metadata) or _unimplemented(path, metadata, methods, services)
+        offered = own if is_own(metadata, pseudo.get(":authority", "")) else methods
+        refusal = _refusal(fields, pseudo, metadata) or _unimplemented(path, metadata, offered, services)
         if refusal is not None:
             return RequestHead(path, metadata, refusal=refusal)
         return RequestHead(
             path,
             metadata,
-            method=(own if is_own(metadata, pseudo.get(":authority", "")) else methods)[path],
+            method=offered[path],
             gzip=metadata.get("grpc-encoding") == "gzip",
             content_length=int(metadata.get("content-length", "-1")),
             units=list_bytes(fields) // HEAVY_BYTES,
-            counts=metrics.of(methods[path], metadata),
+            counts=metrics.of(offered[path], metadata),
         )
 
     return parse

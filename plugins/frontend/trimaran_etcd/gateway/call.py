@@ -14,6 +14,8 @@ from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from typing import Final
 
+from google.protobuf.message import DecodeError, EncodeError
+
 from trimaran.api.call import StreamHandler
 from trimaran.api.errors import StatusCode, message_too_large
 from trimaran.api.long_message import LongMessage
@@ -213,7 +215,7 @@ class JsonCall(Exchange):
         form = self._route.request
         try:
             message = form.read(parse(bytes(body))).SerializeToString()
-        except MappingError as error:
+        except (MappingError, EncodeError) as error:  # the latter for a missing required field of proto2
             if self.streaming:
                 self._give_up(StatusCode.INVALID_ARGUMENT, str(error))
             else:  # no response has started, even if the call is server-streaming
@@ -244,7 +246,8 @@ class JsonCall(Exchange):
             return
         if len(message) <= SLICE_BYTES:
             self._note_sent(message)
-            self._respond(200, self._route.response.encode(message).encode())
+            if (text := self._encoded(message)) is not None:
+                self._respond(200, text)
         elif self._admit(WRITTEN_FACTOR * len(message)):
             self._reply_in_slices(message)
 
@@ -281,7 +284,17 @@ class JsonCall(Exchange):
         self._note_sent(message)
         if len(message) > SLICE_BYTES or self._slices is not None or self._waiting:
             return self._enqueue(message)
-        return self._write_result(self._route.response.encode(message).encode())
+        text = self._encoded(message)
+        return text is None or self._write_result(text)
+
+    def _encoded(self, message: bytes) -> bytes | None:
+        """None if this has ended the call: a plugin's response may be nested more deeply than protobuf decodes."""
+        try:
+            return self._route.response.encode(message).encode()
+        except DecodeError as error:
+            self._context.log_failure("answer_not_written", self, error)
+            self._give_up(HANDLER_FAILED.code, HANDLER_FAILED.text)
+            return None
 
     def finish(self) -> None:
         if self.ended:

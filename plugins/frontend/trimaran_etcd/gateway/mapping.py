@@ -1,4 +1,4 @@
-"""Converts messages of the API to JSON and back, by proto3's rules as etcd's gateway uses them.
+"""Converts messages of the API and of services plugins to JSON and back, by proto3's rules as etcd's gateway uses them.
 
 Owns a `Form` for each message type, made once from the descriptors. Output: names as in the .proto files, default
 values left out, 64-bit integers as strings, bytes as base64, enums as names. Input: both spellings of a name, numbers
@@ -7,22 +7,26 @@ field that is given twice (in one spelling or both) is refused, and so are two m
 intended value is unknown, and a put or delete might use the wrong one. Written by hand because every request passes
 here (measured: 4 us to read a Range instead of 22 with `json_format`, 53 to write a response of eight keys instead of
 90), and because `json_format` ignores invalid base64.
+Unlike in proto3's rules, well-known types such as Timestamp are objects like any other message. Extensions are omitted.
 Source: protobuf.dev/programming-guides/json; etcd server/embed/serve.go (UseProtoNames, DiscardUnknown).
 """
 
 from __future__ import annotations
 
 import json
+import math
 import re
+import struct
 from base64 import b64encode
 from binascii import a2b_base64
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from decimal import Decimal, InvalidOperation
-from typing import Any, Final
+from typing import Any, Final, cast
 
-from google.protobuf.descriptor_pb2 import EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto
-from google.protobuf.message import Message
+from google.protobuf.descriptor import Descriptor, EnumDescriptor, FieldDescriptor
+from google.protobuf.message import DecodeError, Message
+from google.protobuf.message_factory import GetMessageClass
 
 from trimaran.api import messages
 from trimaran.api.descriptors import FILE_SET
@@ -33,14 +37,18 @@ DEPTH_MAX: Final = 100
 #: is.
 VALUES_MAX: Final = 50_000
 
-_F: Final = FieldDescriptorProto
+_F: Final = FieldDescriptor
 _RANGES: Final = {
-    _F.TYPE_INT64: (-(2**63), 2**63 - 1),
-    _F.TYPE_UINT64: (0, 2**64 - 1),
-    _F.TYPE_INT32: (-(2**31), 2**31 - 1),
-    _F.TYPE_UINT32: (0, 2**32 - 1),
+    _F.CPPTYPE_INT64: (-(2**63), 2**63 - 1),
+    _F.CPPTYPE_UINT64: (0, 2**64 - 1),
+    _F.CPPTYPE_INT32: (-(2**31), 2**31 - 1),
+    _F.CPPTYPE_UINT32: (0, 2**32 - 1),
 }
-_SHORT: Final = (_F.TYPE_INT32, _F.TYPE_UINT32)
+_SHORT: Final = (_F.CPPTYPE_INT32, _F.CPPTYPE_UINT32)
+#: The largest values that are rounded to a finite number.
+_REAL_MAX: Final = {_F.CPPTYPE_FLOAT: 3.4028235e38, _F.CPPTYPE_DOUBLE: 1.7976931348623157e308}
+_NOT_FINITE: Final = ("NaN", "Infinity", "-Infinity")
+_FLOAT: Final = struct.Struct("<f")
 _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)([.][0-9]+)?([eE][+-]?[0-9]+)?")
 #: Characters that exist in only one of the two alphabets are invalid in the other.
 _URL_ALPHABET: Final = str.maketrans("-_+/", "+/  ")
@@ -131,7 +139,7 @@ class Form:
             self._check_choices(fields)
         try:
             return self.message(**fields)
-        except ValueError as error:  # half a surrogate pair in a string
+        except (ValueError, DecodeError) as error:  # half a surrogate pair in a string, or protobuf's nesting limit
             raise MappingError(f"{self.name}: {error}") from error
 
     def _check_choices(self, fields: Mapping[str, Any]) -> None:
@@ -146,8 +154,9 @@ class Form:
         writers = self.writers
         written = {}
         for field, value in message.ListFields():
-            name, writer = writers[field.number]
-            written[name] = writer(value)
+            known = writers.get(field.number)
+            if known is not None:
+                written[known[0]] = known[1](value)
         return written
 
     def encode(self, data: bytes) -> str:
@@ -221,9 +230,38 @@ def _integer_reader(low: int, high: int) -> Reader:
     return read
 
 
-def _enum_reader(enum: EnumDescriptorProto) -> Reader:
-    numbers = {value.name: value.number for value in enum.value}
-    read_number = _integer_reader(*_RANGES[_F.TYPE_INT32])
+def _real_reader(largest: float) -> Reader:
+    def read(value: Any, _depth: int) -> float:
+        if value in _NOT_FINITE:
+            return float(value)
+        if isinstance(value, str) and _NUMBER.fullmatch(value):
+            value = _decimal(value)
+        if not isinstance(value, int | Decimal) or isinstance(value, bool):
+            raise MappingError(f"expected a number, got {_shown(value)}")
+        number = float(Decimal(value))
+        if abs(number) > largest:
+            raise MappingError(f"{str(value)[:40]} is not between {-largest} and {largest}")
+        return number
+
+    return read
+
+
+def _write_double(value: float) -> float | str:
+    return value if math.isfinite(value) else _dumps(value)
+
+
+def _write_float(value: float) -> float | str:
+    """With the fewest digits that give the same 32 bits: 0.1, not 0.10000000149011612."""
+    for digits in range(6, 10):
+        short = float(f"{value:.{digits}g}")
+        if abs(short) <= _REAL_MAX[_F.CPPTYPE_FLOAT] and _FLOAT.pack(short) == _FLOAT.pack(value):
+            return short
+    return _write_double(value)
+
+
+def _enum_reader(enum: EnumDescriptor) -> Reader:
+    numbers = {value.name: value.number for value in enum.values}
+    read_number = _integer_reader(*_RANGES[_F.CPPTYPE_INT32])
 
     def read(value: Any, depth: int) -> int | None:
         if isinstance(value, str):
@@ -234,8 +272,8 @@ def _enum_reader(enum: EnumDescriptorProto) -> Reader:
     return read
 
 
-def _enum_writer(enum: EnumDescriptorProto) -> Writer:
-    names = {value.number: value.name for value in reversed(enum.value)}
+def _enum_writer(enum: EnumDescriptor) -> Writer:
+    names = {value.number: value.name for value in reversed(list(enum.values))}
     return lambda number: names.get(number, number)
 
 
@@ -263,57 +301,98 @@ def _message_reader(form: Form) -> Reader:
     return lambda value, depth: form.read(value, depth + 1)
 
 
-def _scalar(field: FieldDescriptorProto, enums: Mapping[str, EnumDescriptorProto]) -> tuple[Reader, Writer]:
-    if field.type == _F.TYPE_ENUM:
-        enum = enums[field.type_name]
-        return _enum_reader(enum), _enum_writer(enum)
-    if field.type in _RANGES:
-        return _integer_reader(*_RANGES[field.type]), _same if field.type in _SHORT else str
+def _map_reader(key: FieldDescriptor, read: Reader) -> Reader:
+    """JSON's keys are strings, also for integers and booleans."""
+    read_key, _ = _scalar(key)
+    words = {"true": True, "false": False} if key.type == _F.TYPE_BOOL else {}
+
+    def read_map(value: Any, depth: int) -> dict[Any, Any]:
+        if not isinstance(value, dict):
+            raise MappingError(f"expected an object, got {_shown(value)}")
+        found = {read_key(words.get(name, name), depth): read(item, depth) for name, item in value.items()}
+        if len(found) < len(value):
+            raise MappingError("a key appears twice")
+        return {name: item for name, item in found.items() if item is not None}
+
+    return read_map
+
+
+def _map_writer(write: Writer) -> Writer:
+    return lambda values: {key: write(values[key]) for key in sorted(values)}
+
+
+def _scalar(field: FieldDescriptor) -> tuple[Reader, Writer]:
+    kind = field.cpp_type
+    if field.enum_type is not None:
+        return _enum_reader(field.enum_type), _enum_writer(field.enum_type)
+    if kind in _RANGES:
+        return _integer_reader(*_RANGES[kind]), _same if kind in _SHORT else str
+    if kind in _REAL_MAX:
+        return _real_reader(_REAL_MAX[kind]), _write_float if kind == _F.CPPTYPE_FLOAT else _write_double
     plain: Mapping[int, tuple[Reader, Writer]] = {
         _F.TYPE_BYTES: (_read_bytes, _write_bytes),
         _F.TYPE_STRING: (_read_text, _same),
         _F.TYPE_BOOL: (_read_bool, _same),
     }
-    return plain[field.type]  # a KeyError shows that the API uses a new type
+    return plain[field.type]
 
 
-def _add_field(
-    form: Form, field: FieldDescriptorProto, forms: Mapping[str, Form], enums: Mapping[str, EnumDescriptorProto]
-) -> None:
-    repeated = field.label == _F.LABEL_REPEATED
-    if field.type == _F.TYPE_MESSAGE:
-        inner = forms[field.type_name]
-        form.submessages[field.number] = (field.name, inner, repeated)
-        read = _message_reader(inner)
-        write: Writer = inner.write
+def _single(field: FieldDescriptor, forms: dict[str, Form]) -> tuple[Reader, Writer]:
+    """For one value of the field."""
+    if field.message_type is None:
+        return _scalar(field)
+    inner = _make_form(field.message_type, forms)
+    return _message_reader(inner), inner.write
+
+
+def _is_repeated(field: Any) -> bool:
+    """Old releases of protobuf have only `label`, and new ones only `is_repeated`."""
+    return bool(field.is_repeated if hasattr(field, "is_repeated") else field.label == field.LABEL_REPEATED)
+
+
+def _add_field(form: Form, field: FieldDescriptor, forms: dict[str, Form]) -> None:
+    inner, repeated = field.message_type, _is_repeated(field)
+    if inner is not None and inner.GetOptions().map_entry:
+        read, write = _single(inner.fields_by_name["value"], forms)
+        read, write = _map_reader(inner.fields_by_name["key"], read), _map_writer(write)
     else:
-        read, write = _scalar(field, enums)
-    if repeated:
-        read, write = _list_reader(read), _list_writer(write)
-    if field.HasField("oneof_index") and not field.proto3_optional:
-        form.choices[field.name] = field.oneof_index
+        read, write = _single(field, forms)
+        if inner is not None:
+            form.submessages[field.number] = (field.name, forms[inner.full_name], repeated)
+        if repeated:
+            read, write = _list_reader(read), _list_writer(write)
+    if field.containing_oneof is not None and len(field.containing_oneof.fields) > 1:
+        form.choices[field.name] = field.containing_oneof.index
     form.readers[field.json_name] = form.readers[field.name] = (field.name, read)
     form.writers[field.number] = (field.name, write)
 
 
-def _enums(file: FileDescriptorProto) -> Iterator[tuple[str, EnumDescriptorProto]]:
-    yield from ((f".{file.package}.{enum.name}", enum) for enum in file.enum_type)
-    for message in file.message_type:
-        yield from ((f".{file.package}.{message.name}.{enum.name}", enum) for enum in message.enum_type)
+def _make_form(message: Descriptor, forms: dict[str, Form]) -> Form:
+    """`forms` has those made so far for the same descriptor pool. A message may contain its own type."""
+    form = forms.get(message.full_name)
+    if form is None:
+        form = forms[message.full_name] = Form(message.name, GetMessageClass(message))
+        for field in message.fields:
+            _add_field(form, field, forms)
+        if any(field.type == _F.TYPE_GROUP for field in message.fields):
+            form.submessages.clear()  # proto2's groups have no length, so the message cannot be written in slices
+    return form
 
 
-def _make_forms() -> dict[str, Form]:
-    files = [file for file in FILE_SET.file if file.package != _NOT_ROUTED]
-    enums = {name: enum for file in files for name, enum in _enums(file)}
-    found = {f".{file.package}.{message.name}": message for file in files for message in file.message_type}
-    forms = {name: Form(message.name, getattr(messages, message.name)) for name, message in found.items()}
-    for name, message in found.items():
-        for field in message.field:
-            _add_field(forms[name], field, forms, enums)
-    return {name[1:]: form for name, form in forms.items()}
+def form_of(message: type[Message]) -> Form:
+    """A new form for a message class from any descriptor pool."""
+    return _make_form(cast(Descriptor, message.DESCRIPTOR), {})
 
 
-#: gRPC's own health service has no route, and the only map field of all messages.
+def _api_forms() -> dict[str, Form]:
+    forms: dict[str, Form] = {}
+    for file in FILE_SET.file:
+        for message in file.message_type if file.package != _NOT_ROUTED else ():
+            _make_form(getattr(messages, message.name).DESCRIPTOR, forms)
+    return forms
+
+
+#: gRPC's own health service has no route.
 _NOT_ROUTED: Final = "grpc.health.v1"
-#: {full name of a message: its form}.
-FORMS: Final[Mapping[str, Form]] = _make_forms()
+#: {full name of a message of the API: its form}.
+FORMS: Final[Mapping[str, Form]] = _api_forms()

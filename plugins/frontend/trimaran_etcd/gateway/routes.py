@@ -1,6 +1,7 @@
 """Routes: the URL paths of etcd's gateway, and the RPC behind each.
 
-The table of RPCs (trimaran.api.services) has the paths. Source: etcd server/embed/serve.go (/v3beta/ is served as /v3/).
+The table of RPCs (trimaran.api.services) has the paths; those of services plugins are below SERVICES_PREFIX.
+Source: etcd server/embed/serve.go (/v3beta/ is served as /v3/).
 """
 
 from __future__ import annotations
@@ -9,13 +10,17 @@ from collections.abc import Mapping
 from posixpath import normpath
 from typing import Final, NamedTuple
 
+from google.protobuf.message import Message
+
 from trimaran.api.call import Method
 from trimaran.api.services import RPCS, SPECS
-from trimaran_etcd.gateway.mapping import FORMS, Form
+from trimaran_etcd.gateway.mapping import FORMS, Form, form_of
 from trimaran_etcd.metrics.calls import CallMetrics, MethodMetrics
 
 PREFIX: Final = "/v3/"
 BETA_PREFIX: Final = "/v3beta/"
+#: No built-in route is below this, so a plugin cannot take the place of one.
+SERVICES_PREFIX: Final = "/v3/services"
 METRICS: Final = "/metrics"
 VERSION: Final = "/version"
 HEALTH: Final = "/health"
@@ -48,20 +53,23 @@ def paths() -> Mapping[str, str]:
 
 def make_routes(methods: Mapping[str, Method], metrics: CallMetrics | None = None) -> Mapping[str, Route]:
     """{URL path: route} for the RPCs in `methods`."""
-    return {
-        url: Route(
-            methods[path],
-            _form(RPCS[path].request),
-            _form(RPCS[path].response),
-            None if metrics is None else metrics.of(methods[path], {}),
-        )
-        for url, path in paths().items()
-        if path in methods
+
+    def route(method: Method, request: Form, response: Form) -> Route:
+        return Route(method, request, response, None if metrics is None else metrics.of(method, {}))
+
+    routes = {
+        SERVICES_PREFIX + path: route(method, form_of(method.request), form_of(method.response))
+        for path, method in methods.items()
+        if method.request is not None and method.response is not None
     }
+    for url, path in paths().items():
+        if path in methods:
+            routes[url] = route(methods[path], _form(RPCS[path].request), _form(RPCS[path].response))
+    return routes
 
 
-def _form(message: type) -> Form:
-    return FORMS[message.DESCRIPTOR.full_name]  # type: ignore[attr-defined]
+def _form(message: type[Message]) -> Form:
+    return FORMS[message.DESCRIPTOR.full_name]
 
 
 def canonical(path: str) -> str:

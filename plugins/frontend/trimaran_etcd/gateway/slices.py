@@ -33,8 +33,9 @@ def write_slices(form: Form, data: bytes, out: Out) -> Slices:
         return
     plain, runs = yield from _sort(form, data)
     separator = "{"
-    if plain:
-        out(form.encode(bytes(plain))[:-1])
+    text = form.encode(bytes(plain))
+    if text != "{}":
+        out(text[:-1])
         separator = ","
     for number, spans in runs.items():
         name, inner, repeated = form.submessages[number]
