@@ -14,13 +14,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from trimaran.api.call import Method
 from trimaran.failures import StartupError
 
 #: Version of this interface. A plugin declares the version it was written for; any other is refused when it is loaded.
 PAGES_API_VERSION = 1
+#: Where a frontend serves the menu items of all plugins, as a JSON list of objects with `title` and `script`.
+MENU_PATH: Final = "/pages/menu.json"
 
 
 class PagesError(StartupError):
@@ -40,8 +42,18 @@ class Page(NamedTuple):
     fields: Sequence[tuple[str, str]] = ()
 
 
+class MenuItem(NamedTuple):
+    """An entry in the console's menu. `title` is plain text.
+
+    `script` is the path of one of the plugin's pages: a JavaScript module whose default export fills the view.
+    """
+
+    title: str
+    script: str
+
+
 class Pages(Protocol):
-    """The pages of one plugin. They do not change while the node runs."""
+    """The pages of one plugin. They do not change while the node runs. It may also have `menu`, a list of `MenuItem`."""
 
     @property
     def pages(self) -> Mapping[str, Page]:

@@ -7,6 +7,7 @@ import pluggy
 from trimaran.hooks.frontend import Frontend, FrontendError, FrontendOptions, FrontendPlugin, Served
 from trimaran.hooks.log import Logger, QuietLog
 from trimaran_etcd.frontend import EtcdFrontend
+from trimaran_etcd.gateway.menu import with_menu
 from trimaran_etcd.listeners import Listener, Serves, open_listeners
 from trimaran_etcd.options import EtcdOptions
 from trimaran_etcd.tracing import open_tracing
@@ -26,8 +27,8 @@ def trimaran_frontend() -> FrontendPlugin:
 
 
 def open_frontend(served: Served, options: FrontendOptions) -> Frontend:
-    """Bind the listeners. Raises FrontendError."""
-    own = _own(options)
+    """Bind the listeners. Raises FrontendError, PagesError."""
+    own, pages = _own(options), with_menu(options.pages)
     listeners = _open_all(options, own, served.log) + _open_health_socket(own.health_socket, served.log)
     try:
         tracing = open_tracing(own.tracing, served) if own.tracing.enable else None
@@ -37,7 +38,7 @@ def open_frontend(served: Served, options: FrontendOptions) -> Frontend:
     for serves in (Serves.HTTP, Serves.METRICS):
         if urls := [listener.url for listener in listeners if listener.serves is serves]:
             served.log.info("listening", serves=serves.value, urls=urls)
-    return EtcdFrontend(served, listeners, own, options.pages, tracing)
+    return EtcdFrontend(served, listeners, own, pages, tracing)
 
 
 def check_frontend(options: FrontendOptions) -> None:

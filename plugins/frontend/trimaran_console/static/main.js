@@ -1,6 +1,6 @@
 // The console's frame: the current view, the logged-in user, and the banner above all views.
 
-import { call, logOut, whenLoggedOut } from "./api.js";
+import { ApiError, call, logOut, whenLoggedOut } from "./api.js";
 import { alarms } from "./alarms.js";
 import { watchHealth } from "./banner.js";
 import { button, h } from "./dom.js";
@@ -9,6 +9,7 @@ import { leases } from "./leases.js";
 import { loginForm } from "./login.js";
 import { members } from "./members.js";
 import { overview } from "./overview.js";
+import { pluginViews } from "./plugins.js";
 import { problem } from "./problem.js";
 import { currentRoute, remember } from "./route.js";
 import { top } from "./top.js";
@@ -89,9 +90,20 @@ whenLoggedOut((error) => {
 });
 window.addEventListener("hashchange", followUrl);
 
+async function addPluginViews() {
+  const added = await pluginViews().catch((error) => {
+    throw new ApiError(0, `this member is not responding with its menu (${error.message})`);
+  });
+  for (const { name, title, view } of added) {
+    VIEWS[name] = view;
+    TITLES[name] = title;
+  }
+}
+
 /** Asks for a login only if the member refuses a call without one. Authorizers may do that while `auth enable` is off. */
 async function start() {
   try {
+    await addPluginViews();
     const { enabled } = await call("auth/status");
     await call("cluster/member/list").catch((error) => {
       if (enabled || error.needsLogin || error.code === PERMISSION_DENIED) throw error;
