@@ -11,6 +11,7 @@ import pytest
 from google.protobuf.wrappers_pb2 import BytesValue, Int64Value
 
 from tests.build import REPOSITORY, python_path
+from tests.doc_examples import shown
 from tests.servers import running, trimaran
 
 
@@ -47,8 +48,12 @@ def test_documented_service_and_command_work(tmp_path, monkeypatch):
         values = follow(BytesValue(value=b"visits"), timeout=60)
         assert next(values).value == 0
         client = blocks("services.md", "python")[1].replace("127.0.0.1:2379", server.address)
-        for expected in (1, 2):
-            assert python("-c", client) == f"{expected}\n"
-            assert next(values).value == expected
+        assert python("-c", client) == "1\n"
+        assert next(values).value == 1
+        [(curl, output)] = shown("plugins/services.md")
+        command = ["bash", "-c", curl.replace("127.0.0.1:2379", server.address)]
+        assert subprocess.check_output(command, text=True).splitlines() == output
+        assert next(values).value == 2
         values.cancel()
-        assert python("-m", "trimaran", "count", "vis", "--endpoints", server.address) == "1\n"
+        assert python("-m", "trimaran", "count", "counters/", "--endpoints", server.address) == "1\n"
+        assert python("-m", "trimaran", "--endpoints", server.address, "count", "counters/") == "1\n"

@@ -20,6 +20,8 @@ from trimaran_cli.ctl.values import GoBool
 from trimaran_cli.values import Duration
 
 FORMATS = ("simple", "json", "fields", "table", "protobuf")
+#: Starts click's names for the global flags, so that a command can have a parameter called `key` or `user`.
+_PREFIX = "global_flag_"
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,8 +91,9 @@ def credentials(user: str, password: str, prompt: str) -> tuple[str, str]:
 
 
 def _option(*names: str, **kwargs: Any) -> click.Option:
-    variable = "ETCDCTL_" + names[-1].lstrip("-").upper().replace("-", "_")
-    return click.Option(names, envvar=variable, show_default=kwargs.pop("show_default", True), **kwargs)
+    name = names[-1].lstrip("-").replace("-", "_")
+    kwargs.setdefault("show_default", True)
+    return click.Option((*names, _PREFIX + name), envvar=f"ETCDCTL_{name.upper()}", **kwargs)
 
 
 def _flag(*names: str, default: bool = False, **kwargs: Any) -> click.Option:
@@ -159,7 +162,19 @@ _OPTIONS = global_options()
 #: The global flags that need no value, for code that parses a command line from its beginning.
 BOOLEANS = frozenset(name for option in _OPTIONS if isinstance(option.type, GoBool) for name in option.opts)
 VALUED = frozenset(name for option in _OPTIONS if not isinstance(option.type, GoBool) for name in option.opts)
-_NAMES = frozenset(option.name for option in _OPTIONS)
+
+
+def with_settings(function: Callable[..., None], name: str | None, **attributes: Any) -> CtlCommand:
+    """A command with the function's own parameters and the global flags, which it gets as its first argument."""
+
+    @wraps(function)
+    def run(**params: Any) -> None:
+        given = {each.removeprefix(_PREFIX): params.pop(each) for each in list(params) if each.startswith(_PREFIX)}
+        function(_settings(given, click.get_current_context()), **params)
+
+    made = click.command(name, cls=CtlCommand, **attributes)(run)
+    made.params.extend(global_options())
+    return made
 
 
 def command(
@@ -171,15 +186,8 @@ def command(
     """
 
     def decorate(function: Callable[..., None]) -> CtlCommand:
-        @wraps(function)
-        def run(**params: Any) -> None:
-            given = {each: params.pop(each) for each in _NAMES if each is not None}
-            function(_settings(given, click.get_current_context()), **params)
-
-        wrapped = click.argument("words", nargs=-1, metavar=words)(run)
-        made = click.command(name, cls=CtlCommand, runs_program=runs_program, **attributes)(wrapped)
-        made.params.extend(global_options())
-        return made
+        wrapped = click.argument("words", nargs=-1, metavar=words)(function)
+        return with_settings(wrapped, name, runs_program=runs_program, **attributes)
 
     return decorate
 
@@ -190,6 +198,6 @@ def _settings(given: dict[str, Any], ctx: click.Context) -> Settings:
     for each in ("debug", "insecure_discovery"):
         del given[each]
     endpoints = tuple(each.strip() for each in given.pop("endpoints").split(",") if each.strip())
-    source = ctx.get_parameter_source("command_timeout")
+    source = ctx.get_parameter_source(f"{_PREFIX}command_timeout")
     chosen = source is not None and source is not click.core.ParameterSource.DEFAULT
     return Settings(endpoints=endpoints, command_timeout_given=chosen, **given)
