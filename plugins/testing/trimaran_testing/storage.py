@@ -1,6 +1,6 @@
 """The contract tests for storage plugins, as pytest classes to subclass.
 
-The author of a plugin defines how the two stores of a directory are opened; pytest finds the tests:
+Define how to open the two stores in a directory, and pytest collects the tests:
 
     class TestMyStorage(StorageContract):
         def open(self, path: Path) -> Stores:
@@ -10,8 +10,7 @@ The author of a plugin defines how the two stores of a directory are opened; pyt
 has only a log or only a state store, combine it with another plugin's, as a member would; or subclass
 `LogStoreContract` or `StateStoreContract`. Every failure also shows the promise that was broken.
 
-These tests cannot simulate a power cut: data that a killed process wrote stays in the operating system. Whether a store
-syncs before it returns must be tested separately.
+Data that a killed process wrote stays in the operating system, so only the power failure tests check that a store syncs.
 Source: the docstrings in hooks/storage.py are the contract. Nothing here imports pytest.
 """
 
@@ -21,8 +20,10 @@ import random
 import select
 from abc import abstractmethod
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import ClassVar, NamedTuple
 from unittest import SkipTest
 
@@ -52,11 +53,11 @@ __all__ = [
 ]
 
 #: The minimum and maximum number of reports from a process before it is killed.
-_TOLD_MIN, _TOLD_MAX = 3, 120
+_REPORTS_MIN, _REPORTS_MAX = 3, 120
 #: The log is compacted this far behind its end, at this interval; then the state is synced.
 _KEPT_ENTRIES = 30
 _COMPACT_EVERY = 20
-#: A slow write, and the time in which a process is killed during it.
+#: The size of a slow write, and the window in which the writer is killed.
 _LONG_BYTES = 1 << 20
 _LONG_S = 0.03
 _SYNC_EVERY = 7
@@ -67,8 +68,215 @@ _KEYS = 10
 _WRITES_MAX = 60
 
 
-class LogStoreContract(LogStoreTests):
-    """Subclass it with `open`, for a log without a state store. Paths are new directories."""
+class _Crashes:
+    """Helpers for the tests that use child processes."""
+
+    on_disk: ClassVar[bool | None] = None
+    kills: ClassVar[int] = 6
+
+    def _check_on_disk(self, path: Path) -> None:
+        if self.on_disk is None:
+            # The probe has its own directory, because the tests expect theirs to be empty.
+            with TemporaryDirectory(dir=path.parent) as probe:
+                if not self._outlives_its_process(Path(probe)):
+                    raise SkipTest("this store's data ends with its process (if that is a bug, set on_disk=True)")
+        elif not self.on_disk:
+            raise SkipTest("this storage is not persistent (on_disk=False)")
+
+    def _outlives_its_process(self, path: Path) -> bool:
+        raise NotImplementedError
+
+    def _until_killed(self, child: Forked, chance: random.Random) -> tuple[int, int]:
+        """The highest numbers that the child reported as done and as synced, up to its end."""
+        for _ in range(chance.randint(_REPORTS_MIN, _REPORTS_MAX)):
+            child.read_line()
+        child.kill()
+        reported = [line.split() for line in child.rest()]
+        return _greatest(reported, "done"), _greatest(reported, "synced")
+
+
+class _LogCrashTests(_Crashes, LogStoreTests):
+    """Kills and full disks, for a log."""
+
+    def _outlives_its_process(self, path: Path) -> bool:
+        def write(_emit: Callable[[str], None]) -> None:
+            with closing(self._loaded(path)[0]) as log:
+                log.append([entry(1)], None)
+
+        with forked(write) as child:
+            child.rest()
+        log, contents = self._loaded(path)
+        log.close()
+        return bool(contents.entries)
+
+    @promised(seam.LogStore.append, "on return both survive a power failure, or StorageError is raised")
+    def test_appended_entries_survive_a_kill(self, tmp_path: Path) -> None:
+        """`kill -9` at a random moment; the next process continues with the data it finds."""
+        self._check_on_disk(tmp_path)
+        chance = random.Random(1)  # noqa: S311 -- replayable
+        last = start = 0
+        for _ in range(self.kills):
+            with forked(lambda emit: self._append_forever(tmp_path, emit)) as child:
+                appended, cut = self._until_killed(child, chance)
+            log, contents = self._loaded(tmp_path)
+            log.close()
+            last, start = max(last, appended), max(start, cut)
+            found = contents.start_index + len(contents.entries)
+            if not (contents.start_index >= start and last <= found <= last + 1):
+                fail(
+                    f"the log contains ({contents.start_index}, {found}], but ({start}, {last}] was reported as durable"
+                )
+            equal(contents.entries, run_of(contents.start_index + 1, found), "entries after a kill")
+            equal(contents.hard_state, HardState(1, 2, max(0, found - 1)), "hard state after a kill")
+            last = found
+
+    def _append_forever(self, path: Path, emit: Callable[[str], None]) -> None:
+        log, contents = self._loaded(path)
+        index, start = contents.start_index + len(contents.entries), contents.start_index
+        emit("ready")
+        while True:
+            index += 1
+            log.append([entry(index)], HardState(1, 2, index - 1))
+            emit(f"done {index}")
+            if index % _COMPACT_EVERY == 0 and index - _KEPT_ENTRIES > start:
+                start = index - _KEPT_ENTRIES
+                log.compact(start, 1)
+                emit(f"synced {start}")
+
+    @promised(seam.LogStore.load, "Nothing that an earlier process has begun may arrive later")
+    def test_unfinished_write_of_a_killed_process_does_not_appear_later(self, tmp_path: Path) -> None:
+        """Each process is killed during a long write, and the next one continues immediately."""
+        self._check_on_disk(tmp_path)
+        chance = random.Random(3)  # noqa: S311 -- replayable
+        kept: list[Entry] = []
+        for term in range(1, 2 * self.kills, 2):
+            with forked(partial(self._append_long, tmp_path, term)) as child:
+                child.read_line()
+                select.select([], [], [], chance.random() * _LONG_S)
+                child.kill()
+            log, contents = self._loaded(tmp_path)
+            equal(
+                _ids(contents.entries[: len(kept)]),
+                _ids(kept),
+                "entries of earlier processes, after another was killed",
+            )
+            if len(contents.entries) > len(kept) + 1:
+                fail(f"{len(contents.entries)} entries, but only {len(kept)} existed and one more was in progress")
+            kept = [*contents.entries, entry(len(contents.entries) + 1, term + 1)]
+            log.append(kept[-1:], HardState(term + 1, 1, 0))
+            log.close()
+        log, contents = self._loaded(tmp_path)
+        log.close()
+        equal(_ids(contents.entries), _ids(kept), "entries after the last process")
+
+    def _append_long(self, path: Path, term: int, emit: Callable[[str], None]) -> None:
+        log, contents = self._loaded(path)
+        emit("appending")
+        log.append([entry(len(contents.entries) + 1, term, bytes(_LONG_BYTES))], HardState(term, 1, 0))
+
+    @promised(seam, "A method that cannot do its work raises `StorageError`")
+    def test_log_on_a_full_disk_raises_and_keeps_acknowledged_entries(self, tmp_path: Path) -> None:
+        self._check_on_disk(tmp_path)
+        with forked(lambda emit: self._append_until_refused(tmp_path, emit)) as child:
+            reported = [line.split() for line in child.rest()]
+        log, contents = self._loaded(tmp_path)
+        found = len(contents.entries)
+        done = _greatest(reported, "done")
+        if not done <= found <= done + 1:
+            fail(f"only {found} of {done} acknowledged entries survived: {reported[-2:]}")
+        equal(contents.entries, run_of(1, found), "entries after the disk was full")
+        log.append([entry(found + 1)], None)  # the disk is no longer full
+        log.close()
+        self._expect(tmp_path, run_of(1, found + 1), hard_state=contents.hard_state)
+
+    def _append_until_refused(self, path: Path, emit: Callable[[str], None]) -> None:
+        log, _ = self._loaded(path)
+        numbers = iter(range(1, 1000))
+
+        def append() -> int:
+            number = next(numbers)
+            log.append([entry(number)], HardState(1, 2, number - 1))
+            return number
+
+        _write_until_refused(path, append, log.close, emit)
+
+
+class _StateCrashTests(_Crashes, StateStoreTests):
+    """Kills and full disks, for a state store."""
+
+    def _outlives_its_process(self, path: Path) -> bool:
+        def write(_emit: Callable[[str], None]) -> None:
+            with closing(self._open_state(path)) as state:
+                state.commit(_batch(1))
+                state.sync()
+
+        with forked(write) as child:
+            child.rest()
+        with closing(self._open_state(path)) as state:
+            return state.get("meta", b"applied") is not None
+
+    @promised(seam.StateStore.commit, "after a crash no batch may be there without all earlier ones")
+    def test_kill_leaves_a_prefix_of_the_batches(self, tmp_path: Path) -> None:
+        self._check_on_disk(tmp_path)
+        chance = random.Random(2)  # noqa: S311 -- replayable
+        for _ in range(self.kills):
+            with forked(lambda emit: self._commit_forever(tmp_path, emit)) as child:
+                committed, synced = self._until_killed(child, chance)
+            state = self._open_state(tmp_path)
+            found = int(state.get("meta", b"applied") or b"0")
+            if not synced <= found <= committed + 1:
+                fail(f"the state has applied {found}, but {synced} was synced and {committed} was the last committed")
+            equal(content_of(state.snapshot()), _content_after(found), f"the state that has applied {found}")
+            state.close()
+
+    def _commit_forever(self, path: Path, emit: Callable[[str], None]) -> None:
+        state = self._open_state(path)
+        number = int(state.get("meta", b"applied") or b"0")
+        state.sync()
+        emit(f"synced {number}")
+        while True:
+            number += 1
+            state.commit(_batch(number))
+            emit(f"done {number}")
+            if number % _SYNC_EVERY == 0:
+                state.sync()
+                emit(f"synced {number}")
+
+    @promised(seam, "A method that cannot do its work raises `StorageError`")
+    def test_state_store_on_a_full_disk_raises_and_stays_consistent(self, tmp_path: Path) -> None:
+        self._check_on_disk(tmp_path)
+        with forked(lambda emit: self._commit_until_refused(tmp_path, emit)) as child:
+            reported = [line.split() for line in child.rest()]
+        state = self._open_state(tmp_path)
+        found = int(state.get("meta", b"applied") or b"0")
+        done = _greatest(reported, "done")
+        if not done <= found <= done + 1:
+            fail(f"the state has applied {found}, but {done} was committed before a clean exit: {reported[-2:]}")
+        equal(content_of(state.snapshot()), _content_after(found), f"the state that has applied {found}")
+        state.commit(_batch(found + 1))
+        state.sync()
+        equal(content_of(state.snapshot()), _content_after(found + 1), "the state after disk space was freed")
+        state.close()
+
+    def _commit_until_refused(self, path: Path, emit: Callable[[str], None]) -> None:
+        state = self._open_state(path)
+        numbers = iter(range(1, 1000))
+
+        def commit() -> int:
+            number = next(numbers)
+            state.commit(_batch(number))
+            state.sync()
+            return number
+
+        _write_until_refused(path, commit, state.close, emit)
+
+
+class LogStoreContract(_LogCrashTests):
+    """Subclass it with `open`, for a log without a state store. Paths are new directories.
+
+    `on_disk` and `kills` are as in `StorageContract`. If `on_disk` is not set, the suite checks whether data outlives
+    the process that wrote it.
+    """
 
     @abstractmethod
     def open(self, path: Path) -> LogStore: ...
@@ -77,8 +285,12 @@ class LogStoreContract(LogStoreTests):
         return self.open(path)
 
 
-class StateStoreContract(StateStoreTests):
-    """Subclass it with `open`, for a state store without a log. Paths are new directories."""
+class StateStoreContract(_StateCrashTests):
+    """Subclass it with `open`, for a state store without a log. Paths are new directories.
+
+    `on_disk` and `kills` are as in `StorageContract`. If `on_disk` is not set, the suite checks whether data outlives
+    the process that wrote it.
+    """
 
     @abstractmethod
     def open(self, path: Path) -> StateStore: ...
@@ -108,7 +320,7 @@ def open_wrapped(wrapper: Wrapper, path: Path, storage: str = "sqlite") -> Store
     return Stores(wrapper.wrap_log(log_plugin.open_log(StorageOptions(path, make_options(log_plugin, {})))), state)
 
 
-class StorageContract(LogStoreTests, StateStoreTests):
+class StorageContract(_LogCrashTests, _StateCrashTests):
     """Subclass it with `open`. Paths are new directories.
 
     Attributes:
@@ -116,7 +328,7 @@ class StorageContract(LogStoreTests, StateStoreTests):
         kills: the number of processes that are killed while they write.
     """
 
-    on_disk: ClassVar[bool] = True
+    on_disk: ClassVar[bool | None] = True
     kills: ClassVar[int] = 6
 
     @abstractmethod
@@ -150,46 +362,12 @@ class StorageContract(LogStoreTests, StateStoreTests):
         equal(content_of(stores.state.snapshot()), ({"meta": [(b"applied", b"19")]}, [record(19)]), "the state")
         stores.close()
 
-    # --- crashes
-
-    @promised(seam.LogStore.append, "on return both survive a power failure, or StorageError is raised")
-    def test_appended_entries_survive_a_kill(self, tmp_path: Path) -> None:
-        """`kill -9` at a random moment; the next process continues with the data it finds."""
-        self._check_on_disk()
-        chance = random.Random(1)  # noqa: S311 -- replayable
-        last = start = 0
-        for _ in range(self.kills):
-            with forked(lambda emit: self._append_for_ever(tmp_path, emit)) as child:
-                appended, cut = self._until_killed(child, chance)
-            log, contents = self._loaded(tmp_path)
-            log.close()
-            last, start = max(last, appended), max(start, cut)
-            found = contents.start_index + len(contents.entries)
-            if not (contents.start_index >= start and last <= found <= last + 1):
-                fail(
-                    f"the log contains ({contents.start_index}, {found}], but ({start}, {last}] was reported as durable"
-                )
-            equal(contents.entries, run_of(contents.start_index + 1, found), "entries after a kill")
-            equal(contents.hard_state, HardState(1, 2, max(0, found - 1)), "hard state after a kill")
-            last = found
-
-    def _append_for_ever(self, path: Path, emit: Callable[[str], None]) -> None:
-        log, contents = self._loaded(path)
-        index, start = contents.start_index + len(contents.entries), contents.start_index
-        emit("ready")
-        while True:
-            index += 1
-            log.append([entry(index)], HardState(1, 2, index - 1))
-            emit(f"done {index}")
-            if index % _COMPACT_EVERY == 0 and index - _KEPT_ENTRIES > start:
-                start = index - _KEPT_ENTRIES
-                log.compact(start, 1)
-                emit(f"synced {start}")
+    # --- two processes
 
     @promised(seam, "A store on a server keeps a second process out by a lock there")
     def test_store_on_a_server_locks_out_a_second_process(self, tmp_path: Path) -> None:
-        """The kernel does that for stores with files."""
-        self._check_on_disk()
+        """For file-based stores, the kernel takes the lock."""
+        self._check_on_disk(tmp_path)
         stores = self.open(tmp_path)
         stores.log.load()
         stores.log.append([entry(1)], None)
@@ -210,137 +388,15 @@ class StorageContract(LogStoreTests, StateStoreTests):
         else:
             emit("opened")
 
-    @promised(seam.LogStore.load, "Nothing that an earlier process has begun may arrive later")
-    def test_unfinished_write_of_a_killed_process_does_not_appear_later(self, tmp_path: Path) -> None:
-        """Each process is killed during a long write, and the next one continues immediately."""
-        self._check_on_disk()
-        chance = random.Random(3)  # noqa: S311 -- replayable
-        kept: list[Entry] = []
-        for term in range(1, 2 * self.kills, 2):
-            with forked(partial(self._append_long, tmp_path, term)) as child:
-                child.read_line()
-                select.select([], [], [], chance.random() * _LONG_S)
-                child.kill()
-            log, contents = self._loaded(tmp_path)
-            equal(
-                _ids(contents.entries[: len(kept)]),
-                _ids(kept),
-                "entries of earlier processes, after another was killed",
-            )
-            if len(contents.entries) > len(kept) + 1:
-                fail(f"{len(contents.entries)} entries, but only {len(kept)} existed and one more was in progress")
-            kept = [*contents.entries, entry(len(contents.entries) + 1, term + 1)]
-            log.append(kept[-1:], HardState(term + 1, 1, 0))
-            log.close()
-        log, contents = self._loaded(tmp_path)
-        log.close()
-        equal(_ids(contents.entries), _ids(kept), "entries after the last process")
-
-    def _append_long(self, path: Path, term: int, emit: Callable[[str], None]) -> None:
-        log, contents = self._loaded(path)
-        emit("appending")
-        log.append([entry(len(contents.entries) + 1, term, bytes(_LONG_BYTES))], HardState(term, 1, 0))
-
-    @promised(seam.StateStore.commit, "after a crash no batch may be there without all earlier ones")
-    def test_kill_leaves_a_prefix_of_the_batches(self, tmp_path: Path) -> None:
-        self._check_on_disk()
-        chance = random.Random(2)  # noqa: S311 -- replayable
-        for _ in range(self.kills):
-            with forked(lambda emit: self._commit_for_ever(tmp_path, emit)) as child:
-                committed, synced = self._until_killed(child, chance)
-            state = self._open_state(tmp_path)
-            found = int(state.get("meta", b"applied") or b"0")
-            if not synced <= found <= committed + 1:
-                fail(f"the state has applied {found}, but {synced} was synced and {committed} was the last committed")
-            equal(content_of(state.snapshot()), _content_after(found), f"the state that has applied {found}")
-            state.close()
-
-    def _commit_for_ever(self, path: Path, emit: Callable[[str], None]) -> None:
-        state = self._open_state(path)
-        number = int(state.get("meta", b"applied") or b"0")
-        state.sync()
-        emit(f"synced {number}")
-        while True:
-            number += 1
-            state.commit(_batch(number))
-            emit(f"done {number}")
-            if number % _SYNC_EVERY == 0:
-                state.sync()
-                emit(f"synced {number}")
-
-    def _until_killed(self, child: Forked, chance: random.Random) -> tuple[int, int]:
-        """The highest numbers that the child reported as done and as synced, up to its end."""
-        for _ in range(chance.randint(_TOLD_MIN, _TOLD_MAX)):
-            child.read_line()
-        child.kill()
-        reported = [line.split() for line in child.rest()]
-        return _greatest(reported, "done"), _greatest(reported, "synced")
-
-    # --- full disks
-
-    @promised(seam, "A method that cannot do its work raises `StorageError`")
-    def test_log_on_a_full_disk_raises_and_keeps_acknowledged_entries(self, tmp_path: Path) -> None:
-        self._check_on_disk()
-        with forked(lambda emit: self._append_until_refused(tmp_path, emit)) as child:
-            reported = [line.split() for line in child.rest()]
-        log, contents = self._loaded(tmp_path)
-        found = len(contents.entries)
-        done = _greatest(reported, "done")
-        if not done <= found <= done + 1:
-            fail(f"only {found} of {done} entries exist that were reported as durable: {reported[-2:]}")
-        equal(contents.entries, run_of(1, found), "entries after the disk was full")
-        log.append([entry(found + 1)], None)  # there is space again
-        log.close()
-        self._expect(tmp_path, run_of(1, found + 1), hard_state=contents.hard_state)
-
-    def _append_until_refused(self, path: Path, emit: Callable[[str], None]) -> None:
-        log, _ = self._loaded(path)
-        numbers = iter(range(1, 1000))
-
-        def append() -> int:
-            number = next(numbers)
-            log.append([entry(number)], HardState(1, 2, number - 1))
-            return number
-
-        _write_until_refused(path, append, log.close, emit)
-
-    @promised(seam, "A method that cannot do its work raises `StorageError`")
-    def test_state_store_on_a_full_disk_raises_and_stays_consistent(self, tmp_path: Path) -> None:
-        self._check_on_disk()
-        with forked(lambda emit: self._commit_until_refused(tmp_path, emit)) as child:
-            reported = [line.split() for line in child.rest()]
-        state = self._open_state(tmp_path)
-        found = int(state.get("meta", b"applied") or b"0")
-        done = _greatest(reported, "done")
-        if not done <= found <= done + 1:
-            fail(f"the state has applied {found}, but {done} was committed before a clean exit: {reported[-2:]}")
-        equal(content_of(state.snapshot()), _content_after(found), f"the state that has applied {found}")
-        state.commit(_batch(found + 1))
-        state.sync()
-        equal(content_of(state.snapshot()), _content_after(found + 1), "the state after disk space was freed")
-        state.close()
-
-    def _commit_until_refused(self, path: Path, emit: Callable[[str], None]) -> None:
-        state = self._open_state(path)
-        numbers = iter(range(1, 1000))
-
-        def commit() -> int:
-            number = next(numbers)
-            state.commit(_batch(number))
-            state.sync()
-            return number
-
-        _write_until_refused(path, commit, state.close, emit)
-
     # --- damage
 
     @promised(seam.StorageCorruptError, "Stored data has a wrong checksum or violates an invariant.")
     def test_truncated_files_raise_only_storage_errors(self, tmp_path: Path) -> None:
         """Each file in turn loses its second half, or everything.
 
-        The rest may be readable, but must not end the process.
+        What remains may or may not be readable, but must not crash the process.
         """
-        self._check_on_disk()
+        self._check_on_disk(tmp_path)
         stores = self.open(tmp_path)
         stores.log.load()
         for number in range(1, 40):
@@ -378,15 +434,11 @@ class StorageContract(LogStoreTests, StateStoreTests):
             return
         emit("read")
 
-    def _check_on_disk(self) -> None:
-        if not self.on_disk:
-            raise SkipTest("this storage is not persistent (on_disk=False)")
-
 
 def _write_until_refused(
     path: Path, write: Callable[[], int], close: Callable[[], None], emit: Callable[[str], None]
 ) -> None:
-    """Write with free space, then with little space, then with none; and close the store at the end."""
+    """Write with plenty of space, then with little, then with none, and finally close the store."""
     try:
         for _ in range(_WRITES_MAX // 3):
             emit(f"done {write()}")
