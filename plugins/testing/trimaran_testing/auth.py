@@ -1,13 +1,13 @@
 """The contract tests for auth plugins, as pytest classes to subclass.
 
-The author of a plugin returns the plugin, and its options if it needs some; pytest finds the tests:
+Return your plugin from `open`, with any options it needs, and pytest collects the tests:
 
     class TestMyTokens(TokensContract):
         def open(self, folder: Path) -> Provider:
             return Provider(trimaran_auth(), {"key_file": make_key(folder)})
 
-A plugin provides one or more things, and there is a suite for each: subclass the suites for those that the plugin
-provides. `AuthProviderContract` has all. Every failure also shows the promise that was broken.
+There is one suite for each capability of an auth plugin. Subclass those that apply, or `AuthProviderContract`,
+which includes them all. Every failure also shows the promise that was broken.
 Source: the docstrings in hooks/auth.py are the contract. Nothing here imports pytest.
 """
 
@@ -43,7 +43,7 @@ from trimaran_testing.promises import equal, fail, promised, short
 from trimaran_testing.recording import KeptLog
 from trimaran_testing.renamed import RenamedTests
 
-#: User names. etcd accepts all except the empty one.
+#: User names. etcd accepts any non-empty name.
 _USERS = ("root", "alice", "Alice", "a b", "o'brien@example.org", 'quo"te\\', "zoë", "名前", "\U0001f511", "n" * 256)
 
 _PASSWORDS = (
@@ -68,7 +68,7 @@ _TOKEN_CHARACTERS_MAX = 8192
 
 
 class Clock:
-    """Both clocks of `AuthOptions`, moved by the test."""
+    """Both clocks of `AuthOptions`, advanced by the test."""
 
     def __init__(self) -> None:
         self.now_s = 1000.0
@@ -80,7 +80,7 @@ class Clock:
 
 
 class Provider(NamedTuple):
-    """A plugin and its options, as in its table of the configuration.
+    """A plugin and its options, as they would appear in the configuration file.
 
     Attributes:
         known: callers and their users; at least one if the plugin identifies callers.
@@ -115,13 +115,13 @@ class _Member(NamedTuple):
 
 
 class AuthContract(RenamedTests, ABC):
-    """The common part of the suites. Subclass the classes below, for what the plugin provides."""
+    """The common part of the suites. Subclass the suites below that apply to the plugin."""
 
     @abstractmethod
     def open(self, folder: Path) -> Provider:
         """The provider of one member, with its files in `folder`.
 
-        Called again with the same folder for equal members.
+        Called again with the same folder for identically configured members.
         """
 
     def _ask(self, folder: Path, clock: Clock | None = None, log: KeptLog | None = None) -> _Member:
@@ -204,7 +204,7 @@ def _refusal(opener: Callable[[AuthOptions], Any], asked: AuthOptions, values: o
 class PasswordsContract(AuthContract):
     """Subclass it with `open`. Use the cheapest options, because the tests create several hundred hashes."""
 
-    #: Whether the bytes after the 72nd count, as in all algorithms except bcrypt.
+    #: Whether bytes beyond the first 72 are significant, as in every algorithm but bcrypt.
     long_passwords: ClassVar[bool] = True
 
     def _open_passwords(self, folder: Path, log: KeptLog | None = None) -> Passwords:
@@ -291,7 +291,7 @@ class PasswordsContract(AuthContract):
 class UserPasswordsContract(AuthContract):
     """Subclass it with `open`, whose provider lists users and their passwords."""
 
-    #: Whether the bytes after the 72nd count, as in all algorithms except bcrypt.
+    #: Whether bytes beyond the first 72 are significant, as in every algorithm but bcrypt.
     long_passwords: ClassVar[bool] = True
 
     def _open_users(self, folder: Path, log: KeptLog | None = None) -> tuple[UserPasswords, dict[str, bytes]]:
@@ -367,7 +367,7 @@ class TokensContract(AuthContract):
         return tokens.issue(user, auth_revision)
 
     def refused_tokens(self, folder: Path) -> Mapping[str, str]:  # noqa: ARG002 - for subclasses
-        """Tokens that must be refused, keyed by their defect. They should be valid in every other way.
+        """Tokens that must be refused, keyed by a description of the defect. They should be valid in every other way.
 
         For example {"made for another audience": ..., "expired": ..., "signed with another key": ...}. `folder` is the
         one previously passed to `open`.
@@ -444,8 +444,8 @@ class TokensContract(AuthContract):
         token = self.token_of(tokens, self.users[0], 3)
         for at in range(len(token)):
             for other in {"A", "b", "0", "."} - {token[at]}:
-                equal(tokens.resolve(token[:at] + other + token[at + 1 :]), None, f"a token changed at {at}")
-            equal(tokens.resolve(token[:at]), None, f"a token truncated at {at}")
+                equal(tokens.resolve(token[:at] + other + token[at + 1 :]), None, f"a token modified at offset {at}")
+            equal(tokens.resolve(token[:at]), None, f"a token truncated at offset {at}")
             equal(tokens.resolve(token[:at] + token[at + 1 :]), None, f"a token with character {at} removed")
 
     @promised(Tokens.resolve, "None for a token that is forged, expired, revoked or malformed.")
@@ -491,7 +491,7 @@ class TokensContract(AuthContract):
     def test_adopted_token_resolves_on_another_member(self, tmp_path: Path) -> None:
         one, two = self._open_tokens(tmp_path), self._open_tokens(tmp_path)
         if not isinstance(two, LocalTokens):
-            return  # every member recognises its tokens, or none is issued: there is nothing to adopt
+            return  # tokens are valid on every member, or none are issued: nothing to adopt
         given = [(self.token_of(one, user, 5), user) for user in self.users]
         own = {self.token_of(two, user, 5) for user in self.users}
         for token, user in given:
@@ -572,7 +572,7 @@ class CallersContract(AuthContract):
                     fail(f"a caller must be a user's name or None, but was {short(user)}")
 
 
-#: What a plugin can provide, and the suite for it.
+#: The suite for each capability.
 _SUITES: dict[str, type] = {
     "open_passwords": PasswordsContract,
     "open_tokens": TokensContract,
@@ -582,9 +582,9 @@ _SUITES: dict[str, type] = {
 
 
 class AuthProviderContract(PasswordsContract, UserPasswordsContract, TokensContract, CallersContract):
-    """Subclass it with `open`, for a plugin that provides several of these.
+    """Subclass it with `open`, for a plugin with several capabilities.
 
-    Tests for missing ones are skipped with a reason.
+    Tests for capabilities that it lacks are skipped.
     """
 
     def _not_given(self, why: str) -> NoReturn:

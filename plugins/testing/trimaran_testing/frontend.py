@@ -1,6 +1,6 @@
 """The contract tests for frontends, as a pytest class to subclass.
 
-The author of a frontend provides a client for its protocol, with one call per connection; pytest finds the tests:
+Provide a client for your protocol that makes one call per connection, and pytest collects the tests:
 
     async def call(url: str, path: str) -> FrontendCall:
         return MyCall(await trio.open_tcp_stream(...), path)
@@ -9,7 +9,7 @@ The author of a frontend provides a client for its protocol, with one call per c
         def open(self) -> Wire:
             return Wire(trimaran_frontend(), call)
 
-Messages are compared as messages of the API, so a frontend may translate them. Every failure also shows the promise
+Messages are compared after they are decoded, so a frontend may translate them. Every failure also shows the promise
 that was broken.
 Source: the docstrings in hooks/frontend.py and api/call.py are the contract. Nothing here imports pytest.
 """
@@ -52,9 +52,9 @@ from trimaran_testing.loop import check_turns, open_sockets, until_closed
 from trimaran_testing.promises import equal, fail, promised, short
 from trimaran_testing.renamed import RenamedTests
 
-#: A test that takes longer is considered to hang.
+#: A test that takes longer than this has hung.
 _DEADLINE_S = 60.0
-#: More than all buffers between a frontend and a client that does not read can hold.
+#: Enough to fill every buffer between a frontend and a client that is not reading.
 _FLOOD_BYTES = 64 << 20
 _BLOB_BYTES = 64 << 10
 _UNIMPLEMENTED = 12
@@ -79,7 +79,7 @@ class FrontendCall(Protocol):
         ...
 
     async def finish(self) -> None:
-        """Send no more messages. A call with one message starts now at the latest. May raise CallError."""
+        """Send no more messages. A unary call starts now, if it has not already. May raise CallError."""
         ...
 
     async def receive(self) -> bytes | None:
@@ -113,9 +113,9 @@ class Wire(NamedTuple):
 
     Attributes:
         call: starts a call on a new connection, with the URL of a listener and the path of a method.
-        options: the plugin's table of the configuration.
+        options: the plugin's table in the configuration file.
         urls: the URLs to listen on, with any port.
-        connect: opens a plain connection to a listener, for invalid data.
+        connect: opens a raw connection to a listener, for sending invalid data.
     """
 
     plugin: FrontendPlugin
@@ -187,7 +187,7 @@ class FrontendContract(RenamedTests, ABC):
             async with self._serving() as serving:
                 equal(len(serving.frontend.urls), len(self.wire.urls), "the number of URLs it listens on")
                 if self.wire.urls[0].endswith(":0") and serving.url.endswith(":0"):
-                    fail(f"it reports {serving.url}, to which no client can connect")
+                    fail(f"it reports {serving.url}, which clients cannot connect to")
                 await (await self.wire.connect(serving.url)).aclose()
 
         self._run(test)
@@ -209,7 +209,7 @@ class FrontendContract(RenamedTests, ABC):
                 equal(
                     await self._put(serving, b"k"),
                     put_response(pb.PutRequest(key=b"k", value=b"v")),
-                    "a response in the meantime",
+                    "a response to another client meanwhile",
                 )
 
         self._run(test)
@@ -238,7 +238,7 @@ class FrontendContract(RenamedTests, ABC):
                     if message is not None:
                         fail(f"a call got {short(message)} from a frontend that has stopped")
                 except CallError:
-                    pass  # the usual reaction of most protocols
+                    pass  # what most protocols do
             self._open(FakeMember(), [serving.url]).close()
 
         self._run(test)
@@ -446,7 +446,7 @@ class FrontendContract(RenamedTests, ABC):
                 more = True
                 while more:
                     if sent * _BLOB_BYTES > _FLOOD_BYTES:
-                        fail(f"{_FLOOD_BYTES >> 20} MiB were accepted for a client that reads nothing")
+                        fail(f"{_FLOOD_BYTES >> 20} MiB were accepted for a client that is not reading")
                     more = waiting.send(blob(sent, _BLOB_BYTES).SerializeToString())
                     sent += 1
                     serving.member.turn(lambda: None)
@@ -471,7 +471,7 @@ class FrontendContract(RenamedTests, ABC):
 
     @promised(Call, "After its end (reply, finish, fail, or `cancelled`)")
     def test_client_disconnect_cancels_the_call(self) -> None:
-        """`on_cancel` is called once, with `cancelled` set. Otherwise a watch without a client would stay forever."""
+        """`on_cancel` is called once, with `cancelled` set. Otherwise an abandoned watch would leak."""
 
         async def test() -> None:
             async with self._serving() as serving, self._calling(serving, WATCH) as call:
@@ -510,7 +510,7 @@ class FrontendContract(RenamedTests, ABC):
                         try:
                             await stranger.send_all(garbage)
                         except trio.BrokenResourceError:
-                            pass  # correct: it was disconnected before it had sent everything
+                            pass  # expected: disconnected before everything was sent
                     request = _watch(b"%d" % number)
                     await call.send(request.SerializeToString())
                     equal(await _event(call), event(request), "an event on an existing call")
@@ -534,7 +534,7 @@ class FrontendContract(RenamedTests, ABC):
                 equal(
                     await self._put(serving, b"k"),
                     put_response(pb.PutRequest(key=b"k", value=b"v")),
-                    "a response in the meantime",
+                    "a response to another client meanwhile",
                 )
 
         self._run(test)

@@ -1,6 +1,6 @@
-"""Tests of the kernel with a given storage: keys, transactions, history, watches, leases, and data after a crash.
+"""Tests of the kernel on a given storage backend: keys, transactions, history, watches, leases and crash recovery.
 
-There are two ways to run them. The author of a plugin subclasses this alongside the storage contract:
+There are two ways to run them. In a plugin's own tests, subclass this alongside the storage contract:
 
     class TestKernel(KernelContract):
         storage = trimaran_storage()
@@ -38,7 +38,7 @@ from trimaran_testing.promises import equal, fail
 from trimaran_testing.renamed import RenamedTests
 from trimaran_tools.check import check_data_dir
 
-#: A test that takes longer is considered to hang.
+#: A test that takes longer than this has hung.
 _DEADLINE_S = 60.0
 _KEYS = 200
 #: The number of writes after which a node is killed, and the number of kills.
@@ -50,14 +50,14 @@ class KernelContract(RenamedTests):
     """Subclass it with `storage` or `settings`. Each test has its own node."""
 
     storage: ClassVar[str | StoragePlugin] = "sqlite"
-    #: The storage for the log; "" selects the default for `storage`.
+    #: The backend for the log; "" selects the default for `storage`.
     log_storage: ClassVar[str | StoragePlugin] = ""
     plugin_options: ClassVar[Mapping[str, Mapping[str, Any]]] = {}
 
     def settings(self, folder: Path) -> dict[str, Any]:
         """Settings for a node with its data in `folder`. The same folder always gives the same member.
 
-        Override it for a storage on a server: each folder needs its own namespace there.
+        Override it for a backend on a remote server: each folder needs its own namespace there.
         """
         return {
             "data_dir": folder,
@@ -105,7 +105,7 @@ class KernelContract(RenamedTests):
             page = await node.get_prefix("k/")
             equal([kv.key for kv in page.kvs], [b"k/%04d" % n for n in range(_KEYS)], "keys of a prefix")
             half = await node.get_prefix("k/", revision=1 + _KEYS // 2)
-            equal(half.count, _KEYS // 2, "keys at the revision when half were written")
+            equal(half.count, _KEYS // 2, "keys as of the halfway revision")
             some = await node.get_range("k/0050", "k/0150", limit=7)
             equal((len(some.kvs), some.count, some.more), (7, 100, True), "a page of a range")
             equal((await node.delete_prefix("k/0")).deleted, _KEYS, "keys deleted")
@@ -140,13 +140,13 @@ class KernelContract(RenamedTests):
             before = await node.get_prefix("k")
             await node.compact(250, physical=True)
             equal((await node.get_prefix("k")).kvs, before.kvs, "current keys after a compaction")
-            equal((await node.get_prefix("k", revision=250)).count, 30, "keys at the revision of the compaction")
+            equal((await node.get_prefix("k", revision=250)).count, 30, "keys at the compaction revision")
             try:
                 await node.get("k1", revision=249)
             except errors.Compacted:
                 pass  # the same error as etcd's
             else:
-                fail("a revision below the compaction was read")
+                fail("reading a compacted revision succeeded")
             await node.maintenance.defragment()
             equal((await node.get_prefix("k")).kvs, before.kvs, "current keys after a defragmentation")
 
@@ -262,7 +262,7 @@ class KernelContract(RenamedTests):
 
 
 async def _fill(node: Client) -> None:
-    """Write different data: versions, deletions, leases, a compaction and later changes."""
+    """Write a mix of data: versions, deletions, leases, a compaction and later changes."""
     lease = await node.lease_grant(3600, lease_id=4711)
     for n in range(120):
         await node.put(b"k%d" % (n % 9), b"%d" % n * 20, lease=lease.id if n % 3 == 0 else 0)
@@ -283,5 +283,5 @@ async def _everything(node: Client) -> object:
 async def _expect_numbers(acknowledged: int, node: Client) -> None:
     kvs = (await node.get_prefix("n/")).kvs
     if not acknowledged <= len(kvs) <= acknowledged + 1:
-        fail(f"only {len(kvs)} of {acknowledged} acknowledged writes exist")
+        fail(f"only {len(kvs)} of {acknowledged} acknowledged writes survived")
     equal([kv.key for kv in kvs], [b"n/%06d" % n for n in range(1, len(kvs) + 1)], "keys after a kill")

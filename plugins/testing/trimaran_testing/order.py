@@ -1,13 +1,13 @@
 """The contract tests for order plugins, as pytest classes to subclass.
 
-The author of a shared log defines how a member opens it; pytest finds the tests:
+For a shared log, define how a member opens it, and pytest collects the tests:
 
     class TestMyLog(SharedLogContract):
         def open(self, path: Path) -> SharedLog:
             return MyLog(path / "log")
 
-Each call is another member's access. The same path is the same log, and a new path an empty one; a log that is not in
-files derives a name from it. A consensus is tested by the simulator instead, with the plugin's name:
+Each call opens the log for a different member. The same path must open the same log, and a new path an empty one; a log
+on a server derives its name from the path. A consensus plugin is tested in the simulator instead, by name:
 
     class TestMyConsensus(ConsensusContract):
         order = "paxos"
@@ -42,9 +42,9 @@ from trimaran_testing.renamed import RenamedTests
 from trimaran_testing.sim.plan import RunSettings
 from trimaran_testing.sim.run import run
 
-#: How long an event may take that the contract promises for "soon", in seconds. Only a broken plugin needs it all.
+#: The timeout for anything that the contract says happens "soon". Only a broken plugin reaches it.
 _SOON_S = 30.0
-#: The highest id of a member, and the highest mark.
+#: The highest member ID, and the highest mark.
 _ID_MAX = (1 << 63) - 1
 #: Ten years: longer than any plausible expiry.
 _LONG_S = 10 * 365 * 24 * 3600.0
@@ -146,7 +146,7 @@ class SharedLogContract(RenamedTests):
         seam.SharedLog.append, "the call fails with TrimmedError if any entry after index `after` has been trimmed"
     )
     def test_a_late_attempt_is_refused(self, tmp_path: Path) -> None:
-        """Its first attempt may have been successful, and trimmed meanwhile."""
+        """The first attempt may have succeeded, and been trimmed since."""
         with self._members(tmp_path, 1) as (log,):
             self._trimmed(log)
             _refused(lambda: log.append(3, 999, 1, b"x"), "a batch of a member that has only seen entry 3")
@@ -189,7 +189,7 @@ class SharedLogContract(RenamedTests):
 
     @promised(seam.SharedLog.append, "on return it is as safe as the log promises")
     def test_appended_entries_survive_a_power_cut(self, tmp_path: Path) -> None:
-        """For a log in files. For a log on a server, the server guarantees this."""
+        """Applies only to a file-based log; otherwise the server is responsible."""
         live = tmp_path / "live"
         live.mkdir()
         power = PowerCut(live)
@@ -231,7 +231,7 @@ class SharedLogContract(RenamedTests):
                 if found != marks[: len(found)] or (after < 6 and view.batches[-1].last <= after):
                     fail(f"a read after entry {after} returned the batches {found} of {marks}")
             equal(log.read(7).batches, [], "batches after an entry that does not exist")
-            # As after a backup was restored: the member then finds out that its history is lost.
+            # As after a backup was restored: the member then learns that its history is lost.
             equal(log.append(20, 4, 1, b"4").last, 7, "the last index after a batch of a member that has seen entry 20")
 
     @promised(seam.View, "All fields come from one atomic read")
@@ -334,7 +334,7 @@ class SharedLogContract(RenamedTests):
                 equal(found, other.read(4), "the result of a non-blocking read")
                 asked += (append is not None) + (read is not None)
             if not asked:
-                fail("every non-blocking call was declined, although the log had been reached before")
+                fail("every non-blocking call was declined, although the log was already connected")
             late = log.ask_append(3, 999, 1, b"x")
             _refused(
                 lambda: log.append(3, 999, 1, b"x") if late is None else _result(late), "a late non-blocking append"
@@ -351,7 +351,7 @@ class SharedLogContract(RenamedTests):
             equal((other.read(0).term, other.read(0).leader), (1, 11), "term and leader")
             one.leave(11)
             equal(sorted(other.attend(22)), [22], "members that are alive after one has left")
-            equal((other.read(0).term, other.read(0).leader), (2, 22), "term and leader after the first has left")
+            equal((other.read(0).term, other.read(0).leader), (2, 22), "term and leader after the first leader left")
             equal(other.append(0, 1, 1, b"").batches[0].term, 2, "the term of a new batch")
 
     @promised(seam.SharedLog.attend, "Returns the IDs of the members that have called this in the last few seconds")
@@ -359,14 +359,14 @@ class SharedLogContract(RenamedTests):
         with self._members(tmp_path, 1) as (log,):
             log.attend(11)
             _until(lambda: sorted(log.attend(22)) == [22], "a silent member still counts as alive")
-            equal((log.read(0).term, log.read(0).leader), (2, 22), "term and leader after the first was silent")
+            equal((log.read(0).term, log.read(0).leader), (2, 22), "term and leader after the first leader went silent")
 
     # --- messages
 
     @promised(seam.SharedLog.wait, "Returns the messages, each only once")
     def test_messages_reach_their_recipient(self, tmp_path: Path) -> None:
         with self._members(tmp_path, 3) as (one, two, three):
-            equal((list(two.wait(2, 0.0)), list(three.wait(3, 0.0))), ([], []), "messages before any was sent")
+            equal((list(two.wait(2, 0.0)), list(three.wait(3, 0.0))), ([], []), "messages before any were sent")
             one.post([(2, b"a"), (3, b"b"), (2, b"\0c")])
             one.post([(2, b"d")])
             equal(_messages(two, 2, 3), [b"a", b"\0c", b"d"], "messages to member 2")
@@ -375,7 +375,7 @@ class SharedLogContract(RenamedTests):
 
     @promised(seam.SharedLog.wait, "Another member's `append` ends the wait.")
     def test_an_append_wakes_a_waiting_member(self, tmp_path: Path) -> None:
-        """Appends are repeated, since one may precede the wait. So are waits, since the first ones may end for no reason."""
+        """Appends are repeated because one may precede the wait, and waits because they may return spuriously."""
         with self._members(tmp_path, 2) as (waiter, writer):
             writer.attend(1)
             marks = itertools.count(1)
@@ -387,7 +387,7 @@ class SharedLogContract(RenamedTests):
 
             for _ in range(10):
                 waiting = _in_background(partial(waiter.wait, 2, 10 * _SOON_S))
-                _until(partial(woken, waiting), "a member still waits while another one appends")
+                _until(partial(woken, waiting), "a waiting member was not woken by another member's append")
                 waiting.result()
 
     @promised(seam.SharedLog.close, "End the calls in progress on other threads")
@@ -409,7 +409,7 @@ class SharedLogContract(RenamedTests):
         with self._members(tmp_path, 2) as (one, other):
             equal(_loaded(one), (None, b""), "the snapshot of a new log")
             equal(one.save(Position(0, 0, 0), iter([b"first"])), True, "whether the first snapshot was saved")
-            equal(other.save(Position(0, 0, 0), iter([b"again"])), False, "whether another first one was saved")
+            equal(other.save(Position(0, 0, 0), iter([b"again"])), False, "whether a second initial snapshot was saved")
             equal(_loaded(other), (Position(0, 0, 0), b"first"), "the snapshot without entries")
             one.attend(1)
             one.append(0, 7, 4, b"")
@@ -438,7 +438,7 @@ class SharedLogContract(RenamedTests):
 
 
 class ConsensusContract(RenamedTests):
-    """Subclass it with `order`, the name of an installed plugin. Each seed is a cluster with faults."""
+    """Subclass it with `order`, the name of an installed plugin. Each seed simulates a cluster under faults."""
 
     order: ClassVar[str]
     seeds: ClassVar[int] = 20
@@ -569,7 +569,7 @@ def _messages(log: SharedLog, member: int, count: int) -> list[bytes]:
         got.extend(log.wait(member, 0.1))
         return len(got) >= count
 
-    _until(all_there, f"only {len(got)} of {count} messages have arrived")
+    _until(all_there, f"only {len(got)} of {count} messages arrived")
     return got
 
 

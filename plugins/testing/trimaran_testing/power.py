@@ -20,7 +20,7 @@ from unittest import SkipTest
 _CACHESTAT: Final = 451
 _PAGE_BYTES: Final = 4096
 
-#: Whether a page that is not synced has reached the disk anyway: the system may write any of them at any time.
+#: Whether an unsynced page reached the disk anyway: the OS may write any of them back at any time.
 Luck = Callable[[], bool]
 
 
@@ -65,7 +65,7 @@ def _seen(path: Path, before: _File | None) -> _File:
         content = file.read()
     if before is None:  # what was synced before is unknown, so the content counts as synced
         return _File(content, unsynced, content)
-    # If something new is on the disk, the file was synced meanwhile, and with it all that was there before.
+    # New data on disk means that the file has been synced since, including its earlier content.
     synced = bool(before.unsynced - unsynced) or any(
         content[page : page + _PAGE_BYTES] != before.content[page : page + _PAGE_BYTES]
         for page in range(0, len(content), _PAGE_BYTES)
@@ -75,7 +75,7 @@ def _seen(path: Path, before: _File | None) -> _File:
 
 
 def _without(content: bytes, lost: Sequence[int], before: bytes) -> bytes:
-    """The content if the lost pages still are as `before`. If the file has grown, it ends before a lost end."""
+    """The content with lost pages reverted to `before`. Lost pages at the end of a grown file are cut off."""
     left, end = bytearray(content), len(content)
     for page in reversed(lost):
         old = before[page : page + _PAGE_BYTES]

@@ -1,6 +1,6 @@
 """The failure messages of contract tests: what was observed, and the promise that it breaks, quoted from the contract.
 
-pytest does not rewrite asserts of installed modules, so all messages are written here. Knows no kind of plugin.
+pytest does not rewrite asserts of installed modules, so all messages are built here, for every kind of plugin.
 """
 
 from __future__ import annotations

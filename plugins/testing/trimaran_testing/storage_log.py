@@ -1,4 +1,4 @@
-"""The contract tests for logs. They compare the log with a list that has the expected content.
+"""The contract tests for logs. They compare the log with an in-memory model.
 
 Source: the docstrings in hooks/storage.py are the contract.
 """
@@ -307,14 +307,14 @@ class LogStoreTests(RenamedTests, ABC):
         log.append(run_of(1, 9), HardState(1, 1, 8))
         log.compact(5, 1)
         log.close()
-        equal(files_open_below(tmp_path), [], "files that are open after the log was closed")
+        equal(files_open_below(tmp_path), [], "files left open after the log was closed")
 
     @promised(
         seam,
         "Opening a store, `load`, the short reads and `close` leave every file and name unchanged",
     )
     def test_loading_changes_nothing(self, tmp_path: Path) -> None:
-        """Neither in an empty directory, nor after a stop or a crash, because the directory may still be refused."""
+        """Checked when empty, after a clean stop and after a crash: the member may yet reject the directory."""
         live, crashed = tmp_path / "live", tmp_path / "crashed"
         live.mkdir()
         self._expect_log_unchanged(live)
@@ -345,7 +345,7 @@ class LogStoreTests(RenamedTests, ABC):
 
 
 class _LogRun:
-    """Random calls to a log, compared with a list that has the expected content. Sometimes reopens the log."""
+    """Random calls to a log, checked against an in-memory model. Sometimes reopens the log."""
 
     def __init__(self, contract: LogStoreTests, path: Path, seed: int) -> None:
         path.mkdir()

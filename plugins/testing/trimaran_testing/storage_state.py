@@ -36,7 +36,7 @@ from trimaran_testing.storage_log import files_below, files_open_below, on_anoth
 
 #: The methods of a state store that write.
 _WRITES = ("commit", "install", "sync", "defragment")
-#: The most snapshots taken during one write, so that they cannot starve it.
+#: The maximum number of snapshots during one write, so that they cannot starve it.
 _SNAPSHOTS_MAX = 100
 
 
@@ -120,7 +120,7 @@ class StateStoreTests(RenamedTests, ABC):
         "Opening a store, `load`, the short reads and `close` leave every file and name unchanged",
     )
     def test_reading_changes_nothing(self, tmp_path: Path) -> None:
-        """Neither in an empty directory, nor after a stop or a crash, because the directory may still be refused."""
+        """Checked when empty, after a clean stop and after a crash: the member may yet reject the directory."""
         live, crashed = tmp_path / "live", tmp_path / "crashed"
         live.mkdir()
         self._expect_state_unchanged(live)
@@ -159,7 +159,7 @@ class StateStoreTests(RenamedTests, ABC):
 
     @promised(StateStore, "Keys and values of buckets may be any bytes of any length, including empty.")
     def test_keys_of_any_length_are_kept_in_order(self, tmp_path: Path) -> None:
-        """If the underlying library has a limit (511 bytes in one, a page in another), the store must hide it."""
+        """If the underlying library has a limit (such as 511 bytes, or one page), the store must hide it."""
         alike = b"a" * 3000
         keys = [b"", b"\0\0", alike[:400], alike[:511], alike[:512], alike[:700], alike]
         keys += [alike + bytes([tail]) for tail in range(256)] + [alike[:2000] + b"b", b"\xff" * 100_000]
@@ -493,7 +493,7 @@ class StateStoreTests(RenamedTests, ABC):
 
     @promised(StateStore.commit, "after a crash no batch may be there without all earlier ones")
     def test_power_cut_leaves_a_prefix_of_the_batches(self, tmp_path: Path) -> None:
-        """At least the synced ones. Of the others, the system may have written any page to the disk, or none."""
+        """Synced batches must survive. Any page of the later ones may or may not have reached the disk."""
         live = tmp_path / "live"
         live.mkdir()
         power = PowerCut(live)
@@ -564,7 +564,7 @@ class StateStoreTests(RenamedTests, ABC):
         content_of(store.snapshot())
         store.defragment()
         store.close()
-        equal(files_open_below(tmp_path), [], "files that are open after the state store was closed")
+        equal(files_open_below(tmp_path), [], "files left open after the state store was closed")
 
     @promised(StateStore.commit, "Apply the batch atomically.")
     def test_random_batches_match_a_dict_model(self, tmp_path: Path) -> None:
@@ -617,7 +617,7 @@ def _expect_read(store: StateStore, positions: list[tuple[int, int]], records: l
 
 
 def _snapshots_during(write: Callable[[], None], store: StateStore) -> list[_Content]:
-    """Start `write` on another thread, and take snapshots until it returns. Raises the error of either."""
+    """Start `write` on another thread, and take snapshots until it returns. Propagates errors from both."""
     start = threading.Barrier(2)
 
     def run() -> None:
@@ -635,4 +635,4 @@ def _snapshots_during(write: Callable[[], None], store: StateStore) -> list[_Con
 
 
 class _StreamBrokenError(OSError):
-    """The error of a stream that breaks in the middle, like a lost connection; not an error of the store."""
+    """Raised by a stream that breaks midway, as when a connection is lost. Not a storage error."""

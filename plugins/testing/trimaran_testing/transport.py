@@ -1,6 +1,6 @@
 """The contract tests for peer transports, as a pytest class to subclass.
 
-The author of a transport defines two members that accept each other; pytest finds the tests:
+Define two members that accept each other, and pytest collects the tests:
 
     class TestMyTransport(PeerTransportContract):
         def open(self, folder: Path) -> Members:
@@ -44,7 +44,7 @@ from trimaran_testing.transport_members import Members as Members
 from trimaran_testing.transport_tests import ends_in_link_error
 
 _MIB = 1 << 20
-#: More messages than all buffers between two processes on one machine can hold.
+#: Enough messages to fill every buffer between two local processes.
 _FLOOD_MESSAGES = 96
 
 
@@ -54,7 +54,7 @@ async def _receive_all(link: Link, count: int) -> list[bytes]:
     while len(received) < count:
         arrived = await link.receive()
         if not arrived:
-            fail(f"the link was closed normally after {len(received)} messages of {count}")
+            fail(f"the link was closed normally after {len(received)} of {count} messages")
         received += arrived
     return received
 
@@ -217,7 +217,7 @@ class PeerTransportContract(DialingTests):
                     if link.proved is not None and member not in link.proved:
                         fail(f"{link.remote} is member {member} but its proof is valid for {set(link.proved)}")
                     if not link.remote:
-                        fail("a link does not have the address of the other side")
+                        fail("a link has no remote address")
 
         self._run(test, tmp_path)
 
@@ -417,7 +417,7 @@ class PeerTransportContract(DialingTests):
 
     @promised(Link.receive, "a cancelled call loses nothing")
     def test_a_cancelled_receive_loses_nothing(self, tmp_path: Path) -> None:
-        """Small messages, of which many arrive at a time, and large ones that arrive in many pieces."""
+        """Small messages that arrive in batches, and large ones that arrive in many pieces."""
 
         async def test(bench: Bench) -> None:
             sizes = [number * 7 % 5000 for number in range(2000)] + [200_000 + number for number in range(60)]
@@ -489,7 +489,7 @@ async def _send_or_break(link: Link, messages: Sequence[bytes]) -> None:
 
 
 async def _stuff(link: Link, messages: Sequence[bytes], nursery: trio.Nursery) -> Callable[[], int]:
-    """Send in the background until the buffers are full. Returns a function for the number of messages sent so far."""
+    """Send in the background until the buffers are full. Returns a function that counts the messages sent so far."""
     taken = 0
 
     async def send() -> None:

@@ -1,6 +1,6 @@
-"""Tools for the tests of transports: transports, links, streams, and a connection that can be cut.
+"""Helpers for the transport tests: transports, links, streams, and a connection that can be cut.
 
-Knows no promises.
+Checks nothing itself.
 Invariant: everything opened on a bench is closed when its block ends, also after an error, so that a failed test leaves
 nothing open.
 """
@@ -18,7 +18,7 @@ import trio
 from trimaran.hooks.transport import Link, Transport, TransportOptions
 from trimaran_testing.transport_members import Members
 
-#: Closing that takes longer is considered to hang.
+#: A close that takes longer than this has hung.
 _CLOSING_S = 60.0
 
 
@@ -113,7 +113,7 @@ class BenchWire:
         self._left: float = float("inf")
 
     def cut_after(self, size: int) -> None:
-        """Forward this number of further bytes from the dialing side, then close both connections."""
+        """Forward this many more bytes from the dialing side, then close both connections."""
         self._left = size
 
     async def run(self) -> None:

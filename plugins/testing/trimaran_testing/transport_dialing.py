@@ -105,7 +105,7 @@ class DialingTests(TransportTests):
                     try:
                         await stranger.send_all(garbage)
                     except trio.BrokenResourceError:
-                        pass  # correct: it was disconnected before it had sent everything
+                        pass  # expected: disconnected before everything was sent
                     await stranger.aclose()
                     await pair.dialed.send([b"meanwhile"])
                     equal(await pair.accepted.receive(), [b"meanwhile"], "a message on an existing link")
@@ -190,7 +190,7 @@ class DialingTests(TransportTests):
 
             async def handle(link: Link) -> None:
                 if link.greeting == b"bad":
-                    raise LinkError(f"{link.remote} is not wanted here")
+                    raise LinkError(f"{link.remote} is refused")
                 await link.send(await link.receive())
 
             async with trio.open_nursery() as nursery:
@@ -200,7 +200,7 @@ class DialingTests(TransportTests):
                 try:
                     equal(await bad.receive(), [], "the result of receive after the handler ended")
                 except LinkError:
-                    pass  # a broken link is correct too
+                    pass  # a broken link is also acceptable
                 await good.send([b"still here"])
                 equal(await good.receive(), [b"still here"], "the response on the other link")
                 await bad.aclose()

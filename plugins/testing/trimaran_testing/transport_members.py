@@ -1,6 +1,6 @@
 """What a transport's author passes to the contract tests: two members that accept each other, and plain connections.
 
-Knows nothing of the tests. Plain connections send data that does not come from a member, or from a broken network.
+Independent of the tests, which use plain connections to imitate non-members and broken networks.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class Streams(Protocol):
         ...
 
     def nowhere(self, like: str) -> list[str]:
-        """URLs that lead to no listener: a free address, a host that does not exist, and an invalid URL."""
+        """URLs without a listener: an unused address, a host that does not exist, and an invalid URL."""
         ...
 
 
@@ -63,7 +63,7 @@ def _moved(url: str, port: int) -> str:
 class Members(NamedTuple):
     """A transport, and the options for members 1 and 2 of a cluster.
 
-    They accept each other; each has one URL to listen on. `known` of both has both members with a URL. Tests open the
+    They accept each other; each has one URL to listen on. Each one's `known` lists both members' URLs. Tests open the
     transports, change `message_bytes_max` and `handshake_s`, and dial the URLs in `Transport.urls`. If the URLs do not
     have a host and a port, `streams` is required.
     """

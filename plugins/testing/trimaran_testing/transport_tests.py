@@ -16,7 +16,7 @@ from trimaran_testing.renamed import RenamedTests
 from trimaran_testing.transport_bench import Bench
 from trimaran_testing.transport_members import Members
 
-#: A test that takes longer is considered to hang. On an idle machine, each takes less than a second.
+#: A test that takes longer than this has hung. On an idle machine, each takes less than a second.
 _DEADLINE_S = 60.0
 
 
