@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import ast
-from collections.abc import Iterator
+import re
+import tomllib
+from collections.abc import Iterable, Iterator
 from graphlib import TopologicalSorter
 from pathlib import Path
 
@@ -19,41 +21,59 @@ LAYERS = ("api", "metrics", "order", "raft", "mvcc", "state", "member", "hooks",
 PURE = LAYERS[:7]
 #: Modules of `trimaran` that only give the client and the command line their public paths.
 FACADES = {"__main__.py", "client.py", "errors.py", "recipes.py"}
-#: Packages that others may import. No package imports any other one.
-LIBRARIES = {
-    "trimaran_support": set(PLUGINS),
-    "trimaran_settings": {"trimaran_client", "trimaran_testing", "trimaran_cli"},
-    "trimaran_h2": {"trimaran_etcd", "trimaran_client"},
-    "trimaran_snapshot": {"trimaran_maintenance", "trimaran_tools"},
-    "trimaran_encrypted": {"trimaran_testing", "trimaran_tools", "trimaran_cli", "trimaran_backup"},
-    "trimaran_shared_log": {"trimaran_tools", "trimaran_testing"},
-    "trimaran_tools": {"trimaran_client", "trimaran_testing", "trimaran_cli", "trimaran_backup"},
-    "trimaran_backup": {"trimaran_cli"},
-    "trimaran_sqlite": {"trimaran_backup"},
-    "trimaran_client": {"trimaran_testing", "trimaran_cli", "trimaran_tasks", "trimaran_backup"},
-    "trimaran_maintenance": {"trimaran_tasks", "trimaran_backup"},
-    "trimaran_testing": {"trimaran_cli"},
-}
-#: Packages that are built on the kernel's internals. All others use only PUBLIC.
+ENTRY_POINTS = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["entry-points"]
+#: What third parties are promised, with everything below each name. The table in docs/upgrading.md lists the same.
+PUBLIC = {
+    "trimaran.client", "trimaran.errors", "trimaran.recipes",
+    "trimaran.hooks", "trimaran.api", "trimaran.order", "trimaran.disk", "trimaran.mvcc.batch", "trimaran.mvcc.revision",
+    "trimaran.metrics.family", "trimaran.metrics.histogram", "trimaran.raft.Config", "trimaran.raft.Raft",
+    "trimaran.node", "trimaran_support",
+    "trimaran_encrypted.Encryption", "trimaran_encrypted.Keyring", "trimaran_encrypted.cipher.Key",
+    "trimaran_encrypted.files.StreamEncoder", "trimaran_encrypted.files.open_stream",
+}  # fmt: skip
+#: Of these packages, only the names in `__init__.pyi` are public.
+PUBLIC_FRONTS = {"trimaran_tools", "trimaran_testing"}
+
+_PART = "an optional part of the node"
+_FORMATS = "reads or writes the kernel's stored formats"
+_RELEASED = "only keeps released internals importable"
+#: The modules and packages that may use the kernel's internals, each with its reason.
 INSIDERS = {
-    "trimaran_maintenance",
-    "trimaran_users",
-    "trimaran_metrics",
-    "trimaran_support",
-    "trimaran_settings",
-    "trimaran_shared_log",
-    "trimaran_autojoin",
-    "trimaran_snapshot",
-    "trimaran_tools",
-    "trimaran_client",
-    "trimaran_testing",
-    "trimaran_cli",
-    "trimaran_etcd",
-    "trimaran_raft",
-    "trimaran_tasks",
-    "trimaran_backup",
+    "trimaran_autojoin": _PART,
+    "trimaran_maintenance": _PART,
+    "trimaran_metrics": _PART,
+    "trimaran_shared_log": _PART,
+    "trimaran_support.self_signed": _PART,
+    "trimaran_tasks": _PART,
+    "trimaran_users": _PART,
+    "trimaran_testing.sim": "the simulator replaces the node's clock, threads and disk, and checks its internal state",
+    "trimaran_snapshot.etcd_database": _FORMATS,
+    "trimaran_snapshot.etcd_dump": _FORMATS,
+    "trimaran_tools.catch_up": _FORMATS,
+    "trimaran_tools.check": _FORMATS,
+    "trimaran_tools.fill_log": _FORMATS,
+    "trimaran_tools.restore": _FORMATS,
+    "trimaran_tools.revision_bump": _FORMATS,
+    "trimaran_tools.snapshot_file": _FORMATS,
+    "trimaran_tools.stored_state": _FORMATS,
+    "trimaran_client.embedded.legacy": _RELEASED,
+    "trimaran_tools.legacy": _RELEASED,
+    "trimaran_tools.legacy_requests": _RELEASED,
 }
-PUBLIC = ("api", "hooks", "disk", "order", "mvcc.batch", "mvcc.revision", "failures", "moved")
+#: For each package, the others whose internal modules it may import. Apart from the first two, none is a plugin.
+LIBRARIES = {
+    # Its own HTTP/2, which is a separate package only because the client shares it.
+    "trimaran_etcd": {"trimaran_h2"},
+    # The `trimaran` program itself: the command line of all these packages, and the host of command plugins.
+    "trimaran_cli": {
+        "trimaran_backup", "trimaran_client", "trimaran_encrypted", "trimaran_settings", "trimaran_testing", "trimaran_tools",
+    },
+    "trimaran_client": {"trimaran_h2", "trimaran_settings", "trimaran_tools"},
+    "trimaran_maintenance": {"trimaran_snapshot"},
+    "trimaran_tasks": {"trimaran_client", "trimaran_maintenance"},
+    "trimaran_testing": {"trimaran_client", "trimaran_encrypted", "trimaran_settings", "trimaran_shared_log", "trimaran_tools"},
+    "trimaran_tools": {"trimaran_encrypted", "trimaran_shared_log", "trimaran_snapshot"},
+}  # fmt: skip
 WORLD = {
     "anyio", "asyncio", "logging", "os", "pluggy", "random", "select", "signal", "socket", "sqlite3",
     "ssl", "structlog", "subprocess", "threading", "time", "trio",
@@ -61,17 +81,17 @@ WORLD = {
 
 
 def imports(path: Path) -> Iterator[str]:
+    """The full names of the modules, and of the names in modules, that a file imports."""
     for node in ast.walk(ast.parse(path.read_text())):
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
             assert node.level == 0, f"{path}: imports are written in full"
-            yield node.module or ""
             yield from (f"{node.module}.{alias.name}" for alias in node.names)
 
 
 def imported(folder: Path) -> list[tuple[Path, str]]:
-    """(file, module) for every import in the folder."""
+    """(file, name) for every import in the folder."""
     found = [(path.relative_to(ROOT), name) for path in sorted(folder.rglob("*.py")) for name in imports(path)]
     assert found, f"{folder} has no modules"
     return found
@@ -119,17 +139,67 @@ def test_kernel_imports_no_plugin() -> None:
     ]
 
 
+def module_of(path: Path) -> str:
+    """The name of a file below plugins/KIND/."""
+    return ".".join(path.with_suffix("").parts[2:])
+
+
+def is_below(name: str, parents: Iterable[str]) -> bool:
+    return f"{name}.".startswith(tuple(f"{parent}." for parent in parents))
+
+
+def is_public(name: str) -> bool:
+    package, _, rest = name.partition(".")
+    if package in PUBLIC_FRONTS:
+        return f" import {rest} as {rest}\n" in (PLUGINS[package] / "__init__.pyi").read_text()
+    return is_below(name, PUBLIC) and not is_below(name, INSIDERS)
+
+
+def kernel_internals(package: str) -> list[tuple[str, str]]:
+    """(module, name) for the package's imports from the kernel's layers that are not public."""
+    return [
+        (module_of(path), name) for path, name in imported(PLUGINS[package]) if layer_of(name) and not is_public(name)
+    ]
+
+
 @pytest.mark.parametrize("package", PLUGINS)
-def test_package_imports_only_its_libraries(package: str) -> None:
-    forbidden = {other for other in PLUGINS if other != package and package not in LIBRARIES.get(other, ())}
-    assert not [(path, name) for path, name in imported(PLUGINS[package]) if name.split(".")[0] in forbidden]
+def test_package_imports_internals_only_from_its_libraries(package: str) -> None:
+    others = PLUGINS.keys() - {package} - LIBRARIES.get(package, set())
+    found = imported(PLUGINS[package])
+    assert not [(path, name) for path, name in found if is_below(name, others) and not is_public(name)]
 
 
-@pytest.mark.parametrize("package", sorted(PLUGINS.keys() - INSIDERS))
-def test_plugin_uses_only_public_kernel_modules(package: str) -> None:
-    public = tuple(f"trimaran.{module}." for module in PUBLIC)
-    for path, name in imported(PLUGINS[package]):
-        assert layer_of(name) is None or f"{name}.".startswith(public), f"{path} imports {name}"
+@pytest.mark.parametrize("package", PLUGINS)
+def test_only_insiders_import_internals_of_the_kernel(package: str) -> None:
+    assert not [(module, name) for module, name in kernel_internals(package) if not is_below(module, INSIDERS)]
+
+
+@pytest.mark.parametrize("insider", INSIDERS)
+def test_insider_needs_its_exemption(insider: str) -> None:
+    assert any(is_below(module, [insider]) for module, _ in kernel_internals(insider.partition(".")[0]))
+
+
+def test_optional_parts_are_those_that_the_kernel_loads() -> None:
+    loaded = [target.partition(":")[0] for target in ENTRY_POINTS["trimaran.kernel"].values()]
+    parts = [insider for insider, reason in INSIDERS.items() if reason == _PART]
+    assert not [part for part in parts if not any(is_below(module, [part]) for module in loaded)]
+
+
+def test_plugins_have_no_exemptions() -> None:
+    groups = [points for group, points in ENTRY_POINTS.items() if re.match(r"trimaran\.(?!kernel)", group)]
+    plugins = {re.split("[.:]", target)[0] for points in groups for target in points.values()}
+    assert not [insider for insider in INSIDERS if is_below(insider, plugins)]
+    assert plugins & LIBRARIES.keys() == {"trimaran_etcd", "trimaran_cli"}
+
+
+def test_manual_promises_the_public_names() -> None:
+    section = (ROOT / "docs" / "upgrading.md").read_text().partition("## Imports")[2]
+    table = "".join(line for line in section.splitlines() if line.startswith("|"))
+    assert set(re.findall(r"`(trimaran[._][\w.]*\w)(?:\.\*)?`", table)) == PUBLIC | PUBLIC_FRONTS
+
+
+def test_layers_do_not_import_the_public_front() -> None:
+    assert not [(path, name) for path, name in imported(KERNEL) if is_below(name, ["trimaran.node"])]
 
 
 def test_no_test_module_imports_another() -> None:
@@ -137,7 +207,9 @@ def test_no_test_module_imports_another() -> None:
 
 
 def is_test_module(name: str) -> bool:
-    return name.rpartition(".")[2].startswith("test_") and (ROOT / f"{name.replace('.', '/')}.py").exists()
+    """`name` is a module, or a name in one."""
+    paths = [ROOT / f"{each.replace('.', '/')}.py" for each in (name, name.rpartition(".")[0])]
+    return any(path.name.startswith("test_") and path.exists() for path in paths)
 
 
 def test_client_imports_no_server_code() -> None:
@@ -147,13 +219,15 @@ def test_client_imports_no_server_code() -> None:
             assert layer_of(name) in ("api", None) or name.startswith(("trimaran.disk.fsync", "trimaran.disk.forks")), (
                 f"{path} imports {name}"
             )
-            assert not name.startswith(("trimaran_client.embedded", "trimaran_tools")), f"{path} imports {name}"
+            assert not name.startswith(("trimaran_client.embedded", "trimaran_tools", "trimaran.node")), (
+                f"{path} imports {name}"
+            )
 
 
 def test_modules_of_the_member_import_each_other_without_a_cycle() -> None:
     """Imports that are only for the type checker count too."""
     graph: dict[str, set[str]] = {}
     for path, name in imported(KERNEL / "member"):
-        graph.setdefault(".".join(path.with_suffix("").parts[1:]), set()).add(name)
+        graph.setdefault(".".join(path.with_suffix("").parts[1:]), set()).update((name, name.rpartition(".")[0]))
     assert "trimaran.member.core" in graph["trimaran.member.proposals"]
     TopologicalSorter(graph).prepare()

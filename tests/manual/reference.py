@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
+from enum import Enum
 
 from tests.manual.commands import commands
 from tests.manual.markdown import prose
@@ -10,6 +12,7 @@ from tests.manual.metrics import metrics
 from tests.manual.python_api import defined_in, described, error_table, exported
 from tests.manual.settings import plugin_options, settings
 from tests.manual.source import REPOSITORY, documentation, find
+from trimaran.member.config import MemberConfig
 
 FOLDER = REPOSITORY / "docs" / "reference"
 COMMAND = "python -m tests.manual.reference"
@@ -19,10 +22,12 @@ _INTERFACES = {
     "storage": (["storage"], ["trimaran.order.Entry", "trimaran.order.EntryKind", "trimaran.order.HardState",
                               "trimaran.mvcc.batch.WriteBatch", "trimaran.mvcc.revision.Revision"]),
     "wrapper": (["wrappers"], []),
-    "order": (["order"], ["trimaran.order.interface", "trimaran.order.ready", "trimaran.order.errors"]),
+    "order": (["order"], ["trimaran.order.interface", "trimaran.order.ready", "trimaran.order.errors",
+                          "trimaran.raft.Config"]),
     "transport": (["transport"], []),
     "auth": (["auth"], []),
-    "policy": (["authorizer", "admission", "observer"], ["trimaran.hooks.log"]),
+    "policy": (["authorizer", "admission", "observer"], ["trimaran.hooks.log", "trimaran.metrics.family",
+                                                         "trimaran.metrics.histogram"]),
     "frontend": (["frontend"], ["trimaran.api.call"]),
     "services": (["services"], []),
     "activity": (["services"], []),
@@ -71,6 +76,8 @@ def pages() -> dict[str, str]:
             "The errors that a client or an embedded node raises. See [the client guide](../client.md#errors) for handling them.",
             _errors(),
         ),
+        "node.md": _page("`trimaran.node`", prose(documentation(find("trimaran.node"))), _node()),
+        "tools.md": _page("`trimaran_tools`", prose(documentation(find("trimaran_tools"))), _tools()),
         "testing.md": _page(
             "`trimaran_testing`",
             "Contract suites for [plugins](../plugins/index.md), and fixtures for [applications](../embedding.md#in-your-tests).\n"
@@ -113,6 +120,24 @@ def _errors() -> Iterator[str]:
     yield error_table([each for each in names if each not in general])
 
 
+def _node() -> Iterator[str]:
+    """Functions first. NodeConfig takes some defaults from a private MemberConfig, so their values are filled in."""
+    names = sorted(exported("trimaran", "node.pyi"), key=lambda each: (not each.is_function, not each.is_class))
+    for block in described(names):
+        yield re.sub(r"_MEMBER\.(\w+)", lambda found: _member_default(found[1]), block)
+
+
+def _member_default(name: str) -> str:
+    value = getattr(MemberConfig(), name)
+    return str(value) if isinstance(value, Enum) else repr(value)
+
+
+def _tools() -> Iterator[str]:
+    yield from described(exported("trimaran_tools"))
+    for name in ("Keyring", "Encryption", "cipher.Key", "files.StreamEncoder", "files.open_stream"):
+        yield from _module(f"trimaran_encrypted.{name}")
+
+
 def _testing() -> Iterator[str]:
     yield from described(exported("trimaran_testing"))
     for module in ("trimaran_testing.fixtures", "trimaran_testing.cluster", "trimaran_testing.local.LocalNet"):
@@ -125,6 +150,8 @@ def _interface(name: str) -> str:
     links = ", ".join(f"[{guide}](../../plugins/{guide}.md)" for guide in guides)
     introduction = f"{prose(documentation(find(module)))}\n\nGuide{'s' * (len(guides) > 1)}: {links}."
     own = defined_in(module) + (defined_in("trimaran.api.policy") if name == "policy" else [])  # which it re-exports
+    if name == "policy":
+        own += [find(f"{module}.{function}") for function in ("checked_opinion", "checked_admission")]
     body = [*described(own), *(block for other in others for block in _module(other))]
     return _page(f"`{module}`", introduction, body)
 

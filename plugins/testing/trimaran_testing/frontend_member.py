@@ -11,9 +11,8 @@ from typing import Any
 
 from trimaran.api import messages as pb
 from trimaran.api.call import Call, Method
-from trimaran.hooks.frontend import Condition
+from trimaran.hooks.frontend import Condition, RequestTraces
 from trimaran.hooks.log import Logger
-from trimaran.member.request_trace import RequestTraces
 from trimaran.metrics.family import Family
 from trimaran_testing.recording import KeptLog
 

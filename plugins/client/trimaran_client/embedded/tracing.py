@@ -6,7 +6,7 @@ from collections.abc import Coroutine, Generator
 from types import coroutine
 from typing import Any, TypeVar
 
-from trimaran.member.request_trace import RequestTrace, RequestTraces
+from trimaran.hooks.frontend import RequestTrace, RequestTraces
 
 T = TypeVar("T")
 
