@@ -27,7 +27,7 @@ PUBLIC = {
     "trimaran.client", "trimaran.errors", "trimaran.recipes",
     "trimaran.hooks", "trimaran.api", "trimaran.order", "trimaran.disk", "trimaran.mvcc.batch", "trimaran.mvcc.revision",
     "trimaran.metrics.family", "trimaran.metrics.histogram", "trimaran.raft.Config", "trimaran.raft.Raft",
-    "trimaran.node", "trimaran_support",
+    "trimaran.node", "trimaran_support", "trimaran_cli.api",
     "trimaran_encrypted.Encryption", "trimaran_encrypted.Keyring", "trimaran_encrypted.cipher.Key",
     "trimaran_encrypted.files.StreamEncoder", "trimaran_encrypted.files.open_stream",
 }  # fmt: skip

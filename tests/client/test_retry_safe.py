@@ -54,7 +54,7 @@ UNKNOWN = {
     """,
     "the connection ended while it was in flight": "ConnectionLost ClientClosed Deadline",
     "it ends a wait or a block, part of which may have been applied": """
-        WatchCanceled SessionExpired LeaseLost SessionLost LockLost LeadershipLost PlaceLost
+        WatchCanceled SessionExpired LeaseLost SessionLost LockLost LeadershipLost PlaceLost JobLost WatchClosed
     """,
     "its meaning is unknown": "StatusError",
     "only members receive it": "UnsupportedPeerRpc",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 import textwrap
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -20,9 +21,15 @@ _SHOWN_DECORATORS = {"abstractmethod", "asynccontextmanager", "classmethod", "co
 
 #: Public in the source because other modules of the client use them, but not meant for applications.
 _PLUMBING = {"inner", "portal", "here", "run", "closing", "next_steps", "counted", "change", "wait_change"}
-_PLUMBING |= {"Session.reserve", "Session.add", "Session.lose"}
+_PLUMBING |= {"Session.reserve", "Session.add", "Session.lose", "Session.forget"}
+_PLUMBING |= {
+    f"Claim.{name}" for name in ("leave", "abandon", "end_block", "lose", "session_lost", "wait_first", "wait_turn")
+}
 #: Classes that are described on one page and subclassed on others.
 _DESCRIBED_BASES = {"Client", "BlockingClient", "ApiError"}
+
+#: The functions that make a blocking method from an async one, each with the form of its return type.
+_ADAPTERS = {"blocking": "", "on_thread": "", "deriving": "{}", "entering": "AbstractContextManager[{}]"}
 
 Definitions = list[griffe.Object]
 
@@ -44,7 +51,7 @@ def defined_in(module: str) -> Definitions:
 
 def described(definitions: Iterable[griffe.Object], level: int = 2) -> Iterator[str]:
     listed = list(definitions)
-    for definition in listed:
+    for definition in map(_resolved, listed):
         yield f"{'#' * level} {code(definition.name)}"
         if isinstance(definition, griffe.Class):
             yield from _class(definition, {each.path for each in listed}, level)
@@ -61,7 +68,7 @@ def _class(definition: griffe.Class, listed: set[str], level: int) -> Iterator[s
             break
         for name, member in base.members.items():
             if not member.is_alias and _is_public(member):
-                members.setdefault(name, member)
+                members.setdefault(name, _resolved(member))
     fields = [each for each in members.values() if each.is_attribute and "property" not in each.labels]
     constructor = members.pop("__init__", None)
     body = [line for each in fields for line in _field(each)]
@@ -77,6 +84,32 @@ def _class(definition: griffe.Class, listed: set[str], level: int) -> Iterator[s
             yield f"{'#' * (level + 1)} `{definition.name}.{member.name}`"
             yield fenced(_declaration(member), "python")
             yield prose(documentation(member))
+
+
+def _resolved(definition: griffe.Object) -> griffe.Object:
+    """For `put = blocking(Client.put)` and the like, the function that it makes."""
+    call = definition.value if isinstance(definition, griffe.Attribute) else None
+    if not isinstance(call, griffe.ExprCall) or str(call.function) not in (*_ADAPTERS, "_connecting"):
+        return definition
+    original, *adapter = call.arguments
+    function = find(original.canonical_path)
+    if function.is_class:
+        text = f"`{function.name}` for threads: the client is open until its `with` block exits, or until `close()`."
+        function, returns = function["__init__"], "BlockingRemoteClient"
+    else:
+        text, returns = _without_async(documentation(function)), _ADAPTERS[str(call.function)].format(*adapter)
+    return griffe.Function(
+        definition.name,
+        parameters=function.parameters,
+        returns=returns or function.returns,
+        docstring=griffe.Docstring(text),
+        parent=definition.parent,
+        lineno=definition.lineno,
+    )
+
+
+def _without_async(text: str) -> str:
+    return re.sub(r"\basync (?=with|for)|\bawait ", "", text)
 
 
 def _is_public(member: griffe.Object) -> bool:

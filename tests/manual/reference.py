@@ -33,7 +33,7 @@ _INTERFACES = {
     "activity": (["services"], []),
     "tasks": (["tasks"], []),
     "pages": (["pages"], []),
-    "commands": (["commands"], []),
+    "commands": (["commands"], ["trimaran_cli.api", *(f"trimaran_cli.api.{name}" for name in ("run", "Settings", "Failed"))]),
 }  # fmt: skip
 
 
@@ -140,7 +140,12 @@ def _tools() -> Iterator[str]:
 
 def _testing() -> Iterator[str]:
     yield from described(exported("trimaran_testing"))
-    for module in ("trimaran_testing.fixtures", "trimaran_testing.cluster", "trimaran_testing.local.LocalNet"):
+    for module in (
+        "trimaran_testing.fixtures",
+        "trimaran_testing.failover",
+        "trimaran_testing.cluster",
+        "trimaran_testing.local.LocalNet",
+    ):
         yield from _module(module)
 
 

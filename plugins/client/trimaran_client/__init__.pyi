@@ -13,7 +13,6 @@ from trimaran_client.cluster import Cluster as Cluster
 from trimaran_client.codec import JSON as JSON
 from trimaran_client.codec import TEXT as TEXT
 from trimaran_client.codec import Codec as Codec
-from trimaran_client.codec import CodecView as CodecView
 from trimaran_client.embedded.aio import AsyncioNode as AsyncioNode
 from trimaran_client.embedded.aio import open_node_asyncio as open_node_asyncio
 from trimaran_client.embedded.blocking import BlockingNode as BlockingNode
@@ -24,6 +23,7 @@ from trimaran_client.embedded.opening import open_node as open_node
 from trimaran_client.leasing import HeldLease as HeldLease
 from trimaran_client.leasing import LeaseLost as LeaseLost
 from trimaran_client.lifetime import NotOpen as NotOpen
+from trimaran_client.live import Live as Live
 from trimaran_client.maintenance import Maintenance as Maintenance
 from trimaran_client.portal import ForkedClient as ForkedClient
 from trimaran_client.remote.connecting import OldCluster as OldCluster
@@ -41,6 +41,9 @@ from trimaran_client.requests import Put as Put
 from trimaran_client.requests import Txn as Txn
 from trimaran_client.responses import Responses as Responses
 from trimaran_client.snapshot import Snapshot as Snapshot
+from trimaran_client.typed import CodecView as CodecView
+from trimaran_client.typed import TypedEvent as TypedEvent
+from trimaran_client.typed import TypedWatch as TypedWatch
 from trimaran_client.undo.history import Change as Change
 from trimaran_client.undo.history import History as History
 from trimaran_client.undo.revert import Revert as Revert

@@ -19,12 +19,14 @@ from trimaran.api.keyrange import KeyRange
 from trimaran_client.auth import Auth
 from trimaran_client.backend import Backend, CallOptions
 from trimaran_client.cluster import Cluster
-from trimaran_client.codec import Codec, CodecView
+from trimaran_client.codec import Codec
+from trimaran_client.counting import Counters
 from trimaran_client.leasing import HeldLease
 from trimaran_client.maintenance import Maintenance
 from trimaran_client.recipes.election import Election
 from trimaran_client.recipes.mutex import OwnSessionMutex
 from trimaran_client.recipes.namespace import NamespaceBackend
+from trimaran_client.recipes.semaphore import Permit
 from trimaran_client.recipes.session import TTL_S, Session
 from trimaran_client.requests import (
     Compare,
@@ -43,6 +45,7 @@ from trimaran_client.requests import (
 )
 from trimaran_client.responses import Responses
 from trimaran_client.scanning import Scan
+from trimaran_client.typed import CodecView
 from trimaran_client.undo import times
 from trimaran_client.undo.history import History
 from trimaran_client.undo.revert import Revert, RevertRequest
@@ -66,6 +69,7 @@ V = TypeVar("V")
 class Client:
     def __init__(self, backend: Backend) -> None:
         self.backend = backend
+        self._counters: Counters | None = None
         #: Set on a client that was opened with `await` (opening.py).
         self.closing: Callable[[], Awaitable[None]] | None = None
 
@@ -178,8 +182,25 @@ class Client:
 
     # -- writes
 
-    async def put(self, key: KeyLike, value: bytes, *, lease: int = 0, prev_kv: bool = False) -> PutResult:
+    async def put(
+        self, key: KeyLike, value: bytes, *, lease: int = 0, prev_kv: bool = False, ttl_s: int | None = None
+    ) -> PutResult:
+        """With `ttl_s`, the key gets a new lease, and is deleted after that many seconds unless it is put again."""
+        if ttl_s is not None:
+            if lease:
+                raise ValueError("pass either `lease` or `ttl_s`, not both")
+            if ttl_s <= 0:
+                raise ValueError(f"ttl_s must be positive, got {ttl_s}")
+            lease = (await self.lease_grant(ttl_s)).id
         return await self.backend.put(Put(key, value, lease, prev_kv))
+
+    async def increment(self, key: KeyLike, by: int = 1) -> int:
+        """Atomically add `by` to a counter, and return its new value. The key keeps its lease.
+
+        The value is a decimal integer, and a missing key counts as 0. Raises ValueError for any other value.
+        """
+        self._counters = self._counters or Counters(self.backend)
+        return await self._counters.increment(encode_key(key), by)
 
     async def delete(self, key: KeyLike, *, prev_kv: bool = False) -> DeleteResult:
         """Delete one key; `deleted` is 0 if it did not exist."""
@@ -350,6 +371,13 @@ class Client:
         """A lock with its own session: `async with client.lock("jobs") as lock:`. TimeoutError after `timeout_s`."""
         return OwnSessionMutex(self, name, ttl_s=ttl_s, timeout_s=timeout_s)
 
+    def semaphore(self, name: KeyLike, limit: int, *, ttl_s: int = TTL_S, timeout_s: float | None = None) -> Permit:
+        """One of `limit` permits, with its own session: `async with client.semaphore("exports", 3) as permit:`.
+
+        Raises TimeoutError after `timeout_s`; with 0, it tries once.
+        """
+        return Permit(Session(self, ttl_s=ttl_s), name, limit, timeout_s)
+
     def election(self, name: KeyLike) -> Election:
         """An election, to campaign or observe: `async with client.election("db").campaign(b"me") as leadership:`."""
         return Election(self, name)
@@ -371,8 +399,8 @@ class Client:
 
     # -- values
 
-    def typed(self, codec: Codec[V]) -> CodecView[V]:
-        """Return a view of this client that converts values with `codec`: `client.typed(JSON)`."""
+    def typed(self, codec: Codec[V] | type[V]) -> CodecView[V]:
+        """Return a view that converts values: `client.typed(JSON)`, or with a dataclass or a pydantic model."""
         return CodecView(self, codec)
 
 

@@ -20,15 +20,15 @@ class OwnLoop:
     __slots__ = ("_loop",)
 
     def __init__(self) -> None:
-        self._loop = _running()
+        self._loop = running_loop()
 
     def check(self) -> None:
         """Raises RuntimeError in any other loop, where the connections would hang intermittently."""
-        if _running() != self._loop:
+        if running_loop() != self._loop:
             raise RuntimeError(
                 "the client belongs to another event loop: open one in each loop, or use connect_blocking"
             )
 
 
-def _running() -> object:
+def running_loop() -> object:
     return asyncio._get_running_loop() or get_ident()

@@ -1,17 +1,19 @@
-"""Codecs for values that are not bytes, and a view of a client that applies one."""
+"""Codecs for values that are not bytes: text, JSON, pydantic models and dataclasses."""
 
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+from codecs import BOM_UTF8
+from collections.abc import Callable
+from dataclasses import is_dataclass
+from functools import partial
+from typing import Any, Final, Generic, Protocol, TypeVar
 
-from trimaran_client.requests import KeyLike
-from trimaran_client.values import PutResult
-
-if TYPE_CHECKING:
-    from trimaran_client.client import Client
+from trimaran_client.values import KeyValue
 
 V = TypeVar("V")
+
+_MASKED: Final = b'"**********"'
 
 
 class Codec(Protocol[V]):
@@ -43,20 +45,62 @@ TEXT = Text()
 JSON = Json()
 
 
-class CodecView(Generic[V]):
-    """Gets and puts decoded values. Errors of the codec are not caught."""
+class Model(Generic[V]):
+    """JSON that is validated against a class. pydantic validates its own classes, and msgspec plain dataclasses.
 
-    def __init__(self, client: Client, codec: Codec[V]) -> None:
-        self._client = client
-        self._codec = codec
+    Both raise a subclass of ValueError.
+    """
 
-    async def get(self, key: KeyLike) -> V | None:
-        kv = await self._client.get(key)
-        return None if kv is None else self._codec.decode(kv.value)
+    def __init__(self, kind: type[V]) -> None:
+        self._kind = kind
+        self._dump: Callable[[V], bytes]
+        self._load: Callable[[bytes], V]
+        if _is_pydantic(kind):
+            from pydantic import TypeAdapter
 
-    async def get_prefix(self, prefix: KeyLike) -> dict[bytes, V]:
-        page = await self._client.get_prefix(prefix)
-        return {kv.key: self._codec.decode(kv.value) for kv in page}
+            adapter = TypeAdapter(kind)
+            self._dump, self._load = partial(adapter.dump_json, by_alias=True, round_trip=True), adapter.validate_json
+        else:
+            import msgspec.json
 
-    async def put(self, key: KeyLike, value: V, *, lease: int = 0) -> PutResult:
-        return await self._client.put(key, self._codec.encode(value), lease=lease)
+            self._dump, self._load = msgspec.json.encode, msgspec.json.Decoder(kind).decode
+
+    def encode(self, value: V) -> bytes:
+        if not isinstance(value, self._kind):
+            raise TypeError(f"expected a {self._kind.__name__}, got {type(value).__name__}")
+        data = self._dump(value)
+        loaded = self._load(data)  # nothing has checked assignments to its fields, and readers would reject the value
+        if _MASKED in data and loaded != value:
+            raise ValueError(
+                f"this {self._kind.__name__} would be read back as a different value: pydantic writes secrets as asterisks, "
+                "unless their field has a serializer"
+            )
+        return data
+
+    def decode(self, data: bytes) -> V:
+        return self._load(data.removeprefix(BOM_UTF8))
+
+
+def codec_of(given: Codec[V] | type[V]) -> Codec[V]:
+    """Raises TypeError."""
+    codec: Any = TEXT if given is str else given
+    methods = [hasattr(codec, name) for name in ("encode", "decode")]
+    if isinstance(given, type) and not all(methods) and (is_dataclass(given) or _is_pydantic(given)):
+        return Model(given)
+    if not any(methods):
+        raise TypeError(f"expected a codec such as JSON or TEXT, a dataclass or a pydantic 2 model, got {given!r}")
+    found: Codec[V] = codec
+    return found
+
+
+def decoded(codec: Codec[V], kv: KeyValue) -> V:
+    """A codec's error gets a note with the key."""
+    try:
+        return codec.decode(kv.value)
+    except Exception as error:
+        error.add_note(f"in the value of key {kv.key!r} at revision {kv.mod_revision}")
+        raise
+
+
+def _is_pydantic(kind: type) -> bool:
+    return hasattr(kind, "__pydantic_validator__")

@@ -6,6 +6,7 @@ from types import TracebackType
 
 from trimaran.api.errors import LeaseNotFound, Stopped
 from trimaran_client.backend import Backend, LeaseHold
+from trimaran_client.lifetime import Lifetime
 from trimaran_client.values import LeaseGrant
 
 
@@ -30,20 +31,21 @@ class HeldLease:
         self._revoke = revoke
         self._existing = existing
         self._orphaned = False
+        self._lifetime = Lifetime("lease", "client.lease(ttl_s=...)")
         self._grant: LeaseGrant | None = None
         self._hold: LeaseHold | None = None
 
     async def __aenter__(self) -> HeldLease:
-        if self._hold is not None:
-            raise RuntimeError("a lease can be entered only once")
-        grant = await self._obtain()
-        self._hold = await self._backend.lease_hold(grant)
-        self._grant = grant
+        with self._lifetime.opening():
+            grant = await self._obtain()
+            self._hold = await self._backend.lease_hold(grant)
+            self._grant = grant
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        self._lifetime.close()
         if self._orphaned:
             return
         try:
@@ -65,6 +67,8 @@ class HeldLease:
 
     async def wait_lost(self) -> None:
         """Return once the lease is lost."""
+        if not self.lost:
+            self._lifetime.check()
         await self._held().wait_lost()
 
     def check(self) -> None:
@@ -74,6 +78,7 @@ class HeldLease:
                 f"lease {self.id:x} is lost: it was revoked or not renewed within its TTL of {self.ttl_s} s; "
                 "its keys are deleted"
             )
+        self._lifetime.check()
 
     async def orphan(self) -> None:
         """Stop renewing the lease, without revoking it: it expires, unless another client renews it."""
@@ -88,10 +93,10 @@ class HeldLease:
 
     def _granted(self) -> LeaseGrant:
         if self._grant is None:
-            raise RuntimeError("enter the lease first: async with client.lease(ttl_s=...) as lease")
+            raise self._lifetime.not_open()
         return self._grant
 
     def _held(self) -> LeaseHold:
         if self._hold is None:
-            raise RuntimeError("enter the lease first: async with client.lease(ttl_s=...) as lease")
+            raise self._lifetime.not_open()
         return self._hold

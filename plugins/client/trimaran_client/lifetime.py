@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 
 class NotOpen(RuntimeError):
     """An object such as a session, watch or cache was used before its block was entered, or after it was exited."""
@@ -17,13 +20,17 @@ class Lifetime:
         self._usage = usage
         self._was_entered = self.is_open = self.is_closed = False
 
-    def begin(self) -> None:
-        """Call this first when the block is entered, so that two tasks cannot both open the object."""
+    @contextmanager
+    def opening(self) -> Iterator[None]:
+        """The object is open after this block. If the block fails, the program may try again."""
         if self._was_entered:
             raise RuntimeError(f"a {self._what} can be entered only once: create another with {self._usage}")
         self._was_entered = True
-
-    def opened(self) -> None:
+        try:
+            yield
+        except BaseException:
+            self._was_entered = False
+            raise
         self.is_open = True
 
     def close(self) -> None:

@@ -1,21 +1,21 @@
 """Opens a client: for a block (`async with`), or until `aclose()` (`await`), for example in a notebook.
 
-One task must both enter and exit a client's block. For `await`, a task is started that does this.
+One task must both enter and exit the block of a node in a trio program. For `await`, a task is started that does this.
 """
 
 from __future__ import annotations
 
-import asyncio
-import sys
 import warnings
 from collections.abc import Generator
 from contextlib import AbstractAsyncContextManager
+from contextvars import copy_context
 from types import TracebackType
 from typing import Any, Generic, NoReturn, TypeVar
 
 import anyio
 
 from trimaran_client.client import Client
+from trimaran_client.tasks import spawn
 
 C = TypeVar("C", bound=Client)
 
@@ -57,13 +57,7 @@ class OpeningBlock(Opening[C]):
 async def _open(opening: Opening[C]) -> C:
     """Raises the error that entering the block raises."""
     kept = _Keeper(opening)
-    if "trio" in sys.modules and _runs_under_trio():
-        import trio
-
-        trio.lowlevel.spawn_system_task(kept.run)
-    else:
-        kept.task = asyncio.get_running_loop().create_task(kept.run())
-        kept.task.add_done_callback(lambda _: kept.left.set())  # it may be cancelled before it starts
+    spawn(kept.run, kept.left.set, copy_context())
     cancelled = anyio.get_cancelled_exc_class()
     try:
         await kept.entered.wait()
@@ -77,17 +71,10 @@ async def _open(opening: Opening[C]) -> C:
     return client
 
 
-def _runs_under_trio() -> bool:
-    import trio
-
-    return trio.lowlevel.in_trio_run()
-
-
 class _Keeper(Generic[C]):
-    """The task that keeps the client's block open. `task` is stored, as asyncio drops tasks without a reference."""
+    """The task that keeps the client's block open."""
 
     client: C
-    task: asyncio.Task[None]
 
     def __init__(self, opening: Opening[C]) -> None:
         self._opening = opening
@@ -110,7 +97,6 @@ class _Keeper(Generic[C]):
             if not self.leave.is_set() and self.error is None:
                 warnings.warn("a trimaran client was not closed: await client.aclose()", ResourceWarning, stacklevel=1)
             self.entered.set()
-            self.left.set()
 
     async def cancel(self) -> None:
         """Give up the opening, and wait until everything is released."""

@@ -26,6 +26,7 @@ from functools import partial
 from typing import Any, Generic, Protocol, TypeVar
 
 from trimaran_client.closed import ClientClosed
+from trimaran_client.lifetime import NotOpen
 from trimaran_client.log_relay import LogRelay
 from trimaran_client.monkeypatching import check_not_patched
 
@@ -289,6 +290,8 @@ class Runner(Generic[C]):
             with scope:
                 result = await call()
                 succeed(future, result)
+        except NotOpen as error:  # closing the client has exited the object's block
+            fail(future, ClientClosed() if self._stop.is_set() else error)
         except Exception as error:  # raised in the caller's thread
             fail(future, error)
         except BaseException:  # the client is closing

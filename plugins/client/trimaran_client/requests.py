@@ -12,6 +12,7 @@ from enum import Enum
 from typing import Any, Literal, NamedTuple, TypeAlias
 
 from trimaran.api.keyrange import END_OF_KEYS, KeyRange, prefix_range
+from trimaran_client.values import KeyValue
 
 #: The types of key that a caller may pass.
 KeyLike: TypeAlias = str | bytes
@@ -242,6 +243,12 @@ class Txn:
 
 
 Op: TypeAlias = Put | Get | Delete | Txn
+
+
+def replacement(key: KeyLike, read: KeyValue | None, value: bytes) -> Txn:
+    """Write `value` if the key has not changed since it was `read`. The key keeps its lease."""
+    unchanged = Key(key).mod_revision == (0 if read is None else read.mod_revision)
+    return Txn((unchanged,), (Put(key, value, keep_lease=read is not None),))
 
 
 def reads_only(op: Op) -> bool:

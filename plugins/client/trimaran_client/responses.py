@@ -28,9 +28,8 @@ class Responses(Generic[M]):
         self._lifetime = Lifetime("stream", "client.call_stream(...)")
 
     async def __aenter__(self) -> Responses[M]:
-        self._lifetime.begin()
-        self._stream = await self._backend.stream(self._path, self._request, endpoint=self._endpoint)
-        self._lifetime.opened()
+        with self._lifetime.opening():
+            self._stream = await self._backend.stream(self._path, self._request, endpoint=self._endpoint)
         return self
 
     async def __aexit__(

@@ -8,6 +8,7 @@ import anyio
 
 from trimaran.api import messages as pb
 from trimaran_client.backend import Backend, ResponseStream
+from trimaran_client.lifetime import Lifetime
 
 _SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"
 
@@ -25,10 +26,12 @@ class Snapshot:
         remaining_bytes: the number of bytes still expected; servers do not count the SHA-256 at the end.
     """
 
+    _stream: ResponseStream
+
     def __init__(self, backend: Backend, endpoint: str | None) -> None:
         self._backend = backend
         self._endpoint = endpoint
-        self._stream: ResponseStream | None = None
+        self._lifetime = Lifetime("snapshot", "client.maintenance.snapshot()")
         self._first: pb.SnapshotResponse | None = None
         self.version = ""
         self.received_bytes = 0
@@ -41,26 +44,29 @@ class Snapshot:
 
     async def __aenter__(self) -> Snapshot:
         """Waits for the first message, so that version and size are known."""
-        if self._stream is not None:
-            raise RuntimeError("a snapshot can be entered only once; request another")
+        with self._lifetime.opening():
+            await self._begin()
+        return self
+
+    async def _begin(self) -> None:
         request = pb.SnapshotRequest().SerializeToString()
         self._stream = await self._backend.stream(_SNAPSHOT, request, endpoint=self._endpoint)
         try:
             first = pb.SnapshotResponse.FromString(await self._stream.receive())
         except anyio.EndOfStream:
-            return self
+            return
         except BaseException:
             await self._stream.close()
             raise
         self.version = first.version
         self.remaining_bytes = len(first.blob) + first.remaining_bytes
         self._first = first
-        return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._entered().close()
+        self._lifetime.close()
+        await self._stream.close()
 
     def __aiter__(self) -> Snapshot:
         return self
@@ -74,16 +80,11 @@ class Snapshot:
                 return part.blob
 
     async def _next(self) -> pb.SnapshotResponse:
-        stream = self._entered()
+        self._lifetime.check()
         if self._first is not None:
             first, self._first = self._first, None
             return first
         try:
-            return pb.SnapshotResponse.FromString(await stream.receive())
+            return pb.SnapshotResponse.FromString(await self._stream.receive())
         except anyio.EndOfStream:
             raise StopAsyncIteration from None
-
-    def _entered(self) -> ResponseStream:
-        if self._stream is None:
-            raise RuntimeError("enter the snapshot first: async with client.maintenance.snapshot() as snapshot")
-        return self._stream

@@ -1,20 +1,27 @@
-"""Background tasks of a block (a client's, a session's, a cache's). A cancellation around the block does not stop them.
+"""Background tasks of a long-lived object, such as a client, a session or a cache.
 
-A cancellation reaches the outer tasks first. Without the shield it would close the connections first, and the cleanup
-inside (releasing a lock, revoking a lease) could not be sent.
+They belong to the event loop, and not to the task that opened the object. So any task can close it, and a cancellation
+around its block does not close the connections before the cleanup inside (releasing a lock, revoking a lease) is sent.
 
-Invariants: no task runs after `close`. An exception of the block is raised unchanged, never in a group. A task fails
-only because of a bug; this cancels the block and raises an ExceptionGroup.
+Invariants: no task runs after `close`. A task fails only because of a bug; this is logged, and `close` raises an
+ExceptionGroup.
 """
 
 from __future__ import annotations
 
+import asyncio
+import logging
+import sys
 from collections.abc import Callable, Coroutine
 from contextvars import Context
-from typing import Any, Protocol
+from functools import partial
+from typing import Any, Final, Protocol
 
 import anyio
-import anyio.abc
+
+_LOG: Final = logging.getLogger("trimaran.client")
+#: asyncio keeps only weak references to tasks.
+_running: set[asyncio.Task[None]] = set()
 
 
 class Starter(Protocol):
@@ -23,39 +30,72 @@ class Starter(Protocol):
     def start_soon(self, task: Callable[..., Coroutine[Any, Any, Any]], /, *args: Any) -> object: ...
 
 
-class Tasks:
-    """Opened and closed in one task, by the context manager that owns it."""
+def spawn(task: Callable[[], Coroutine[Any, Any, None]], ended: Callable[[], object], context: Context) -> None:
+    """Run `task`, which must not raise, until it returns or the loop ends. `ended` is called even if it never starts."""
+    if "trio" in sys.modules:
+        import trio
 
+        if trio.lowlevel.in_trio_run() and not _in_asyncio_task():
+            trio.lowlevel.spawn_system_task(_run_and_end, task, ended, context=context)
+            return
+    # Not `create_task`: the program's task factory may start it before this function returns.
+    spawned = asyncio.Task(task(), loop=asyncio.get_running_loop(), context=context)
+    _running.add(spawned)
+    spawned.add_done_callback(_running.discard)
+    spawned.add_done_callback(lambda _: ended())
+
+
+def _in_asyncio_task() -> bool:
+    """In trio's guest mode, one thread runs both libraries."""
+    return asyncio._get_running_loop() is not None and asyncio.current_task() is not None
+
+
+async def _run_and_end(task: Callable[[], Coroutine[Any, Any, None]], ended: Callable[[], object]) -> None:
+    try:
+        await task()
+    finally:
+        ended()
+
+
+class Tasks:
     def __init__(self) -> None:
-        self._group = anyio.create_task_group()
-        self._scopes: set[anyio.CancelScope] = set()
-        self._is_open = False
+        #: Each task's scope, and the event for its end.
+        self._running: dict[anyio.CancelScope, anyio.Event] = {}
+        self._failures: list[Exception] = []
         self._closing = False
 
     async def open(self) -> None:
-        if self._is_open:
-            raise RuntimeError("this object can be entered only once; create a new one")
-        self._is_open = True
-        await self._group.__aenter__()
+        """Does nothing. Kept for programs written for earlier releases."""
 
     def start_soon(self, task: Callable[..., Coroutine[Any, Any, Any]], /, *args: Any) -> None:
         """Start a task without context variables: the caller's context, such as a request, may end first."""
-        Context().run(self._group.start_soon, self._run, task, args)
+        if self._closing and not self._running:
+            raise RuntimeError("the client or recipe is closed, so it cannot start a task")
+        scope = anyio.CancelScope()
+        spawn(partial(self._run, scope, task, args), lambda: self._running.pop(scope).set(), Context())
+        self._running[scope] = anyio.Event()
 
-    async def _run(self, task: Callable[..., Coroutine[Any, Any, Any]], args: tuple[Any, ...]) -> None:
-        with anyio.CancelScope(shield=True) as scope:
-            if self._closing:
-                scope.cancel()
-            self._scopes.add(scope)
-            try:
+    async def _run(
+        self, scope: anyio.CancelScope, task: Callable[..., Coroutine[Any, Any, Any]], args: tuple[Any, ...]
+    ) -> None:
+        try:
+            with scope:
+                if self._closing:
+                    scope.cancel()
                 await task(*args)
-            finally:
-                self._scopes.discard(scope)
+        except Exception as error:
+            _LOG.exception("a background task of the client has failed")
+            self._failures.append(error)
 
     async def close(self) -> None:
         """Cancel all tasks, and wait until they have ended."""
         self._closing = True
-        for scope in list(self._scopes):
+        for scope in list(self._running):
             scope.cancel()
-        self._group.cancel_scope.cancel()
-        await self._group.__aexit__(None, None, None)
+        with anyio.CancelScope(shield=True):
+            while self._running:
+                for ended in list(self._running.values()):
+                    await ended.wait()
+        failures, self._failures = self._failures, []
+        if failures:
+            raise ExceptionGroup("background tasks of the client have failed", failures)

@@ -6,10 +6,17 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from types import TracebackType
 
-from trimaran.api.errors import Stopped
+from trimaran.api.errors import Canceled, Stopped, WatchCanceled
 from trimaran_client.backend import Backend, WatchStream
+from trimaran_client.lifetime import Lifetime, NotOpen
 from trimaran_client.requests import WatchFrom
 from trimaran_client.values import Event, WatchBatch
+
+
+class WatchClosed(NotOpen, WatchCanceled, Canceled):
+    text = "the watch is closed: its block has exited"
+
+    __init__ = WatchCanceled.__init__
 
 
 class Watch:
@@ -24,26 +31,29 @@ class Watch:
             delivered. 0 until the block is entered, if the watch was started without a revision.
     """
 
+    _stream: WatchStream
+
     def __init__(self, backend: Backend, request: WatchFrom) -> None:
         self._backend = backend
         self._request = request
-        self._stream: WatchStream | None = None
+        self._lifetime = Lifetime("watch", "client.watch(...)")
         self._left: list[Event] = []
         self._reached = 0
         self.next_revision = request.start_revision
 
     async def __aenter__(self) -> Watch:
-        if self._stream is not None:
-            raise RuntimeError("a watch can be entered only once; open another with start_revision=watch.next_revision")
-        self._stream = await self._backend.watch(self._request)
+        with self._lifetime.opening():
+            self._stream = await self._backend.watch(self._request)
         self.next_revision = self._request.start_revision or self._stream.created_revision + 1
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        self._lifetime.close()
+        self._left = []
         with suppress(Stopped):  # the node has stopped, and the watch with it
-            await self._entered().close()
+            await self._stream.close()
 
     def __aiter__(self) -> AsyncIterator[Event]:
         return self
@@ -82,8 +92,9 @@ class Watch:
         await self._entered().request_progress()
 
     def _entered(self) -> WatchStream:
-        if self._stream is None:
-            raise RuntimeError("enter the watch first: async with client.watch(...) as watch")
+        if self._lifetime.is_closed:
+            raise WatchClosed
+        self._lifetime.check()
         return self._stream
 
 

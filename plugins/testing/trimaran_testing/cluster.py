@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -10,8 +10,8 @@ from pathlib import Path
 import trio
 
 from trimaran.hooks.log import Logger, QuietLog
-from trimaran.runtime.config import EXISTING, NEW, NodeConfig
-from trimaran.runtime.node import Node, NodeRemovedError, open_node
+from trimaran.node import EXISTING, NEW, Node, NodeConfig, NodeRemovedError, open_node
+from trimaran.order import Role
 from trimaran_client.embedded.opening import EmbeddedNode, client_of
 from trimaran_testing.local import LocalNet
 
@@ -78,8 +78,8 @@ class LocalCluster:
     @property
     def leader(self) -> Node | None:
         """The open member that is the leader of the newest term."""
-        leaders = [node for node in self.nodes.values() if node.member.is_leader]
-        return max(leaders, key=lambda node: node.member.order.term, default=None)
+        leaders = [node for node in self.nodes.values() if node.status().role is Role.LEADER]
+        return max(leaders, key=lambda node: node.status().term, default=None)
 
     async def _run(self, config: NodeConfig, stop: trio.Event, stopped: trio.Event) -> None:
         try:
@@ -112,10 +112,22 @@ async def open_cluster(
 ) -> AsyncIterator[LocalCluster]:
     """A new cluster with the members m1, m2, ..., ready to use.
 
-    `settings` are fields of NodeConfig, the same for all.
+    `settings` are fields of NodeConfig, the same for all. It needs trio; `trimaran_testing.failover` has the clusters
+    for asyncio and threads.
     """
+    if not trio.lowlevel.in_trio_run():
+        raise RuntimeError("open_cluster requires trio: use open_cluster_asyncio from trimaran_testing.failover")
+    async with launch_cluster({f"m{n}": settings for n in range(1, members + 1)}, folder, log) as cluster:
+        yield cluster
+
+
+@asynccontextmanager
+async def launch_cluster(
+    settings: Mapping[str, Mapping[str, object]], folder: Path, log: Logger | None = None
+) -> AsyncIterator[LocalCluster]:
+    """Like `open_cluster`, with the settings of each member under its name."""
     net = LocalNet()
-    urls = {f"m{n}": _url(f"m{n}") for n in range(1, members + 1)}
+    urls = {name: _url(name) for name in settings}
     async with trio.open_nursery() as nursery:
         cluster = LocalCluster(nursery, net, log or QuietLog())
         for name, url in urls.items():
@@ -123,7 +135,7 @@ async def open_cluster(
                 "storage": "memory",
                 "listen_client_urls": (),
                 "data_dir": folder / name,
-                **settings,
+                **settings[name],
             }
             cluster.launch(
                 NodeConfig(
@@ -136,7 +148,7 @@ async def open_cluster(
                     **given,  # type: ignore[arg-type]
                 )
             )
-        await cluster.until(lambda: len(cluster.nodes) == members)
+        await cluster.until(lambda: len(cluster.nodes) == len(urls))
         yield cluster
         nursery.cancel_scope.cancel()
 
@@ -146,4 +158,4 @@ def _url(name: str) -> str:
     return f"local://{name}:1"
 
 
-__all__ = ["LocalCluster", "LocalNet", "QuietLog", "open_cluster"]
+__all__ = ["LocalCluster", "LocalNet", "QuietLog", "launch_cluster", "open_cluster"]

@@ -18,6 +18,7 @@ import pytest
 from trimaran_client import BlockingClient, NodeSettings, open_node_blocking
 from trimaran_testing.backends import chosen as chosen
 from trimaran_testing.backends import chosen_settings
+from trimaran_testing.failover import AsyncioTestCluster, BlockingTestCluster, open_cluster_blocking
 
 _ANY_PORT = "http://127.0.0.1:0"
 
@@ -84,3 +85,16 @@ def trimaran_node(trimaran_settings: NodeSettings) -> Iterator[BlockingClient]:
     """The test's own node, empty and without a socket, as a blocking client."""
     with open_node_blocking(**trimaran_settings) as client:
         yield client
+
+
+@pytest.fixture
+def trimaran_cluster(tmp_path: Path) -> Iterator[BlockingTestCluster]:
+    """The test's own cluster of three members, which it can stop, isolate and restart."""
+    with open_cluster_blocking(3, tmp_path / "trimaran-cluster") as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def trimaran_cluster_asyncio(trimaran_cluster: BlockingTestCluster) -> AsyncioTestCluster:
+    """`trimaran_cluster` with methods to await. It belongs to no event loop, so it works with any async test plugin."""
+    return trimaran_cluster.for_asyncio()

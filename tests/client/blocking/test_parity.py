@@ -27,13 +27,15 @@ ENTERED_IN_PLACE = {
     "OwnSessionMutex": ("BlockingClient", "lock"),
     "Campaign": ("BlockingElection", "campaign"),
     "Hold": ("BlockingRWMutex", "read"),
+    "Permit": ("BlockingClient", "semaphore"),
+    "Delivery": ("BlockingWorkQueue", "take"),
     "connect": ("connect_blocking", ""),
 }
 #: Methods that are public only for other modules of the client, not for users.
 FOR_OTHER_MODULES = {
     "Client": {"aclose"},  # closes a client that was opened without a block
     "Session": {"reserve", "add", "forget", "lose"},
-    "Claim": {"leave", "abandon", "lose", "session_lost", "wait_first"},
+    "Claim": {"leave", "abandon", "lose", "session_lost", "wait_first", "wait_turn", "end_block"},
     "Leadership": {"leave"},
     "Election": {"what"},
     "Cache": {"counted", "change", "wait_change"},

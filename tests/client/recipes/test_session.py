@@ -136,7 +136,7 @@ async def test_session_can_be_entered_only_once_and_not_used_afterwards(end: End
         async with session:
             with pytest.raises(RuntimeError, match="entered only once"):
                 await session.__aenter__()
-        with pytest.raises(RuntimeError, match="not open"):
+        with pytest.raises(RuntimeError, match="session is closed"):
             await session.lock(end.key("lock")).acquire()
         await until_keys(client, end.key(), 0)
 
@@ -195,5 +195,5 @@ async def test_orphaned_session_cannot_restart(end: End) -> None:
             await session.orphan()
             with pytest.raises(RuntimeError, match="orphaned"):
                 await session.restart()
-        with pytest.raises(RuntimeError, match="not open"):
+        with pytest.raises(RuntimeError, match="session is closed"):
             await session.restart()

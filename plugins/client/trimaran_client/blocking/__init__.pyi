@@ -1,9 +1,11 @@
 from trimaran_client.blocking.calling import BlockingBackend as BlockingBackend
 from trimaran_client.blocking.calling import BlockingResponses as BlockingResponses
 from trimaran_client.blocking.client import BlockingClient as BlockingClient
-from trimaran_client.blocking.client import BlockingCodecView as BlockingCodecView
 from trimaran_client.blocking.opening import BlockingRemoteClient as BlockingRemoteClient
 from trimaran_client.blocking.opening import connect_blocking as connect_blocking
+from trimaran_client.blocking.typed import BlockingCodecView as BlockingCodecView
+from trimaran_client.blocking.typed import BlockingLive as BlockingLive
+from trimaran_client.blocking.typed import BlockingTypedWatch as BlockingTypedWatch
 from trimaran_client.blocking.undoing import BlockingHistory as BlockingHistory
 from trimaran_client.blocking.undoing import BlockingRevert as BlockingRevert
 from trimaran_client.blocking.watching import BlockingHeldLease as BlockingHeldLease

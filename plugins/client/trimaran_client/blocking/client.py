@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
+from typing import Any, Concatenate, ParamSpec, TypeVar, overload
 
 from google.protobuf.message import Message
 
@@ -16,12 +16,13 @@ from trimaran_client.blocking.adapters import Adapter, blocking, deriving, enter
 from trimaran_client.blocking.calling import BlockingBackend, BlockingResponses
 from trimaran_client.blocking.holding import Entering
 from trimaran_client.blocking.operating import BlockingAuth, BlockingCluster, BlockingMaintenance
-from trimaran_client.blocking.sessions import BlockingElection, BlockingMutex, BlockingSession
+from trimaran_client.blocking.sessions import BlockingClaim, BlockingElection, BlockingMutex, BlockingSession
+from trimaran_client.blocking.typed import BlockingCodecView
 from trimaran_client.blocking.undoing import BlockingHistory, BlockingRevert
 from trimaran_client.blocking.waiting import call_in, may_be_lost
 from trimaran_client.blocking.watching import BlockingHeldLease, BlockingScan, BlockingWatch
 from trimaran_client.client import Client
-from trimaran_client.codec import Codec, CodecView
+from trimaran_client.codec import Codec
 from trimaran_client.portal import Portal
 from trimaran_client.requests import Delete, Get, KeyLike, Op, Put, Txn
 from trimaran_client.values import DeleteResult, OpResult, PutResult, RangePage, TxnResult
@@ -30,23 +31,6 @@ M = TypeVar("M", bound=Message)
 P = ParamSpec("P")
 T = TypeVar("T")
 V = TypeVar("V")
-
-
-class BlockingCodecView(Generic[V]):
-    """A view of a client that converts values. The codec runs in the client's thread."""
-
-    def __init__(self, client: BlockingClient, codec: Codec[V]) -> None:
-        self._portal = client.portal
-        self._view: CodecView[V] = CodecView(client.inner, codec)
-
-    def get(self, key: KeyLike) -> V | None:
-        return call_in(self._portal, self._view.get, key)
-
-    def get_prefix(self, prefix: KeyLike) -> dict[bytes, V]:
-        return call_in(self._portal, self._view.get_prefix, prefix)
-
-    def put(self, key: KeyLike, value: V, *, lease: int = 0) -> PutResult:
-        return call_in(self._portal, self._view.put, key, value, lease=lease)
 
 
 class BlockingClient(Adapter[Client]):
@@ -101,8 +85,8 @@ class BlockingClient(Adapter[Client]):
         """Same as Client.namespace: returns a client that puts `prefix` before every key."""
         return BlockingClient(self.portal, self.inner.namespace(prefix), self._here and self._here.namespace(prefix))
 
-    def typed(self, codec: Codec[V]) -> BlockingCodecView[V]:
-        """Return a view of this client that converts values with `codec`: `client.typed(JSON)`."""
+    def typed(self, codec: Codec[V] | type[V]) -> BlockingCodecView[V]:
+        """Return a view that converts values: `client.typed(JSON)`, or with a dataclass or a pydantic model."""
         return BlockingCodecView(self, codec)
 
     # -- reads
@@ -121,6 +105,10 @@ class BlockingClient(Adapter[Client]):
     delete_prefix = blocking(Client.delete_prefix)
     txn = blocking(Client.txn)
     compact = blocking(Client.compact)
+
+    def increment(self, key: KeyLike, by: int = 1) -> int:
+        """Same as Client.increment: atomically adds `by` to a counter, and returns its new value."""
+        return call_in(self.portal, self.inner.increment, key, by)  # it waits for a task, so `run` cannot be used
 
     @overload
     def do(self, op: Put) -> PutResult: ...
@@ -157,7 +145,7 @@ class BlockingClient(Adapter[Client]):
 
     def call(self, path: str, request: Message, response: type[M], *, endpoint: str | None = None) -> M:
         """Same as Client.call: calls any unary RPC, such as a services plugin's."""
-        return call_in(self.portal, self.inner.call, path, request, response, endpoint=endpoint)
+        return response.FromString(self.backend.call(path, request.SerializeToString(), endpoint=endpoint))
 
     def call_stream(
         self, path: str, request: Message, response: type[M], *, endpoint: str | None = None
@@ -170,6 +158,7 @@ class BlockingClient(Adapter[Client]):
 
     session = entering(Client.session, BlockingSession)
     lock = entering(Client.lock, BlockingMutex)
+    semaphore = entering(Client.semaphore, BlockingClaim)
     election = deriving(Client.election, BlockingElection)
 
 

@@ -6,10 +6,10 @@ from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
-from trimaran_client.blocking.adapters import Adapter, ContextAdapter, blocking, on_thread, run_on_thread
+from trimaran_client.blocking.adapters import Adapter, ContextAdapter, blocking, entering, on_thread, run_on_thread
 from trimaran_client.blocking.callbacks import call_with
 from trimaran_client.blocking.client import BlockingClient
-from trimaran_client.blocking.sessions import BlockingSession
+from trimaran_client.blocking.sessions import BlockingSession, ClaimAdapter
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.recipes.barrier import Barrier
 from trimaran_client.recipes.double_barrier import DoubleBarrier
@@ -19,6 +19,7 @@ from trimaran_client.recipes.queue import Queue
 from trimaran_client.recipes.snapshot import SavedSnapshot, SnapshotEncoder, SnapshotProgress, save_snapshot
 from trimaran_client.recipes.tracing import traced
 from trimaran_client.recipes.transactional import ATTEMPTS_MAX, Isolation, Transaction, stm
+from trimaran_client.recipes.work_queue import JOB_TTL_S, Job, WorkQueue
 from trimaran_client.requests import KeyLike
 
 if TYPE_CHECKING:
@@ -60,6 +61,43 @@ class BlockingPriorityQueue(Adapter[PriorityQueue]):
 
     enqueue = blocking(PriorityQueue.enqueue)
     dequeue = blocking(PriorityQueue.dequeue)
+
+
+class BlockingJob(ClaimAdapter[Job]):
+    """A job that this consumer has; see `Job`."""
+
+    ack = blocking(Job.ack)
+    release = blocking(Job.release)
+    wait_lost = blocking(Job.wait_lost)
+    check = on_thread(Job.check)
+
+    @property
+    def id(self) -> str:
+        return self.inner.id
+
+    @property
+    def value(self) -> bytes:
+        return self.inner.value
+
+    @property
+    def attempt(self) -> int:
+        return self.inner.attempt
+
+    @property
+    def is_settled(self) -> bool:
+        return self.inner.is_settled
+
+
+class BlockingWorkQueue(Adapter[WorkQueue]):
+    """`queue.enqueue(b"job")`, and `with queue.take() as job:` in any number of threads and processes."""
+
+    def __init__(self, client: BlockingClient, name: KeyLike, *, ttl_s: int = JOB_TTL_S) -> None:
+        super().__init__(client.portal, WorkQueue(client.inner, name, ttl_s=ttl_s))
+
+    enqueue = blocking(WorkQueue.enqueue)
+    enqueue_op = on_thread(WorkQueue.enqueue_op)
+    count = blocking(WorkQueue.count)
+    take = entering(WorkQueue.take, BlockingJob)
 
 
 class BlockingTransaction(Adapter[Transaction]):

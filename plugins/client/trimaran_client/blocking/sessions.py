@@ -93,7 +93,7 @@ class BlockingMutex(ContextAdapter[Mutex], ClaimAdapter[Mutex]):
 
 
 class BlockingClaim(ClaimAdapter[Claim]):
-    """The lock that a block of a BlockingRWMutex holds."""
+    """The lock that a block of a BlockingRWMutex holds, or a semaphore's permit."""
 
     wait_lost = blocking(Claim.wait_lost)
     check = on_thread(Claim.check)
@@ -135,6 +135,7 @@ class BlockingSession(Adapter[Session]):
     orphan = blocking(Session.orphan)
     restart = blocking(Session.restart)
     lock = deriving(Session.lock, BlockingMutex)
+    semaphore = entering(Session.semaphore, BlockingClaim)
     election = deriving(Session.election, BlockingElection)
 
     @property

@@ -7,9 +7,11 @@ from trimaran_client.blocking.prefix_recipes import copy_blocking as copy_blocki
 from trimaran_client.blocking.prefix_recipes import leasing_blocking as leasing_blocking
 from trimaran_client.blocking.recipes import BlockingBarrier as BlockingBarrier
 from trimaran_client.blocking.recipes import BlockingDoubleBarrier as BlockingDoubleBarrier
+from trimaran_client.blocking.recipes import BlockingJob as BlockingJob
 from trimaran_client.blocking.recipes import BlockingPriorityQueue as BlockingPriorityQueue
 from trimaran_client.blocking.recipes import BlockingQueue as BlockingQueue
 from trimaran_client.blocking.recipes import BlockingTransaction as BlockingTransaction
+from trimaran_client.blocking.recipes import BlockingWorkQueue as BlockingWorkQueue
 from trimaran_client.blocking.recipes import ordered_blocking as ordered_blocking
 from trimaran_client.blocking.recipes import save_snapshot_blocking as save_snapshot_blocking
 from trimaran_client.blocking.recipes import stm_blocking as stm_blocking
@@ -64,6 +66,9 @@ from trimaran_client.recipes.transactional import Isolation as Isolation
 from trimaran_client.recipes.transactional import TooManyConflicts as TooManyConflicts
 from trimaran_client.recipes.transactional import Transaction as Transaction
 from trimaran_client.recipes.transactional import stm as stm
+from trimaran_client.recipes.work_queue import Job as Job
+from trimaran_client.recipes.work_queue import JobLost as JobLost
+from trimaran_client.recipes.work_queue import WorkQueue as WorkQueue
 from trimaran_tools.snapshot_file import RestoreError as RestoreError
 from trimaran_tools.snapshot_file import SnapshotStatus as SnapshotStatus
 from trimaran_tools.snapshot_file import snapshot_status as snapshot_status

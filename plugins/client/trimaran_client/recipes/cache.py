@@ -32,6 +32,7 @@ from typing import TYPE_CHECKING
 import anyio
 
 from trimaran.api.errors import ApiError
+from trimaran_client.lifetime import Lifetime
 from trimaran_client.recipes.catching_up import Goal, read_goal, reports_progress_early
 from trimaran_client.recipes.prefix_feed import PAGE_SIZE, Changes, PrefixContents, PrefixFeed, TooLarge, size_bytes
 from trimaran_client.recipes.signal import Notifier
@@ -98,6 +99,7 @@ class Cache:
         self._size_bytes_max = size_bytes_max
         self._following = PrefixFeed(client, prefix, page_size=page_size, size_bytes_max=size_bytes_max)
         self._tasks = Tasks()
+        self._lifetime = Lifetime("cache", "Cache(client, prefix)")
         self._kvs: dict[bytes, KeyValue] = {}
         self._order: list[bytes] | None = None
         #: The revision of the last event or read.
@@ -114,13 +116,13 @@ class Cache:
 
     async def __aenter__(self) -> Cache:
         """Returns after the prefix was read. Raises ApiError, TooLarge."""
-        await self._tasks.open()
-        try:
-            self._by_goals = await reports_progress_early(self._client)
-            self._take(await self._following.next())
-        except BaseException:
-            await self._end()
-            raise
+        with self._lifetime.opening():
+            try:
+                self._by_goals = await reports_progress_early(self._client)
+                self._take(await self._following.next())
+            except BaseException:
+                await self._following.__aexit__(None, None, None)
+                raise
         self._tasks.start_soon(self._feed)
         self._tasks.start_soon(self._ask)
         return self
@@ -128,9 +130,8 @@ class Cache:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._end()
-
-    async def _end(self) -> None:
+        self._lifetime.close()
+        self._moved.send()
         try:
             await self._tasks.close()
         finally:
@@ -143,6 +144,7 @@ class Cache:
 
     def peek_prefix(self, prefix: KeyLike | None = None) -> tuple[KeyValue, ...]:
         """All keys that start with `prefix`, or all keys of the cache for None; in order, at `revision`."""
+        self._lifetime.check()
         wanted = self.prefix if prefix is None else self._checked_key(prefix)
         if self._order is None:
             self._order = sorted(self._kvs)
@@ -154,6 +156,7 @@ class Cache:
         return tuple(found)
 
     def __len__(self) -> int:
+        self._lifetime.check()
         return len(self._kvs)
 
     async def get(self, key: KeyLike) -> KeyValue | None:
@@ -196,6 +199,7 @@ class Cache:
 
         `prev_kv` is set if the copy had it.
         """
+        self._lifetime.check()
         return CacheChanges(self)
 
     async def _until(self, reached: Callable[[], bool]) -> None:
@@ -205,12 +209,14 @@ class Cache:
 
     def _checked_key(self, key: KeyLike) -> bytes:
         """Raises ValueError for a key outside the prefix, because the cache does not know whether it exists."""
+        self._lifetime.check()
         encoded = encode_key(key)
         if not encoded.startswith(self.prefix):
             raise ValueError(f"key {encoded!r} is not in this cache: it holds only the prefix {self.prefix!r}")
         return encoded
 
     def _check(self) -> None:
+        self._lifetime.check()
         if self.error is not None:
             raise self.error
 
@@ -317,7 +323,7 @@ class Cache:
 
     async def wait_change(self, number: int) -> None:
         """Wait for the change. Raises the error that ended the cache, but only after all earlier changes were read."""
-        await self._until(lambda: number < self._counted)
+        await self._until(lambda: number < self._counted or self._lifetime.is_closed)
 
 
 def _event_bytes(event: Event) -> int:
@@ -325,7 +331,7 @@ def _event_bytes(event: Event) -> int:
 
 
 class CacheChanges:
-    """An async iterator that starts with the next change.
+    """An async iterator that starts with the next change, and ends when the cache is closed.
 
     Cancelling a wait loses no change; there is nothing to close.
     """
@@ -340,6 +346,8 @@ class CacheChanges:
     async def __anext__(self) -> Event:
         """Raises ChangesLost."""
         await self._cache.wait_change(self._next)
+        if self._next == self._cache.counted:  # the cache is closed
+            raise StopAsyncIteration
         event = self._cache.change(self._next)
         self._next += 1
         return event

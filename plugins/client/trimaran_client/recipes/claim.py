@@ -22,6 +22,7 @@ import anyio
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, LeaseNotFound
+from trimaran_client.lifetime import NotOpen
 from trimaran_client.recipes.deadline import first_of
 from trimaran_client.recipes.loss import Loss
 from trimaran_client.recipes.session import SessionLost
@@ -66,13 +67,20 @@ class Claim:
         return self._loss.happened
 
     async def wait_lost(self) -> None:
+        self._check_not_left()
         await self._loss.wait()
 
     def check(self) -> None:
+        self._check_not_left()
         self._loss.check()
 
     def cancel_on_loss(self) -> AbstractContextManager[anyio.CancelScope]:
+        self._check_not_left()
         return self._loss.cancelling()
+
+    def _check_not_left(self) -> None:
+        if self.left and not self.lost:
+            raise NotOpen(f"{self._what} is no longer held: it was released")
 
     def session_lost(self, text: str) -> None:
         self._loss.report(f"{self._what} is lost: its {text}")
@@ -82,8 +90,12 @@ class Claim:
 
     async def wait_first(self, prefix: bytes, *, by: SortBy = "create_revision") -> None:
         """Wait until no earlier key exists under `prefix`. Raises the claim's error as soon as it is lost."""
+        await self.wait_turn(partial(until_first, self.session.client, prefix, self.create_revision, by=by))
+
+    async def wait_turn(self, wait: Callable[[], Awaitable[None]]) -> None:
+        """Call `wait`, and confirm that the claim still exists afterwards."""
         with self._loss.cancelling():
-            await until_first(self.session.client, prefix, self.create_revision, by=by)
+            await wait()
             # This key's own watch may lag behind the watch of the other keys.
             kv = await self.session.client.get(self.key)
             if kv is None or kv.create_revision != self.create_revision:
@@ -100,6 +112,15 @@ class Claim:
             if deletion.result is not None:
                 self.left = True
                 self.session.forget(self.key)
+
+    async def end_block(self, error: BaseException | None) -> None:
+        """The block that holds the claim ends with `error`. An orphaned session keeps the key for its successor."""
+        if self.left or self.session.orphaned:
+            return
+        if error is None:
+            await self.leave()
+        else:
+            await self.abandon(error)
 
     async def abandon(self, error: BaseException) -> None:
         """Call `leave` while `error` is raised; a failure of `leave` becomes a note and does not replace `error`."""

@@ -100,6 +100,8 @@ class Leadership:
     async def proclaim(self, value: bytes) -> None:
         """Change the leader's value. Raises LeadershipLost if it is no longer the leader."""
         claim = self._claim
+        if claim.left:
+            claim.lose("it was given up")
         claim.check()
         put = Put(claim.key, value, claim.session.lease_id)
         if not await claim.session.client.txn(compare=[claim.held], success=[put]):
@@ -114,12 +116,7 @@ class Leadership:
         await self._claim.leave()
 
     async def leave(self, error: BaseException | None) -> None:
-        if self._claim.left or self._claim.session.orphaned:
-            return
-        if error is None:
-            await self.resign()
-        else:
-            await self._claim.abandon(error)
+        await self._claim.end_block(error)
 
     @property
     def session(self) -> Session:

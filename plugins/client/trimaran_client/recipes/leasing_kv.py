@@ -63,6 +63,7 @@ class LeasingBackend(View):
     # -- reads
 
     async def do(self, op: Op, *, endpoint: str | None = None) -> OpResult:
+        self._session.lifetime.check()
         if endpoint is not None:
             return await self.inner.do(op, endpoint=endpoint)
         if isinstance(op, Get):
@@ -280,12 +281,14 @@ class LeasingClient(Client):
 
     async def __aenter__(self) -> LeasingClient:
         """Returns when its lease is granted. Raises ApiError."""
-        await self._session.open()
+        with self._session.lifetime.opening():
+            await self._session.open()
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        self._session.lifetime.close()
         await self._session.close()
 
     def owns(self, key: KeyLike) -> bool:

@@ -17,6 +17,7 @@ import anyio
 from anyio.abc import TaskGroup
 
 from trimaran.api.errors import ApiError, LeaseNotFound
+from trimaran_client.lifetime import Lifetime
 from trimaran_client.recipes.leasing_owned import OwnedKeys
 from trimaran_client.recipes.signal import Notifier
 from trimaran_client.requests import Delete, Key, Txn
@@ -50,6 +51,7 @@ class LeasingSession:
         self._owned = owned
         self._ttl_s = ttl_s
         self._background = Tasks()
+        self.lifetime = Lifetime("leasing client", "leasing(client, prefix)")
         self._deadline = float("-inf")
         #: All leases that this client was granted and that may still exist.
         self._leases: set[int] = set()
@@ -62,7 +64,7 @@ class LeasingSession:
 
     async def open(self) -> None:
         """Returns when there is a session. Raises the ApiError of the first attempt."""
-        await self._background.open()
+        self._background, self._failure = Tasks(), None
         try:
             self._background.start_soon(self._run)
             while not self.valid:

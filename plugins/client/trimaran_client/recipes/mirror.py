@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from types import TracebackType
 from typing import TYPE_CHECKING
 
+from trimaran_client.lifetime import Lifetime
 from trimaran_client.recipes.prefix_feed import PAGE_SIZE
 from trimaran_client.requests import Delete, KeyLike, Op, Put, encode_key
 from trimaran_client.scanning import Scan
@@ -110,14 +111,17 @@ class Copy:
         self._txn_ops_max = txn_ops_max
         self._taken: deque[_Write] = deque()
         self._written = 0
+        self._lifetime = Lifetime("copy", "Copy(source, destination, prefix)")
         self._reached = self._mirror.revision
 
     async def __aenter__(self) -> Copy:
-        return self
+        with self._lifetime.opening():
+            return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        self._lifetime.close()
         watch, self._watch = self._watch, None
         if watch is not None:
             await watch.__aexit__(kind, error, trace)
@@ -126,6 +130,7 @@ class Copy:
         return self
 
     async def __anext__(self) -> CopyProgress:
+        self._lifetime.check()
         if not self._taken:
             await self._take()
         write = self._taken[0]

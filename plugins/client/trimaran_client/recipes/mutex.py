@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 import anyio
 
 from trimaran.api.errors import ApiError
+from trimaran_client.lifetime import NotOpen
 from trimaran_client.recipes.claim import Claim, enter
 from trimaran_client.recipes.deadline import within
 from trimaran_client.recipes.session import TTL_S, Session
@@ -140,7 +141,7 @@ class Mutex:
 
     def _held(self) -> Claim:
         if self._claim is None:
-            raise RuntimeError(f"{self._what} is not held: acquire it first, or use async with")
+            raise NotOpen(f"{self._what} is not held: acquire it first, or use async with")
         return self._claim
 
     def _check_not_held(self) -> None:

@@ -14,6 +14,7 @@ from types import MappingProxyType, TracebackType
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from trimaran.api.errors import ApiError
+from trimaran_client.lifetime import Lifetime
 from trimaran_client.recipes.prefix_feed import Changes, PrefixContents, PrefixFeed
 from trimaran_client.recipes.signal import Notifier
 from trimaran_client.requests import Delete, KeyLike, Op, Put, encode_key
@@ -132,13 +133,16 @@ class EndpointWatch:
         self._current: dict[bytes, Endpoint] = {}
         self.endpoints: Mapping[bytes, Endpoint] = MappingProxyType(self._current)
         self.revision = 0
+        self._lifetime = Lifetime("watch", "manager.watch()")
 
     async def __aenter__(self) -> EndpointWatch:
-        return self
+        with self._lifetime.opening():
+            return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        self._lifetime.close()
         await self._following.__aexit__(kind, error, trace)
 
     def __aiter__(self) -> EndpointWatch:
@@ -146,6 +150,7 @@ class EndpointWatch:
 
     async def __anext__(self) -> tuple[Update, ...]:
         while True:
+            self._lifetime.check()
             first = not self.revision
             news = await self._following.next()
             self.revision = max(self.revision, news.revision)
@@ -184,6 +189,7 @@ class Resolver:
     def __init__(self, watch: EndpointWatch) -> None:
         self._watch = watch
         self._tasks = Tasks()
+        self._lifetime = Lifetime("resolver", "manager.resolver()")
         self._changed = Notifier()
         #: The number of sets so far; the first one has number 1.
         self._version = 1
@@ -192,19 +198,21 @@ class Resolver:
 
     async def __aenter__(self) -> Resolver:
         """Returns when the first set is known."""
-        await self._tasks.open()
-        try:
+        with self._lifetime.opening():
+            await self._watch.__aenter__()
             await anext(self._watch)
-        except BaseException:
-            await self._tasks.close()
-            raise
         self._tasks.start_soon(self._follow)
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._tasks.close()
+        self._lifetime.close()
+        self._changed.send()
+        try:
+            await self._tasks.close()
+        finally:
+            await self._watch.__aexit__(kind, error, trace)
 
     @property
     def endpoints(self) -> dict[bytes, Endpoint]:
@@ -218,27 +226,30 @@ class Resolver:
         return tuple(dict.fromkeys(endpoint.address for _, endpoint in sorted(self.endpoints.items())))
 
     def __aiter__(self) -> Resolver:
+        self._lifetime.check()
         return self
 
     async def __anext__(self) -> dict[bytes, Endpoint]:
-        """The current set first, then each new one. Cancelling a wait loses nothing."""
-        while self._delivered == self._version:
+        """The current set first, then each new one, until the resolver is closed. Cancelling a wait loses nothing."""
+        while self._delivered == self._version and self._lifetime.is_open:
             self._check()
             await self._changed.wait()
+        if self._lifetime.is_closed:
+            raise StopAsyncIteration
         self._check()
         self._delivered = self._version
         return self.endpoints
 
     async def _follow(self) -> None:
-        async with self._watch as watch:
-            try:
-                async for _ in watch:
-                    self._version += 1
-                    self._changed.send()
-            except ApiError as error:
-                self._error = error
+        try:
+            async for _ in self._watch:
+                self._version += 1
                 self._changed.send()
+        except ApiError as error:
+            self._error = error
+            self._changed.send()
 
     def _check(self) -> None:
+        self._lifetime.check()
         if self._error is not None:
             raise self._error

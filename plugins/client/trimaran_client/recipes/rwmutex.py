@@ -67,9 +67,4 @@ class Hold:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         assert self._claim is not None
-        if self._session.orphaned:
-            return
-        if error is None:
-            await self._claim.leave()
-        else:
-            await self._claim.abandon(error)
+        await self._claim.end_block(error)

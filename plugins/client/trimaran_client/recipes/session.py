@@ -12,15 +12,17 @@ Source: etcd client/v3/concurrency/session.go (behaviour).
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 import anyio
 
-from trimaran.api.errors import ApiError, LeaseNotFound, StatusCode, Stopped
+from trimaran.api.errors import ApiError, LeaseNotFound
 from trimaran_client.leasing import HeldLease, LeaseLost
+from trimaran_client.lifetime import Lifetime
 from trimaran_client.recipes.loss import Loss
+from trimaran_client.recipes.outage import RETRY_S, is_outage
 from trimaran_client.tasks import Tasks
 
 if TYPE_CHECKING:
@@ -28,13 +30,11 @@ if TYPE_CHECKING:
     from trimaran_client.recipes.claim import Claim
     from trimaran_client.recipes.election import Election
     from trimaran_client.recipes.mutex import Mutex
+    from trimaran_client.recipes.semaphore import Permit
     from trimaran_client.requests import KeyLike
 
 #: etcd's default for a session.
 TTL_S = 60
-#: The retry interval for an unresponsive cluster, during `restart`.
-_RETRY_S = 0.5
-_UNAVAILABLE = (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED)
 
 
 class SessionLost(LeaseLost):
@@ -60,21 +60,21 @@ class Session:
         self._lease = HeldLease(client.backend, ttl_s, lease_id, revoke=True, existing=lease_id != 0)
         self._loss = Loss(SessionLost)
         self._tasks = Tasks()
-        self._open = False
+        self._lifetime = Lifetime("session", "client.session(ttl_s=...)")
         self._claims: dict[bytes, Claim | None] = {}
         self._restarting = anyio.Lock()
 
     async def __aenter__(self) -> Session:
-        await self._lease.__aenter__()
-        await self._tasks.open()
-        self._open = True
+        with self._lifetime.opening():
+            await self._lease.__aenter__()
         self._tasks.start_soon(self._notice, self._lease)
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._open = False
+        self._lifetime.close()
+        self._lose_claims("session is closed")  # other tasks may still hold them
         try:
             await self._tasks.close()
         finally:
@@ -94,13 +94,16 @@ class Session:
         return self._loss.happened or self._lease.lost
 
     async def wait_lost(self) -> None:
+        if not self._loss.happened:
+            self._lifetime.check()
         await self._loss.wait()
 
     def check(self) -> None:
         """Raise SessionLost if the session is lost."""
-        if self._lease.lost:
+        if self._lifetime.is_open and self._lease.lost:
             self._lose(self._gone)
         self._loss.check()
+        self._lifetime.check()
 
     def cancel_on_loss(self) -> AbstractContextManager[anyio.CancelScope]:
         """`with session.cancel_on_loss():` cancels the block if the session is lost, and then raises SessionLost.
@@ -108,6 +111,8 @@ class Session:
         Works like `anyio.fail_after`. Requests that the block has already sent may still take effect: if they must not,
         compare a key of the session (`lock.held`) in the transaction.
         """
+        if not self._loss.happened:
+            self._lifetime.check()
         return self._loss.cancelling()
 
     async def orphan(self) -> None:
@@ -116,6 +121,7 @@ class Session:
         For a successor that uses `lease_id` before the TTL expires. The session then counts as lost. Its locks and
         leaderships do not, as long as their keys exist, and exiting their blocks keeps the keys too.
         """
+        self._lifetime.check()
         self.orphaned = True
         self._loss.report(f"session is orphaned: lease {self.lease_id:x} is no longer renewed here")
         await self._lease.orphan()
@@ -126,7 +132,7 @@ class Session:
         Waits until the cluster responds. `lease_id` changes, and the new lease has no keys: acquire locks, campaign and
         put keys again. Raises ApiError if no lease is granted, or if the result is unknown.
         """
-        self._check_open()
+        self._lifetime.check()
         if self.orphaned:
             raise RuntimeError("the session is orphaned, and another client may use its lease: open another session")
         async with self._restarting:
@@ -141,6 +147,9 @@ class Session:
             await lost.orphan()
             lease = HeldLease(self.client.backend, lost.ttl_s, 0, revoke=True)
             await lease.__aenter__()
+            if not self._lifetime.is_open:  # another task has closed the session meanwhile
+                await lease.__aexit__(None, None, None)
+            self._lifetime.check()
             self._lease, self._loss = lease, Loss(SessionLost)
             self._tasks.start_soon(self._notice, lease)
 
@@ -149,9 +158,9 @@ class Session:
             try:
                 return (await self.client.lease_time_to_live(lease_id)).exists
             except ApiError as error:
-                if isinstance(error, Stopped) or error.code not in _UNAVAILABLE:
+                if not is_outage(self.client, error):
                     raise
-                await anyio.sleep(_RETRY_S)
+                await anyio.sleep(RETRY_S)
 
     # -- locks and elections
 
@@ -160,6 +169,12 @@ class Session:
         from trimaran_client.recipes.mutex import Mutex
 
         return Mutex(self, name)
+
+    def semaphore(self, name: KeyLike, limit: int, *, timeout_s: float | None = None) -> Permit:
+        """One of `limit` permits, for a block: `async with session.semaphore("exports", 3):`. A session may hold several."""
+        from trimaran_client.recipes.semaphore import Permit
+
+        return Permit(nullcontext(self), name, limit, timeout_s)
 
     def election(self, name: KeyLike) -> Election:
         """An election in which this session can campaign."""
@@ -171,7 +186,7 @@ class Session:
 
     def reserve(self, key: bytes) -> None:
         """Reserve `key` for one claim of this session. Raises RuntimeError if it is already reserved."""
-        self._check_open()
+        self._lifetime.check()
         if key in self._claims:
             raise RuntimeError(
                 f"this session already holds or is waiting for {key.decode(errors='backslashreplace')}: "
@@ -181,7 +196,7 @@ class Session:
 
     def add(self, claim: Claim, watch: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Run `watch` until the block ends. If the session is lost, `claim` is notified."""
-        self._check_open()
+        self._lifetime.check()
         self._claims[claim.key] = claim
         self._tasks.start_soon(watch)
         if self.lost and not self.orphaned:
@@ -203,6 +218,9 @@ class Session:
 
     def _lose(self, text: str) -> None:
         self._loss.report(text)
+        self._lose_claims(text)
+
+    def _lose_claims(self, text: str) -> None:
         if not self.orphaned:
             for claim in self._claims.values():
                 if claim is not None:
@@ -217,7 +235,3 @@ class Session:
             why = self._gone
         if lease is self._lease:  # not replaced since
             self._lose(why)
-
-    def _check_open(self) -> None:
-        if not self._open:
-            raise RuntimeError("the session is not open: async with client.session(ttl_s=...) as session")

@@ -179,7 +179,6 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
         if self._tasks is not None:
             raise RuntimeError("a client can be entered only once; call connect again")
         self._tasks = Tasks()
-        await self._tasks.open()
         self._caller = RemoteCaller(
             self._endpoints,
             self._settings,

@@ -19,6 +19,7 @@ from typing import Final
 import anyio
 
 from trimaran_client.backend import Backend
+from trimaran_client.lifetime import Lifetime
 from trimaran_client.requests import Get, WatchFrom
 from trimaran_client.undo import times
 from trimaran_client.undo.times import TimeLike
@@ -85,6 +86,9 @@ class History:
         first_revision, last_revision: the revisions that it covers; 0 until the block is entered.
     """
 
+    _watch: Watch
+    _replay: Replay
+
     def __init__(
         self, backend: Backend, key: bytes, end: bytes | None, since: TimeLike | None, start_revision: int
     ) -> None:
@@ -99,14 +103,16 @@ class History:
         self._since = since
         self._start_revision = start_revision
         self._has_times = False
-        self._watch: Watch | None = None
-        self._replay: Replay | None = None
+        self._lifetime = Lifetime("history", "client.history(...)")
         self._events: list[Event] = []
         self._changes: deque[Change] = deque()
 
     async def __aenter__(self) -> History:
-        if self._watch is not None:
-            raise RuntimeError("a history can be entered only once")
+        with self._lifetime.opening():
+            await self._begin()
+        return self
+
+    async def _begin(self) -> None:
         backend, key = self._backend, self._key
         first = self._start_revision if self._since is None else await times.revision_at(backend, self._since) + 1
         last = (await backend.range(Get(key, count_only=True))).revision
@@ -118,18 +124,18 @@ class History:
         self._has_times = clock is not None and clock.recording
         self._watch = await Watch(backend, WatchFrom(key, self._end, first)).__aenter__()
         self._replay = Replay(backend, key, self._watch, last, trusts_progress=clock is not None)
-        return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        assert self._watch is not None
+        self._lifetime.close()
         await self._watch.__aexit__(kind, error, trace)
 
     def __aiter__(self) -> History:
         return self
 
     async def __anext__(self) -> Change:
+        self._lifetime.check()
         if not self._changes:
             await self._read()
         if not self._changes:
@@ -143,8 +149,6 @@ class History:
         return page
 
     async def _read(self) -> None:
-        if self._replay is None:
-            raise RuntimeError("enter the history first: async with client.history(...) as history")
         try:
             self._events = self._events or await self._replay.next_events()  # kept if the call for times fails
         except WatchCompacted as error:

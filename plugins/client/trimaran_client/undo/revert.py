@@ -17,6 +17,7 @@ import anyio.lowlevel
 from trimaran.api.errors import Compacted
 from trimaran.api.keyrange import KeyRange
 from trimaran_client.backend import Backend
+from trimaran_client.lifetime import Lifetime
 from trimaran_client.requests import Get
 from trimaran_client.scanning import Pages
 from trimaran_client.undo import times
@@ -75,34 +76,36 @@ class Revert:
         result: what it has done, also after `apply` has failed or was cancelled.
     """
 
+    _spool: _Steps
+
     def __init__(self, backend: Backend, request: RevertRequest, on_progress: Callable[[int], None] | None) -> None:
         self.preview = RevertPreview()
         self.result = RevertResult()
         self._backend = backend
         self._request = request
         self._on_progress = on_progress
-        self._spool: _Steps | None = None
+        self._lifetime = Lifetime("revert", "client.revert(...)")
         #: The store's revision when the preview began.
         self._previewed = 0
         self._applied = False
 
     async def __aenter__(self) -> Revert:
-        if self._previewed:
-            raise RuntimeError("a revert can be entered only once; create another for a new preview")
-        spool: _Steps = Spool()
-        try:
-            await self._compare(spool)
-        except BaseException:
-            spool.close()
-            raise
-        self._spool = spool
+        if self._previewed:  # a failed preview has left its counts behind
+            raise RuntimeError("a revert can be entered only once: create another for a new preview")
+        with self._lifetime.opening():
+            self._spool = Spool()
+            try:
+                await self._compare(self._spool)
+            except BaseException:
+                self._spool.close()
+                raise
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._entered().close()
-        self._spool = None
+        self._lifetime.close()
+        self._spool.close()
 
     def steps(self) -> Iterator[RevertStep]:
         """The preview key by key, in key order."""
@@ -134,8 +137,7 @@ class Revert:
         return self.result
 
     def _entered(self) -> _Steps:
-        if self._spool is None:
-            raise RuntimeError("use the revert inside its block: async with client.revert(...) as revert")
+        self._lifetime.check()
         return self._spool
 
     async def _current_revision(self) -> int:

@@ -1,0 +1,104 @@
+"""The typed view for threads, with its watches and live values. Codecs run in the client's thread."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from trimaran_client.blocking.adapters import Adapter, IteratorAdapter
+from trimaran_client.blocking.holding import Entering
+from trimaran_client.blocking.pulling import Pull
+from trimaran_client.blocking.waiting import call_in
+from trimaran_client.codec import Codec
+from trimaran_client.live import Live
+from trimaran_client.portal import Portal
+from trimaran_client.requests import KeyLike
+from trimaran_client.typed import CodecView, TypedEvent, TypedWatch
+from trimaran_client.values import DeleteResult, PutResult
+
+if TYPE_CHECKING:
+    from trimaran_client.blocking.client import BlockingClient
+
+V = TypeVar("V")
+
+
+class BlockingTypedWatch(IteratorAdapter[TypedEvent[V]], Adapter[TypedWatch[V]]):
+    def __init__(self, portal: Portal[Any], inner: TypedWatch[V]) -> None:
+        super().__init__(portal, inner)
+        self._next_revision = inner.next_revision
+        self._steps = Pull(portal, partial(_step, inner))
+
+    def next(self, timeout_s: float | None = None) -> TypedEvent[V]:
+        """Raises TimeoutError after `timeout_s`, without losing an event."""
+        step, self._next_revision = self._steps.next(timeout_s)
+        if isinstance(step, Exception):
+            raise step
+        return step
+
+    @property
+    def next_revision(self) -> int:
+        return self._next_revision
+
+
+async def _step(watch: TypedWatch[V]) -> tuple[TypedEvent[V] | Exception, int]:
+    """The position travels with the event, which a thread may take much later."""
+    try:
+        return await anext(watch), watch.next_revision
+    except Exception as error:  # raised in the thread that takes this step
+        return error, watch.next_revision
+
+
+class BlockingLive(IteratorAdapter[V], Adapter[Live[V]]):
+    """Reading `value` does not call into the client's thread."""
+
+    def __init__(self, portal: Portal[Any], inner: Live[V]) -> None:
+        super().__init__(portal, inner)
+        self._items = Pull(portal, inner.__anext__)
+
+    @property
+    def value(self) -> V:
+        self.portal.check_open()
+        return self.inner.value
+
+    @property
+    def error(self) -> Exception | None:
+        return self.inner.error
+
+
+class BlockingCodecView(Generic[V]):
+    """A view of a client that converts values. The codec runs in the client's thread."""
+
+    def __init__(self, client: BlockingClient, codec: Codec[V] | type[V]) -> None:
+        self._portal = client.portal
+        self._view: CodecView[V] = CodecView(client.inner, codec)
+
+    def get(self, key: KeyLike) -> V | None:
+        return call_in(self._portal, self._view.get, key)
+
+    def get_prefix(self, prefix: KeyLike) -> dict[bytes, V]:
+        return call_in(self._portal, self._view.get_prefix, prefix)
+
+    def put(self, key: KeyLike, value: V, *, lease: int = 0, ttl_s: int | None = None) -> PutResult:
+        return call_in(self._portal, self._view.put, key, value, lease=lease, ttl_s=ttl_s)
+
+    def compare_and_set(self, key: KeyLike, expected: V | None, value: V) -> bool:
+        """Same as CodecView.compare_and_set."""
+        return call_in(self._portal, self._view.compare_and_set, key, expected, value)
+
+    def delete(self, key: KeyLike) -> DeleteResult:
+        return call_in(self._portal, self._view.delete, key)
+
+    def delete_prefix(self, prefix: KeyLike) -> DeleteResult:
+        return call_in(self._portal, self._view.delete_prefix, prefix)
+
+    def watch(self, key: KeyLike, *, start_revision: int = 0) -> Entering[BlockingTypedWatch[V]]:
+        make = partial(self._view.watch, key, start_revision=start_revision)
+        return Entering(self._portal, make, BlockingTypedWatch[V])
+
+    def watch_prefix(self, prefix: KeyLike, *, start_revision: int = 0) -> Entering[BlockingTypedWatch[V]]:
+        make = partial(self._view.watch_prefix, prefix, start_revision=start_revision)
+        return Entering(self._portal, make, BlockingTypedWatch[V])
+
+    def live(self, key: KeyLike, *, default: V | None = None) -> Entering[BlockingLive[V]]:
+        """The key's latest valid value, kept up to date: `with view.live("config") as config: config.value`."""
+        return Entering(self._portal, partial(self._view.live, key, default=default), BlockingLive[V])

@@ -1,0 +1,108 @@
+"""Atomic counters: a key whose value is a decimal number, changed by compare-and-set.
+
+Every failed comparison is a log entry, so clients that simply retry write a quadratic number of them. Here, the
+concurrent calls of one client share a transaction, and a client that has lost a race waits for a random time, which
+doubles with each loss, before it reads the key again.
+
+Invariants: each call is applied at most once. Calls that share a transaction get the values that they would have got
+one after the other.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Hashable
+from dataclasses import dataclass, field
+from typing import Final
+
+import anyio
+import anyio.lowlevel
+
+from trimaran_client.backend import Backend
+from trimaran_client.closed import ClientClosed, running_loop
+from trimaran_client.requests import replacement
+from trimaran_client.tasks import Tasks
+from trimaran_client.values import KeyValue
+
+_BACKOFF_S_MAX: Final = 2.0
+#: Each lost race multiplies the longest wait by this. It starts from the duration of the attempt.
+_BACKOFF_FACTOR: Final = 2
+
+
+@dataclass(eq=False, slots=True)
+class _Increment:
+    by: int
+    outcome: int | Exception = 0
+    done: anyio.Event = field(default_factory=anyio.Event)
+
+    def end(self, outcome: int | Exception) -> None:
+        self.outcome = outcome
+        self.done.set()
+
+
+class Counters:
+    """The increments of one client that have not ended. A task for each busy key writes them."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._tasks = Tasks()
+        #: By key and event loop, in order of arrival.
+        self._waiting: dict[Hashable, dict[_Increment, None]] = {}
+
+    async def increment(self, key: bytes, by: int) -> int:
+        if not isinstance(by, int):
+            raise TypeError(f"a counter is incremented by an int, not by {type(by).__name__}")
+        await anyio.lowlevel.checkpoint_if_cancelled()
+        increment, slot = _Increment(by), (key, running_loop())
+        if slot not in self._waiting:
+            self._tasks.start_soon(self._write_all, key, slot)
+        waiting = self._waiting.setdefault(slot, {})
+        waiting[increment] = None
+        try:
+            await increment.done.wait()
+        finally:
+            waiting.pop(increment, None)
+        if isinstance(increment.outcome, Exception):
+            raise increment.outcome
+        return increment.outcome
+
+    async def _write_all(self, key: bytes, slot: Hashable) -> None:
+        waiting, backoff_s = self._waiting[slot], 0.0
+        try:
+            while waiting:
+                began = anyio.current_time()
+                if await self._attempt(key, waiting):
+                    backoff_s = 0.0
+                else:
+                    backoff_s = min(_BACKOFF_FACTOR * max(backoff_s, anyio.current_time() - began), _BACKOFF_S_MAX)
+                    await anyio.sleep(random.SystemRandom().uniform(0, backoff_s))
+        finally:
+            for each in self._waiting.pop(slot):  # the loop is ending
+                each.end(ClientClosed())
+
+    async def _attempt(self, key: bytes, waiting: dict[_Increment, None]) -> bool:
+        """End the waiting increments, and remove them. False if another client has changed the key first."""
+        batch = list(waiting)
+        try:
+            kv = await self._backend.get(key)
+            value, batch = _number(kv), list(waiting)
+            total = value + sum(each.by for each in batch)
+            if batch and not await self._backend.txn(replacement(key, kv, b"%d" % total)):
+                return False
+        except Exception as error:  # raised in the callers' tasks
+            outcomes: list[int | Exception] = [error] * len(batch)
+        else:
+            outcomes = [value := value + each.by for each in batch]
+        for each, outcome in zip(batch, outcomes, strict=True):
+            waiting.pop(each, None)
+            each.end(outcome)
+        return True
+
+
+def _number(kv: KeyValue | None) -> int:
+    if kv is None:
+        return 0
+    try:
+        return int(kv.value)
+    except ValueError:
+        raise ValueError(f"key {kv.key!r} is not a counter: its value is not a decimal integer") from None

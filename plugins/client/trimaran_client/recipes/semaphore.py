@@ -1,0 +1,86 @@
+"""A semaphore: the clients with the `limit` oldest keys under its name hold a permit each.
+
+Built on claims (claim.py), with the keys `{name}/{unique}`. A waiter proceeds once fewer than `limit` keys are older
+than its own. That needs one of the `limit` keys just before it to go, so a release makes at most `limit` waiters read.
+
+Invariant: an attempt that does not get a permit leaves no key.
+"""
+
+from __future__ import annotations
+
+import math
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
+from functools import partial
+from types import TracebackType
+
+import anyio
+
+from trimaran_client.lifetime import Lifetime
+from trimaran_client.recipes.claim import Claim, enter_unique
+from trimaran_client.recipes.mutex import LockLost
+from trimaran_client.recipes.session import Session
+from trimaran_client.requests import Get, KeyLike, encode_key, prefix_bounds
+from trimaran_client.values import RangePage, WatchCompacted
+
+
+class Permit:
+    """Holds one of a semaphore's permits during its block. Gives the Claim, which has the attributes of a lock.
+
+    Entering raises TimeoutError after `timeout_s`, SessionLost or LockLost. With `timeout_s` 0, it tries once.
+    """
+
+    def __init__(
+        self, session: AbstractAsyncContextManager[Session], name: KeyLike, limit: int, timeout_s: float | None
+    ) -> None:
+        if limit <= 0:
+            raise ValueError(f"limit must be positive, got {limit}")
+        self._session = session
+        self._name = encode_key(name)
+        self._limit = limit
+        self._timeout_s = math.inf if timeout_s is None else timeout_s
+        self._what = f"semaphore {self._name.decode(errors='backslashreplace')}"
+        self._lifetime = Lifetime("permit", "client.semaphore(...)")
+        self._held = AsyncExitStack()
+
+    async def __aenter__(self) -> Claim:
+        deadline = anyio.current_time() + self._timeout_s
+        with self._lifetime.opening():
+            async with AsyncExitStack() as stack:
+                session = await stack.enter_async_context(self._session)
+                claim = await enter_unique(session, self._name, LockLost, self._what)
+                stack.push_async_exit(partial(_release, claim))
+                await claim.wait_turn(partial(self._wait, claim, deadline))
+                self._held = stack.pop_all()
+        return claim
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._lifetime.close()
+        await self._held.__aexit__(kind, error, trace)
+
+    async def _wait(self, claim: Claim, deadline: float) -> None:
+        start, end = prefix_bounds(self._name + b"/")
+        before = claim.create_revision - 1
+        request = Get(start, end, self._limit, sort_by="create_revision", order="descend", max_create_revision=before)
+        while len(earlier := await claim.session.client.request(request)) == self._limit:
+            with anyio.CancelScope(deadline=deadline) as scope:
+                await self._until_one_leaves(claim, earlier)
+            if scope.cancelled_caught:
+                raise TimeoutError(
+                    f"{self._what} was not acquired within {self._timeout_s:g} s: all {self._limit} permits are held"
+                )
+
+    async def _until_one_leaves(self, claim: Claim, earlier: RangePage) -> None:
+        keys = {kv.key for kv in earlier}
+        deletions = claim.session.client.watch_prefix(
+            self._name + b"/", start_revision=earlier.revision + 1, puts=False
+        )
+        with suppress(WatchCompacted):  # the caller reads the keys again
+            async with deletions:
+                while (await anext(deletions)).kv.key not in keys:
+                    pass
+
+
+async def _release(claim: Claim, _kind: object, error: BaseException | None, _trace: object) -> None:
+    await claim.end_block(error)
