@@ -1,5 +1,7 @@
 """A job stays until it is acknowledged, and only one acknowledgement takes effect."""
 
+from contextlib import suppress
+
 import anyio
 import pytest
 
@@ -95,6 +97,49 @@ async def test_lost_response_neither_loses_the_job_nor_repeats_its_result(end, l
             await job.ack(Put(end.key("result")))
         assert lossy.has_failed
         assert ((await client.get(end.key("result"))).version, await queue.count()) == (1, 0)
+
+
+class Refusing(View):
+    """Fails the next request with `error`."""
+
+    error = None
+
+    async def do(self, op, *, endpoint=None):
+        error, self.error = self.error, None
+        if error is not None:
+            raise error
+        return await self.inner.do(op)
+
+
+@pytest.mark.parametrize("call", ["release", "ack"])
+async def test_block_that_catches_a_failed_release_or_acknowledgement_keeps_the_job(end, call):
+    async with clients(end, 1) as [client]:
+        refusing = Refusing(client.backend)
+        queue = WorkQueue(Client(refusing), end.key("q"))
+        await queue.enqueue(b"job")
+        async with queue.take() as job:
+            refusing.error = errors.NoSpace()
+            with pytest.raises(errors.NoSpace):
+                await (job.release() if call == "release" else job.ack(Put(end.key("result"))))
+        assert await queue.count() == 1
+
+
+async def test_only_one_of_two_concurrent_acknowledgements_reports_success(end):
+    succeeded = []
+
+    async def ack(key):
+        with suppress(NotOpen):
+            await job.ack(Put(key))
+            succeeded.append(key.encode())
+
+    async with clients(end, 1) as [client]:
+        queue = WorkQueue(client, end.key("q"))
+        await queue.enqueue(b"job")
+        async with queue.take() as job, anyio.create_task_group() as tasks:
+            for name in "ab":
+                tasks.start_soon(ack, end.key(f"results/{name}"))
+        (result,) = await client.get_prefix(end.key("results/"))
+        assert succeeded == [result.key]
 
 
 async def test_full_store_is_reported_and_keeps_the_jobs(own_end):

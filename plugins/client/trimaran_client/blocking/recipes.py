@@ -64,7 +64,7 @@ class BlockingPriorityQueue(Adapter[PriorityQueue]):
 
 
 class BlockingJob(ClaimAdapter[Job]):
-    """A job that this consumer has; see `Job`."""
+    """A job that this consumer holds; see `Job`."""
 
     ack = blocking(Job.ack)
     release = blocking(Job.release)

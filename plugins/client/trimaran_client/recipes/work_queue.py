@@ -37,7 +37,7 @@ T = TypeVar("T")
 
 #: How long a dead consumer keeps its job.
 JOB_TTL_S: Final = 10
-#: A consumer that has lost the race for the oldest job chooses among this many, so that the losers do not meet again.
+#: A consumer that has lost the race for the oldest job chooses among this many, so that the losers rarely collide again.
 _CANDIDATES: Final = 32
 #: The value of a claim after the acknowledgement. A consumer that has missed the response finds out from this.
 _DONE: Final = b"done"
@@ -83,15 +83,16 @@ class WorkQueue:
         return Put(_Keys.of(self._name, _new_id().encode()).job, value)
 
     async def count(self) -> int:
-        """The number of jobs that have not been acknowledged, including those that consumers have."""
+        """The number of jobs that have not been acknowledged, including those in progress."""
         return (await self._client.get_prefix(_Keys.of(self._name).job, count_only=True)).count
 
     def take(self, *, timeout_s: float | None = None) -> Delivery:
-        """Wait for a job, and have it during a block. If the block ends normally, the job is acknowledged.
+        """Wait for a job, and hold it during a block. If the block ends normally, the job is acknowledged.
 
-        If the block raises an exception, the job is delivered again within `ttl_s`; if it is cancelled, immediately.
-        Entering waits out an outage. After `timeout_s` it raises QueueEmpty, or the outage's error; with 0 it tries
-        once. Exiting raises JobLost if it is too late for the acknowledgement.
+        If the block raises an exception or its own `ack` has failed, the job is delivered again within `ttl_s`; if it is
+        cancelled, immediately. Entering waits out an outage. After `timeout_s` it raises QueueEmpty, or the outage's
+        error once the current call has failed; with 0 it tries once. Exiting raises JobLost if it is too late for the
+        acknowledgement.
         """
         return Delivery(self._client, self._name, self._ttl_s, timeout_s)
 
@@ -101,7 +102,7 @@ def _new_id() -> str:
 
 
 class Job(Claim):
-    """A job that this consumer has. Like a lock, it has `held`, `fencing_token`, `lost`, `check` and `cancel_on_loss`.
+    """A job that this consumer holds. Like a lock, it has `held`, `fencing_token`, `lost`, `check` and `cancel_on_loss`.
 
     Attributes:
         id: the same for each delivery, so that a consumer can detect a repeated one.
@@ -116,6 +117,7 @@ class Job(Claim):
         self.attempt = attempt
         self.is_settled = False
         self._keys = keys
+        self._ack_was_called = self._ack_is_running = False
 
     async def ack(self, *ops: Op) -> None:
         """Delete the job, and run `ops` in the same transaction, so that they take effect exactly once.
@@ -131,22 +133,42 @@ class Job(Claim):
             success=[Delete(keys.job), Delete(keys.attempts), Put(claim, _DONE, keep_lease=True), *ops],
             failure=[Get(claim)],
         )
-        with self.cancel_on_loss():
-            result = await _persist(self.session.client, acknowledge, math.inf)
+        self._ack_was_called = self._ack_is_running = True
+        try:
+            with self.cancel_on_loss():
+                result = await _persist(self.session.client, acknowledge, math.inf)
+        finally:
+            self._ack_is_running = False
         if not result and not any(kv.create_revision == self.create_revision for kv in _page(result.results[0])):
             self.lose("its lease has ended")
             self.check()
         self.is_settled = True
 
     async def release(self) -> None:
-        """Give the job back without acknowledging it. It is delivered again immediately."""
+        """Give the job back without acknowledging it. It is delivered again immediately.
+
+        If this fails, the job is given back when the block exits.
+        """
         self._check_unsettled()
-        await self.leave()
         self.is_settled = True
+        await self.leave()
+
+    async def end_block(self, error: BaseException | None) -> None:
+        """Called when the block ends with `error`. The claim then ends with the session's lease."""
+        if self.is_settled:
+            return
+        if error is None and not self._ack_was_called:  # otherwise, the job would be deleted without that call's `ops`
+            await self.ack()
+        elif error is None or isinstance(error, Exception):
+            if error is None:
+                self.check()
+            await self.session.orphan()  # a job that always fails must not come back in a tight loop
 
     def _check_unsettled(self) -> None:
         if self.is_settled:
             raise NotOpen(f"job {self.id} has already been acknowledged or released")
+        if self._ack_is_running:
+            raise NotOpen(f"job {self.id} is already being acknowledged")
 
 
 class Delivery:
@@ -174,10 +196,7 @@ class Delivery:
         self._lifetime.close()
         job = self._job
         try:
-            if not job.is_settled and error is None:
-                await job.ack()
-            elif not job.is_settled and isinstance(error, Exception):
-                await job.session.orphan()  # a job that always fails must not come back in a tight loop
+            await job.end_block(error)
         finally:
             job.is_settled = job.left = True
             job.session.forget(job.key)
