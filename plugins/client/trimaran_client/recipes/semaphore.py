@@ -16,6 +16,7 @@ from types import TracebackType
 import anyio
 
 from trimaran_client.lifetime import Lifetime
+from trimaran_client.recipes import shielded
 from trimaran_client.recipes.claim import Claim, enter_unique
 from trimaran_client.recipes.mutex import LockLost
 from trimaran_client.recipes.session import Session
@@ -41,15 +42,20 @@ class Permit:
         self._what = f"semaphore {self._name.decode(errors='backslashreplace')}"
         self._lifetime = Lifetime("permit", "client.semaphore(...)")
         self._held = AsyncExitStack()
+        self._obstacle = "the cluster did not respond"
 
     async def __aenter__(self) -> Claim:
         deadline = anyio.current_time() + self._timeout_s
         with self._lifetime.opening():
             async with AsyncExitStack() as stack:
                 session = await stack.enter_async_context(self._session)
-                claim = await enter_unique(session, self._name, LockLost, self._what)
-                stack.push_async_exit(partial(_release, claim))
-                await claim.wait_turn(partial(self._wait, claim, deadline))
+                # However short the timeout is, there is time to find out whether a permit is free.
+                with anyio.CancelScope(deadline=max(deadline, anyio.current_time() + shielded.WITHIN_S)) as scope:
+                    claim = await enter_unique(session, self._name, LockLost, self._what)
+                    stack.push_async_exit(partial(_release, claim))
+                    await claim.wait_turn(partial(self._wait, claim, scope, deadline))
+                if scope.cancelled_caught:
+                    raise TimeoutError(f"{self._what} was not acquired within {self._timeout_s:g} s: {self._obstacle}")
                 self._held = stack.pop_all()
         return claim
 
@@ -59,17 +65,13 @@ class Permit:
         self._lifetime.close()
         await self._held.__aexit__(kind, error, trace)
 
-    async def _wait(self, claim: Claim, deadline: float) -> None:
+    async def _wait(self, claim: Claim, scope: anyio.CancelScope, deadline: float) -> None:
         start, end = prefix_bounds(self._name + b"/")
         before = claim.create_revision - 1
         request = Get(start, end, self._limit, sort_by="create_revision", order="descend", max_create_revision=before)
         while len(earlier := await claim.session.client.request(request)) == self._limit:
-            with anyio.CancelScope(deadline=deadline) as scope:
-                await self._until_one_leaves(claim, earlier)
-            if scope.cancelled_caught:
-                raise TimeoutError(
-                    f"{self._what} was not acquired within {self._timeout_s:g} s: all {self._limit} permits are held"
-                )
+            scope.deadline, self._obstacle = deadline, f"all {self._limit} permits are held"
+            await self._until_one_leaves(claim, earlier)
 
     async def _until_one_leaves(self, claim: Claim, earlier: RangePage) -> None:
         keys = {kv.key for kv in earlier}
