@@ -233,6 +233,30 @@ async def test_live_value_reads_the_key_again_after_a_compaction(own_end):
                 await until(lambda: live.value == 2)
 
 
+async def test_live_value_of_a_leased_key_resumes_after_the_compacted_revision(own_end):
+    """A leasing client reads the key from memory, with the revision that it saw last."""
+    starts = []
+
+    class Recording(View):
+        async def watch(self, request):
+            if request.key == b"k":
+                starts.append(request.start_revision)
+            return await self.inner.watch(request)
+
+    with anyio.fail_after(SOON_S):
+        async with own_end.open() as client, recipes.leasing(Client(Recording(client.backend)), "leases/") as leasing:
+            await client.put("k", b"1")
+            await leasing.get("k")
+            await client.put("other", b"")
+            compacted = (await client.put("other", b"")).revision
+            await client.compact(compacted)
+            async with leasing.typed(JSON).live("k") as live:
+                await until(lambda: len(starts) > 1)
+                assert starts[1] > compacted
+                await client.put("k", b"2")
+                await until(lambda: live.value == 2)
+
+
 @pytest.mark.parametrize("embedded", [False, True])
 def test_blocking_forms(trimaran_url, tmp_path, embedded):
     node = {"data_dir": tmp_path, "storage": "memory"}

@@ -3,20 +3,19 @@
 from __future__ import annotations
 
 import logging
-from contextlib import suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 import anyio
 
-from trimaran.api.errors import ApiError, Compacted
+from trimaran.api.errors import ApiError
 from trimaran_client.codec import Codec, decoded
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.recipes.outage import RETRY_S, is_outage
 from trimaran_client.recipes.signal import Notifier
 from trimaran_client.requests import Get
 from trimaran_client.tasks import Tasks
-from trimaran_client.values import EventKind, KeyValue
+from trimaran_client.values import EventKind, KeyValue, WatchCompacted
 
 if TYPE_CHECKING:
     from trimaran_client.client import Client
@@ -92,19 +91,22 @@ class Live(Generic[V]):
 
     async def _follow(self, revision: int) -> None:
         """`revision` is 0 while the key has to be read again."""
+        compacted = 0
         while True:
             try:
                 if not revision:
                     kv, revision = await self._read()
                     self._update(kv)
-                with suppress(Compacted):
-                    await self._watch(revision)
+                await self._watch(max(revision, compacted))  # a leasing client's read may report an older revision
+            except WatchCompacted as error:
+                compacted = error.compact_revision
             except ApiError as error:
                 if not is_outage(self._client, error):
                     _LOG.error("key %r is no longer followed: %s", self._key, error)
                     self.error = error
                     self._changed.send()
                     return
+                compacted = 0  # the cluster may come back from a backup
                 await anyio.sleep(RETRY_S)
             revision = 0
 
