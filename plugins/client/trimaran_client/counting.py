@@ -4,8 +4,8 @@ Every failed comparison is a log entry, so clients that simply retry write a qua
 concurrent calls of one client share a transaction, and a client that has lost a race waits for a random time, which
 doubles with each loss, before it reads the key again.
 
-Invariants: each call is applied at most once. Calls that share a transaction get the values that they would have got
-one after the other.
+Invariants: each call is applied at most once. Calls that share a transaction get the values that they would get
+if they ran in turn.
 """
 
 from __future__ import annotations
