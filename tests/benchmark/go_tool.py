@@ -58,18 +58,18 @@ def rows(
     for work in WORKS:
         name = f"{work.name}{place}"
         if wanted(name):
-            theirs = {label: _filling(tool, work, server, seconds) for label, server in servers.items()}
-            yield from in_turns(name, str(work.shape), theirs, _filling(tool, work, ours, seconds), rounds)
+            theirs = {label: filling(tool, work, server, seconds) for label, server in servers.items()}
+            yield from in_turns(name, str(work.shape), theirs, filling(tool, work, ours, seconds), rounds)
 
 
-def _filling(tool: Path, work: GoWork, server: Server, seconds: float) -> Callable[[], Result]:
+def filling(tool: Path, work: GoWork, server: Server, seconds: float) -> Callable[[], Result]:
     first = _run(tool, work, server, max(1, _CALIBRATION_REQUESTS // work.each))
     return partial(_run, tool, work, server, max(1, round(first.rate * seconds / work.each)))
 
 
 def _run(tool: Path, work: GoWork, server: Server, count: int) -> Result:
     clients = work.shape.connections * work.shape.streams
-    command = [str(tool), *work.words, work.total, str(count), "--endpoints", server.address]
+    command = [str(tool), *work.words, work.total, str(count), "--endpoints", server.url]
     command += ["--conns", str(work.shape.connections), "--clients", str(clients)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=600, check=False)
     if done.returncode or "Error distribution" in done.stdout:

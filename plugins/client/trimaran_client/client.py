@@ -21,7 +21,7 @@ from trimaran_client.backend import Backend, CallOptions
 from trimaran_client.cluster import Cluster
 from trimaran_client.codec import Codec
 from trimaran_client.counting import Counters
-from trimaran_client.leasing import HeldLease
+from trimaran_client.leasing import HeldLease, put_expiring
 from trimaran_client.maintenance import Maintenance
 from trimaran_client.recipes.election import Election
 from trimaran_client.recipes.mutex import OwnSessionMutex
@@ -186,13 +186,11 @@ class Client:
         self, key: KeyLike, value: bytes, *, lease: int = 0, prev_kv: bool = False, ttl_s: int | None = None
     ) -> PutResult:
         """With `ttl_s`, the key gets a new lease, and is deleted after that many seconds unless it is put again."""
-        if ttl_s is not None:
-            if lease:
-                raise ValueError("pass either `lease` or `ttl_s`, not both")
-            if ttl_s <= 0:
-                raise ValueError(f"ttl_s must be positive, got {ttl_s}")
-            lease = (await self.lease_grant(ttl_s)).id
-        return await self.backend.put(Put(key, value, lease, prev_kv))
+        if ttl_s is None:
+            return await self.backend.put(Put(key, value, lease, prev_kv))
+        if lease:
+            raise ValueError("pass either `lease` or `ttl_s`, not both")
+        return await put_expiring(self.backend, Put(key, value, prev_kv=prev_kv), ttl_s)
 
     async def increment(self, key: KeyLike, by: int = 1) -> int:
         """Atomically add `by` to a counter, and return its new value. The key keeps its lease.

@@ -1,19 +1,36 @@
-"""The lease that a program uses: an async context manager that creates, renews and revokes it."""
+"""The leases that a program uses: one that is renewed during a block, and one that makes a key expire."""
 
 from __future__ import annotations
 
 from types import TracebackType
 
-from trimaran.api.errors import LeaseNotFound, Stopped
+from trimaran.api.errors import ApiError, LeaseNotFound, Stopped
 from trimaran_client.backend import Backend, LeaseHold
 from trimaran_client.lifetime import Lifetime
-from trimaran_client.values import LeaseGrant
+from trimaran_client.requests import Put
+from trimaran_client.values import LeaseGrant, PutResult
 
 
 class LeaseLost(LeaseNotFound):
     """The lease no longer exists: it was revoked, or it was not renewed within its TTL."""
 
     retry_safe = False  # part of the interrupted block may have taken effect
+
+
+async def put_expiring(backend: Backend, request: Put, ttl_s: int) -> PutResult:
+    """Put a key with a new lease. If the put is rejected, the lease is revoked; if its outcome is unknown, it stays."""
+    if not isinstance(ttl_s, int | float) or not ttl_s > 0 or ttl_s % 1:
+        raise ValueError(f"ttl_s must be a positive whole number of seconds, got {ttl_s!r}")
+    lease = await backend.lease_grant(int(ttl_s), 0)
+    try:
+        return await backend.put(request._replace(lease=lease.id))
+    except (ApiError, TypeError) as error:
+        if isinstance(error, TypeError) or error.retry_safe:
+            try:
+                await backend.lease_revoke(lease.id)
+            except ApiError as failed:
+                error.add_note(f"its lease {lease.id:x} could not be revoked ({failed!r}), and is left to expire")
+        raise
 
 
 class HeldLease:
