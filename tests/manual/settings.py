@@ -26,6 +26,9 @@ _SECTIONS = {
     "cert_file": "TLS for clients",
     "peer_cert_file": "TLS between members",
     "auth_token": "Authentication and access control",
+    "tasks": "Tasks and continuous backup",
+    "warning_apply_duration": "Slow requests",
+    "bcrypt_cost": "Passwords",
     "max_concurrent_streams": "gRPC and HTTP",
     "listen_metrics_urls": "Metrics, tracing and logging",
 }
