@@ -8,7 +8,8 @@ from __future__ import annotations
 import shutil
 import ssl
 import statistics
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
@@ -17,7 +18,7 @@ import trustme
 
 from tests.benchmark.go_tool import GoWork, filling
 from tests.benchmark.load import Shape
-from tests.servers import Server, etcd, running, trimaran
+from tests.servers import Server, etcd, free_port, running, trimaran
 
 WORKS = (
     GoWork("Put", Shape(10, 10), ("put", "--key-space-size", "10000", "--val-size", "256")),
@@ -25,13 +26,20 @@ WORKS = (
 )
 
 
-def secured(server: Server, ca: str, own: str) -> Server:
+@contextmanager
+def running_secured(server: Server, ca: str, own: str) -> Iterator[Server]:
+    """etcd gets a separate port for its HTTP API: on a TLS port that serves both, it serves gRPC much more slowly."""
     context = ssl.create_default_context(cafile=ca)
     context.load_cert_chain(own)
     url = server.url.replace("http:", "https:")
     command = [url if word == server.url else word for word in server.command]
     command += ["--cert-file", own, "--key-file", own, "--trusted-ca-file", ca, "--client-cert-auth"]
-    return replace(server, command=command, url=url, tls=context)
+    health_url = url
+    if server.kind == "etcd":
+        health_url = f"https://127.0.0.1:{free_port()}"
+        command += ["--listen-client-http-urls", health_url]
+    with running(replace(server, command=command, url=health_url, tls=context)):
+        yield replace(server, url=url)
 
 
 @click.command()
@@ -51,7 +59,7 @@ def main(tool: Path, rounds: int, seconds: float, folder: Path) -> None:
         for make in (etcd, trimaran):
             kind = make.__name__
             servers[kind, False] = stack.enter_context(running(make(folder / kind)))
-            servers[kind, True] = stack.enter_context(running(secured(make(folder / f"{kind}-tls"), ca, own)))
+            servers[kind, True] = stack.enter_context(running_secured(make(folder / f"{kind}-tls"), ca, own))
         for work in WORKS:
             with_tls = replace(work, words=(*work.words, "--cacert", ca, "--cert", own, "--key", own))
             loads = {key: filling(tool, with_tls if key[1] else work, each, seconds) for key, each in servers.items()}

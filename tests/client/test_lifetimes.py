@@ -36,8 +36,8 @@ def stream(client, _session, key):
 
 #: By class: how to make one from a client, a session and a key that exists; and ways to use what its block gives.
 OBJECTS = {
-    "Watch": (lambda c, s, k: c.watch(k, start_revision=1), anext, lambda w: w.request_progress()),
-    "TypedWatch": (lambda c, s, k: c.typed(JSON).watch(k, start_revision=1), anext),
+    "Watch": (lambda c, s, k: c.watch(k), anext, lambda w: w.request_progress()),
+    "TypedWatch": (lambda c, s, k: c.typed(JSON).watch(k), anext),
     "Live": (lambda c, s, k: c.typed(JSON).live(k), attribute("value"), aiter),
     "HeldLease": (lambda c, s, k: c.lease(60), check),
     "Snapshot": (lambda c, s, k: c.maintenance.snapshot(), anext),
@@ -111,6 +111,7 @@ async def test_object_works_only_while_open_and_closes_in_another_task(end, name
             if name not in GIVE_ANOTHER:
                 await assert_not_open(uses, manager)
             given = await in_own_task(manager.__aenter__)
+            await client.put(key, b"2")
             for how in uses:
                 await use(how, given)
             with pytest.raises(RuntimeError):

@@ -40,6 +40,8 @@ class Counted(View):
         self.asked = 0
         self.fail_before: ApiError | None = None
         self.fail_after: ApiError | None = None
+        #: Whether these failures also hit the transactions that release keys in the background, which have no condition.
+        self.fails_releases = False
         self.renewals_fail = False
         #: Hold back the next transaction's response until `release` is set; `held` is set once the response has come.
         self.hold_next = False
@@ -58,6 +60,8 @@ class Counted(View):
         return await (self._txn(op) if isinstance(op, Txn) else self.inner.do(op, endpoint=endpoint))
 
     async def _txn(self, request: Txn) -> OpResult:
+        if not request.compare and not self.fails_releases:
+            return await self.inner.do(request)
         before, self.fail_before = self.fail_before, None
         if before is not None:
             raise before
@@ -635,7 +639,7 @@ class Worker:
             await self._read(key)
             return
         if self._backend is not None and self._random.random() < 0.1:
-            self._backend.fail_after = errors.Timeout()
+            self._backend.fail_after, self._backend.fails_releases = errors.Timeout(), True
         if choice < 0.75:
             await self._do(Put(key, value), lambda: client.put(key, value))
         elif choice < 0.8:
