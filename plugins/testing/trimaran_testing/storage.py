@@ -83,8 +83,8 @@ class _Crashes:
         elif not self.on_disk:
             raise SkipTest("this storage is not persistent (on_disk=False)")
 
-    def _outlives_its_process(self, path: Path) -> bool:
-        raise NotImplementedError
+    @abstractmethod
+    def _outlives_its_process(self, path: Path) -> bool: ...
 
     def _until_killed(self, child: Forked, chance: random.Random) -> tuple[int, int]:
         """The highest numbers that the child reported as done and as synced, up to its end."""

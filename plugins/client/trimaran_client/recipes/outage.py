@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+import math
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Final, TypeVar
+
+import anyio
 
 from trimaran.api.errors import ApiError, StatusCode, Stopped
 from trimaran_client.closed import ClientClosed
 
 if TYPE_CHECKING:
     from trimaran_client.client import Client
+
+T = TypeVar("T")
 
 #: The time between attempts during an outage.
 RETRY_S: Final = 0.5
@@ -19,3 +25,14 @@ def is_outage(client: Client, error: ApiError) -> bool:
     if isinstance(error, ClientClosed) or (isinstance(error, Stopped) and not client.backend.endpoints):
         return False
     return error.code in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED)
+
+
+async def retry_during_outage(client: Client, call: Callable[[], Awaitable[T]], deadline: float = math.inf) -> T:
+    """Repeat `call` during an outage, until the deadline."""
+    while True:
+        try:
+            return await call()
+        except ApiError as error:
+            if not is_outage(client, error) or anyio.current_time() >= deadline:
+                raise
+        await anyio.sleep(min(RETRY_S, max(0.0, deadline - anyio.current_time())))

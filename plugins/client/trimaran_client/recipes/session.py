@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager, nullcontext, suppress
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
@@ -22,7 +23,7 @@ from trimaran.api.errors import ApiError, LeaseNotFound
 from trimaran_client.leasing import HeldLease, LeaseLost
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.recipes.loss import Loss
-from trimaran_client.recipes.outage import RETRY_S, is_outage
+from trimaran_client.recipes.outage import retry_during_outage
 from trimaran_client.tasks import Tasks
 
 if TYPE_CHECKING:
@@ -154,13 +155,7 @@ class Session:
             self._tasks.start_soon(self._notice, lease)
 
     async def _exists(self, lease_id: int) -> bool:
-        while True:
-            try:
-                return (await self.client.lease_time_to_live(lease_id)).exists
-            except ApiError as error:
-                if not is_outage(self.client, error):
-                    raise
-                await anyio.sleep(RETRY_S)
+        return (await retry_during_outage(self.client, partial(self.client.lease_time_to_live, lease_id))).exists
 
     # -- locks and elections
 

@@ -13,18 +13,17 @@ from __future__ import annotations
 import math
 import secrets
 import time
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 import anyio
 
 from trimaran.api.errors import ApiError, LeaseNotFound
 from trimaran_client.lifetime import Lifetime, NotOpen
 from trimaran_client.recipes.claim import Claim
-from trimaran_client.recipes.outage import RETRY_S, is_outage
+from trimaran_client.recipes.outage import is_outage, retry_during_outage
 from trimaran_client.recipes.queue import QueueEmpty
 from trimaran_client.recipes.session import Session
 from trimaran_client.requests import Delete, Get, Key, KeyLike, Op, Put, encode_key
@@ -33,7 +32,6 @@ from trimaran_client.values import EventKind, RangePage, WatchCompacted
 if TYPE_CHECKING:
     from trimaran_client.client import Client
 
-T = TypeVar("T")
 
 #: How long a dead consumer keeps its job.
 JOB_TTL_S: Final = 10
@@ -136,7 +134,7 @@ class Job(Claim):
         self._ack_was_called = self._ack_is_running = True
         try:
             with self.cancel_on_loss():
-                result = await _persist(self.session.client, acknowledge, math.inf)
+                result = await retry_during_outage(self.session.client, acknowledge)
         finally:
             self._ack_is_running = False
         if not result and not any(kv.create_revision == self.create_revision for kv in _page(result.results[0])):
@@ -187,7 +185,7 @@ class Delivery:
     async def __aenter__(self) -> Job:
         deadline = anyio.current_time() + self._timeout_s
         with self._lifetime.opening():
-            self._job = await _persist(self._client, partial(self._take, deadline), deadline)
+            self._job = await retry_during_outage(self._client, partial(self._take, deadline), deadline)
         return self._job
 
     async def __aexit__(
@@ -264,17 +262,6 @@ class Delivery:
         except ApiError as error:
             if not is_outage(self._client, error):  # otherwise the lease expires, which has the same effect
                 raise
-
-
-async def _persist(client: Client, call: Callable[[], Awaitable[T]], deadline: float) -> T:
-    """Repeat `call` during an outage, until the deadline."""
-    while True:
-        try:
-            return await call()
-        except ApiError as error:
-            if not is_outage(client, error) or anyio.current_time() >= deadline:
-                raise
-        await anyio.sleep(min(RETRY_S, max(0.0, deadline - anyio.current_time())))
 
 
 def _page(result: object) -> RangePage:
