@@ -1,4 +1,4 @@
-"""The menu: lists the views that pages plugins add to the console, whatever the order of the plugins.
+"""The menu: lists the views that pages plugins add to the console, regardless of plugin order.
 
 Source: MenuItem and MENU_PATH in trimaran.hooks.pages.
 """
