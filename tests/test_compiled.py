@@ -30,10 +30,9 @@ from hatch_build import (
     get_requires_for_build_wheel,
     hot_modules,
 )
-from tests.build import IMPORT_DIRS
+from tests.build import IMPORT_DIRS, REPOSITORY
 
-ROOT = Path(__file__).parent.parent
-PACKAGE_DIRS = [ROOT / folder for folder in IMPORT_DIRS]
+PACKAGE_DIRS = [REPOSITORY / folder for folder in IMPORT_DIRS]
 MODULES = [folder / path for folder in PACKAGE_DIRS for path in hot_modules(folder)]
 #: The modules that a normal install compiles.
 DEFAULT = [folder / path for folder in PACKAGE_DIRS for path in hot_modules(folder, HOT)]
@@ -134,7 +133,7 @@ def test_with_little_memory_files_are_compiled_one_at_a_time(
     assert _jobs() == 8
 
 
-@pytest.mark.parametrize("path", MODULES, ids=lambda path: path.relative_to(ROOT).as_posix())
+@pytest.mark.parametrize("path", MODULES, ids=lambda path: path.relative_to(REPOSITORY).as_posix())
 def test_an_error_name_is_of_one_type_in_a_function(path: Path) -> None:
     """In compiled code a name keeps its first type, so a second `except ... as error` would raise TypeError."""
     for function in ast.walk(ast.parse(path.read_text())):
@@ -146,7 +145,7 @@ def test_an_error_name_is_of_one_type_in_a_function(path: Path) -> None:
             assert not mixed, f"{path.name}:{function.lineno} {function.name} gives {mixed} errors of two types"
 
 
-@pytest.mark.parametrize("path", MODULES, ids=lambda path: path.relative_to(ROOT).as_posix())
+@pytest.mark.parametrize("path", MODULES, ids=lambda path: path.relative_to(REPOSITORY).as_posix())
 def test_no_final_constant_is_a_fixed_length_tuple_of_floats(path: Path) -> None:
     """Compiled code raises NameError when it reads one. `Final[tuple[float, ...]]` works."""
     folder = next(folder for folder in PACKAGE_DIRS if path.is_relative_to(folder))
@@ -182,7 +181,7 @@ def test_no_interpreted_class_inherits_from_a_compiled_one(modules: list[Path]) 
         for node in ast.walk(tree):
             if isinstance(node, ast.ClassDef):
                 bases = {imported.get(ast.unparse(base)) for base in node.bases}
-                assert not bases & plain, f"{path.relative_to(ROOT)}: {node.name} inherits from {bases & plain}"
+                assert not bases & plain, f"{path.relative_to(REPOSITORY)}: {node.name} inherits from {bases & plain}"
 
 
 def _final_constants(owner: object, scope: ast.Module | ast.ClassDef) -> Iterator[tuple[object, ast.AnnAssign]]:
@@ -207,7 +206,7 @@ def _handlers(function: ast.AST) -> Iterator[tuple[str, str]]:
 @pytest.mark.timeout(900)  # about a minute of CPU time
 def test_mypyc_accepts_the_modules_that_only_compile_all_adds(tmp_path: Path) -> None:
     """CI builds the default wheel. This generates the C code of the larger one, without compiling it."""
-    for package in (package for folder in IMPORT_DIRS for package in (ROOT / folder).glob("trimaran*")):
+    for package in (package for folder in IMPORT_DIRS for package in (REPOSITORY / folder).glob("trimaran*")):
         shutil.copytree(package, tmp_path / package.name, ignore=shutil.ignore_patterns("__pycache__"))
     arguments = ["--config-file=", "--ignore-missing-imports", *hot_modules(tmp_path)]
     command = [sys.executable, "-I", "-c", f"from mypyc.build import mypycify; mypycify({arguments})"]

@@ -11,13 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.build import PYTHONPATH
+from tests.build import PYTHONPATH, REPOSITORY
 from tests.doc_examples import first_lines, shown
 from tests.servers import Server, etcd, free_port, require_tool, running, trimaran
 
 pytestmark = pytest.mark.long
 
-ROOT = Path(__file__).parent.parent
 #: A server to start, with its directory, which may already exist; or a block of commands.
 _STEP = re.compile(r"<!-- starts (\w+) in (\w+) at 127\.0\.0\.1:(\d+) -->|```console\n(.*?)```", re.DOTALL)
 #: A command that takes longer has failed; normally each takes less than a second.
@@ -58,7 +57,7 @@ def test_migration_page_output_is_accurate(tmp_path: Path) -> None:
     ports: dict[str, str] = {}
     ran = 0
     with ExitStack() as stack:
-        for kind, folder, port, block in _STEP.findall((ROOT / "docs" / "move-from-etcd.md").read_text()):
+        for kind, folder, port, block in _STEP.findall((REPOSITORY / "docs" / "move-from-etcd.md").read_text()):
             if kind:
                 server = _server(kind, tmp_path, folder)
                 stack.enter_context(running(server))
@@ -109,7 +108,7 @@ def _without_seconds(text: str) -> str:
 
 
 def test_the_readme_names_its_two_commands() -> None:
-    readme = (ROOT / "README.md").read_text()
+    readme = (REPOSITORY / "README.md").read_text()
     first_screen = "\n".join(readme.splitlines()[:32])
     assert "pip install -q . && .venv/bin/trimaran serve\n" in first_screen
     assert "/pytest -n 4 --dist loadfile -m 'not long'\n" in first_screen

@@ -11,9 +11,10 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parent.parent
-KERNEL = ROOT / "kernel" / "trimaran"
-PLUGINS = {path.name: path for path in sorted((ROOT / "plugins").glob("*/trimaran_*")) if path.is_dir()}
+from tests.build import REPOSITORY
+
+KERNEL = REPOSITORY / "kernel" / "trimaran"
+PLUGINS = {path.name: path for path in sorted((REPOSITORY / "plugins").glob("*/trimaran_*")) if path.is_dir()}
 
 #: Lowest first: a layer may import itself and those before it.
 LAYERS = ("api", "metrics", "order", "raft", "mvcc", "state", "member", "hooks", "disk", "runtime")
@@ -21,7 +22,7 @@ LAYERS = ("api", "metrics", "order", "raft", "mvcc", "state", "member", "hooks",
 PURE = LAYERS[:7]
 #: Modules of `trimaran` that only give the client and the command line their public paths.
 FACADES = {"__main__.py", "client.py", "errors.py", "recipes.py"}
-ENTRY_POINTS = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["entry-points"]
+ENTRY_POINTS = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]["entry-points"]
 #: What third parties are promised, with everything below each name. The table in docs/upgrading.md lists the same.
 PUBLIC = {
     "trimaran.client", "trimaran.errors", "trimaran.recipes",
@@ -92,7 +93,7 @@ def imports(path: Path) -> Iterator[str]:
 
 def imported(folder: Path) -> list[tuple[Path, str]]:
     """(file, name) for every import in the folder."""
-    found = [(path.relative_to(ROOT), name) for path in sorted(folder.rglob("*.py")) for name in imports(path)]
+    found = [(path.relative_to(REPOSITORY), name) for path in sorted(folder.rglob("*.py")) for name in imports(path)]
     assert found, f"{folder} has no modules"
     return found
 
@@ -126,7 +127,7 @@ def test_pure_code_imports_no_io(folder: Path) -> None:
 
 def test_only_its_plugin_and_the_simulator_import_raft() -> None:
     """All other code uses the interfaces in trimaran.order, so that another consensus can replace Raft."""
-    for path, name in imported(KERNEL) + imported(ROOT / "plugins"):
+    for path, name in imported(KERNEL) + imported(REPOSITORY / "plugins"):
         if layer_of(name) == "raft":
             assert {"raft", "trimaran_raft", "sim"} & set(path.parts), f"{path} imports {name}"
 
@@ -193,7 +194,7 @@ def test_plugins_have_no_exemptions() -> None:
 
 
 def test_manual_promises_the_public_names() -> None:
-    section = (ROOT / "docs" / "upgrading.md").read_text().partition("## Imports")[2]
+    section = (REPOSITORY / "docs" / "upgrading.md").read_text().partition("## Imports")[2]
     table = "".join(line for line in section.splitlines() if line.startswith("|"))
     assert set(re.findall(r"`(trimaran[._][\w.]*\w)(?:\.\*)?`", table)) == PUBLIC | PUBLIC_FRONTS
 
@@ -203,12 +204,12 @@ def test_layers_do_not_import_the_public_front() -> None:
 
 
 def test_no_test_module_imports_another() -> None:
-    assert not [(path, name) for path, name in imported(ROOT / "tests") if is_test_module(name)]
+    assert not [(path, name) for path, name in imported(REPOSITORY / "tests") if is_test_module(name)]
 
 
 def is_test_module(name: str) -> bool:
     """`name` is a module, or a name in one."""
-    paths = [ROOT / f"{each.replace('.', '/')}.py" for each in (name, name.rpartition(".")[0])]
+    paths = [REPOSITORY / f"{each.replace('.', '/')}.py" for each in (name, name.rpartition(".")[0])]
     return any(path.name.startswith("test_") and path.exists() for path in paths)
 
 

@@ -8,18 +8,17 @@ from pathlib import Path
 
 import pytest
 
-from tests.build import IMPORT_DIRS
+from tests.build import IMPORT_DIRS, REPOSITORY
 from trimaran.hooks.loader import KINDS, PluginKind, Plugins
 
-ROOT = Path(__file__).parent.parent
-PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
-PACKAGES = sorted(path for path in (ROOT / "plugins").glob("*/trimaran_*") if path.is_dir())
-KERNEL = sorted(path for path in (ROOT / "kernel").glob("trimaran*") if path.is_dir())
+PROJECT = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())
+PACKAGES = sorted(path for path in (REPOSITORY / "plugins").glob("*/trimaran_*") if path.is_dir())
+KERNEL = sorted(path for path in (REPOSITORY / "kernel").glob("trimaran*") if path.is_dir())
 
 
 def test_every_package_on_disk_is_in_the_wheel() -> None:
     packages = PROJECT["tool"]["hatch"]["build"]["targets"]["wheel"]["packages"]
-    on_disk = {str(path.relative_to(ROOT)) for path in KERNEL + PACKAGES}
+    on_disk = {str(path.relative_to(REPOSITORY)) for path in KERNEL + PACKAGES}
     assert set(packages) == on_disk
 
 
@@ -57,7 +56,7 @@ def test_every_package_is_typed(package: Path) -> None:
 
 @pytest.mark.parametrize("folder", ["plugins", *IMPORT_DIRS])
 def test_folders_of_packages_are_not_packages(folder: str) -> None:
-    assert not (ROOT / folder / "__init__.py").exists()
+    assert not (REPOSITORY / folder / "__init__.py").exists()
 
 
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.name)

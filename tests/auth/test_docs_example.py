@@ -12,11 +12,12 @@ from types import ModuleType
 import pytest
 
 from tests.auth.asking import asked
+from tests.build import REPOSITORY
 from trimaran.hooks.auth import AuthError, Bearer
 from trimaran.hooks.loader import AUTH, Plugins, installed
 from trimaran_cli.scaffold import render
 
-PAGE = Path(__file__).parent.parent.parent / "docs" / "plugins" / "auth.md"
+PAGE = REPOSITORY / "docs" / "plugins" / "auth.md"
 
 
 def _shown() -> ModuleType:

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 import trio
 
+from tests.build import REPOSITORY
 from tests.console.gateway import Gateway, Refused, b64
 from trimaran.api.call import Method
 from trimaran.hooks.loader import PluginError
@@ -90,7 +91,7 @@ def test_calls_from_pages_use_the_methods_as_wrapped_by_every_plugin(tmp_path: P
 
 def test_the_documented_plugin_works(tmp_path: Path) -> None:
     """docs/plugins/pages.md."""
-    text = (Path(__file__).parents[2] / "docs" / "plugins" / "pages.md").read_text()
+    text = (REPOSITORY / "docs" / "plugins" / "pages.md").read_text()
     shown: dict[str, Any] = {"__name__": "shown"}
     exec(text.partition("```python\n")[2].partition("```")[0], shown)
 

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
+from tests.build import REPOSITORY
 from tests.differential.divergences import DIVERGENCES
 from tests.member.plain import PlainMember
 from trimaran.api.services import RPCS, SERVICES
 from trimaran.member.services import served_paths
 from trimaran_support.key_report import REENCRYPT_PATH, STATUS_PATH
 
-PAGE = (Path(__file__).parent.parent.parent / "docs" / "compatibility.md").read_text()
+PAGE = (REPOSITORY / "docs" / "compatibility.md").read_text()
 
 
 def test_the_docs_list_exactly_the_known_divergences() -> None:

@@ -6,12 +6,13 @@ import re
 from collections.abc import Iterable, Iterator
 from enum import Enum
 
+from tests.build import REPOSITORY
 from tests.manual.commands import commands
 from tests.manual.markdown import prose
 from tests.manual.metrics import metrics
 from tests.manual.python_api import defined_in, described, error_table, exported
 from tests.manual.settings import plugin_options, settings
-from tests.manual.source import REPOSITORY, documentation, find
+from tests.manual.source import documentation, find
 from trimaran.member.config import MemberConfig
 
 FOLDER = REPOSITORY / "docs" / "reference"

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import functools
-from pathlib import Path
 
 import griffe
 
-REPOSITORY = Path(__file__).resolve().parents[2]
+from tests.build import REPOSITORY
 
 
 @functools.cache

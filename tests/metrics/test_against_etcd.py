@@ -5,17 +5,17 @@ from __future__ import annotations
 import re
 import subprocess
 from collections.abc import Iterator
-from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 
+from tests.build import REPOSITORY
 from tests.metrics.scraping import DEADLINE_S, Scraped, scrape
 from tests.servers import etcd, require_tool, running, trimaran
 
 pytestmark = pytest.mark.long
 
-DOCS = Path(__file__).parents[2] / "docs"
+DOCS = REPOSITORY / "docs"
 
 #: In etcd's main branch, but not in 3.4.
 NEWER = {
