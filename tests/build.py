@@ -20,7 +20,7 @@ def import_dirs(checkout: Path) -> list[str]:
 IMPORT_DIRS = import_dirs(REPOSITORY)
 #: Names a directory made by `pip install --no-deps --target DIRECTORY WHEEL`, to test instead of the checkout.
 SITE_VARIABLE = "TRIMARAN_SITE"
-#: "compiled" or "pure Python". If it is set, tests/test_build.py fails on the other build.
+#: "compiled" or "pure Python". If it is set, tests/project/test_build.py fails on the other build.
 EXPECTED_VARIABLE = "TEST_EXPECTED_BUILD"
 
 SITE = Path(os.environ[SITE_VARIABLE]).resolve() if os.environ.get(SITE_VARIABLE) else None

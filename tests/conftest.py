@@ -27,7 +27,7 @@ settings.load_profile("untimed")
 #: Files with at most this many tests start first, because some take minutes. The others follow, largest first.
 _FEW_TESTS = 10
 #: Its other files start last: they are many and short, so all workers finish at about the same time.
-_SHORT_FILES = Path(__file__).with_name("client")
+_SHORT_FILES = Path(__file__).parent / "plugins" / "client"
 
 
 @pytest.hookimpl(trylast=True)  # after tests were left out

@@ -12,8 +12,8 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
-from tests.frontend.peer import HELLO, FakeLog, Peer, message
-from tests.member.plain import PlainMember
+from tests.kernel.member.plain import PlainMember
+from tests.plugins.frontend.etcd.peer import HELLO, FakeLog, Peer, message
 from trimaran.raft import HardState, SnapshotMeta
 from trimaran.runtime.jobs import StoreJobs
 from trimaran.runtime.offers import Received

@@ -22,9 +22,9 @@ import click
 
 from tests.benchmark.load import LoadError
 from tests.benchmark.stalls import SOURCE
-from tests.cluster.client import Client
-from tests.cluster.harness import wait_for
 from tests.servers import Server, etcd, free_port, go_program, trimaran
+from tests.system.cluster.client import Client
+from tests.system.cluster.harness import wait_for
 
 MIB = 1024 * 1024
 _QUOTA = ("--quota-backend-bytes", str(64 * 1024**3))

@@ -24,9 +24,9 @@ from pathlib import Path
 import click
 
 from tests.benchmark.orders import WORKS, over_postgresql, running
-from tests.cluster.client import Client
-from tests.order.server import Postgres, one_postgres
+from tests.plugins.order.server import Postgres, one_postgres
 from tests.servers import Server, go_program
+from tests.system.cluster.client import Client
 
 TURN_S = 0.5
 CLIENTS = 64

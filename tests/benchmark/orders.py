@@ -18,9 +18,9 @@ from pathlib import Path
 import click
 
 from tests.benchmark.cluster import members
-from tests.cluster.harness import wait_for
-from tests.order.server import Postgres, one_postgres
+from tests.plugins.order.server import Postgres, one_postgres
 from tests.servers import Server, free_port, go_program
+from tests.system.cluster.harness import wait_for
 
 WORKS = ("create", "update", "put")
 OURS = (sys.executable, "-m", "trimaran", "serve")

@@ -1,6 +1,6 @@
 """The built-in plugins pass the suites that plugin authors get."""
 
-from tests.access.context import PUT, user
+from tests.plugins.context import PUT, user
 from trimaran.hooks.policy import Action, Verb
 from trimaran_audit import trimaran_observer
 from trimaran_limits import trimaran_admission as limits

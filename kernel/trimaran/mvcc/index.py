@@ -7,7 +7,7 @@ or time. The apply loop is its only writer.
 
 Invariants: positions of one key strictly increase; a live key's current record is newer than its history; the history
 of a deleted key ends in a tombstone, and the key is in `ghosts`; `keys` has exactly the live keys. Memory with
-1,000,000 keys of 20 bytes and values of 256: 490 bytes per key, of which key and value are 276 (tests/mvcc/bench.py).
+1,000,000 keys of 20 bytes and values of 256: 490 bytes per key, of which key and value are 276 (tests/kernel/mvcc/bench.py).
 Source: etcd server/storage/mvcc/key_index.go, index.go (behaviour).
 """
 

@@ -2,7 +2,7 @@
 
 Pure. Owns the format of a token; knows no algorithm, key or claim. Each token has exactly one valid encoding: padding,
 characters outside the alphabet and non-zero unused bits are rejected.
-PyJWT's parser is not used because it fails the strictness tests in tests/auth/test_jwt.py. Given altered copies of one
+PyJWT's parser is not used because it fails the strictness tests in tests/plugins/auth/test_jwt.py. Given altered copies of one
 token, `PyJWS.decode_complete` accepts a padded signature (2.8 and 2.15) and 16 different last characters (2.8); 2.8
 also raises RecursionError for a deeply nested header.
 Invariant: any string yields parts or None; the parts are not verified yet.

@@ -1,7 +1,7 @@
 """EdDSA with Ed25519: 32-byte keys as raw bytes, in hexadecimal or in PEM.
 
 cryptography parses PEM; libsodium signs and verifies. cryptography (42 and 51) accepts a signature that anyone can make
-if the public key has small order, which tests/auth/test_jwt.py forbids, and takes twice as long to verify (124 us
+if the public key has small order, which tests/plugins/auth/test_jwt.py forbids, and takes twice as long to verify (124 us
 against 64 us for 100 bytes, best of 5 runs of 2,000).
 Source: RFC 8410, 4 and 7; RFC 5958 (PKCS #8 version 2); RFC 8037, 2 (`OKP`).
 """

@@ -1,6 +1,6 @@
 """The package of a new plugin: its files and their content. The texts are in templates/, in one folder for each kind.
 
-Does not access the disk. The new package passes its own tests unchanged: tests/packaging builds, installs and runs it.
+Does not access the disk. The new package passes its own tests unchanged: tests/project/packaging builds, installs and runs it.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ _SHOWN_CHARACTERS = 600
 
 
 class Promise(NamedTuple):
-    """`words` is a quotation from the docstring of `source`, a Protocol's method or a module; tests/hooks checks it."""
+    """`words` is a quotation from the docstring of `source`, a Protocol's method or a module; a test checks it."""
 
     source: Any
     words: str

@@ -13,7 +13,7 @@ from typing import TypeAlias
 
 from google.protobuf.message import Message
 
-from tests.differential.script import Script
+from tests.compatibility.differential.script import Script
 
 Run: TypeAlias = Callable[[Script], None]
 

@@ -1,6 +1,6 @@
 """Cases in which etcd 3.4 and 3.7 respond differently. Trimaran follows 3.7, so 3.4 is not asked in these cases.
 
-`answers.txt` has the responses of etcd 3.7 or later (`python -m tests.differential.record` writes the file again);
+`answers.txt` has the responses of etcd 3.7 or later (`python -m tests.compatibility.differential.record` writes the file again);
 trimaran is compared with them. If a response depends on the revision at which the case happened to begin (a hash), it
 cannot be recorded: such cases are compared only if TRIMARAN_REFERENCE_ETCD names a newer etcd binary.
 docs/compatibility.md lists the reasons; a test checks that the page and this list agree.
@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.differential.plain import Plain
+from tests.compatibility.differential.plain import Plain
 
 ANSWERS_PATH = Path(__file__).parent / "answers.txt"
 #: The version of etcd whose responses trimaran follows.

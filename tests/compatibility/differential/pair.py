@@ -13,10 +13,10 @@ from typing import TypeVar
 
 from google.protobuf.message import Message
 
-from tests.differential.cases import Case
-from tests.differential.plain import FIELDS_SINCE_3_6, Reader, differences
-from tests.differential.script import CaseError, Entry, Script
-from tests.differential.wire import Link, Refusal
+from tests.compatibility.differential.cases import Case
+from tests.compatibility.differential.plain import FIELDS_SINCE_3_6, Reader, differences
+from tests.compatibility.differential.script import CaseError, Entry, Script
+from tests.compatibility.differential.wire import Link, Refusal
 from trimaran.api.messages import (
     AlarmRequest,
     AlarmResponse,

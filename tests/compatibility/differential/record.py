@@ -1,4 +1,4 @@
-"""`TRIMARAN_REFERENCE_ETCD=PATH python -m tests.differential.record`: record the responses of etcd 3.7 or later.
+"""`TRIMARAN_REFERENCE_ETCD=PATH python -m tests.compatibility.differential.record`: record the responses of etcd 3.7 or later.
 
 Only for the cases of DIVERGENCES, in answers.txt, which is reviewed as a diff.
 """
@@ -8,9 +8,9 @@ from __future__ import annotations
 import tempfile
 from pathlib import Path
 
-from tests.differential.catalogue import CASES
-from tests.differential.divergences import ANSWERS_PATH, FOLLOWED, divergence_of
-from tests.differential.side import running_pair
+from tests.compatibility.differential.catalogue import CASES
+from tests.compatibility.differential.divergences import ANSWERS_PATH, FOLLOWED, divergence_of
+from tests.compatibility.differential.side import running_pair
 
 
 def main() -> None:

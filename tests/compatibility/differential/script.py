@@ -15,8 +15,8 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
-from tests.differential.plain import Plain, Reader
-from tests.differential.wire import CALL_WITHIN_S, Link, Refusal, Stream, rpc_for
+from tests.compatibility.differential.plain import Plain, Reader
+from tests.compatibility.differential.wire import CALL_WITHIN_S, Link, Refusal, Stream, rpc_for
 from trimaran.api.messages import (
     DeleteRangeRequest,
     DeleteRangeResponse,

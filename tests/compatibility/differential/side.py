@@ -7,8 +7,8 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.differential.pair import Pair
-from tests.differential.wire import Link
+from tests.compatibility.differential.pair import Pair
+from tests.compatibility.differential.wire import Link
 from tests.servers import Server, etcd, running, trimaran
 
 REFERENCE_VARIABLE = "TRIMARAN_REFERENCE_ETCD"

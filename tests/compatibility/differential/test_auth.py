@@ -5,7 +5,7 @@ are left out here (Compact, Alarm, MoveLeader, MemberList, leases without a user
 previous values in transactions: CVE-2026-33413, CVE-2026-33343). So are the faults of 3.4: it panics at a grant without
 a permission, lets a user who may read one key watch all keys from there on, shows the role root as it was granted and
 not as it works, and has no gRPC code for a refusal of Maintenance.
-tests/member/test_auth_table.py, tests/member/test_auth.py and tests/state/test_auth.py test those.
+tests/kernel/member/test_auth_table.py, tests/kernel/member/test_auth.py and tests/kernel/state/test_auth.py test those.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from typing import Any
 import pytest
 from google.protobuf.message import Message
 
-from tests.differential.pair import Pair
-from tests.differential.plain import Plain, Reader, differences
-from tests.differential.script import Script
-from tests.differential.side import running_pair
-from tests.differential.wire import Link, Refusal, rpc_for
+from tests.compatibility.differential.pair import Pair
+from tests.compatibility.differential.plain import Plain, Reader, differences
+from tests.compatibility.differential.script import Script
+from tests.compatibility.differential.side import running_pair
+from tests.compatibility.differential.wire import Link, Refusal, rpc_for
 from trimaran.api import messages as pb
 from trimaran.api.keyrange import prefix_end
 

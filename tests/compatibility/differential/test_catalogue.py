@@ -10,13 +10,13 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.differential.cases import Case
-from tests.differential.catalogue import CASES
-from tests.differential.divergences import DIVERGENCES, FOLLOWED, divergence_of, recorded_responses
-from tests.differential.pair import Pair, compare
-from tests.differential.script import Entry
-from tests.differential.side import CACHES, running_pair
-from tests.differential.wire import Refusal
+from tests.compatibility.differential.cases import Case
+from tests.compatibility.differential.catalogue import CASES
+from tests.compatibility.differential.divergences import DIVERGENCES, FOLLOWED, divergence_of, recorded_responses
+from tests.compatibility.differential.pair import Pair, compare
+from tests.compatibility.differential.script import Entry
+from tests.compatibility.differential.side import CACHES, running_pair
+from tests.compatibility.differential.wire import Refusal
 from trimaran.api.messages import AlarmRequest, RangeRequest, RequestOp, TxnRequest
 
 pytestmark = pytest.mark.long

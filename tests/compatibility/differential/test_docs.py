@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 
 from tests.build import REPOSITORY
-from tests.differential.divergences import DIVERGENCES
-from tests.member.plain import PlainMember
+from tests.compatibility.differential.divergences import DIVERGENCES
+from tests.kernel.member.plain import PlainMember
 from trimaran.api.services import RPCS, SERVICES
 from trimaran.member.services import served_paths
 from trimaran_support.key_report import REENCRYPT_PATH, STATUS_PATH

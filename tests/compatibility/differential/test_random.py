@@ -12,12 +12,12 @@ from random import Random
 import pytest
 from google.protobuf.message import Message
 
-from tests.differential.cases import Case
-from tests.differential.divergences import FOLLOWED
-from tests.differential.pair import Pair, compare
-from tests.differential.plain import Plain
-from tests.differential.script import Entry, Script
-from tests.differential.side import CACHES, running_pair
+from tests.compatibility.differential.cases import Case
+from tests.compatibility.differential.divergences import FOLLOWED
+from tests.compatibility.differential.pair import Pair, compare
+from tests.compatibility.differential.plain import Plain
+from tests.compatibility.differential.script import Entry, Script
+from tests.compatibility.differential.side import CACHES, running_pair
 from trimaran.api.messages import (
     CompactionRequest,
     Compare,

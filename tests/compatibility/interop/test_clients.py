@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.clients import (
+from tests.compatibility.interop.clients import (
     SCRIPTS,
     passes,
     server,

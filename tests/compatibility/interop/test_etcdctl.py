@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.etcdctl import etcdctl
+from tests.compatibility.interop.etcdctl import etcdctl
 from tests.servers import Server, etcd, require_tool, running, trimaran
 
 pytestmark = pytest.mark.long

@@ -11,7 +11,7 @@ import pytest
 import trustme
 from click.testing import CliRunner
 
-from tests.interop.etcdctl import etcdctl
+from tests.compatibility.interop.etcdctl import etcdctl
 from tests.servers import Server, etcd, require_tool, running, trimaran
 from trimaran_cli import main
 

@@ -1,6 +1,6 @@
 """Every module of the releases, with the public names that it defined.
 
-`python -m tests.released.importable COMMIT...` prints importable.txt from the repository's history.
+`python -m tests.compatibility.released.importable COMMIT...` prints importable.txt from the repository's history.
 """
 
 import ast

@@ -1,6 +1,6 @@
 """The public interface for users' programs and scripts: names, methods, arguments, plugins, commands and options.
 
-`python -m tests.released.surface` prints the installed release's. COMMIT.txt has the interface of a past release.
+`python -m tests.compatibility.released.surface` prints the installed release's. COMMIT.txt has the interface of a past release.
 """
 
 from __future__ import annotations

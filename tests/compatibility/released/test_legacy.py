@@ -5,8 +5,8 @@ from importlib import import_module
 
 import trio
 
-from tests.member.plain import PlainCall, PlainMember
-from tests.order.memory import ThreadedLog, plugin_over
+from tests.kernel.member.plain import PlainCall, PlainMember
+from tests.plugins.order.memory import ThreadedLog, plugin_over
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.hooks.loader import Plugins

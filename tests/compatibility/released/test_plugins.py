@@ -11,9 +11,9 @@ from unittest import SkipTest
 
 import pytest
 
-from tests.drills.released_build import released_build
-from tests.hooks.generated import generated
-from tests.hooks.mistakes import run
+from tests.compatibility.released.released_build import released_build
+from tests.plugins.testing.generated import generated
+from tests.plugins.testing.mistakes import run
 from trimaran_cli import scaffold
 from trimaran_testing.renamed import RENAMED
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.surface import as_text, surface
+from tests.compatibility.released.surface import as_text, surface
 
 HERE = Path(__file__).parent
 
@@ -48,7 +48,7 @@ def parsed(text: str) -> dict[str, set[str]]:
 @pytest.mark.source  # compiled methods have other signatures
 @pytest.mark.parametrize("release", ["81089b5", "5aff342"])
 def test_public_interface_of_the_release_is_kept(release: str) -> None:
-    """New names and new optional arguments are allowed. `python -m tests.released.surface` prints a new list."""
+    """New names and new optional arguments are allowed. `python -m tests.compatibility.released.surface` prints a new list."""
     today, gone = parsed(as_text(surface())), []
     for path, held in parsed((HERE / f"{release}.txt").read_text(encoding="utf-8")).items():
         if path not in today:

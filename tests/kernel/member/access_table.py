@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.member.auth_fakes import Guarded
-from tests.member.plain import PlainCall
+from tests.kernel.member.auth_fakes import Guarded
+from tests.kernel.member.plain import PlainCall
 from trimaran.api import messages as pb
 from trimaran.api.errors import ERRORS
 from trimaran.api.services import RPCS

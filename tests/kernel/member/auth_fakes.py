@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from tests.member.plain import PlainCall, PlainMember, serve
+from tests.kernel.member.plain import PlainCall, PlainMember, serve
 from trimaran.api import messages as pb
 from trimaran.api.call import Call
 from trimaran.api.errors import ApiError

@@ -10,7 +10,7 @@ import random
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from tests.member.plain import PlainCall, serve
+from tests.kernel.member.plain import PlainCall, serve
 from trimaran.api.errors import Stopped
 from trimaran.api.learner_policy import LearnerPolicy
 from trimaran.member.config import MemberConfig

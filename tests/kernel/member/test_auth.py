@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.member.auth_fakes import AUTH, Guarded
-from tests.member.plain import PlainCall
+from tests.kernel.member.auth_fakes import AUTH, Guarded
+from tests.kernel.member.plain import PlainCall
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.call import InProcess

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from tests.member.auth_fakes import AUTH, FakePort
-from tests.member.plain import PlainCall, serve
-from tests.member.plain_cluster import PlainCluster, PlainPeer
+from tests.kernel.member.auth_fakes import AUTH, FakePort
+from tests.kernel.member.plain import PlainCall, serve
+from tests.kernel.member.plain_cluster import PlainCluster, PlainPeer
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.member.config import MemberConfig

@@ -7,10 +7,10 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.fuzz.targets import CODES
-from tests.member.access_table import TABLE
-from tests.member.auth_fakes import Guarded
-from tests.member.plain import PlainCall
+from tests.kernel.member.access_table import TABLE
+from tests.kernel.member.auth_fakes import Guarded
+from tests.kernel.member.plain import PlainCall
+from tests.system.fuzz.targets import CODES
 from trimaran.api.services import RPCS
 
 BODIES = [(path, request.SerializeToString()) for path, request, _ in TABLE]

@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from tests.member.access_table import (
+from tests.kernel.member.access_table import (
     CALLERS,
     TABLE,
     asked,
 )
-from tests.member.auth_fakes import Guarded
+from tests.kernel.member.auth_fakes import Guarded
 from trimaran.api.services import RPCS, SPECS
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.member.plain_cluster import PlainCluster, PlainPeer
+from tests.kernel.member.plain_cluster import PlainCluster, PlainPeer
 from trimaran.api import errors
 from trimaran.api.messages import (
     HashKVRequest,

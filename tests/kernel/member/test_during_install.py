@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.member.plain import PlainMember
+from tests.kernel.member.plain import PlainMember
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.state.machine import Machine

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.member.plain_cluster import PlainCluster
+from tests.kernel.member.plain_cluster import PlainCluster
 from trimaran.api import errors
 from trimaran.api.messages import (
     LeaseGrantRequest,

@@ -9,7 +9,7 @@ from google.protobuf.descriptor import FieldDescriptor
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from tests.member.plain import PlainCall, PlainMember
+from tests.kernel.member.plain import PlainCall, PlainMember
 from trimaran.api.call import StreamHandler
 from trimaran.api.messages import PutRequest, RangeRequest
 from trimaran.api.services import RPCS

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.member.plain import PlainMember
-from tests.member.plain_cluster import PlainCluster
+from tests.kernel.member.plain import PlainMember
+from tests.kernel.member.plain_cluster import PlainCluster
 from trimaran.api.messages import LeaseGrantRequest, PutRequest, RangeRequest
 
 RANGE = "/etcdserverpb.KV/Range"

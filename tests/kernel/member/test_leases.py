@@ -7,7 +7,7 @@ from google.protobuf.message import DecodeError
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.member.plain import PlainMember
+from tests.kernel.member.plain import PlainMember
 from trimaran.api import errors
 from trimaran.api.messages import (
     LeaseGrantRequest,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.member.plain import PlainMember
+from tests.kernel.member.plain import PlainMember
 from trimaran.api import errors
 from trimaran.api.errors import StatusCode
 from trimaran.api.messages import (

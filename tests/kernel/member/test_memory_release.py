@@ -11,8 +11,8 @@ from contextlib import contextmanager
 import pytest
 import trio
 
-from tests.durability.nodes import put
-from tests.member.plain import PlainMember
+from tests.kernel.member.plain import PlainMember
+from tests.system.durability.nodes import put
 from trimaran.api import messages as pb
 from trimaran_sqlite.state import SqliteState
 from trimaran_testing.cluster import open_cluster

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.member.plain import PlainCall, PlainMember
+from tests.kernel.member.plain import PlainCall, PlainMember
 from trimaran.api import errors
 from trimaran.api.errors import StatusCode
 from trimaran.api.messages import (

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.member.plain_cluster import PlainCluster
+from tests.kernel.member.plain_cluster import PlainCluster
 from trimaran.api.messages import LeaseGrantRequest, LeaseTimeToLiveRequest, MoveLeaderRequest, PutRequest, RangeRequest
 
 PUT = "/etcdserverpb.KV/Put"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.member.plain_cluster import PlainCluster
+from tests.kernel.member.plain_cluster import PlainCluster
 from trimaran.api.messages import PutRequest, RangeRequest
 from trimaran.order import ReadState
 from trimaran.raft import Message, MessageKind

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.member.plain_cluster import PlainCluster, PlainPeer
+from tests.kernel.member.plain_cluster import PlainCluster, PlainPeer
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
 from trimaran.api.messages import (

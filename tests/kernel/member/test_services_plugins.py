@@ -3,9 +3,9 @@
 import pytest
 from google.protobuf.wrappers_pb2 import BytesValue
 
-from tests.member.auth_fakes import Guarded
-from tests.member.plain import PlainCall, PlainMember
-from tests.member.plain import serve as serve_methods
+from tests.kernel.member.auth_fakes import Guarded
+from tests.kernel.member.plain import PlainCall, PlainMember
+from tests.kernel.member.plain import serve as serve_methods
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.call import Access, InProcess

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.member.plain import PlainMember
-from tests.member.plain_cluster import PlainCluster
+from tests.kernel.member.plain import PlainMember
+from tests.kernel.member.plain_cluster import PlainCluster
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.member import space_alarm

@@ -5,8 +5,8 @@ from datetime import UTC, datetime
 import pytest
 import trio
 
-from tests.member.plain import PlainMember
-from tests.member.plain_cluster import PlainCluster
+from tests.kernel.member.plain import PlainMember
+from tests.kernel.member.plain_cluster import PlainCluster
 from trimaran import errors
 from trimaran.api import messages as pb
 from trimaran.api.learner_policy import LearnerMode, LearnerPolicy

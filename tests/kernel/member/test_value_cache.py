@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.member.plain import PlainMember
-from tests.metrics.scraping import scrape
+from tests.kernel.member.plain import PlainMember
+from tests.plugins.frontend.metrics.scraping import scrape
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.hooks.storage import StorageError

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 
 import pytest
 
-from tests.member.plain import PlainMember
-from tests.member.plain_cluster import PlainCluster, PlainPeer
+from tests.kernel.member.plain import PlainMember
+from tests.kernel.member.plain_cluster import PlainCluster, PlainPeer
 from trimaran.api import errors
 from trimaran.api.messages import DowngradeRequest, StatusRequest
 from trimaran.api.services import RPCS, highest_level

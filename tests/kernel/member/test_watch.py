@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.member.plain import PlainCall, PlainMember
+from tests.kernel.member.plain import PlainCall, PlainMember
 from trimaran.api.call import StreamHandler
 from trimaran.api.messages import (
     CompactionRequest,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.member.plain_cluster import PlainCluster
+from tests.kernel.member.plain_cluster import PlainCluster
 from trimaran.api.messages import PutRequest
 from trimaran.member.write_monitor import WriteMonitor
 from trimaran.raft import MessageKind

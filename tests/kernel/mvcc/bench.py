@@ -1,4 +1,4 @@
-"""Measures the store's time and memory: `python -m tests.mvcc.bench [keys]`. Prints the figures that index.py cites.
+"""Measures the store's time and memory: `python -m tests.kernel.mvcc.bench [keys]`. Prints the figures that index.py cites.
 
 Keys have 20 bytes and values 256, as in the design's goal of 1,000,000 keys.
 """

@@ -6,8 +6,8 @@ from collections.abc import Container
 
 import google_crc32c
 
-from tests.mvcc.model import Model, Record
-from tests.mvcc.stores import apply, delete, new_store, put
+from tests.kernel.mvcc.model import Model, Record
+from tests.kernel.mvcc.stores import apply, delete, new_store, put
 from trimaran.api.wire import encode_kv
 from trimaran.mvcc.compaction import Compaction
 from trimaran.mvcc.revision import revision_key

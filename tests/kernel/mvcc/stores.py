@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections import deque
 
-from tests.mvcc.model import FakeView, Op
+from tests.kernel.mvcc.model import FakeView, Op
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision
 from trimaran.mvcc.store import Store

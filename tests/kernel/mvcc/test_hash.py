@@ -6,9 +6,9 @@ import random
 
 import pytest
 
-from tests.mvcc.hashing import Position, compact, oracle, seven_model, seven_revisions
-from tests.mvcc.model import FakeView, Model, Op
-from tests.mvcc.stores import KEYS, Committer, apply, delete, flush, new_store, put
+from tests.kernel.mvcc.hashing import Position, compact, oracle, seven_model, seven_revisions
+from tests.kernel.mvcc.model import FakeView, Model, Op
+from tests.kernel.mvcc.stores import KEYS, Committer, apply, delete, flush, new_store, put
 from trimaran.mvcc.compaction import Compaction, resume
 from trimaran.mvcc.errors import CompactedRevision, FutureRevision
 from trimaran.mvcc.hash import HASHES_MAX, HashKV, hash_kv

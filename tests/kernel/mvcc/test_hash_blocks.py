@@ -8,9 +8,9 @@ from collections import deque
 import google_crc32c
 import pytest
 
-from tests.mvcc.hashing import compact, oracle, seven_model, seven_revisions
-from tests.mvcc.model import FakeView, Model, Op
-from tests.mvcc.stores import Committer, apply, delete, flush, new_store, put
+from tests.kernel.mvcc.hashing import compact, oracle, seven_model, seven_revisions
+from tests.kernel.mvcc.model import FakeView, Model, Op
+from tests.kernel.mvcc.stores import Committer, apply, delete, flush, new_store, put
 from trimaran.mvcc import crc
 from trimaran.mvcc.compaction import Compaction
 from trimaran.mvcc.hash_blocks import BLOCK_RECORDS, CompactionHash

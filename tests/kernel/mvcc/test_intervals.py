@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from tests.mvcc.model import within
+from tests.kernel.mvcc.model import within
 from trimaran.mvcc.intervals import IntervalMap, _height, _Node
 from trimaran.mvcc.matching import Watcher, WatcherIndex, WatchSink
 

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.mvcc.model import FakeView, Model, Op
-from tests.mvcc.stores import KEYS, Committer, apply, delete, flush, new_store, put, random_ops, run
+from tests.kernel.mvcc.model import FakeView, Model, Op
+from tests.kernel.mvcc.stores import KEYS, Committer, apply, delete, flush, new_store, put, random_ops, run
 from trimaran.api.wire import Kv, decode_kv
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.compaction import Compaction, resume

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from tests.mvcc.messages import Event
-from tests.mvcc.model import FakeView, Model, Op, Record, within
-from tests.mvcc.stores import KEYS, Committer, delete, flush, new_store, put, random_ops, run
+from tests.kernel.mvcc.messages import Event
+from tests.kernel.mvcc.model import FakeView, Model, Op, Record, within
+from tests.kernel.mvcc.stores import KEYS, Committer, delete, flush, new_store, put, random_ops, run
 from trimaran.api.wire import DELETE, read_varint, split_fields
 from trimaran.mvcc.compaction import Compaction
 from trimaran.mvcc.store import Store

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.mvcc.messages import Event, KeyValue
+from tests.kernel.mvcc.messages import Event, KeyValue
 from trimaran.api.wire import (
     DELETE,
     PUT,

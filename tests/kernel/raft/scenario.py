@@ -12,7 +12,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from tests.raft.network import Checker, Disk, Node
+from tests.kernel.raft.network import Checker, Disk, Node
 from trimaran.raft import (
     ConfChange,
     ConfChangeKind,

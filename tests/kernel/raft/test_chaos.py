@@ -1,10 +1,10 @@
-"""Random schedules against the invariants of Raft. A failing run is replayed by its seed: `pytest tests/raft -k seed17-`."""
+"""Random schedules against the invariants of Raft. A failing run is replayed by its seed: `pytest tests/kernel/raft -k seed17-`."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.raft.network import Chaos
+from tests.kernel.raft.network import Chaos
 from tests.seeds import seeds
 
 #: These runs found nearly all of twenty bugs made on purpose (votes not written, reads without a quorum, commits of

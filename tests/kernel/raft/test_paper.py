@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.raft.network import Cluster, Node, single
+from tests.kernel.raft.network import Cluster, Node, single
 from trimaran.order import LogDivergedError, LogLostError
 from trimaran.raft import (
     ConfChange,

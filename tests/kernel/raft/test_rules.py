@@ -6,7 +6,7 @@ import struct
 
 import pytest
 
-from tests.raft.network import Cluster
+from tests.kernel.raft.network import Cluster
 from trimaran.raft import Message, MessageKind, Role
 
 

@@ -1,4 +1,4 @@
-"""The text scenarios: their output is compared with their files. `pytest tests/raft --rewrite` accepts new output."""
+"""The text scenarios: their output is compared with their files. `pytest tests/kernel/raft --rewrite` accepts new output."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.raft.scenario import play
+from tests.kernel.raft.scenario import play
 
 SCENARIOS = sorted((Path(__file__).parent / "scenarios").glob("*.txt"))
 

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.raft.network import Checker, Disk, Node
+from tests.kernel.raft.network import Checker, Disk, Node
 from trimaran.raft import (
     ConfChange,
     ConfChangeError,

@@ -5,8 +5,8 @@ import socket
 import pytest
 import trio
 
-from tests.durability.nodes import QUIET
 from tests.servers import free_port
+from tests.system.durability.nodes import QUIET
 from trimaran.runtime.config import NodeConfig
 from trimaran.runtime.node import open_node
 

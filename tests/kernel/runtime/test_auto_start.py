@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 import trio
 
-from tests.durability.nodes import QUIET
 from tests.servers import free_port
+from tests.system.durability.nodes import QUIET
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageForeignError
 from trimaran.hooks.transport import KnownPeer, LinkError

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import trio
 
-from tests.durability.nodes import call, put
+from tests.system.durability.nodes import call, put
 from trimaran.api.errors import LearnerNotReady, Stopped
 from trimaran.api.messages import (
     HashKVRequest,

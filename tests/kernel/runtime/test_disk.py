@@ -10,7 +10,7 @@ import pytest
 import trio
 
 import trimaran
-from tests.durability.nodes import QUIET, Waiting, call, put, settings
+from tests.system.durability.nodes import QUIET, Waiting, call, put, settings
 from trimaran.api import messages as pb
 from trimaran.disk import space
 from trimaran.disk.space import RESERVE_BYTES, NoSpaceError

@@ -2,7 +2,7 @@
 
 from unittest.mock import Mock
 
-from tests.member.plain import PlainMember
+from tests.kernel.member.plain import PlainMember
 from trimaran.api.messages import PutRequest
 from trimaran.hooks.storage import StorageError
 from trimaran.hooks.wrapper import ForwardingState

@@ -5,8 +5,8 @@ import socket
 import pytest
 import trio
 
-from tests.durability.nodes import QUIET
-from tests.runtime.nodes import config
+from tests.kernel.runtime.nodes import config
+from tests.system.durability.nodes import QUIET
 from trimaran.hooks.storage import StorageForeignError
 from trimaran.runtime.config import ConfigError
 from trimaran.runtime.initial_cluster import as_registered, same_urls

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.durability.nodes import settings
+from tests.system.durability.nodes import settings
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageCorruptError
 from trimaran.mvcc.batch import WriteBatch

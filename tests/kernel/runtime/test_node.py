@@ -13,8 +13,8 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from tests.durability.nodes import PUT, QUIET, RANGE, call
-from tests.runtime.nodes import FailingLog, config
+from tests.kernel.runtime.nodes import FailingLog, config
+from tests.system.durability.nodes import PUT, QUIET, RANGE, call
 from trimaran.api import errors
 from trimaran.api.messages import LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest, SnapshotRequest
 from trimaran.hooks.auth import AuthError

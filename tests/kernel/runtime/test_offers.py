@@ -5,7 +5,7 @@ from __future__ import annotations
 from io import BytesIO
 from typing import BinaryIO
 
-from tests.raft.network import single
+from tests.kernel.raft.network import single
 from trimaran.raft import ConfState, Entry, EntryKind, Message, MessageKind, Raft, SnapshotMeta
 from trimaran.runtime.offers import Offers
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from tests.member.plain import PlainCall, PlainMember
+from tests.kernel.member.plain import PlainCall, PlainMember
 from tests.mocks import NoneMock
 from trimaran.api import errors
 from trimaran.api.messages import PutRequest

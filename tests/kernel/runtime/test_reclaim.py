@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 import trio
 
-from tests.durability.nodes import PUT, QUIET, call, everything
-from tests.member.plain import PlainMember
-from tests.runtime.nodes import config
+from tests.kernel.member.plain import PlainMember
+from tests.kernel.runtime.nodes import config
+from tests.system.durability.nodes import PUT, QUIET, call, everything
 from trimaran.api.messages import CompactionRequest, PutRequest
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageError, StoreSize

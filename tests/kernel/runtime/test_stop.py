@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 import trio
 
-from tests.durability.nodes import PUT, QUIET, RANGE, Waiting, call
-from tests.member.plain import PlainCall
-from tests.runtime.nodes import FailingLog, config
+from tests.kernel.member.plain import PlainCall
+from tests.kernel.runtime.nodes import FailingLog, config
+from tests.system.durability.nodes import PUT, QUIET, RANGE, Waiting, call
 from trimaran.api import errors
 from trimaran.api.messages import (
     DefragmentRequest,

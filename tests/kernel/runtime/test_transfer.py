@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import trio
 
-from tests.durability.nodes import QUIET, put, settings
+from tests.system.durability.nodes import QUIET, put, settings
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import LogContents
 from trimaran.hooks.transport import Link, LinkError

@@ -6,7 +6,7 @@ from random import Random
 
 from google.protobuf.message import Message
 
-from tests.state import parsed
+from tests.kernel.state import parsed
 from trimaran.api import checks
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.state.world import World
+from tests.kernel.state.world import World
 from trimaran.api import messages as pb
 from trimaran.state.entry import Kind, encode_expiry
 

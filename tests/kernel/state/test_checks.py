@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.state import parsed
+from tests.kernel.state import parsed
 from trimaran.api import checks
 from trimaran.api import messages as pb
 from trimaran.api.errors import (

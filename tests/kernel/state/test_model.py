@@ -8,10 +8,10 @@ from random import Random
 import pytest
 from google.protobuf.message import Message
 
-from tests.state import parsed
-from tests.state.model import Kv, Model
-from tests.state.requests import Requests
-from tests.state.world import KINDS, World, drive, failing, header
+from tests.kernel.state import parsed
+from tests.kernel.state.model import Kv, Model
+from tests.kernel.state.requests import Requests
+from tests.kernel.state.world import KINDS, World, drive, failing, header
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
 from trimaran.api.transaction import is_readonly

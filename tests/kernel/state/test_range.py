@@ -9,8 +9,8 @@ import random
 
 import pytest
 
-from tests.state import parsed
-from tests.state.world import World, drive, header, keys
+from tests.kernel.state import parsed
+from tests.kernel.state.world import World, drive, header, keys
 from trimaran.api import messages as pb
 from trimaran.api.errors import Compacted, FutureRev
 from trimaran.state import kv

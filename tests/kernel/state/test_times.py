@@ -6,8 +6,8 @@ from contextlib import closing
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.member.plain_cluster import PlainCluster
-from tests.state.world import KINDS, World
+from tests.kernel.member.plain_cluster import PlainCluster
+from tests.kernel.state.world import KINDS, World
 from trimaran.api import messages as pb
 from trimaran.state import times
 from trimaran.state.cluster_version import Step, encode_version

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.state import parsed
-from tests.state.world import World, drive, header
+from tests.kernel.state import parsed
+from tests.kernel.state.world import World, drive, header
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, Compacted, FutureRev, KeyNotFound, LeaseNotFound
 from trimaran.api.transaction import is_readonly, is_serializable

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 import trimaran
-from tests.access.context import Context, lines_run, putting, user
+from tests.plugins.context import Context, lines_run, putting, user
 from trimaran.api.errors import NoSpace, RequestTooLarge, RequestTooManyRequests
 from trimaran.hooks.loader import PluginError
 from trimaran.hooks.policy import Action, Delay, Principal, Request, Verb

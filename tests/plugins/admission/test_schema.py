@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import trimaran
-from tests.access.context import Context, lines_run, putting
-from tests.auth.issuer import issuer
+from tests.plugins.auth.issuer import issuer
+from tests.plugins.context import Context, lines_run, putting
 from trimaran.api.errors import ApiError, StatusCode
 from trimaran.hooks.loader import PluginError
 from trimaran.hooks.policy import AdmissionCheck

@@ -1,4 +1,4 @@
-"""Measures the built-in auth plugins: `python -m tests.auth.bench`. Prints median times of one thread."""
+"""Measures the built-in auth plugins: `python -m tests.plugins.auth.bench`. Prints median times of one thread."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from typing import Any
 import trimaran_argon2
 import trimaran_jwt
 import trimaran_simple
-from tests.auth.asking import asked
-from tests.auth.keys import key_files
+from tests.plugins.auth.asking import asked
+from tests.plugins.auth.keys import key_files
 from trimaran.hooks.auth import AuthPlugin, Tokens
 from trimaran_jwt.options import METHODS
 
@@ -96,7 +96,7 @@ def main() -> None:
         _passwords(sys.argv[1])
         return
     for limits in ("interactive", "moderate"):
-        subprocess.run([sys.executable, "-m", "tests.auth.bench", limits], check=True)
+        subprocess.run([sys.executable, "-m", "tests.plugins.auth.bench", limits], check=True)
     _simple()
     with tempfile.TemporaryDirectory() as folder:
         for method in METHODS:

@@ -1,6 +1,6 @@
 """An identity provider in this process: publishes keys, and signs tokens for tests.
 
-tests/auth/test_oidc_provider.py has a real one.
+tests/plugins/auth/test_oidc_provider.py has a real one.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Any
 
 import jwt
 
-from tests.auth.keys import key
+from tests.plugins.auth.keys import key
 from trimaran.hooks.auth import Bearer, Tokens
 
 #: The time of `Clock` when a test begins.

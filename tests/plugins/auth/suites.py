@@ -1,4 +1,4 @@
-"""The contract suites of the auth plugins that tests/hooks also runs with injected defects."""
+"""The contract suites of the auth plugins that tests/plugins/testing also runs with injected defects."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ import trimaran_htpasswd
 import trimaran_jwt
 import trimaran_jwt.oidc
 import trimaran_simple
-from tests.auth.asking import asked
-from tests.auth.keys import key_files
+from tests.plugins.auth.asking import asked
+from tests.plugins.auth.keys import key_files
 from trimaran_testing.auth import (
     Clock,
     Provider,

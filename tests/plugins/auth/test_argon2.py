@@ -11,7 +11,7 @@ from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 from nacl.pwhash import argon2id
 
-from tests.auth.asking import asked
+from tests.plugins.auth.asking import asked
 from trimaran.hooks.auth import AuthError, Passwords
 from trimaran.hooks.loader import PluginError, make_options
 from trimaran_argon2 import hashes as forms

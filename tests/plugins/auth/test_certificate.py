@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.auth.asking import asked
+from tests.plugins.auth.asking import asked
 from trimaran.hooks.auth import Caller, Callers, CertificateName
 from trimaran.hooks.loader import PluginError, make_options
 from trimaran_certificate import trimaran_auth

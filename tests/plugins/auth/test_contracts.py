@@ -13,9 +13,9 @@ import trimaran_certificate
 import trimaran_jwt
 import trimaran_jwt.oidc
 import trimaran_simple
-from tests.auth.issuer import NOW_S, issuer, resolved
-from tests.auth.keys import key_files
-from tests.auth.suites import AudienceSuite, HtpasswdSuite, SimpleSuite
+from tests.plugins.auth.issuer import NOW_S, issuer, resolved
+from tests.plugins.auth.keys import key_files
+from tests.plugins.auth.suites import AudienceSuite, HtpasswdSuite, SimpleSuite
 from trimaran.hooks.auth import AUTH_API_VERSION, Caller, Tokens
 from trimaran.hooks.loader import AUTH, Plugins, installed
 from trimaran_testing.auth import (

@@ -11,8 +11,8 @@ from types import ModuleType
 
 import pytest
 
-from tests.auth.asking import asked
 from tests.build import REPOSITORY
+from tests.plugins.auth.asking import asked
 from trimaran.hooks.auth import AuthError, Bearer
 from trimaran.hooks.loader import AUTH, Plugins, installed
 from trimaran_cli.scaffold import render
@@ -21,7 +21,7 @@ PAGE = REPOSITORY / "docs" / "plugins" / "auth.md"
 
 
 def _shown() -> ModuleType:
-    """The page's plugin, as `trimaran plugin new` writes it; tests/packaging runs the plugin's own test."""
+    """The page's plugin, as `trimaran plugin new` writes it; tests/project/packaging runs the plugin's own test."""
     module = ModuleType("trimaran_static")
     sys.modules[module.__name__] = module  # dataclasses look there for the module they are in
     plugin = render("auth", "static", "0")["src/trimaran_static/__init__.py"]

@@ -9,9 +9,9 @@ from pathlib import Path
 import grpc
 import pytest
 
-from tests.auth.asking import asked
-from tests.auth.calls import call
-from tests.auth.keys import key_files
+from tests.plugins.auth.asking import asked
+from tests.plugins.auth.calls import call
+from tests.plugins.auth.keys import key_files
 from tests.servers import Server, etcd, running
 from trimaran.api import messages as m
 from trimaran.hooks.auth import Bearer, Tokens

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.auth.asking import asked
+from tests.plugins.auth.asking import asked
 from trimaran.hooks.auth import AuthError, UserPasswords
 from trimaran_htpasswd import trimaran_auth
 from trimaran_htpasswd.lines import FileError, read_users

@@ -28,8 +28,8 @@ from cryptography.hazmat.primitives.serialization import (
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.auth.asking import asked
-from tests.auth.keys import key, key_files, private_pem, public_pem
+from tests.plugins.auth.asking import asked
+from tests.plugins.auth.keys import key, key_files, private_pem, public_pem
 from trimaran.hooks.auth import AuthError, Bearer
 from trimaran.hooks.loader import PluginError, make_options
 from trimaran_jwt import trimaran_auth

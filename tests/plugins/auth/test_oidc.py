@@ -17,8 +17,8 @@ import trustme
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from tests.auth.asking import asked
-from tests.auth.issuer import NOW_S, Issuer, issuer, resolved
+from tests.plugins.auth.asking import asked
+from tests.plugins.auth.issuer import NOW_S, Issuer, issuer, resolved
 from tests.servers import require_tool
 from trimaran.hooks.auth import AuthError, Bearer
 from trimaran.hooks.loader import PluginError

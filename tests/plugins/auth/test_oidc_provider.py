@@ -24,10 +24,10 @@ import grpc
 import jwt
 import pytest
 
-from tests.auth.calls import call
-from tests.auth.keys import key
+from tests.compatibility.interop.etcdctl import etcdctl
 from tests.doc_examples import shown
-from tests.interop.etcdctl import etcdctl
+from tests.plugins.auth.calls import call
+from tests.plugins.auth.keys import key
 from tests.servers import REPOSITORY, Server, child_environment, free_port, require_tool, running, trimaran
 from trimaran import connect_blocking
 from trimaran.api import messages as m

@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import trimaran
-from tests.access.context import Context, lines_run, user
+from tests.plugins.context import Context, lines_run, user
 from trimaran.api.errors import PermissionDenied
 from trimaran.api.keyrange import KeyRange, prefix_end
 from trimaran.api.spans import Spans

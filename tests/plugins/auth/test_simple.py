@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from tests.auth.asking import asked
+from tests.plugins.auth.asking import asked
 from trimaran.hooks.auth import AuthError, Bearer
 from trimaran.hooks.loader import PluginError, make_options
 from trimaran_simple import trimaran_auth

@@ -15,8 +15,8 @@ from zlib import crc32
 
 import pytest
 
-from tests.client.ends import End
-from tests.client.own_ends import OwnEnd
+from tests.plugins.client.ends import End
+from tests.plugins.client.own_ends import OwnEnd
 from tests.servers import ETCD, etcd, require_tool, running, trimaran
 
 _HERE = Path(__file__).parent

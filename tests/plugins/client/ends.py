@@ -1,6 +1,6 @@
 """The targets ("ends") of the client's tests: an embedded node, a trimaran server and an etcd server.
 
-Tests ask for the fixture `end` (tests/client/conftest.py) and are marked `anyio`, so they run once for each end under
+Tests ask for the fixture `end` (tests/plugins/client/conftest.py) and are marked `anyio`, so they run once for each end under
 trio and under asyncio. All tests of a run share the servers: names of keys, users and members must be the test's own
 (`end.key`).
 """

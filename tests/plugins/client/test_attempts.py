@@ -6,7 +6,7 @@ import anyio
 import pytest
 
 import trimaran
-from tests.client.ends import SOON_S
+from tests.plugins.client.ends import SOON_S
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
 from trimaran_client.backend import CallOptions

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from tests.client.ends import End
-from tests.client.own_ends import OwnEnd
+from tests.plugins.client.ends import End
+from tests.plugins.client.own_ends import OwnEnd
 from trimaran.api import messages as pb
 from trimaran_client import Auth, Client, Permission, PermissionKind, errors
 

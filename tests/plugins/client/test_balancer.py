@@ -10,8 +10,8 @@ import anyio
 import anyio.lowlevel
 import pytest
 
-from tests.client.ends import SOON_S
-from tests.client.proxy import Proxy
+from tests.plugins.client.ends import SOON_S
+from tests.plugins.client.proxy import Proxy
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
 from trimaran.api.messages import StatusResponse

@@ -10,8 +10,8 @@ from typing import Any, cast
 import anyio
 import pytest
 
-from tests.client.embedded import settings
-from tests.client.ends import SOON_S, End
+from tests.plugins.client.embedded.nodes import settings
+from tests.plugins.client.ends import SOON_S, End
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran_client import (

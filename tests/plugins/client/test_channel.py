@@ -11,10 +11,10 @@ import anyio
 import pytest
 import trustme
 
-from tests.client.channels import PUT, WATCH, channel, get
-from tests.client.scripted import Peer, serving
+from tests.plugins.client.channels import PUT, WATCH, channel, get
+from tests.plugins.client.scripted import Peer, serving
+from tests.plugins.transport.certificates import write_pair
 from tests.servers import ETCD, running, trimaran
-from tests.transport.certificates import write_pair
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.errors import StatusCode

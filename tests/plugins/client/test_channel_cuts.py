@@ -15,7 +15,7 @@ import anyio
 import anyio.abc
 import pytest
 
-from tests.client.channels import PUT, WATCH, channel, get
+from tests.plugins.client.channels import PUT, WATCH, channel, get
 from trimaran.api import messages as pb
 from trimaran_client.remote.channel import Channel
 from trimaran_client.remote.failures import ConnectionLost, NotSent

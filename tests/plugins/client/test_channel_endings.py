@@ -8,8 +8,8 @@ from collections.abc import Callable
 import anyio
 import pytest
 
-from tests.client.channels import channel
-from tests.client.scripted import OK, Peer, data, framed, nobody, serving
+from tests.plugins.client.channels import channel
+from tests.plugins.client.scripted import OK, Peer, data, framed, nobody, serving
 from trimaran.api.errors import ApiError, StatusCode
 from trimaran_client.remote.failures import ConnectionLost, NotSent
 from trimaran_h2 import frames as f

@@ -5,8 +5,8 @@ from __future__ import annotations
 import anyio
 import pytest
 
-from tests.client.ends import SOON_S, End
-from tests.client.own_ends import OwnEnd
+from tests.plugins.client.ends import SOON_S, End
+from tests.plugins.client.own_ends import OwnEnd
 from trimaran.api import messages as pb
 from trimaran_client import Client, Cluster, LearnerMode, LearnerPolicy, Member, errors
 from trimaran_client.backend import Backend

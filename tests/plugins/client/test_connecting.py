@@ -18,8 +18,8 @@ import pytest
 import trustme
 
 import trimaran
-from tests.client.ends import SOON_S, End
-from tests.client.proxy import Proxy
+from tests.plugins.client.ends import SOON_S, End
+from tests.plugins.client.proxy import Proxy
 from tests.servers import ETCD, Server, etcd, running
 from tests.servers import trimaran as trimaran_server
 from trimaran.api import errors

@@ -8,8 +8,8 @@ import anyio
 import pytest
 
 import trimaran
-from tests.client.ends import SOON_S
-from tests.client.scripted import Gone, Peer, serving
+from tests.plugins.client.ends import SOON_S
+from tests.plugins.client.scripted import Gone, Peer, serving
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran_client.remote.deadlines import Deadlines

@@ -9,8 +9,8 @@ import anyio
 import pytest
 
 import trimaran
-from tests.client.ends import SOON_S
-from tests.client.recipes.several import SHORTEST_TTL_S, clients
+from tests.plugins.client.ends import SOON_S
+from tests.plugins.client.recipes.several import SHORTEST_TTL_S, clients
 from tests.servers import child_environment
 from trimaran import recipes
 from trimaran.api import messages as pb

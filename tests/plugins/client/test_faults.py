@@ -15,8 +15,8 @@ import anyio
 import pytest
 
 import trimaran
-from tests.client.ends import SOON_S, End
-from tests.client.proxy import Proxy
+from tests.plugins.client.ends import SOON_S, End
+from tests.plugins.client.proxy import Proxy
 from tests.servers import ETCD
 from trimaran import Key, Put
 from trimaran.api import errors

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.client.scripted import framed as raw
+from tests.plugins.client.scripted import framed as raw
 from trimaran.api.errors import ApiError, StatusCode
 from trimaran_client.remote.grpc import GZIP_BYTES_MIN, MessageDecoder, framed
 

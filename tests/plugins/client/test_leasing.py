@@ -8,7 +8,7 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from tests.client.embedded import run, settings
+from tests.plugins.client.embedded.nodes import run, settings
 from trimaran.api import errors
 from trimaran_client import EmbeddedNode, EventKind, LeaseLost, open_node
 

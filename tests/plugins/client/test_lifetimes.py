@@ -12,7 +12,7 @@ import pytest
 
 import trimaran
 import trimaran_client
-from tests.client.ends import SOON_S
+from tests.plugins.client.ends import SOON_S
 from tests.servers import child_environment
 from trimaran import recipes
 from trimaran.api import messages as pb

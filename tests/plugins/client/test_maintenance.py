@@ -8,9 +8,9 @@ import anyio
 import pytest
 
 import trimaran
-from tests.client.ends import SOON_S, End
-from tests.client.own_ends import OwnEnd
-from tests.cluster.harness import cluster_of
+from tests.plugins.client.ends import SOON_S, End
+from tests.plugins.client.own_ends import OwnEnd
+from tests.system.cluster.harness import cluster_of
 from trimaran.api import messages as pb
 from trimaran_client import Alarm, AlarmKind, Client, Snapshot, errors
 

@@ -17,9 +17,9 @@ import pytest
 
 import trimaran
 from tests.benchmark.cluster import leader, members, started
-from tests.cluster.harness import Cluster, cluster_of, real_disk
-from tests.cluster.proxy import Policy, Rule
 from tests.servers import Server, require_tool
+from tests.system.cluster.harness import Cluster, cluster_of, real_disk
+from tests.system.cluster.proxy import Policy, Rule
 from trimaran import Key, Put
 from trimaran.api.errors import ApiError
 from trimaran_client import Client

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.client.embedded import settings
+from tests.plugins.client.embedded.nodes import settings
 from trimaran.api import errors
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageError, StorageOptions, StoragePlugin

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 import trio
 
-from tests.client.embedded import settings
+from tests.plugins.client.embedded.nodes import settings
 from trimaran.api import errors
 from trimaran.api.messages import LockRequest
 from trimaran_client import Client, open_node, open_node_asyncio, open_node_blocking

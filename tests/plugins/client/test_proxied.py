@@ -8,9 +8,9 @@ import anyio
 import pytest
 
 import trimaran
-from tests.client.ends import SOON_S
-from tests.client.scripted import Peer, serving
-from tests.client.watch_server import Numbering
+from tests.plugins.client.ends import SOON_S
+from tests.plugins.client.scripted import Peer, serving
+from tests.plugins.client.watch_server import Numbering
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, NoSpace, PermissionDenied, StatusCode
 from trimaran_client import WatchCompacted

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from tests.client.embedded import run
+from tests.plugins.client.embedded.nodes import run
 from trimaran_client import EmbeddedNode, Event, EventKind, KeyValue, Put, WatchCompacted
 from trimaran_client.embedded.task_calls import STREAM_BYTES_MAX
 

@@ -9,7 +9,7 @@ from contextlib import suppress
 
 import anyio
 
-from tests.client.scripted import Peer, data
+from tests.plugins.client.scripted import Peer, data
 from trimaran.api import messages as pb
 from trimaran.api.errors import PermissionDenied
 from trimaran_h2 import frames as f

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.cli.ctl import Outcome, etcdctl, plain, trimaran
+from tests.plugins.commands.ctl import Outcome, etcdctl, plain, trimaran
 from tests.servers import Server, etcd, running
 from tests.servers import trimaran as trimaran_server
 

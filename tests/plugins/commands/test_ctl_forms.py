@@ -15,7 +15,7 @@ import trustme
 from click.shell_completion import ShellComplete
 from click.testing import CliRunner
 
-from tests.cli.ctl import etcdctl, trimaran
+from tests.plugins.commands.ctl import etcdctl, trimaran
 from tests.servers import Server, etcd, running
 from tests.servers import trimaran as trimaran_server
 from trimaran.api import messages as pb

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.ctl import WITHIN_S, etcdctl, lines, process, trimaran
+from tests.plugins.commands.ctl import WITHIN_S, etcdctl, lines, process, trimaran
 from tests.servers import Server, etcd, running
 from tests.servers import trimaran as trimaran_server
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from tests.cli.ctl import trimaran
+from tests.plugins.commands.ctl import trimaran
 from tests.servers import running
 from tests.servers import trimaran as trimaran_server
 from trimaran.api import messages as pb

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.build import PYTHONPATH
-from tests.cli.ctl import WITHIN_S
+from tests.plugins.commands.ctl import WITHIN_S
 from tests.servers import REPOSITORY, Server, etcd, running
 from tests.servers import trimaran as trimaran_server
 

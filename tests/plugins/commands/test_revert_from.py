@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.backup.live import archived, archiving, cli
-from tests.cli.ctl import trimaran
+from tests.plugins.commands.ctl import trimaran
+from tests.plugins.tasks.backup.live import archived, archiving, cli
 from tests.servers import ETCD, etcd, running
 from tests.servers import trimaran as trimaran_server
 from trimaran import Put, connect_blocking

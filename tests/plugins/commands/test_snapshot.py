@@ -1,4 +1,4 @@
-"""`trimaran snapshot save`, with etcdctl's flags. tests/durability covers status and restore."""
+"""`trimaran snapshot save`, with etcdctl's flags. tests/system/durability covers status and restore."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ import pytest
 import trustme
 from click.testing import CliRunner, Result
 
-from tests.durability.etcd_files import etcdctl, etcdctl_status
 from tests.servers import Server, etcd, running, trimaran
+from tests.system.durability.etcd_files import etcdctl, etcdctl_status
 from trimaran_cli import main
 
 ROOT = ("--user", "root:secret")

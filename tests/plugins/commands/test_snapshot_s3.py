@@ -15,7 +15,7 @@ import pytest
 from click.testing import CliRunner
 
 from tests.build import python_path
-from tests.cli.s3_server import BUCKET, environment, faulty_proxy, seaweedfs
+from tests.plugins.commands.s3_server import BUCKET, environment, faulty_proxy, seaweedfs
 from tests.servers import running, trimaran
 from trimaran_cli import main
 from trimaran_client import connect_blocking, open_node_blocking

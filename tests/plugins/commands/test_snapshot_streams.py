@@ -13,9 +13,9 @@ import trio
 from click.testing import CliRunner
 
 from tests.build import python_path
-from tests.client.scripted import data, serving
-from tests.cluster.harness import wait_for
+from tests.plugins.client.scripted import data, serving
 from tests.servers import running, trimaran
+from tests.system.cluster.harness import wait_for
 from trimaran.api import messages as pb
 from trimaran_cli import main
 from trimaran_client import connect_blocking

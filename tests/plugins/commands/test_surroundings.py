@@ -16,10 +16,10 @@ from urllib.request import urlopen
 import pytest
 
 import trimaran
-from tests.cluster.harness import wait_for
-from tests.encryption.keys import cli
+from tests.plugins.storage.encrypted.keys import cli
 from tests.servers import child_environment, running
 from tests.servers import trimaran as server
+from tests.system.cluster.harness import wait_for
 from trimaran.hooks.storage import StorageForeignError
 from trimaran.runtime.config import ConfigError
 from trimaran_settings.logs import make_logger

@@ -16,11 +16,11 @@ from subprocess import DEVNULL, Popen
 import pytest
 
 from tests.build import PYTHONPATH
-from tests.cli.ctl import lines, process, trimaran
-from tests.cluster.harness import wait_for
 from tests.doc_examples import shown
+from tests.plugins.commands.ctl import lines, process, trimaran
 from tests.servers import ETCD, REPOSITORY, etcd, running
 from tests.servers import trimaran as trimaran_server
+from tests.system.cluster.harness import wait_for
 from trimaran import Put, connect_blocking
 from trimaran_client.undo.spool import Spool
 from trimaran_client.undo.writer import Writer

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.cli.ctl import trimaran
+from tests.plugins.commands.ctl import trimaran
 from tests.servers import ETCD, etcd, running
 from tests.servers import trimaran as trimaran_server
 from trimaran import connect_blocking

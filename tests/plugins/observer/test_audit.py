@@ -15,9 +15,9 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 import trimaran
-from tests.access.context import PUT, Context, putting, user
-from tests.cluster.harness import wait_for
+from tests.plugins.context import PUT, Context, putting, user
 from tests.servers import require_tool
+from tests.system.cluster.harness import wait_for
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError

@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from random import Random
 
-from tests.cluster.harness import Cluster, cluster_of
-from tests.cluster.history import Load
-from tests.cluster.nemeses import FAULT_S, NEMESES, SOME
-from tests.order.server import Postgres
+from tests.plugins.order.server import Postgres
+from tests.system.cluster.harness import Cluster, cluster_of
+from tests.system.cluster.history import Load
+from tests.system.cluster.nemeses import FAULT_S, NEMESES, SOME
 
 #: Faults of processes; those of links and of a membership that is changed by hand do not exist here.
 PROCESS_FAULTS = [

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.order.server import Postgres, one_postgres
+from tests.plugins.order.server import Postgres, one_postgres
 
 
 @pytest.fixture(scope="module")

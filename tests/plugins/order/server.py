@@ -16,7 +16,14 @@ from select import select
 
 import psycopg
 
-from tests.gateway.postgres import USER, WITHIN_S, postgres_programs, require_postgres, unprivileged, wait_for
+from tests.plugins.frontend.etcd.gateway.postgres import (
+    USER,
+    WITHIN_S,
+    postgres_programs,
+    require_postgres,
+    unprivileged,
+    wait_for,
+)
 from tests.servers import free_port, require_tool
 from trimaran.hooks.order import Asked, SharedLog, SharedLogOptions, View
 from trimaran_postgresql import PostgresqlOptions, open_log

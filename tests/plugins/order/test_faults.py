@@ -14,11 +14,11 @@ from random import Random
 import grpc
 import pytest
 
-from tests.cluster.harness import Cluster, events, wait_for
-from tests.cluster.history import Load, check_hashes, open_requests
-from tests.cluster.nemeses import SOME, Nemesis
-from tests.order.cluster import DATABASE_FAULTS, PROCESS_FAULTS, cluster_over
-from tests.order.server import Postgres, dsn_of, postgres_pair
+from tests.plugins.order.cluster import DATABASE_FAULTS, PROCESS_FAULTS, cluster_over
+from tests.plugins.order.server import Postgres, dsn_of, postgres_pair
+from tests.system.cluster.harness import Cluster, events, wait_for
+from tests.system.cluster.history import Load, check_hashes, open_requests
+from tests.system.cluster.nemeses import SOME, Nemesis
 from trimaran.api import messages as pb
 from trimaran.api.errors import HistoryLost
 from trimaran_client import wire

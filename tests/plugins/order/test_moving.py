@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.client import Client
-from tests.cluster.harness import wait_for
-from tests.gateway.postgres import postgres_programs
-from tests.order.server import Postgres
+from tests.plugins.frontend.etcd.gateway.postgres import postgres_programs
+from tests.plugins.order.server import Postgres
 from tests.servers import Server, child_environment, running, trimaran
+from tests.system.cluster.client import Client
+from tests.system.cluster.harness import wait_for
 
 pytestmark = pytest.mark.long
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import trio
 
-from tests.order.memory import ThreadedLog, plugin_over
+from tests.plugins.order.memory import ThreadedLog, plugin_over
 from trimaran.api import errors
 from trimaran.failures import failures_of
 from trimaran.hooks.order import AwayError

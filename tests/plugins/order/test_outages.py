@@ -2,7 +2,7 @@
 
 import trio
 
-from tests.order.memory import ThreadedLog, plugin_over
+from tests.plugins.order.memory import ThreadedLog, plugin_over
 from trimaran.hooks.order import AwayError
 from trimaran_client import open_node
 from trimaran_testing.recording import KeptLog

@@ -12,11 +12,11 @@ from random import Random
 import psycopg
 import pytest
 
-from tests.cluster.harness import events, wait_for
-from tests.cluster.history import Load
-from tests.order.cluster import cluster_over
-from tests.order.server import Postgres, answer, opened, pgbouncer, postgres_pair
+from tests.plugins.order.cluster import cluster_over
+from tests.plugins.order.server import Postgres, answer, opened, pgbouncer, postgres_pair
 from tests.servers import child_environment
+from tests.system.cluster.harness import events, wait_for
+from tests.system.cluster.history import Load
 from trimaran.hooks.loader import PluginError, Plugins, make_options
 from trimaran.hooks.order import AskableLog, AwayError, Position, SharedLogError
 from trimaran_postgresql import schema, throttle

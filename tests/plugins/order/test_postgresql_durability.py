@@ -7,8 +7,8 @@ from contextlib import closing
 
 import pytest
 
-from tests.cluster.harness import wait_for
-from tests.order.server import Postgres, absent_standby, answer, opened, pgbouncer, postgres_pair
+from tests.plugins.order.server import Postgres, absent_standby, answer, opened, pgbouncer, postgres_pair
+from tests.system.cluster.harness import wait_for
 from trimaran.hooks.order import AwayError, Position
 
 pytestmark = pytest.mark.long

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import wait_for
-from tests.order.server import Postgres, one_postgres, opened, pgbouncer
+from tests.plugins.order.server import Postgres, one_postgres, opened, pgbouncer
 from tests.servers import free_port
+from tests.system.cluster.harness import wait_for
 from trimaran.hooks.order import AwayError, SharedLogError
 from trimaran_postgresql import PostgresqlOptions
 from trimaran_postgresql.dsn import conninfo

@@ -6,8 +6,8 @@ from contextlib import closing
 
 import pytest
 
-from tests.cluster.harness import wait_for
-from tests.order.server import Postgres, opened
+from tests.plugins.order.server import Postgres, opened
+from tests.system.cluster.harness import wait_for
 from trimaran.hooks.order import SharedLog
 
 pytestmark = pytest.mark.long

@@ -9,8 +9,8 @@ from functools import partial
 import psycopg
 import pytest
 
-from tests.cluster.harness import wait_for
-from tests.order.server import Postgres, opened
+from tests.plugins.order.server import Postgres, opened
+from tests.system.cluster.harness import wait_for
 from trimaran.hooks.order import Batch, Position
 from trimaran_postgresql import schema
 

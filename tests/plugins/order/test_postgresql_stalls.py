@@ -10,8 +10,8 @@ from contextlib import closing
 import psycopg
 import pytest
 
-from tests.cluster.harness import wait_for
-from tests.order.server import Postgres, absent_standby, answer, dsn_of, opened, pgbouncer, postgres_pair
+from tests.plugins.order.server import Postgres, absent_standby, answer, dsn_of, opened, pgbouncer, postgres_pair
+from tests.system.cluster.harness import wait_for
 from trimaran.hooks.order import AwayError, Position
 from trimaran_postgresql import deadline, schema, servers
 

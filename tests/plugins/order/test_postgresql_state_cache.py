@@ -7,8 +7,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.cluster.harness import cluster_of, events, wait_for
 from tests.servers import child_environment
+from tests.system.cluster.harness import cluster_of, events, wait_for
 from trimaran_encrypted.cipher import new_key
 from trimaran_encrypted.key_file import KeyFile, write_key_file
 

@@ -7,9 +7,9 @@ from contextlib import closing
 import psycopg
 import pytest
 
-from tests.cluster.harness import wait_for
-from tests.gateway.postgres import USER
-from tests.order.server import Postgres, answer, dsn_of, one_postgres, opened, pgbouncer, postgres_pair
+from tests.plugins.frontend.etcd.gateway.postgres import USER
+from tests.plugins.order.server import Postgres, answer, dsn_of, one_postgres, opened, pgbouncer, postgres_pair
+from tests.system.cluster.harness import wait_for
 from trimaran.hooks.order import AwayError, Position, SharedLogOptions
 from trimaran_postgresql import PostgresqlOptions, open_log, servers
 from trimaran_testing.recording import KeptLog

@@ -2,7 +2,7 @@
 
 from unittest.mock import Mock
 
-from tests.member.plain import PlainMember
+from tests.kernel.member.plain import PlainMember
 from trimaran.api import errors
 from trimaran_shared_log.exchange import SharedExchange
 

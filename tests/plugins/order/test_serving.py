@@ -9,12 +9,12 @@ from typing import Any, ClassVar
 
 import pytest
 
-from tests.differential.catalogue import CASES
-from tests.differential.divergences import divergence_of
-from tests.differential.pair import Pair, compare
-from tests.differential.side import running_pair
-from tests.interop.clients import server, test_node_etcd3, test_python_aetcd, test_python_etcd3
-from tests.order.server import Postgres
+from tests.compatibility.differential.catalogue import CASES
+from tests.compatibility.differential.divergences import divergence_of
+from tests.compatibility.differential.pair import Pair, compare
+from tests.compatibility.differential.side import running_pair
+from tests.compatibility.interop.clients import server, test_node_etcd3, test_python_aetcd, test_python_etcd3
+from tests.plugins.order.server import Postgres
 from tests.servers import DSN_VARIABLE
 from trimaran_testing import KernelContract
 

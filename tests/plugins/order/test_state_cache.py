@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 import trio
 
-from tests.order.memory import ThreadedLog, plugin_over
+from tests.plugins.order.memory import ThreadedLog, plugin_over
 from trimaran.api.errors import Stopped
 from trimaran.hooks.order import SharedLogError
 from trimaran.hooks.storage import StorageError, StorageForeignError, StorageLockedError

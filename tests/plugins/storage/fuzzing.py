@@ -2,10 +2,10 @@
 
 Hypothesis uses it in test_fuzz.py. As a program it runs atheris, if that is installed, for the given time:
 
-    python -m tests.storage.fuzzing segment -max_total_time=600
-    python -m tests.storage.fuzzing records -max_total_time=600
-    python -m tests.storage.fuzzing snapshot -max_total_time=600
-    python -m tests.storage.fuzzing frames -max_total_time=600
+    python -m tests.plugins.storage.fuzzing segment -max_total_time=600
+    python -m tests.plugins.storage.fuzzing records -max_total_time=600
+    python -m tests.plugins.storage.fuzzing snapshot -max_total_time=600
+    python -m tests.plugins.storage.fuzzing frames -max_total_time=600
 """
 
 from __future__ import annotations

@@ -21,8 +21,7 @@ import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
-from tests.servers import REPOSITORY
-from tests.storage.fuzzing import (
+from tests.plugins.storage.fuzzing import (
     LOG,
     SEGMENT_BYTES,
     TARGETS,
@@ -33,6 +32,7 @@ from tests.storage.fuzzing import (
     read_snapshot,
     records_of,
 )
+from tests.servers import REPOSITORY
 from trimaran.api.wire import encode_kv
 from trimaran.hooks.storage import LogContents, StorageCorruptError, StorageError, StorageForeignError
 from trimaran.mvcc.revision import Revision
@@ -396,7 +396,7 @@ def test_a_mutated_database_is_read_or_raises_a_storage_error(
 @pytest.mark.parametrize("target", TARGETS)
 def test_atheris_finds_no_undeclared_error(target: str) -> None:
     pytest.importorskip("atheris", reason="atheris is not installed (pip install atheris; Python 3.11 to 3.13)")
-    command = [sys.executable, "-m", "tests.storage.fuzzing", target, "-runs=2000", "-seed=1", "-max_len=2000"]
+    command = [sys.executable, "-m", "tests.plugins.storage.fuzzing", target, "-runs=2000", "-seed=1", "-max_len=2000"]
     done = subprocess.run(
         command, cwd=REPOSITORY, capture_output=True, text=True, timeout=120, check=False,
         env=os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, sys.path))},

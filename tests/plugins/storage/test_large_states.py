@@ -9,8 +9,8 @@ from dataclasses import replace
 
 import pytest
 
-from tests.drills.released_build import released_build
-from tests.storage.batches import record as key_value
+from tests.compatibility.released.released_build import released_build
+from tests.plugins.storage.batches import record as key_value
 from trimaran.disk import space
 from trimaran.hooks.storage import StorageCorruptError, StorageError
 from trimaran_encrypted import Encryption, Keyring

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from tests.storage.batches import batch, record
+from tests.plugins.storage.batches import batch, record
 from trimaran_memory.state import MemoryState
 from trimaran_memory.table import PAGE_ROWS, Table
 

@@ -18,9 +18,9 @@ from typing import Any
 import pytest
 import trio
 
-from tests.durability.nodes import LEASE, QUIET, call, everything, filled, settings
-from tests.durability.workload import Client, hash_kv
 from tests.servers import running, trimaran
+from tests.system.durability.nodes import LEASE, QUIET, call, everything, filled, settings
+from tests.system.durability.workload import Client, hash_kv
 from trimaran.api import messages as pb
 from trimaran.hooks.storage import StorageError
 from trimaran.runtime.node import open_node

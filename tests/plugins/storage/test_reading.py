@@ -19,8 +19,8 @@ from typing import Any
 
 import pytest
 
-from tests.durability.workload import Client, Ledger, Load, judge
 from tests.servers import REPOSITORY, Server, require_tool, running, trimaran
+from tests.system.durability.workload import Client, Ledger, Load, judge
 from trimaran.api import messages as pb
 
 pytestmark = pytest.mark.long
@@ -119,7 +119,7 @@ class Readers:
 
 
 def whole_transactions(reader: sqlite3.Connection) -> None:
-    """tests/durability/workload.py: a transaction writes its number under a/ and, forty times over, under b/."""
+    """tests/system/durability/workload.py: a transaction writes its number under a/ and, forty times over, under b/."""
     rows: dict[str, str] = dict(reader.execute("SELECT key, value FROM current WHERE key < 'c'").fetchall())
     for writer in range(WRITERS):
         assert rows.get(f"b/{writer}", "") == rows.get(f"a/{writer}", "") * 40

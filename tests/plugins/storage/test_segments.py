@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.storage.faulty_files import CrashError, FaultyFiles, at_once
+from tests.plugins.storage.faulty_files import CrashError, FaultyFiles, at_once
 from trimaran.hooks.storage import LogContents, StorageCorruptError, StorageError, StorageForeignError
 from trimaran.raft import Entry, EntryKind, HardState
 from trimaran_segments.files import FileSystem

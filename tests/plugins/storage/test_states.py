@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.storage.batches import batch, record
+from tests.plugins.storage.batches import batch, record
 from trimaran.api.wire import encode_kv, encode_tombstone
 from trimaran.disk.datadir import open_data_dir
 from trimaran.hooks.storage import StateStore, StorageError, StorageForeignError, StorageLockedError

@@ -8,7 +8,7 @@ import trio.testing
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.transport.links import UNHURRIED
+from tests.plugins.transport.links import UNHURRIED
 from trimaran.hooks.transport import GREETING_BYTES_MAX, LinkError
 from trimaran_support.framing import PREFACE, StreamLink
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from tests.transport.links import configured, refused, run, serving
+from tests.plugins.transport.links import configured, refused, run, serving
 from trimaran.hooks.transport import Link, TransportError
 from trimaran_support import sockets
 from trimaran_support.sockets import address_of, host_and_port

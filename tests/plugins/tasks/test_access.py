@@ -7,7 +7,7 @@ import pytest
 import trio
 
 import trimaran
-from tests.tasks.running import Lender, Log, enable_auth, under_trio, until
+from tests.plugins.tasks.running import Lender, Log, enable_auth, under_trio, until
 from trimaran import errors
 from trimaran.api import messages as pb
 from trimaran.client import Permission

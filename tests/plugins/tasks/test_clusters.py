@@ -9,8 +9,8 @@ import trio
 
 import trimaran
 from tests.build import REPOSITORY
-from tests.order.server import one_postgres
-from tests.tasks.running import Lender, Log, enable_auth, metric, under_trio, until
+from tests.plugins.order.server import one_postgres
+from tests.plugins.tasks.running import Lender, Log, enable_auth, metric, under_trio, until
 from trimaran.client import Permission
 from trimaran.hooks.tasks import RunsOn, TaskFunction, TaskPlugin, gauge, on_one_member
 from trimaran_testing.cluster import open_cluster

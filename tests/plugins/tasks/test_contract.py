@@ -1,4 +1,4 @@
-"""The contract suite for tasks finds typical mistakes. tests/packaging runs it on the template, which has none."""
+"""The contract suite for tasks finds typical mistakes. tests/project/packaging runs it on the template, which has none."""
 
 import threading
 

@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 
 import trimaran
-from tests.tasks.running import Log, enable_auth
+from tests.plugins.tasks.running import Log, enable_auth
 from trimaran import errors
 from trimaran.hooks.tasks import on_one_member
 

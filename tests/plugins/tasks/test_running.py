@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 import trio
 
-from tests.tasks.running import Lender, Log, metric, under_trio, until
+from tests.plugins.tasks.running import Lender, Log, metric, under_trio, until
 from trimaran import PluginError, errors, open_node
 from trimaran.hooks.tasks import RunsOn, TaskFunction, TaskPlugin, gauge
 from trimaran_tasks import runner

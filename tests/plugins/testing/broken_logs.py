@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from tests.order.memory import ThreadedLog
+from tests.plugins.order.memory import ThreadedLog
 from trimaran.hooks.order import AwayError, SharedLog, SharedLogError
 from trimaran_testing import SharedLogContract
 

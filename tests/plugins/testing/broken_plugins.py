@@ -9,7 +9,7 @@ import trimaran_htpasswd.passwords
 import trimaran_jwt.claims
 import trimaran_jwt.keyring
 import trimaran_simple.tokens
-from tests.auth import suites
+from tests.plugins.auth import suites
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.raft import HardState
 from trimaran_memory import MemoryLog, MemoryState

@@ -8,7 +8,9 @@ from typing import Any
 
 
 def links(name: str) -> dict[str, str]:
-    return {"trimaran_support.framing import StreamLink": f"tests.hooks.broken_links import {name} as StreamLink"}
+    return {
+        "trimaran_support.framing import StreamLink": f"tests.plugins.testing.broken_links import {name} as StreamLink"
+    }
 
 
 NOT_SYNCED = {"            fsync_data(fd)\n": ""}

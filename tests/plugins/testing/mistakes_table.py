@@ -1,4 +1,4 @@
-"""`python -m tests.hooks.mistakes_table`: the table of docs/plugins/mistakes.md."""
+"""`python -m tests.plugins.testing.mistakes_table`: the table of docs/plugins/mistakes.md."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 import click
 
-from tests.hooks.broken_logs import OUTAGE_MISTAKES
-from tests.hooks.broken_plugins import BROKEN, BROKEN_AUTH
-from tests.hooks.mistakes import MISTAKES, ON_A_SERVER
+from tests.plugins.testing.broken_logs import OUTAGE_MISTAKES
+from tests.plugins.testing.broken_plugins import BROKEN, BROKEN_AUTH
+from tests.plugins.testing.mistakes import MISTAKES, ON_A_SERVER
 
 
 def table() -> str:

@@ -12,10 +12,10 @@ import trimaran_testing.frontend
 import trimaran_testing.loop
 import trimaran_testing.order
 import trimaran_testing.transport_tests
-from tests.hooks.broken_logs import OUTAGE_MISTAKES, OutageContract
-from tests.hooks.generated import generated
-from tests.hooks.late_log import LateLog, LateServer
-from tests.hooks.mistakes import MISTAKES, ON_A_SERVER, run
+from tests.plugins.testing.broken_logs import OUTAGE_MISTAKES, OutageContract
+from tests.plugins.testing.generated import generated
+from tests.plugins.testing.late_log import LateLog, LateServer
+from tests.plugins.testing.mistakes import MISTAKES, ON_A_SERVER, run
 from trimaran.hooks.storage import StorageError
 from trimaran.hooks.transport import TransportError
 from trimaran_memory import MemoryState

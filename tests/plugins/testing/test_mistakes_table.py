@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from tests.hooks.mistakes_table import table
+from tests.plugins.testing.mistakes_table import table
 from tests.servers import REPOSITORY
 
 
 def test_the_manual_has_every_mistake_and_its_test() -> None:
-    """`python -m tests.hooks.mistakes_table` regenerates the table."""
+    """`python -m tests.plugins.testing.mistakes_table` regenerates the table."""
     assert (REPOSITORY / "docs/plugins/mistakes.md").read_text().endswith("\n\n" + table())

@@ -17,7 +17,7 @@ import pytest
 import trimaran_testing
 import trimaran_testing.frontend
 import trimaran_testing.transport_tests
-from tests.hooks.broken_plugins import BROKEN, BROKEN_AUTH
+from tests.plugins.testing.broken_plugins import BROKEN, BROKEN_AUTH
 from trimaran.hooks.storage import StateSnapshot
 from trimaran.raft import Entry, HardState
 from trimaran_memory import MemoryDisk, MemoryLog, MemoryState

@@ -1,4 +1,4 @@
-"""Compares the peer transports on one machine: `python -m tests.transport.bench`.
+"""Compares the peer transports on one machine: `python -m tests.plugins.transport.bench`.
 
 Both sides share a process and a trio loop, so a result is one core's work for sender and receiver together.
 """
@@ -14,7 +14,7 @@ from pathlib import Path
 
 import trio
 
-from tests.transport.suites import NaclSuite, TcpSuite, TlsSuite
+from tests.plugins.transport.suites import NaclSuite, TcpSuite, TlsSuite
 from trimaran.hooks.transport import Link
 from trimaran_testing.transport import Members
 from trimaran_testing.transport_bench import Bench

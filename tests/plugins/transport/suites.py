@@ -9,7 +9,7 @@ import trustme
 import trimaran_nacl
 import trimaran_tcp
 import trimaran_tcp.tls
-from tests.transport.certificates import member_files
+from tests.plugins.transport.certificates import member_files
 from trimaran.hooks.transport import KnownPeer, TransportOptions
 from trimaran_testing.transport import Members, PeerTransportContract
 

@@ -12,9 +12,9 @@ import pytest
 import trio
 import trustme
 
-from tests.durability.nodes import call, put
+from tests.plugins.transport.certificates import member_files
 from tests.servers import free_port
-from tests.transport.certificates import member_files
+from tests.system.durability.nodes import call, put
 from trimaran.api.messages import MemberUpdateRequest, RangeRequest
 from trimaran.hooks.transport import PeerTlsFiles
 from trimaran.runtime.config import NodeConfig

@@ -9,7 +9,7 @@ import trio
 
 import trimaran_tcp
 import trimaran_tcp.tls
-from tests.transport.suites import NaclSuite, TcpSuite, TlsSuite
+from tests.plugins.transport.suites import NaclSuite, TcpSuite, TlsSuite
 from trimaran.hooks.loader import TRANSPORT, Plugins, installed
 from trimaran.hooks.transport import TRANSPORT_API_VERSION, KnownPeer, TransportOptions
 from trimaran_support.sockets import bind_file, path_of

@@ -14,7 +14,7 @@ import trio
 import trio.testing
 
 import trimaran_nacl
-from tests.transport.links import Setup, configured, refused, run, serving
+from tests.plugins.transport.links import Setup, configured, refused, run, serving
 from trimaran.hooks.loader import PluginError, make_options
 from trimaran.hooks.transport import KnownPeer, Link, LinkError, Transport, TransportError, TransportOptions
 from trimaran_nacl.handshake import Dialing

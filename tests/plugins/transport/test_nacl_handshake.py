@@ -11,8 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import trimaran_nacl
-from tests.transport import second_noise
-from tests.transport.links import UNHURRIED
+from tests.plugins.transport import second_noise
+from tests.plugins.transport.links import UNHURRIED
 from trimaran.hooks.transport import GREETING_BYTES_MAX
 from trimaran_nacl.handshake import PREFACE, RESPONSE_BYTES, Accepting, Dialing
 from trimaran_nacl.noise import CipherState, NoiseError, fresh_key_pair, key_pair

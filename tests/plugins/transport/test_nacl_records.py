@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.transport import second_noise
-from tests.transport.links import UNHURRIED
+from tests.plugins.transport import second_noise
+from tests.plugins.transport.links import UNHURRIED
 from trimaran_nacl.noise import CipherState, NoiseError
 from trimaran_nacl.records import BODY_BYTES_MAX, LIMITS, RECORD_BYTES_MAX, Opener, RecordKind, RecordLimits, Sealer
 

@@ -16,8 +16,8 @@ import trustme
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
-from tests.transport.certificates import member_files, write_authority, write_pair
-from tests.transport.links import Setup, configured, refused, run, serving
+from tests.plugins.transport.certificates import member_files, write_authority, write_pair
+from tests.plugins.transport.links import Setup, configured, refused, run, serving
 from trimaran.hooks.transport import KnownPeer, Link, LinkError, PeerTlsFiles, Transport, TransportError
 from trimaran_support.certificate_names import names_of
 from trimaran_tcp.tls import open_tls

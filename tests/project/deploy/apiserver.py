@@ -9,8 +9,8 @@ from contextlib import contextmanager
 
 import trustme
 
-from tests.cluster.harness import wait_for
 from tests.servers import Server, free_port, require_tool, running, trimaran
+from tests.system.cluster.harness import wait_for
 
 
 class ApiError(Exception):

@@ -9,8 +9,8 @@ import sys
 from collections import defaultdict
 from functools import partial
 
-from tests.cluster.harness import wait_for
 from tests.servers import REPOSITORY, Server, child_environment, free_port
+from tests.system.cluster.harness import wait_for
 
 WITHIN_S = 120
 _ADDRESS = re.compile(r"(?<=://)([\w.-]+):(2379|2380|2381)\b")

@@ -10,8 +10,8 @@ from contextlib import contextmanager
 
 import yaml
 
-from tests.cluster.harness import wait_for
 from tests.servers import REPOSITORY, Server, free_port, require_tool, running
+from tests.system.cluster.harness import wait_for
 
 MONITORING = REPOSITORY / "deploy" / "chart" / "monitoring"
 JOB = "trimaran"

@@ -4,8 +4,8 @@ import http.client
 import re
 import shutil
 
-from tests.deploy.containers import WITHIN_S, Containers
-from tests.deploy.helm import NAMESPACE, only, pod_template, render
+from tests.project.deploy.containers import WITHIN_S, Containers
+from tests.project.deploy.helm import NAMESPACE, only, pod_template, render
 
 
 class Release(Containers):

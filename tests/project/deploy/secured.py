@@ -3,7 +3,7 @@
 import subprocess
 import sys
 
-from tests.deploy.containers import WITHIN_S
+from tests.project.deploy.containers import WITHIN_S
 from tests.servers import child_environment
 
 

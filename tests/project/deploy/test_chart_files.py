@@ -6,8 +6,8 @@ from functools import partial
 import pytest
 import trustme
 
-from tests.deploy.release import Release
-from tests.deploy.secured import run_with_tls, tls_secret, write_files
+from tests.project.deploy.release import Release
+from tests.project.deploy.secured import run_with_tls, tls_secret, write_files
 
 pytestmark = pytest.mark.long
 

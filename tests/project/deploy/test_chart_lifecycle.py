@@ -4,11 +4,11 @@ import shutil
 
 import pytest
 
-from tests.cluster.harness import wait_for
-from tests.console.gateway import Gateway
-from tests.deploy.containers import WITHIN_S
-from tests.deploy.release import Release
-from tests.deploy.writer import writing
+from tests.plugins.frontend.console.gateway import Gateway
+from tests.project.deploy.containers import WITHIN_S
+from tests.project.deploy.release import Release
+from tests.project.deploy.writer import writing
+from tests.system.cluster.harness import wait_for
 
 pytestmark = pytest.mark.long
 

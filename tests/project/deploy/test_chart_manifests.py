@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.deploy.apiserver import ApiError, running_apiserver
-from tests.deploy.helm import (
+from tests.project.deploy.apiserver import ApiError, running_apiserver
+from tests.project.deploy.helm import (
     CHART,
     NAMESPACE,
     POSTGRESQL,
@@ -20,7 +20,7 @@ from tests.deploy.helm import (
     pod_template,
     render,
 )
-from tests.deploy.prometheus import MONITORING
+from tests.project.deploy.prometheus import MONITORING
 from tests.servers import REPOSITORY
 
 pytestmark = pytest.mark.long

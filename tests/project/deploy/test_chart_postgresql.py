@@ -5,11 +5,11 @@ import os
 import pytest
 import trustme
 
-from tests.deploy.helm import POSTGRESQL
-from tests.deploy.release import Release
-from tests.deploy.secured import tls_secret
-from tests.deploy.writer import writing
-from tests.order.server import Postgres, postgres_folder
+from tests.plugins.order.server import Postgres, postgres_folder
+from tests.project.deploy.helm import POSTGRESQL
+from tests.project.deploy.release import Release
+from tests.project.deploy.secured import tls_secret
+from tests.project.deploy.writer import writing
 
 pytestmark = pytest.mark.long
 

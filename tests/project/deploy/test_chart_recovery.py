@@ -9,9 +9,9 @@ from functools import partial
 import pytest
 import trustme
 
-from tests.deploy.helm import SECURED, only, pod_template, render
-from tests.deploy.release import Release
-from tests.deploy.secured import enable_auth, run_with_tls, tls_secret, write_files
+from tests.project.deploy.helm import SECURED, only, pod_template, render
+from tests.project.deploy.release import Release
+from tests.project.deploy.secured import enable_auth, run_with_tls, tls_secret, write_files
 
 pytestmark = pytest.mark.long
 

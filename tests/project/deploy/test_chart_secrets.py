@@ -8,10 +8,10 @@ from functools import partial
 import pytest
 import trustme
 
-from tests.cli.s3_server import BUCKET, environment, seaweedfs
-from tests.deploy.helm import SECURED
-from tests.deploy.release import Release
-from tests.deploy.secured import enable_auth, run, run_with_tls, tls_secret, write_files
+from tests.plugins.commands.s3_server import BUCKET, environment, seaweedfs
+from tests.project.deploy.helm import SECURED
+from tests.project.deploy.release import Release
+from tests.project.deploy.secured import enable_auth, run, run_with_tls, tls_secret, write_files
 
 pytestmark = pytest.mark.long
 

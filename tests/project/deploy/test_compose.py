@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.deploy.containers import Containers, image_instruction
-from tests.deploy.writer import writing
+from tests.project.deploy.containers import Containers, image_instruction
+from tests.project.deploy.writer import writing
 from tests.servers import REPOSITORY, require_tool
 
 pytestmark = pytest.mark.long

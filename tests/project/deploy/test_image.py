@@ -20,10 +20,10 @@ from pathlib import Path
 import pytest
 import trustme
 
-from tests.cluster.harness import wait_for
-from tests.deploy.containers import WITHIN_S
-from tests.deploy.secured import enable_auth, run_with_tls, tls_secret, write_files
+from tests.project.deploy.containers import WITHIN_S
+from tests.project.deploy.secured import enable_auth, run_with_tls, tls_secret, write_files
 from tests.servers import REPOSITORY, child_environment, free_port, require_tool
+from tests.system.cluster.harness import wait_for
 
 pytestmark = [
     pytest.mark.skipif(not os.environ.get("TRIMARAN_CONTAINER"), reason="builds the image: TRIMARAN_CONTAINER=1"),

@@ -8,8 +8,8 @@ import pytest
 import trustme
 from click.testing import CliRunner
 
-from tests.deploy.containers import WITHIN_S, Containers, image_environment, image_instruction
-from tests.deploy.secured import enable_auth, run_with_tls, tls_secret, write_files
+from tests.project.deploy.containers import WITHIN_S, Containers, image_environment, image_instruction
+from tests.project.deploy.secured import enable_auth, run_with_tls, tls_secret, write_files
 from trimaran_cli import main
 
 HTTPS = "https://0.0.0.0:2379"

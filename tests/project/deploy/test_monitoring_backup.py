@@ -8,9 +8,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.cluster.harness import cluster_of, wait_for
-from tests.console.gateway import Gateway
-from tests.deploy.prometheus import WITHIN_S, alert_queries, dashboard_queries, scraping
+from tests.plugins.frontend.console.gateway import Gateway
+from tests.project.deploy.prometheus import WITHIN_S, alert_queries, dashboard_queries, scraping
+from tests.system.cluster.harness import cluster_of, wait_for
 
 pytestmark = pytest.mark.long
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.console.gateway import Gateway
-from tests.deploy.prometheus import alert_queries, dashboard_queries, scraping
-from tests.order.cluster import cluster_over
-from tests.order.server import absent_standby, one_postgres
+from tests.plugins.frontend.console.gateway import Gateway
+from tests.plugins.order.cluster import cluster_over
+from tests.plugins.order.server import absent_standby, one_postgres
+from tests.project.deploy.prometheus import alert_queries, dashboard_queries, scraping
 
 pytestmark = pytest.mark.long
 

@@ -12,10 +12,10 @@ import time
 import pytest
 from click.testing import CliRunner
 
-from tests.auth.issuer import issuer
 from tests.build import python_path
+from tests.compatibility.interop.etcdctl import etcdctl
 from tests.doc_examples import shown
-from tests.interop.etcdctl import etcdctl
+from tests.plugins.auth.issuer import issuer
 from tests.servers import REPOSITORY, running, trimaran
 from trimaran_cli import main
 

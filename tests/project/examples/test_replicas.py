@@ -10,8 +10,8 @@ from urllib.request import urlopen
 import pytest
 
 import trimaran
-from tests.cluster.harness import wait_for
 from tests.servers import REPOSITORY, child_environment
+from tests.system.cluster.harness import wait_for
 from trimaran.client import JSON
 from trimaran_testing.failover import open_cluster_blocking
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 
 import click
 
-from tests.manual.markdown import code, escaped, fenced, prose, table
+from tests.project.manual.markdown import code, escaped, fenced, prose, table
 from trimaran_cli.builtin import trimaran_commands
 from trimaran_cli.catalog import load_command
 from trimaran_cli.ctl.flags import BOOLEANS, VALUED

@@ -10,8 +10,8 @@ from typing import Any
 import trio
 
 import trimaran
-from tests.manual.markdown import code, escaped, table
-from tests.order.memory import ThreadedLog
+from tests.plugins.order.memory import ThreadedLog
+from tests.project.manual.markdown import code, escaped, table
 from trimaran.hooks.order import OrderPlugin
 from trimaran.metrics.family import Family
 

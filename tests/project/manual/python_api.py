@@ -10,8 +10,8 @@ from pathlib import Path
 
 import griffe
 
-from tests.manual.markdown import code, escaped, fenced, prose, table
-from tests.manual.source import documentation, find
+from tests.project.manual.markdown import code, escaped, fenced, prose, table
+from tests.project.manual.source import documentation, find
 from trimaran import errors
 
 _COLUMNS = 100

@@ -1,4 +1,4 @@
-"""`python -m tests.manual.reference`: writes docs/reference/ from the source code."""
+"""`python -m tests.project.manual.reference`: writes docs/reference/ from the source code."""
 
 from __future__ import annotations
 
@@ -7,16 +7,16 @@ from collections.abc import Iterable, Iterator
 from enum import Enum
 
 from tests.build import REPOSITORY
-from tests.manual.commands import commands
-from tests.manual.markdown import prose
-from tests.manual.metrics import metrics
-from tests.manual.python_api import defined_in, described, error_table, exported
-from tests.manual.settings import plugin_options, settings
-from tests.manual.source import documentation, find
+from tests.project.manual.commands import commands
+from tests.project.manual.markdown import prose
+from tests.project.manual.metrics import metrics
+from tests.project.manual.python_api import defined_in, described, error_table, exported
+from tests.project.manual.settings import plugin_options, settings
+from tests.project.manual.source import documentation, find
 from trimaran.member.config import MemberConfig
 
 FOLDER = REPOSITORY / "docs" / "reference"
-COMMAND = "python -m tests.manual.reference"
+COMMAND = "python -m tests.project.manual.reference"
 
 #: For each module of trimaran.hooks: its guides, and the modules or names of the other types that a plugin handles.
 _INTERFACES = {

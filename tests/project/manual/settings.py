@@ -8,8 +8,8 @@ import math
 import re
 from collections.abc import Iterator, Mapping
 
-from tests.manual.markdown import code, escaped, prose, table
-from tests.manual.source import documentation, find
+from tests.project.manual.markdown import code, escaped, prose, table
+from tests.project.manual.source import documentation, find
 from trimaran.hooks.loader import KINDS, Plugins, installed
 from trimaran_settings.etcd_settings import ALIASES, CRITICAL, UNSUPPORTED
 from trimaran_settings.model import SETTINGS, Setting

@@ -17,7 +17,7 @@ import pytest
 from tests.servers import REPOSITORY
 
 PAGES = sorted(
-    page for where in ("*", "docs/**/*", "deploy/**/*", "tests/*/*") for page in REPOSITORY.glob(f"{where}.md")
+    page for where in ("*", "docs/**/*", "deploy/**/*", "tests/**/*") for page in REPOSITORY.glob(f"{where}.md")
 )
 INDEX = REPOSITORY / "docs" / "index.md"
 CONFIG = REPOSITORY / "zensical.toml"

@@ -7,14 +7,14 @@ import sys
 
 import pytest
 
-from tests.manual.markdown import prose
+from tests.project.manual.markdown import prose
 
 
 @pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="some metrics exist only on Linux")
 def test_reference_is_up_to_date() -> None:
     pytest.importorskip("griffe", reason="needs griffe (the dev extra)")
-    from tests.manual.reference import COMMAND, FOLDER, pages
+    from tests.project.manual.reference import COMMAND, FOLDER, pages
 
     generated = pages()
     committed = {path.relative_to(FOLDER).as_posix(): path.read_text(encoding="utf-8") for path in FOLDER.rglob("*.md")}

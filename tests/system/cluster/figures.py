@@ -1,4 +1,4 @@
-"""`python -m tests.cluster.figures`: clusters of trimaran and etcd side by side on this machine, with etcd's timers.
+"""`python -m tests.system.cluster.figures`: clusters of trimaran and etcd side by side on this machine, with etcd's timers.
 
 - how long a client that retries cannot write when the leader is killed with kill -9;
 - the same, for trimaran alone, when a leader is paused, cut off or receives nothing, when a follower comes back, and
@@ -25,10 +25,10 @@ from pathlib import Path
 
 import grpc
 
-from tests.cluster.client import Client
-from tests.cluster.harness import Cluster, cluster_of, real_disk, wait_for
-from tests.cluster.proxy import Policy, Rule
 from tests.servers import Server, free_port, require_tool
+from tests.system.cluster.client import Client
+from tests.system.cluster.harness import Cluster, cluster_of, real_disk, wait_for
+from tests.system.cluster.proxy import Policy, Rule
 from trimaran.api import messages as pb
 
 TIMERS = ("--heartbeat-interval", "100", "--election-timeout", "1000")

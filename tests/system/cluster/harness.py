@@ -26,9 +26,9 @@ from typing import Any, TypeVar
 
 import grpc
 
-from tests.cluster.client import Client, Credentials
-from tests.cluster.proxy import Network
 from tests.servers import REPOSITORY, Server, free_port
+from tests.system.cluster.client import Client, Credentials
+from tests.system.cluster.proxy import Network
 from trimaran.state.membership import initial_members
 
 T = TypeVar("T")

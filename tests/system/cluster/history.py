@@ -19,8 +19,8 @@ from typing import Any, TypeVar
 
 import grpc
 
-from tests.cluster.client import Client, failure
-from tests.cluster.harness import Cluster, wait_for
+from tests.system.cluster.client import Client, failure
+from tests.system.cluster.harness import Cluster, wait_for
 from trimaran.api import messages as pb
 from trimaran_client import wire
 from trimaran_client.requests import Delete, Get, Key, Put, Txn, WatchFrom

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from random import Random
 
-from tests.cluster.harness import Cluster, pick, wait_for
-from tests.cluster.history import Load
-from tests.cluster.proxy import Policy, Rule
+from tests.system.cluster.harness import Cluster, pick, wait_for
+from tests.system.cluster.history import Load
+from tests.system.cluster.proxy import Policy, Rule
 
 #: Number of responses that show progress.
 SOME = 30

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 import grpc
 import pytest
 
-from tests.cluster.harness import Cluster, cluster_of
 from tests.servers import require_tool
+from tests.system.cluster.harness import Cluster, cluster_of
 from trimaran.api import messages as pb
 
 pytestmark = pytest.mark.long

@@ -10,11 +10,11 @@ import grpc
 import pytest
 import trustme
 
-from tests.cluster.client import Client
-from tests.cluster.harness import cluster_of, events, wait_for
-from tests.cluster.history import eventually
+from tests.plugins.transport.certificates import member_files
 from tests.servers import require_tool
-from tests.transport.certificates import member_files
+from tests.system.cluster.client import Client
+from tests.system.cluster.harness import cluster_of, events, wait_for
+from tests.system.cluster.history import eventually
 
 pytestmark = pytest.mark.long
 

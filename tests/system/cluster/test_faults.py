@@ -14,9 +14,9 @@ from random import Random
 
 import pytest
 
-from tests.cluster.harness import Cluster, cluster_of
-from tests.cluster.history import Load
-from tests.cluster.nemeses import NEMESES, SOME, Nemesis
+from tests.system.cluster.harness import Cluster, cluster_of
+from tests.system.cluster.history import Load
+from tests.system.cluster.nemeses import NEMESES, SOME, Nemesis
 
 pytestmark = pytest.mark.long
 

@@ -1,10 +1,10 @@
-"""The checks of a real cluster's record that the simulator does not have; those it has are tested in tests/sim."""
+"""The checks of a real cluster's record that the simulator does not have; those it has are tested in tests/plugins/testing/sim."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.cluster.history import check_members_forward
+from tests.system.cluster.history import check_members_forward
 from trimaran_client.requests import Get
 from trimaran_client.values import RangePage
 from trimaran_testing.sim.history import Recorder

@@ -5,7 +5,7 @@ from __future__ import annotations
 import grpc
 import pytest
 
-from tests.cluster.harness import Cluster, cluster_of, events, wait_for
+from tests.system.cluster.harness import Cluster, cluster_of, events, wait_for
 
 pytestmark = pytest.mark.long
 

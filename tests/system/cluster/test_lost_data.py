@@ -6,10 +6,10 @@ from urllib.request import urlopen
 import pytest
 import trio
 
-from tests.cluster.harness import TOKEN, cluster_of, events, wait_for
-from tests.cluster.history import eventually
-from tests.cluster.proxy import Policy, Rule
-from tests.durability.nodes import QUIET, filled, save_snapshot, settings
+from tests.system.cluster.harness import TOKEN, cluster_of, events, wait_for
+from tests.system.cluster.history import eventually
+from tests.system.cluster.proxy import Policy, Rule
+from tests.system.durability.nodes import QUIET, filled, save_snapshot, settings
 from trimaran.runtime.node import open_node
 from trimaran_tools.restore import run_restore
 

@@ -11,11 +11,11 @@ from random import Random
 
 import pytest
 
-from tests.cluster.client import Client
-from tests.cluster.harness import Cluster, cluster_of, events, wait_for
-from tests.cluster.history import Load, check_hashes, eventually
-from tests.cluster.proxy import Policy
 from tests.servers import require_tool
+from tests.system.cluster.client import Client
+from tests.system.cluster.harness import Cluster, cluster_of, events, wait_for
+from tests.system.cluster.history import Load, check_hashes, eventually
+from tests.system.cluster.proxy import Policy
 
 pytestmark = pytest.mark.long
 

@@ -17,12 +17,12 @@ from typing import Any
 import grpc
 import pytest
 
-from tests.cluster.client import Client
-from tests.cluster.harness import Cluster, cluster_of, wait_for
-from tests.cluster.history import Load, eventually
-from tests.cluster.nemeses import SOME, others
-from tests.cluster.proxy import Policy, Rule
 from tests.servers import require_tool
+from tests.system.cluster.client import Client
+from tests.system.cluster.harness import Cluster, cluster_of, wait_for
+from tests.system.cluster.history import Load, eventually
+from tests.system.cluster.nemeses import SOME, others
+from tests.system.cluster.proxy import Policy, Rule
 from trimaran.api import messages as pb
 
 pytestmark = pytest.mark.long

@@ -7,9 +7,9 @@ from functools import partial
 
 import pytest
 
-from tests.cluster.harness import cluster_of, wait_for
-from tests.cluster.history import eventually
 from tests.servers import require_tool
+from tests.system.cluster.harness import cluster_of, wait_for
+from tests.system.cluster.history import eventually
 
 pytestmark = pytest.mark.long
 

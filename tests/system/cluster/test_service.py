@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from tests.cluster.harness import TOKEN, Cluster, cluster_of, wait_for
 from tests.servers import REPOSITORY, child_environment, free_port, require_tool
+from tests.system.cluster.harness import TOKEN, Cluster, cluster_of, wait_for
 from trimaran.api.keyrange import prefix_end
 
 pytestmark = pytest.mark.long

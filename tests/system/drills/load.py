@@ -7,9 +7,9 @@ import threading
 
 import grpc
 
-from tests.cluster.client import Client
-from tests.cluster.harness import wait_for
-from tests.drills.world import HOSTS, World
+from tests.system.cluster.client import Client
+from tests.system.cluster.harness import wait_for
+from tests.system.drills.world import HOSTS, World
 
 
 class Load:

@@ -18,7 +18,7 @@ import time
 from pathlib import Path
 
 WITHIN_S = 60.0
-DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
+DEPLOY = Path(__file__).resolve().parents[3] / "deploy"
 
 
 class UnitFile(configparser.ConfigParser):

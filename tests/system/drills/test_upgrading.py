@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import real_disk, wait_for
-from tests.cluster.history import eventually
-from tests.drills.load import Load, verify
-from tests.drills.released_build import released_build
-from tests.drills.world import HOSTS, World
+from tests.compatibility.released.released_build import released_build
+from tests.system.cluster.harness import real_disk, wait_for
+from tests.system.cluster.history import eventually
+from tests.system.drills.load import Load, verify
+from tests.system.drills.world import HOSTS, World
 
 pytestmark = pytest.mark.long
 

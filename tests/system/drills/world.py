@@ -17,9 +17,9 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from tests.build import PYTHONPATH, import_dirs
-from tests.cluster.client import Client
-from tests.cluster.harness import wait_for
 from tests.servers import REPOSITORY, free_port
+from tests.system.cluster.client import Client
+from tests.system.cluster.harness import wait_for
 
 HOSTS = ("m1", "m2", "m3", "m4")
 #: A command that takes longer than this hangs, and fails.

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.durability.workload import Ledger, Load
 from tests.servers import REPOSITORY, trimaran
+from tests.system.durability.workload import Ledger, Load
 
 
 @pytest.fixture(scope="module")

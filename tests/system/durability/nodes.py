@@ -9,7 +9,7 @@ from typing import Any
 import structlog
 import trio
 
-from tests.member.plain import PlainCall
+from tests.kernel.member.plain import PlainCall
 from trimaran.api.messages import (
     CompactionRequest,
     DeleteRangeRequest,

@@ -15,7 +15,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from tests.durability.bolt_files import Buckets, assembled, pieces
+from tests.system.durability.bolt_files import Buckets, assembled, pieces
 from trimaran_snapshot.bolt import BRANCH_KIND, PAGE_HEADER, BoltError, BoltFile
 from trimaran_snapshot.bolt_writer import KEY_BYTES_MAX, PAGE_BYTES, BoltWriter
 

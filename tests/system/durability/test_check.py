@@ -9,8 +9,8 @@ import pytest
 import trio
 from click.testing import CliRunner, Result
 
-from tests.durability.damage import flip, segment
-from tests.durability.nodes import digests, filled
+from tests.system.durability.damage import flip, segment
+from tests.system.durability.nodes import digests, filled
 from trimaran.api.wire import encode_kv, encode_tombstone
 from trimaran.disk.datadir import open_data_dir
 from trimaran.hooks.storage import LogContents

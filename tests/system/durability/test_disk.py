@@ -14,10 +14,10 @@ from typing import Any
 import pytest
 import trio
 
-from tests.durability.nodes import QUIET, everything, put, read_back, settings
-from tests.durability.workload import Client, Ledger, Load, judge
+from tests.plugins.storage.faulty_files import FaultyFiles, at_once
 from tests.servers import Server, ServerFailedError, trimaran
-from tests.storage.faulty_files import FaultyFiles, at_once
+from tests.system.durability.nodes import QUIET, everything, put, read_back, settings
+from tests.system.durability.workload import Client, Ledger, Load, judge
 from trimaran.api.messages import PutRequest
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageError, StorageOptions, StoragePlugin

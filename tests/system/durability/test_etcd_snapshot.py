@@ -18,8 +18,8 @@ from click.testing import CliRunner, Result
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from tests.durability.etcd_files import EtcdFiles, etcdctl, etcdctl_status, observe, save_etcd_files
 from tests.servers import etcd, require_tool, running, trimaran
+from tests.system.durability.etcd_files import EtcdFiles, etcdctl, etcdctl_status, observe, save_etcd_files
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.state.dump import DumpError

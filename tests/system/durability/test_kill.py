@@ -14,8 +14,8 @@ from random import Random
 
 import pytest
 
-from tests.durability.workload import Client, Ledger, Load, hash_kv, judge, unless_gone
 from tests.servers import Server, ServerFailedError, trimaran
+from tests.system.durability.workload import Client, Ledger, Load, hash_kv, judge, unless_gone
 from trimaran.api import messages as pb
 
 pytestmark = pytest.mark.long

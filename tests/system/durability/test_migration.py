@@ -20,9 +20,9 @@ import trio
 from click.testing import CliRunner, Result
 
 import trimaran as library
-from tests.cluster.harness import cluster_of
-from tests.durability.etcd_files import ROOT, fill, observe
 from tests.servers import Server, etcd, require_tool, running, trimaran
+from tests.system.cluster.harness import cluster_of
+from tests.system.durability.etcd_files import ROOT, fill, observe
 from trimaran.hooks.loader import Plugins
 from trimaran.mvcc.store import KeyValueHash
 from trimaran.runtime.config import NodeConfig

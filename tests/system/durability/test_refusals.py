@@ -16,8 +16,8 @@ import pytest
 import trio
 from click.testing import CliRunner, Result
 
-from tests.durability.damage import flip, segment
-from tests.durability.nodes import QUIET, digests, filled, read_back, save_snapshot, settings
+from tests.system.durability.damage import flip, segment
+from tests.system.durability.nodes import QUIET, digests, filled, read_back, save_snapshot, settings
 from trimaran.disk.datadir import open_data_dir
 from trimaran.runtime.node import open_node
 from trimaran_cli import main

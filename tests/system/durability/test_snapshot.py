@@ -17,8 +17,8 @@ import trio
 from click.testing import CliRunner, Result
 
 import trimaran as library
-from tests.durability.etcd_files import etcdctl_status
-from tests.durability.nodes import (
+from tests.system.durability.etcd_files import etcdctl_status
+from tests.system.durability.nodes import (
     LEASE,
     QUIET,
     Waiting,
@@ -276,7 +276,7 @@ def nothing_new(disk: Path) -> bool:
 
 
 def test_corrupt_snapshot_is_rejected_and_leaves_nothing(dumped: Saved, disk: Path) -> None:
-    """tests/durability/test_etcd_snapshot.py has the same test for etcd's format."""
+    """tests/system/durability/test_etcd_snapshot.py has the same test for etcd's format."""
     file, _ = dumped
     content, damaged = file.read_bytes(), disk / "damaged.db"
     chance = Random(5)

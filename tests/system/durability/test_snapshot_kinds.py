@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from tests.durability.bolt_files import assembled, pieces
+from tests.system.durability.bolt_files import assembled, pieces
 from trimaran_cli import main
 
 DATABASE = assembled(pieces({b"key": {}, b"meta": {b"%04d" % n: bytes(100) for n in range(200)}}))

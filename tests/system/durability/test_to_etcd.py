@@ -21,8 +21,8 @@ from click.testing import CliRunner, Result
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from tests.durability.etcd_files import ROOT, EtcdFiles, etcdctl, etcdctl_status, fill, observe, save_etcd_files
 from tests.servers import Server, etcd, require_tool, running, trimaran
+from tests.system.durability.etcd_files import ROOT, EtcdFiles, etcdctl, etcdctl_status, fill, observe, save_etcd_files
 from trimaran.api import messages as pb
 from trimaran.api.learner_policy import LearnerMode, LearnerPolicy
 from trimaran.api.wire import encode_kv, encode_tombstone

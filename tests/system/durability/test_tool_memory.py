@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from tests.backup.live import archived, archiving, cli
+from tests.plugins.tasks.backup.live import archived, archiving, cli
 from trimaran.hooks.loader import Plugins
 from trimaran.runtime.config import NodeConfig
 from trimaran_backup.recovery import Target, recover

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from tests.frontend.peer import HELLO, Bench, message, settings
-from tests.member.plain import PlainCall, PlainMember
+from tests.kernel.member.plain import PlainCall, PlainMember
+from tests.plugins.frontend.etcd.peer import HELLO, Bench, message, settings
 from trimaran.api.services import RPCS
 from trimaran_etcd.grpc import RequestHead
 from trimaran_etcd.h2.connection import Connection, Limits

@@ -12,8 +12,8 @@ import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
-from tests.fuzz.targets import TARGETS, frame_layer, header_blocks, raw_bytes, requests
 from tests.servers import IMPORT_DIRS, REPOSITORY
+from tests.system.fuzz.targets import TARGETS, frame_layer, header_blocks, raw_bytes, requests
 
 pytestmark = pytest.mark.long
 
@@ -57,7 +57,7 @@ def test_arbitrary_bytes_to_any_method_end_with_a_status_or_wait(calls: list[tup
 @pytest.mark.parametrize("target", TARGETS)
 def test_atheris_finds_nothing_in_a_short_run(target: str, tmp_path: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(str(REPOSITORY / part) for part in (".", *IMPORT_DIRS))}
-    command = [sys.executable, "-m", "tests.fuzz.run", target, f"-runs={ATHERIS_RUNS[target]}", "-seed=1"]
+    command = [sys.executable, "-m", "tests.system.fuzz.run", target, f"-runs={ATHERIS_RUNS[target]}", "-seed=1"]
     done = subprocess.run(
         command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=300, check=False
     )

@@ -13,9 +13,9 @@ import time
 from collections.abc import Callable, Iterator
 from struct import pack
 
-from tests.frontend.peer import HELLO, message, settings
-from tests.hostile.raw import HANGS_AFTER_S, Raw, data, headers, many, raw, request
+from tests.plugins.frontend.etcd.peer import HELLO, message, settings
 from tests.servers import Server
+from tests.system.hostile.raw import HANGS_AFTER_S, Raw, data, headers, many, raw, request
 from trimaran.api.messages import (
     LeaseKeepAliveRequest,
     PutRequest,

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from tests.hostile.attacks import attack
-from tests.hostile.raw import many
 from tests.servers import Server
+from tests.system.hostile.attacks import attack
+from tests.system.hostile.raw import many
 
 #: Just below the limit for one request: see VALUES_MAX.
 VALUES = 49_000

@@ -1,4 +1,4 @@
-"""Memory under overload, measured: `python -m tests.hostile.overload` prints RSS before, at the peak and after.
+"""Memory under overload, measured: `python -m tests.system.hostile.overload` prints RSS before, at the peak and after.
 
 Each load has its own member (SQLite and segments, as by default), runs until its clients have sent all they can,
 and then pauses for a moment.
@@ -17,11 +17,11 @@ from pathlib import Path
 
 import grpc
 
-from tests.frontend.peer import message, settings
-from tests.hostile.attacks import PUT, RANGE, WATCH, many_files
-from tests.hostile.raw import OPEN_HELLO, data, headers, many, request
-from tests.hostile.witness import memory_mib, witness
+from tests.plugins.frontend.etcd.peer import message, settings
 from tests.servers import Server, running, trimaran
+from tests.system.hostile.attacks import PUT, RANGE, WATCH, many_files
+from tests.system.hostile.raw import OPEN_HELLO, data, headers, many, request
+from tests.system.hostile.witness import memory_mib, witness
 from trimaran.api.messages import PutRequest, RangeRequest, WatchCreateRequest, WatchRequest
 from trimaran_h2 import frames as f
 

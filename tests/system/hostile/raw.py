@@ -9,7 +9,7 @@ import ssl
 import time
 from collections.abc import Callable, Iterator
 
-from tests.frontend.peer import Frame, Peer, message, settings
+from tests.plugins.frontend.etcd.peer import Frame, Peer, message, settings
 from trimaran_h2 import frames as f
 from trimaran_h2.frames import ErrorCode, frame
 

@@ -12,10 +12,10 @@ from pathlib import Path
 import grpc
 import pytest
 
-import tests.hostile.attacks_http  # noqa: F401 - they register themselves
-from tests.hostile.attacks import ATTACKS
-from tests.hostile.witness import memory_mib, witness
+import tests.system.hostile.attacks_http  # noqa: F401 - they register themselves
 from tests.servers import Server, running, trimaran
+from tests.system.hostile.attacks import ATTACKS
+from tests.system.hostile.witness import memory_mib, witness
 from trimaran.api.messages import PutRequest
 
 GROWTH_MIB_MAX = 64.0

@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 import trustme
 
-from tests.hostile.attacks import RANGE
-from tests.hostile.raw import Raw, many, raw, request
-from tests.hostile.witness import memory_mib, witness
 from tests.servers import Server, running, trimaran
+from tests.system.hostile.attacks import RANGE
+from tests.system.hostile.raw import Raw, many, raw, request
+from tests.system.hostile.witness import memory_mib, witness
 from trimaran.api.messages import RangeRequest
 from trimaran_h2 import frames as f
 

@@ -1,7 +1,7 @@
 """docs/limits.md matches the code: its tables have the constants' values, and a test shows that each limit works.
 
-Limits of one connection are tested in tests/frontend (test_flow.py, test_rules.py, test_spec.py, test_serving.py),
-limits of a request in tests/member, and limits for all clients together here.
+Limits of one connection are tested in tests/plugins/frontend/etcd (test_flow.py, test_rules.py, test_spec.py, test_serving.py),
+limits of a request in tests/kernel/member, and limits for all clients together here.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ from collections.abc import Callable
 import pytest
 from hpack.table import HeaderTable
 
-from tests.frontend.peer import HELLO, Bench, EchoMember, data_of, message
-from tests.frontend.peer import settings as settings_frame
-from tests.member.plain import PlainMember
+from tests.kernel.member.plain import PlainMember
+from tests.plugins.frontend.etcd.peer import HELLO, Bench, EchoMember, data_of, message
+from tests.plugins.frontend.etcd.peer import settings as settings_frame
 from tests.servers import REPOSITORY
 from trimaran.api import errors
 from trimaran.api.messages import (

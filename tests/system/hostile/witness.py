@@ -10,8 +10,8 @@ from pathlib import Path
 
 import grpc
 
-from tests.hostile.raw import HANGS_AFTER_S
 from tests.servers import Server
+from tests.system.hostile.raw import HANGS_AFTER_S
 from trimaran.api.messages import PutRequest, RangeRequest, RangeResponse
 
 #: The documented limit is one second on a machine without other load; shared CI machines with two cores get ten times

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 import pytest
 
 from tests.build import REPOSITORY
-from tests.mutations.inject import Mutation, load, mutated
+from tests.system.mutations.inject import Mutation, load, mutated
 
 PASSED: Final = "passed"
 #: An assertion in the test failed. Anything else, such as a timeout, a skip or a broken fixture, is an ERROR.

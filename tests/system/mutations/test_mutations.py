@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.mutations.inject import DATA, Mutation, MutationError, load, mutated
-from tests.mutations.runner import ERROR, FAILED, PASSED, Outcomes, run_mutations
+from tests.system.mutations.inject import DATA, Mutation, MutationError, load, mutated
+from tests.system.mutations.runner import ERROR, FAILED, PASSED, Outcomes, run_mutations
 from trimaran.raft import quorum
 
 pytestmark = [pytest.mark.long, pytest.mark.source]  # mutations edit modules that are otherwise compiled

@@ -1,4 +1,4 @@
-"""`python -m tests.soak --minutes 20`: rounds of real clusters under load and maintenance, on the compiled build.
+"""`python -m tests.system.soak --minutes 20`: rounds of real clusters under load and maintenance, on the compiled build.
 
 It builds the wheel first, unless TRIMARAN_SITE names an installed one.
 """
@@ -18,10 +18,10 @@ from tests.compiled import run_compiled
 @click.option("--first-seed", type=int, help="Seed of the first round; each seed is one combination. [default: random]")
 def main(minutes, first_seed):
     if build.SITE is None:
-        run_compiled(["tests.soak", *sys.argv[1:]])
+        run_compiled(["tests.system.soak", *sys.argv[1:]])
     build.activate()
-    from tests.soak.combination import draw
-    from tests.soak.rounds import run_round
+    from tests.system.soak.combination import draw
+    from tests.system.soak.rounds import run_round
 
     began = time.monotonic()
     seed = first = random.randrange(1_000_000) if first_seed is None else first_seed
@@ -30,7 +30,7 @@ def main(minutes, first_seed):
         try:
             run_round(seed, lambda line: click.echo(f"  {line}"))
         except BaseException:
-            click.echo(f"to repeat this round: python -m tests.soak --minutes 0 --first-seed {seed}", err=True)
+            click.echo(f"to repeat this round: python -m tests.system.soak --minutes 0 --first-seed {seed}", err=True)
             raise
         seed += 1
     click.echo(f"{seed - first} rounds passed in {time.monotonic() - began:.0f} s")

@@ -8,11 +8,11 @@ from random import Random
 
 import trustme
 
-from tests.cluster.client import Credentials
-from tests.cluster.harness import Cluster, cluster_of
-from tests.cluster.history import eventually
-from tests.order.server import one_postgres
-from tests.transport.certificates import member_files
+from tests.plugins.order.server import one_postgres
+from tests.plugins.transport.certificates import member_files
+from tests.system.cluster.client import Credentials
+from tests.system.cluster.harness import Cluster, cluster_of
+from tests.system.cluster.history import eventually
 from trimaran.api import messages as pb
 from trimaran_encrypted.cipher import KEY_BYTES, Key
 from trimaran_encrypted.key_file import KeyFile, write_key_file

@@ -8,10 +8,10 @@ from contextlib import contextmanager
 
 import grpc
 
-from tests.cluster.harness import events, wait_for
-from tests.cluster.history import Watcher, eventually
-from tests.order.cluster import DATABASE_FAULTS
-from tests.soak.rotation import rotate_key
+from tests.plugins.order.cluster import DATABASE_FAULTS
+from tests.system.cluster.harness import events, wait_for
+from tests.system.cluster.history import Watcher, eventually
+from tests.system.soak.rotation import rotate_key
 from trimaran.api import messages as pb
 
 #: Keys that the load does not touch, so that snapshots, backups and lists take several turns.

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import grpc
 
-from tests.backup.live import archived, cli
+from tests.plugins.tasks.backup.live import archived, cli
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.compaction import Compaction
 from trimaran.mvcc.hash import hash_kv

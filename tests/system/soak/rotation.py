@@ -7,8 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.cluster.harness import wait_for
 from tests.servers import child_environment
+from tests.system.cluster.harness import wait_for
 from trimaran_encrypted.key_file import read_key_file
 
 _WITHIN_S = 90.0

@@ -3,11 +3,11 @@
 import time
 from random import Random
 
-from tests.cluster.history import Load
-from tests.soak.combination import cluster_with, draw
-from tests.soak.operations import BALLAST, BALLAST_END, BALLAST_KEYS, OPERATIONS, abandon_lists, write_ballast
-from tests.soak.restores import check_restores, sampled_hashes
-from tests.soak.usage import highest_usage, wait_for_baseline
+from tests.system.cluster.history import Load
+from tests.system.soak.combination import cluster_with, draw
+from tests.system.soak.operations import BALLAST, BALLAST_END, BALLAST_KEYS, OPERATIONS, abandon_lists, write_ballast
+from tests.system.soak.restores import check_restores, sampled_hashes
+from tests.system.soak.usage import highest_usage, wait_for_baseline
 
 
 def run_round(seed, report):

@@ -1,11 +1,11 @@
-"""Three rounds of the soak test. `python -m tests.soak` runs it for longer, with other seeds."""
+"""Three rounds of the soak test. `python -m tests.system.soak` runs it for longer, with other seeds."""
 
 from dataclasses import asdict
 
 import pytest
 
-from tests.soak.combination import draw
-from tests.soak.rounds import run_round
+from tests.system.soak.combination import draw
+from tests.system.soak.rounds import run_round
 
 pytestmark = pytest.mark.long
 

@@ -5,7 +5,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.cluster.harness import ClusterFailedError, wait_for
+from tests.system.cluster.harness import ClusterFailedError, wait_for
 
 MIB = 1024 * 1024
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.differential.cases import Topic
-from tests.differential.catalogue import (
+from tests.compatibility.differential.cases import Topic
+from tests.compatibility.differential.catalogue import (
     compaction,
     delete,
     election,

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from tests.differential.cases import Topic
-from tests.differential.plain import Plain
-from tests.differential.script import Script
+from tests.compatibility.differential.cases import Topic
+from tests.compatibility.differential.plain import Plain
+from tests.compatibility.differential.script import Script
 from trimaran.api.messages import (
     AuthenticateRequest,
     CompactionRequest,

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.differential.cases import Topic
-from tests.differential.script import Script, refused
+from tests.compatibility.differential.cases import Topic
+from tests.compatibility.differential.script import Script, refused
 from trimaran.api.messages import (
     AlarmRequest,
     AlarmType,

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.differential.cases import Topic
-from tests.differential.script import Script
+from tests.compatibility.differential.cases import Topic
+from tests.compatibility.differential.script import Script
 from trimaran.api.messages import LeaseGrantRequest, LeaseGrantResponse, PutRequest, RangeRequest
 
 TOPIC = Topic("put")

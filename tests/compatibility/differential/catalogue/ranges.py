@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 from google.protobuf.message import Message
 
-from tests.differential.cases import Topic
-from tests.differential.script import Script, refused
+from tests.compatibility.differential.cases import Topic
+from tests.compatibility.differential.script import Script, refused
 from trimaran.api.messages import (
     DeleteRangeRequest,
     DeleteRangeResponse,

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 from google.protobuf.message import Message
 
-from tests.differential.cases import Topic
-from tests.differential.script import Script
+from tests.compatibility.differential.cases import Topic
+from tests.compatibility.differential.script import Script
 from trimaran.api.messages import Compare, LeaseGrantRequest, LeaseGrantResponse, TxnRequest
 
 TOPIC = Topic("compare")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 import trimaran_rbac
-from tests.member.plain import serve
+from tests.kernel.member.plain import serve
 from trimaran.hooks.policy import Authorizer
 from trimaran.member.pipeline.admission import Check
 from trimaran.member.pipeline.authorizers import Link

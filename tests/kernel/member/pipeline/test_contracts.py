@@ -14,7 +14,7 @@ import pytest
 import trimaran
 import trimaran_testing
 from tests.build import REPOSITORY
-from tests.hooks.generated import generated
+from tests.plugins.testing.generated import generated
 from trimaran.hooks.policy import (
     Action,
     AdmissionCheck,

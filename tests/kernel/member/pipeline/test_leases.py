@@ -4,11 +4,11 @@ import random
 
 import pytest
 
-from tests.member.auth_fakes import FakePort, Guarded
-from tests.member.plain import serve
-from tests.member.plain_cluster import PlainCluster
-from tests.policy.calls import DENIED, KV, LEASE, OK, PUT, put, under
-from tests.policy.gated import install
+from tests.kernel.member.auth_fakes import FakePort, Guarded
+from tests.kernel.member.pipeline.calls import DENIED, KV, LEASE, OK, PUT, put, under
+from tests.kernel.member.pipeline.gated import install
+from tests.kernel.member.plain import serve
+from tests.kernel.member.plain_cluster import PlainCluster
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.keyrange import prefix_range

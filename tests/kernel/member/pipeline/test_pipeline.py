@@ -7,11 +7,25 @@ from functools import partial
 
 import pytest
 
-from tests.member.auth_fakes import FakePort, Guarded
-from tests.member.plain import serve
-from tests.member.plain_cluster import PlainCluster
-from tests.policy.calls import AUTH, DENIED, KV, LEASE, LOCK, OK, PUT, everything, put, puts, story, under, watch
-from tests.policy.gated import abstain, install
+from tests.kernel.member.auth_fakes import FakePort, Guarded
+from tests.kernel.member.pipeline.calls import (
+    AUTH,
+    DENIED,
+    KV,
+    LEASE,
+    LOCK,
+    OK,
+    PUT,
+    everything,
+    put,
+    puts,
+    story,
+    under,
+    watch,
+)
+from tests.kernel.member.pipeline.gated import abstain, install
+from tests.kernel.member.plain import serve
+from tests.kernel.member.plain_cluster import PlainCluster
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.keyrange import KeyRange, prefix_range

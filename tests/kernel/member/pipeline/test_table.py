@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.member.access_table import CALLERS, EMPTY, OPEN, SERVED, TABLE, TOKEN, asked
-from tests.member.auth_fakes import Guarded
-from tests.policy.gated import abstain, install
+from tests.kernel.member.access_table import CALLERS, EMPTY, OPEN, SERVED, TABLE, TOKEN, asked
+from tests.kernel.member.auth_fakes import Guarded
+from tests.kernel.member.pipeline.gated import abstain, install
 from trimaran.hooks.policy import AdmissionCheck, Outcome, Verb, allow
 
 ROWS = pytest.mark.parametrize(

@@ -6,9 +6,9 @@ from unittest.mock import ANY
 
 import pytest
 
-from tests.member.auth_fakes import Guarded
-from tests.policy.calls import AUTH, OK, PUT, everything, put, story, watch
-from tests.policy.gated import abstain, install
+from tests.kernel.member.auth_fakes import Guarded
+from tests.kernel.member.pipeline.calls import AUTH, OK, PUT, everything, put, story, watch
+from tests.kernel.member.pipeline.gated import abstain, install
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.hooks.policy import (

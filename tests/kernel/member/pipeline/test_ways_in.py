@@ -14,8 +14,8 @@ from google.protobuf.any_pb2 import Any
 from google.protobuf.json_format import MessageToDict
 
 import trimaran
-from tests.member.access_table import OPEN, TABLE
-from tests.order.server import one_postgres
+from tests.kernel.member.access_table import OPEN, TABLE
+from tests.plugins.order.server import one_postgres
 from trimaran.api import errors, needs
 from trimaran.api.call import Access
 from trimaran.api.services import RPCS, SPECS

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.client.blocking.ends import BlockingEnd
-from tests.client.ends import End
+from tests.plugins.client.blocking.ends import BlockingEnd
+from tests.plugins.client.ends import End
 
 
 @pytest.fixture

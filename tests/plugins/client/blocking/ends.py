@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 import trimaran
-from tests.client.ends import SOON_S, End
+from tests.plugins.client.ends import SOON_S, End
 from trimaran_client import BlockingClient, open_node_blocking
 
 T = TypeVar("T")

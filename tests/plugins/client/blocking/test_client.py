@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 import trimaran
-from tests.client.blocking.ends import BlockingEnd
-from tests.client.ends import SOON_S
+from tests.plugins.client.blocking.ends import BlockingEnd
+from tests.plugins.client.ends import SOON_S
 from trimaran.api import errors
 from trimaran_client import JSON, Delete, EventKind, Get, Key, Permission, Put, Txn, WatchCompacted, connect_blocking
 from trimaran_client.values import DeleteResult, PutResult, RangePage, TxnResult

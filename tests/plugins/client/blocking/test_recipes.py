@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.client.blocking.ends import BlockingEnd, in_thread, until
-from tests.client.ends import SOON_S, End
+from tests.plugins.client.blocking.ends import BlockingEnd, in_thread, until
+from tests.plugins.client.ends import SOON_S, End
 from trimaran_client import Key, Put, open_node_blocking
 from trimaran_client.blocking.prefix_recipes import (
     BlockingCache,

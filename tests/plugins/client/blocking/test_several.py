@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.client.blocking.ends import BlockingEnd, in_thread, until
-from tests.client.ends import SOON_S
+from tests.plugins.client.blocking.ends import BlockingEnd, in_thread, until
+from tests.plugins.client.ends import SOON_S
 from trimaran_client import Put
 
 

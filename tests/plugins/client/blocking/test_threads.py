@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.client.blocking.ends import BlockingEnd, calls_under_way, in_thread, nothing_pending, until
-from tests.client.ends import SOON_S, End
+from tests.plugins.client.blocking.ends import BlockingEnd, calls_under_way, in_thread, nothing_pending, until
+from tests.plugins.client.ends import SOON_S, End
 from trimaran_client import BlockingClient, ClientClosed, Event, ForkedClient, connect_blocking, errors
 from trimaran_client.blocking.recipes import BlockingBarrier, BlockingQueue, BlockingTransaction, stm_blocking
 

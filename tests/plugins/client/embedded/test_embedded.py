@@ -14,7 +14,7 @@ import pytest
 import trio
 
 import trimaran
-from tests.client.embedded import run, settings
+from tests.plugins.client.embedded.nodes import run, settings
 from trimaran.api import errors
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StoragePlugin

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.order.server import one_postgres
+from tests.plugins.order.server import one_postgres
 
 PROGRAM = """
 import os, sys, trimaran

@@ -3,7 +3,7 @@
 import pytest
 
 import trimaran
-from tests.guest.programs import run
+from tests.plugins.client.embedded.programs import run
 from tests.servers import free_port
 
 

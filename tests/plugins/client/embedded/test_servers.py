@@ -12,7 +12,7 @@ from http.client import HTTPConnection, HTTPException
 import pytest
 
 import trimaran
-from tests.guest.programs import DEADLINE_S
+from tests.plugins.client.embedded.programs import DEADLINE_S
 from tests.servers import REPOSITORY, child_environment, free_port
 
 pytestmark = pytest.mark.long

@@ -8,7 +8,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import anyio
 import pytest
 
-from tests.client.ends import SOON_S, End
+from tests.plugins.client.ends import SOON_S, End
 from trimaran_client import Client, Get, KeyLike, KeyValue, RangePage
 
 #: The shortest TTL that etcd grants.

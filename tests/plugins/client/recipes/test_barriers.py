@@ -8,8 +8,8 @@ import anyio
 import anyio.lowlevel
 import pytest
 
-from tests.client.ends import End
-from tests.client.recipes.several import clients, keys, until_keys
+from tests.plugins.client.ends import End
+from tests.plugins.client.recipes.several import clients, keys, until_keys
 from trimaran_client import Client, Compare, Op, Put, TxnResult
 from trimaran_client.recipes.barrier import Barrier, BarrierHeld
 from trimaran_client.recipes.double_barrier import BarrierFull, DoubleBarrier, PlaceLost

@@ -10,8 +10,8 @@ import anyio
 import anyio.lowlevel
 import pytest
 
-from tests.client.ends import SOON_S, End
-from tests.client.recipes.several import clients
+from tests.plugins.client.ends import SOON_S, End
+from tests.plugins.client.recipes.several import clients
 from trimaran.api import errors
 from trimaran_client import Backend, Client, Delete, Event, EventKind, Put, WatchBatch, WatchCompacted
 from trimaran_client.backend import View, WatchStream

@@ -3,8 +3,8 @@
 import pytest
 
 import trimaran
-from tests.order.server import one_postgres
-from tests.tasks.running import under_trio
+from tests.plugins.order.server import one_postgres
+from tests.plugins.tasks.running import under_trio
 from trimaran import Put, errors, recipes
 from trimaran_encrypted.cipher import KEY_BYTES, Key
 from trimaran_encrypted.key_file import KeyFile, write_key_file

@@ -11,8 +11,8 @@ import anyio.lowlevel
 import pytest
 
 import trimaran
-from tests.client.ends import SOON_S, End
-from tests.client.proxy import Proxy
+from tests.plugins.client.ends import SOON_S, End
+from tests.plugins.client.proxy import Proxy
 from tests.servers import ETCD
 from trimaran_client.recipes.cache import Cache
 from trimaran_client.recipes.leasing_kv import leasing

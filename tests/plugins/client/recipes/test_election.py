@@ -6,8 +6,8 @@ import anyio
 import anyio.lowlevel
 import pytest
 
-from tests.client.ends import End
-from tests.client.recipes.several import SHORTEST_TTL_S, clients, completed_reads, keys, until_keys
+from tests.plugins.client.ends import End
+from tests.plugins.client.recipes.several import SHORTEST_TTL_S, clients, completed_reads, keys, until_keys
 from trimaran.api import errors
 from trimaran_client import Client, Delete, Put
 from trimaran_client.recipes.election import Leader, LeadershipLost

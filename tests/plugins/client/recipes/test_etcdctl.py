@@ -12,8 +12,8 @@ import anyio
 import pytest
 from anyio.streams.buffered import BufferedByteReceiveStream
 
-from tests.client.ends import End
-from tests.client.recipes.several import SHORTEST_TTL_S, clients, keys, until_keys
+from tests.plugins.client.ends import End
+from tests.plugins.client.recipes.several import SHORTEST_TTL_S, clients, keys, until_keys
 from tests.servers import require_tool
 from trimaran_client import Client, EventKind
 

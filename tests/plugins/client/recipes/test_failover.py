@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 import trimaran
-from tests.client.ends import SOON_S
+from tests.plugins.client.ends import SOON_S
 from trimaran import Put, errors, recipes
 from trimaran.client import JSON
 from trimaran_testing.cluster import open_cluster

@@ -13,7 +13,7 @@ import pytest
 from anyio.abc import Process
 from anyio.streams.buffered import BufferedByteReceiveStream
 
-from tests.client.ends import SOON_S, End
+from tests.plugins.client.ends import SOON_S, End
 from tests.servers import go_program
 from trimaran_client import Put, Txn
 from trimaran_client.recipes.leasing_kv import leasing

@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 import anyio
 import pytest
 
-from tests.client.ends import SOON_S, End
+from tests.plugins.client.ends import SOON_S, End
 from trimaran_client import Client
 from trimaran_client.recipes.barrier import Barrier
 from trimaran_client.recipes.cache import Cache

@@ -16,8 +16,8 @@ import pytest
 import trio
 import trio.testing
 
-from tests.client.ends import SOON_S, End
-from tests.client.recipes.several import SHORTEST_TTL_S, clients
+from tests.plugins.client.ends import SOON_S, End
+from tests.plugins.client.recipes.several import SHORTEST_TTL_S, clients
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
 from trimaran_client import Backend, Client, Delete, Get, Key, KeyValue, Put, RangePage, Txn, TxnResult, open_node

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 import anyio
 import pytest
 
-from tests.client.ends import SOON_S, End
+from tests.plugins.client.ends import SOON_S, End
 from trimaran.api import errors
 from trimaran_client import Client, Delete, Put
 from trimaran_client.recipes.mirror import Copy, CopyProgress, Mirror, copy

@@ -9,8 +9,8 @@ import anyio
 import anyio.lowlevel
 import pytest
 
-from tests.client.ends import SOON_S, End
-from tests.client.recipes.several import SHORTEST_TTL_S, clients, keys, until_keys
+from tests.plugins.client.ends import SOON_S, End
+from tests.plugins.client.recipes.several import SHORTEST_TTL_S, clients, keys, until_keys
 from trimaran_client import Client, Delete, EventKind, Key, Put
 from trimaran_client.recipes.claim import enter
 from trimaran_client.recipes.mutex import LockLost, Mutex

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.client.ends import End
+from tests.plugins.client.ends import End
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
 from trimaran.api.keyrange import prefix_end

@@ -7,7 +7,7 @@ import json
 import anyio
 import pytest
 
-from tests.client.ends import SOON_S, End
+from tests.plugins.client.ends import SOON_S, End
 from trimaran_client import WatchCompacted
 from trimaran_client.recipes.naming import Added, Deleted, Endpoint, EndpointManager, EndpointWatch
 

@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from tests.client.ends import End
+from tests.plugins.client.ends import End
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
 from trimaran_client import Backend, Client, Get, Key, Put, RangePage, TxnResult

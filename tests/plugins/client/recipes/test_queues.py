@@ -9,8 +9,8 @@ import anyio
 import anyio.lowlevel
 import pytest
 
-from tests.client.ends import SOON_S, End
-from tests.client.recipes.several import clients, keys
+from tests.plugins.client.ends import SOON_S, End
+from tests.plugins.client.recipes.several import clients, keys
 from trimaran_client import Client
 from trimaran_client.recipes.priority_queue import PriorityQueue
 from trimaran_client.recipes.queue import Queue, QueueEmpty

@@ -5,8 +5,8 @@ from __future__ import annotations
 import anyio
 import pytest
 
-from tests.client.ends import End
-from tests.client.recipes.several import clients, keys, until_keys
+from tests.plugins.client.ends import End
+from tests.plugins.client.recipes.several import clients, keys, until_keys
 from trimaran_client import Client, Put
 from trimaran_client.recipes.mutex import LockLost
 from trimaran_client.recipes.rwmutex import RWMutex

@@ -3,7 +3,7 @@
 import anyio
 import pytest
 
-from tests.client.recipes.several import clients, keys, until_keys
+from tests.plugins.client.recipes.several import clients, keys, until_keys
 from trimaran.recipes import LockLost
 from trimaran_client import Client
 from trimaran_client.backend import View

@@ -5,8 +5,8 @@ from __future__ import annotations
 import anyio
 import pytest
 
-from tests.client.ends import End
-from tests.client.recipes.several import SHORTEST_TTL_S, clients, until_keys
+from tests.plugins.client.ends import End
+from tests.plugins.client.recipes.several import SHORTEST_TTL_S, clients, until_keys
 from trimaran.api import errors
 from trimaran_client import EventKind, LeaseLost
 from trimaran_client.recipes.mutex import LockLost

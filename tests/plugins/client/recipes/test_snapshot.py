@@ -17,8 +17,8 @@ import pytest
 import trio
 import trio.testing
 
-from tests.client.ends import SOON_S, End
-from tests.durability.etcd_files import etcdctl_status
+from tests.plugins.client.ends import SOON_S, End
+from tests.system.durability.etcd_files import etcdctl_status
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran_client import Client, open_node

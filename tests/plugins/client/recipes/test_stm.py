@@ -8,8 +8,8 @@ from random import Random
 import anyio
 import pytest
 
-from tests.client.ends import End
-from tests.client.recipes.several import clients
+from tests.plugins.client.ends import End
+from tests.plugins.client.recipes.several import clients
 from trimaran_client import Client, EventKind
 from trimaran_client.recipes.transactional import Isolation, TooManyConflicts, Transaction, stm
 

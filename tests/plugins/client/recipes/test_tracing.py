@@ -19,7 +19,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from opentelemetry.trace import SpanKind
 
 import trimaran
-from tests.client.ends import End
+from tests.plugins.client.ends import End
 from trimaran_client.errors import ApiError
 from trimaran_client.recipes import traced, traced_blocking
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import anyio
 import pytest
 
-from tests.client.ends import End
-from tests.client.recipes.several import clients, completed_reads
+from tests.plugins.client.ends import End
+from tests.plugins.client.recipes.several import clients, completed_reads
 from trimaran_client.recipes.waiting import until_deleted, until_first, until_put, until_put_under
 
 pytestmark = pytest.mark.anyio

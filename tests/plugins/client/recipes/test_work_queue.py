@@ -5,8 +5,8 @@ from contextlib import suppress
 import anyio
 import pytest
 
-from tests.client.ends import SOON_S
-from tests.client.recipes.several import SHORTEST_TTL_S, clients, keys
+from tests.plugins.client.ends import SOON_S
+from tests.plugins.client.recipes.several import SHORTEST_TTL_S, clients, keys
 from trimaran import Put, errors
 from trimaran.recipes import JobLost, QueueEmpty, WorkQueue
 from trimaran_client import Client, ConnectionLost, NotOpen

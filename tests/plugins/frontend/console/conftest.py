@@ -8,8 +8,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.console.browser import Browser, Page, running_browser
-from tests.console.gateway import Gateway
+from tests.plugins.frontend.console.browser import Browser, Page, running_browser
+from tests.plugins.frontend.console.gateway import Gateway
 from tests.servers import Server, running, trimaran
 
 #: The browser's console also lists requests that failed. Tests of these check the page instead.

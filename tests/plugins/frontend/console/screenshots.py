@@ -1,4 +1,4 @@
-"""Make the pictures of docs/console.md: `python -m tests.console.screenshots`, with a browser installed.
+"""Make the pictures of docs/console.md: `python -m tests.plugins.frontend.console.screenshots`, with a browser installed.
 
 Decides what each picture shows. Three members run as real processes, with a store as in `world.py`; each picture is
 taken when a condition is true. There are few colours, so a palette keeps the files small.
@@ -9,11 +9,11 @@ from __future__ import annotations
 import tempfile
 from pathlib import Path
 
-from tests.cluster.harness import Cluster, cluster_of
-from tests.console.browser import Page, running_browser
-from tests.console.gateway import Gateway
-from tests.console.world import LIMITS_THEN, ROOT_PASSWORD, appoint, furnish
+from tests.plugins.frontend.console.browser import Page, running_browser
+from tests.plugins.frontend.console.gateway import Gateway
+from tests.plugins.frontend.console.world import LIMITS_THEN, ROOT_PASSWORD, appoint, furnish
 from tests.servers import REPOSITORY
+from tests.system.cluster.harness import Cluster, cluster_of
 from trimaran import connect_blocking
 
 IMAGES = REPOSITORY / "docs" / "images"

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.console.browser import Page
-from tests.console.conftest import Opener
-from tests.console.gateway import Gateway, Refused, b64
-from tests.console.world import LIMITS, READER_PASSWORD, ROOT_PASSWORD, appoint, furnish
+from tests.plugins.frontend.console.browser import Page
+from tests.plugins.frontend.console.conftest import Opener
+from tests.plugins.frontend.console.gateway import Gateway, Refused, b64
+from tests.plugins.frontend.console.world import LIMITS, READER_PASSWORD, ROOT_PASSWORD, appoint, furnish
 from tests.servers import Server, running, trimaran
 
 pytestmark = pytest.mark.long

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.console.browser import Page
-from tests.console.conftest import Opener
-from tests.console.gateway import Gateway, b64
+from tests.plugins.frontend.console.browser import Page
+from tests.plugins.frontend.console.conftest import Opener
+from tests.plugins.frontend.console.gateway import Gateway, b64
 from tests.servers import Server, running, trimaran
 
 pytestmark = pytest.mark.long

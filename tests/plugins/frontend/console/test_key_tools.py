@@ -5,10 +5,10 @@ import json
 
 import pytest
 
-from tests.cluster.harness import wait_for
-from tests.console.gateway import Gateway
-from tests.console.world import LIMITS, READER_PASSWORD, appoint, furnish
+from tests.plugins.frontend.console.gateway import Gateway
+from tests.plugins.frontend.console.world import LIMITS, READER_PASSWORD, appoint, furnish
 from tests.servers import running, trimaran
+from tests.system.cluster.harness import wait_for
 
 pytestmark = pytest.mark.long
 

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.console.browser import Page
-from tests.console.conftest import Opener
-from tests.console.gateway import Gateway
-from tests.console.world import LIMITS, LIMITS_THEN, furnish
+from tests.plugins.frontend.console.browser import Page
+from tests.plugins.frontend.console.conftest import Opener
+from tests.plugins.frontend.console.gateway import Gateway
+from tests.plugins.frontend.console.world import LIMITS, LIMITS_THEN, furnish
 from tests.servers import Server, running, trimaran
 
 pytestmark = pytest.mark.long

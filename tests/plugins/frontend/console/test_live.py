@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.console.conftest import Opener
-from tests.console.gateway import Gateway
+from tests.plugins.frontend.console.conftest import Opener
+from tests.plugins.frontend.console.gateway import Gateway
 from tests.servers import Server
 
 pytestmark = pytest.mark.long

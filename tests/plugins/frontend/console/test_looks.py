@@ -10,9 +10,9 @@ from urllib.parse import urlsplit
 import pytest
 import trustme
 
-from tests.console.conftest import BLANK, Opener
-from tests.console.gateway import Gateway
-from tests.console.world import furnish
+from tests.plugins.frontend.console.conftest import BLANK, Opener
+from tests.plugins.frontend.console.gateway import Gateway
+from tests.plugins.frontend.console.world import furnish
 from tests.servers import Server, running, trimaran
 
 pytestmark = pytest.mark.long

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.cluster.harness import Cluster, cluster_of
-from tests.console.browser import Page
-from tests.console.conftest import Opener
-from tests.console.gateway import Gateway, Refused
+from tests.plugins.frontend.console.browser import Page
+from tests.plugins.frontend.console.conftest import Opener
+from tests.plugins.frontend.console.gateway import Gateway, Refused
+from tests.system.cluster.harness import Cluster, cluster_of
 
 pytestmark = pytest.mark.long
 

@@ -8,10 +8,10 @@ import urllib.request
 
 import pytest
 
-from tests.cluster.harness import wait_for
-from tests.console.conftest import BLANK, Opener
-from tests.console.gateway import Gateway
+from tests.plugins.frontend.console.conftest import BLANK, Opener
+from tests.plugins.frontend.console.gateway import Gateway
 from tests.servers import Server
+from tests.system.cluster.harness import wait_for
 
 pytestmark = pytest.mark.long
 

@@ -5,9 +5,9 @@ from types import SimpleNamespace
 import pytest
 
 import trimaran
-from tests.console.gateway import Gateway, b64
-from tests.console.world import READER_PASSWORD, ROOT_PASSWORD, appoint
-from tests.gateway.plugins import documented, node_with
+from tests.plugins.frontend.console.gateway import Gateway, b64
+from tests.plugins.frontend.console.world import READER_PASSWORD, ROOT_PASSWORD, appoint
+from tests.plugins.frontend.etcd.gateway.plugins import documented, node_with
 from trimaran.hooks.pages import MenuItem, Page, PagesPlugin
 
 INCREMENT = "services/example.Counter/Increment"

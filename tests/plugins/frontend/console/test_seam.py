@@ -15,7 +15,7 @@ import pytest
 import trio
 
 from tests.build import REPOSITORY
-from tests.console.gateway import Gateway, Refused, b64
+from tests.plugins.frontend.console.gateway import Gateway, Refused, b64
 from trimaran.api.call import Method
 from trimaran.hooks.loader import PluginError
 from trimaran.hooks.pages import Page, PagesOptions, PagesPlugin

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import wait_for
-from tests.console.browser import Page
-from tests.console.conftest import Opener
-from tests.console.gateway import Gateway, b64
-from tests.console.world import READER_PASSWORD, ROOT_PASSWORD, appoint
+from tests.plugins.frontend.console.browser import Page
+from tests.plugins.frontend.console.conftest import Opener
+from tests.plugins.frontend.console.gateway import Gateway, b64
+from tests.plugins.frontend.console.world import READER_PASSWORD, ROOT_PASSWORD, appoint
 from tests.servers import Server, running, trimaran
+from tests.system.cluster.harness import wait_for
 
 pytestmark = pytest.mark.long
 

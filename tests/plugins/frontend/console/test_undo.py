@@ -5,9 +5,9 @@ import time
 
 import pytest
 
-from tests.cluster.harness import wait_for
-from tests.console.gateway import Gateway, b64
+from tests.plugins.frontend.console.gateway import Gateway, b64
 from tests.servers import running, trimaran
+from tests.system.cluster.harness import wait_for
 
 pytestmark = pytest.mark.long
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.console.gateway import Gateway, b64
+from tests.plugins.frontend.console.gateway import Gateway, b64
 
 ROOT_PASSWORD = "of root"
 READER_PASSWORD = "of carol"

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 import trio
 
-from tests.frontend.peer import HELLO, EchoMember, Frame, Peer
+from tests.plugins.frontend.etcd.peer import HELLO, EchoMember, Frame, Peer
 from trimaran.hooks.frontend import TlsFiles
 from trimaran_etcd import EtcdFrontend, EtcdOptions, open_listeners
 from trimaran_h2 import frames as f

@@ -7,7 +7,7 @@ import re
 
 import pytest
 
-from tests.frontend.peer import Bench, EchoMember, data_of, message
+from tests.plugins.frontend.etcd.peer import Bench, EchoMember, data_of, message
 from trimaran_etcd.grpc import MalformedTimeout, percent_encoded, timeout_s
 from trimaran_h2 import frames as f
 from trimaran_h2.frames import ErrorCode, frame

@@ -17,8 +17,8 @@ import trustme
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
+from tests.plugins.transport.certificates import NamesakeAuthority, write_authority, write_pair
 from tests.servers import require_tool, running, trimaran
-from tests.transport.certificates import NamesakeAuthority, write_authority, write_pair
 from trimaran.hooks.frontend import TlsFiles
 from trimaran.hooks.transport import PeerTlsFiles
 from trimaran_etcd.client_tls import ClientPipe, ClientTls, TlsRules, describe_tls_error

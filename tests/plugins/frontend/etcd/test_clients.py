@@ -14,8 +14,8 @@ import pytest
 import trio
 import trustme
 
-from tests.frontend.peer import EchoMember, message
-from tests.frontend.serving import Client, host_port, run, serving
+from tests.plugins.frontend.etcd.peer import EchoMember, message
+from tests.plugins.frontend.etcd.serving import Client, host_port, run, serving
 from trimaran.hooks.frontend import TlsFiles
 from trimaran_etcd import EtcdFrontend
 

@@ -6,7 +6,7 @@ from urllib.parse import unquote
 
 import trio
 
-from tests.frontend.peer import Frame, Peer, message
+from tests.plugins.frontend.etcd.peer import Frame, Peer, message
 from trimaran_etcd import trimaran_frontend
 from trimaran_h2 import frames as f
 from trimaran_testing.frontend import CallError, FrontendCall, FrontendContract, Wire

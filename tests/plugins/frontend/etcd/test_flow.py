@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.frontend.peer import HELLO, Bench, data_of, message
-from tests.frontend.peer import settings as settings_frame
+from tests.plugins.frontend.etcd.peer import HELLO, Bench, data_of, message
+from tests.plugins.frontend.etcd.peer import settings as settings_frame
 from trimaran.api.long_message import PART_BYTES
 from trimaran_etcd.h2.connection import Limits
 from trimaran_h2 import frames as f

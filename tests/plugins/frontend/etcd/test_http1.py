@@ -8,8 +8,8 @@ import h11
 import pytest
 import trio
 
-from tests.frontend.peer import EchoMember
-from tests.frontend.serving import host_port, run, serving
+from tests.plugins.frontend.etcd.peer import EchoMember
+from tests.plugins.frontend.etcd.serving import host_port, run, serving
 from trimaran_etcd.context import CallContext
 from trimaran_etcd.deadlines import DeadlineWheel
 from trimaran_etcd.gateway.queue import SliceQueue

@@ -8,13 +8,13 @@ from concurrent.futures import ThreadPoolExecutor
 import grpc
 import pytest
 
-from tests.frontend.peer import Bench, EchoMember, data_of, message, settings
-from tests.frontend.serving import ends
-from tests.gateway.asking import HANGS_AFTER_S, ask, b64
-from tests.gateway.bench import Bench as JsonBench
-from tests.gateway.store import post
-from tests.hostile.raw import raw, request
+from tests.plugins.frontend.etcd.gateway.asking import HANGS_AFTER_S, ask, b64
+from tests.plugins.frontend.etcd.gateway.bench import Bench as JsonBench
+from tests.plugins.frontend.etcd.gateway.store import post
+from tests.plugins.frontend.etcd.peer import Bench, EchoMember, data_of, message, settings
+from tests.plugins.frontend.etcd.serving import ends
 from tests.servers import running, trimaran
+from tests.system.hostile.raw import raw, request
 from trimaran.api import messages as pb
 from trimaran.api.call import Method
 from trimaran.api.long_message import LongMessage, reply_long

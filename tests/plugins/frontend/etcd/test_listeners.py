@@ -87,7 +87,7 @@ def test_invalid_options_are_reported() -> None:
 
 
 def test_plugin_opens_the_configured_listeners() -> None:
-    from tests.frontend.peer import EchoMember
+    from tests.plugins.frontend.etcd.peer import EchoMember
 
     plugin = trimaran_frontend()
     frontend = plugin.open(EchoMember(), FrontendOptions(["http://127.0.0.1:0"]))

@@ -5,8 +5,8 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.frontend.peer import HELLO, Bench, Frame, message
-from tests.frontend.peer import settings as settings_frame
+from tests.plugins.frontend.etcd.peer import HELLO, Bench, Frame, message
+from tests.plugins.frontend.etcd.peer import settings as settings_frame
 from trimaran_etcd.h2.connection import Limits
 from trimaran_h2 import frames as f
 from trimaran_h2.frames import ErrorCode, frame

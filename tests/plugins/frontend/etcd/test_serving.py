@@ -11,9 +11,9 @@ import pytest
 import trio
 import trio.testing
 
-from tests.frontend.peer import HELLO, EchoMember, data_of, message
-from tests.frontend.peer import settings as settings_frame
-from tests.frontend.serving import Client, connected, ends, host_port, run, serving
+from tests.plugins.frontend.etcd.peer import HELLO, EchoMember, data_of, message
+from tests.plugins.frontend.etcd.peer import settings as settings_frame
+from tests.plugins.frontend.etcd.serving import Client, connected, ends, host_port, run, serving
 from trimaran_etcd import EtcdOptions, Limits
 from trimaran_h2 import frames as f
 from trimaran_h2.frames import ErrorCode, frame

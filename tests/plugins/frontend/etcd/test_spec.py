@@ -1,8 +1,8 @@
 """The cases that conformance tests of HTTP/2 check at a server, taken from RFC 9113 and RFC 7541.
 
 
-Cases for both clients and servers are in tests/h2/test_both_sides.py. An id begins with its section. There are cases
-for what is allowed and for what is forbidden.
+Cases for both clients and servers are in tests/plugins/frontend/h2/test_both_sides.py. An id begins with its section.
+There are cases for what is allowed and for what is forbidden.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.frontend.peer import HELLO, Bench, Frame, Peer, data_of, message
-from tests.frontend.peer import settings as settings_frame
+from tests.plugins.frontend.etcd.peer import HELLO, Bench, Frame, Peer, data_of, message
+from tests.plugins.frontend.etcd.peer import settings as settings_frame
 from trimaran_h2 import frames as f
 from trimaran_h2.frames import ConnectionViolation, ErrorCode, frame
 from trimaran_h2.headers import Fields, HeaderDecoder, literal

@@ -7,7 +7,7 @@ from typing import Any
 
 from hpack import Decoder, Encoder
 
-from tests.frontend.peer import Frame, Peer
+from tests.plugins.frontend.etcd.peer import Frame, Peer
 from trimaran_h2 import frames as f
 from trimaran_h2.client import ClientConnection, ClientLimits
 from trimaran_h2.client_stream import ClientStream, Ending

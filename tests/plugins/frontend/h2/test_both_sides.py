@@ -1,6 +1,6 @@
 """The rules of RFC 9113 for both clients and servers: each violation and its result. An id begins with its section.
 
-Rules for one side alone are in test_rules.py, here (client) and in tests/frontend (server).
+Rules for one side alone are in test_rules.py, here (client) and in tests/plugins/frontend/etcd (server).
 """
 
 from __future__ import annotations
@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from tests.frontend.peer import Bench as ServerBench
-from tests.frontend.peer import settings
-from tests.h2.bench import EMPTY_SETTINGS, Bench
+from tests.plugins.frontend.etcd.peer import Bench as ServerBench
+from tests.plugins.frontend.etcd.peer import settings
+from tests.plugins.frontend.h2.bench import EMPTY_SETTINGS, Bench
 from trimaran_etcd.h2.connection import Limits
 from trimaran_h2 import frames as f
 from trimaran_h2.client import ClientLimits

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.frontend.peer import settings
-from tests.h2.bench import OK, TRAILERS, Bench, RecordingStream, UnaryStream, goaway
+from tests.plugins.frontend.etcd.peer import settings
+from tests.plugins.frontend.h2.bench import OK, TRAILERS, Bench, RecordingStream, UnaryStream, goaway
 from trimaran_h2 import frames as f
 from trimaran_h2.frames import ErrorCode
 

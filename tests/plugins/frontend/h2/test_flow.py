@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.frontend.peer import data_of, settings
-from tests.h2.bench import TRAILERS, Bench, RecordingStream
+from tests.plugins.frontend.etcd.peer import data_of, settings
+from tests.plugins.frontend.h2.bench import TRAILERS, Bench, RecordingStream
 from trimaran_h2 import frames as f
 from trimaran_h2.client import ClientLimits
 from trimaran_h2.frames import ErrorCode, frame

@@ -7,8 +7,8 @@ from hpack import Decoder
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.frontend.peer import settings as settings_frame
-from tests.h2.bench import FIELDS, PATH, Bench, RecordingStream
+from tests.plugins.frontend.etcd.peer import settings as settings_frame
+from tests.plugins.frontend.h2.bench import FIELDS, PATH, Bench, RecordingStream
 from trimaran_h2 import frames as f
 from trimaran_h2.requests import Metadata, RequestEncoder, timeout_field
 

@@ -7,8 +7,8 @@ from typing import Any
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from tests.frontend.peer import settings as settings_frame
-from tests.h2.bench import EMPTY_SETTINGS, OK, TRAILERS, Bench, RecordingStream, goaway
+from tests.plugins.frontend.etcd.peer import settings as settings_frame
+from tests.plugins.frontend.h2.bench import EMPTY_SETTINGS, OK, TRAILERS, Bench, RecordingStream, goaway
 from trimaran_h2 import frames as f
 from trimaran_h2.client import ClientLimits
 from trimaran_h2.frames import ErrorCode, frame

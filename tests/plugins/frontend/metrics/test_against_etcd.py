@@ -10,7 +10,7 @@ from typing import NamedTuple
 import pytest
 
 from tests.build import REPOSITORY
-from tests.metrics.scraping import DEADLINE_S, Scraped, scrape
+from tests.plugins.frontend.metrics.scraping import DEADLINE_S, Scraped, scrape
 from tests.servers import etcd, require_tool, running, trimaran
 
 pytestmark = pytest.mark.long

@@ -8,7 +8,7 @@ from typing import Any
 
 import trio
 
-from tests.durability.nodes import call, put
+from tests.system.durability.nodes import call, put
 from trimaran.api.messages import LeaseGrantRequest, MemberAddRequest
 from trimaran.metrics.histogram import Histogram
 from trimaran.runtime.node import Node

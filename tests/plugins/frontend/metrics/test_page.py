@@ -14,8 +14,8 @@ import pytest
 import trio
 
 import trimaran
-from tests.frontend.peer import HELLO, Bench
-from tests.metrics.scraping import DEADLINE_S, read, scrape
+from tests.plugins.frontend.etcd.peer import HELLO, Bench
+from tests.plugins.frontend.metrics.scraping import DEADLINE_S, read, scrape
 from trimaran.api.call import Method
 from trimaran.hooks.frontend import FrontendError
 from trimaran.metrics.family import Family, gauge

@@ -20,8 +20,8 @@ from opentelemetry.sdk.trace import ReadableSpan
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind
 
-from tests.metrics.collector import Collector
-from tests.metrics.scraping import DEADLINE_S
+from tests.plugins.frontend.metrics.collector import Collector
+from tests.plugins.frontend.metrics.scraping import DEADLINE_S
 from trimaran.api.messages import (
     DeleteRangeRequest,
     LeaseKeepAliveRequest,

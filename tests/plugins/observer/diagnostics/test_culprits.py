@@ -9,9 +9,9 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
-from tests.cluster.harness import Cluster, cluster_of, events, wait_for
-from tests.order.server import one_postgres
+from tests.plugins.order.server import one_postgres
 from tests.servers import child_environment
+from tests.system.cluster.harness import Cluster, cluster_of, events, wait_for
 from trimaran import Put, connect_blocking
 from trimaran.api import messages as pb
 from trimaran.client import Permission

@@ -23,11 +23,11 @@ from click.testing import CliRunner, Result
 import trimaran
 from tests import servers
 from tests.build import python_path
-from tests.cluster.client import Client
-from tests.cluster.harness import Cluster, cluster_of, wait_for
-from tests.cluster.proxy import Policy, Rule
-from tests.order.cluster import cluster_over
-from tests.order.server import one_postgres
+from tests.plugins.order.cluster import cluster_over
+from tests.plugins.order.server import one_postgres
+from tests.system.cluster.client import Client
+from tests.system.cluster.harness import Cluster, cluster_of, wait_for
+from tests.system.cluster.proxy import Policy, Rule
 from trimaran.hooks.wrapper import ForwardingLog, Wrapper, WrapperPlugin
 from trimaran_cli import main
 from trimaran_cli.checkup import survey

@@ -5,8 +5,8 @@ import json
 import pytest
 import trio
 
-from tests.diagnostics.nodes import SERVICE, Warnings, diagnose
-from tests.member.plain import PlainCall, PlainMember
+from tests.kernel.member.plain import PlainCall, PlainMember
+from tests.plugins.observer.diagnostics.nodes import SERVICE, Warnings, diagnose
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, NoSpace, StatusCode
 from trimaran_diagnostics import top as top_module

@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.diagnostics.nodes import Warnings
-from tests.member.plain import PlainMember, serve
+from tests.kernel.member.plain import PlainMember, serve
+from tests.plugins.observer.diagnostics.nodes import Warnings
 from trimaran.api import messages as pb
 from trimaran.api.policy import AdmissionCheck, Authorizer, allow
 from trimaran.member.pipeline.admission import Check

@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from tests.cli.ctl import process, trimaran
+from tests.plugins.commands.ctl import process, trimaran
 from tests.servers import ETCD, child_environment, etcd, running
 from tests.servers import trimaran as trimaran_server
 from trimaran import connect_blocking

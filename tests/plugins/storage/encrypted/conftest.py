@@ -1,7 +1,7 @@
 import pytest
 
-from tests.encryption.keys import add_key
-from tests.order.server import one_postgres
+from tests.plugins.order.server import one_postgres
+from tests.plugins.storage.encrypted.keys import add_key
 
 
 @pytest.fixture

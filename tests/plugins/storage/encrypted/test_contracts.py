@@ -4,7 +4,7 @@ from hashlib import sha256
 
 import pytest
 
-from tests.encryption.keys import encrypted
+from tests.plugins.storage.encrypted.keys import encrypted
 from trimaran.hooks.order import SharedLogOptions
 from trimaran_encrypted import Encryption, Keyring
 from trimaran_postgresql import PostgresqlOptions, open_log

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 import trimaran
-from tests.encryption.keys import SECRET, activate_new_key, add_key, cli, encrypted, files_in, flags
+from tests.plugins.storage.encrypted.keys import SECRET, activate_new_key, add_key, cli, encrypted, files_in, flags
 from tests.servers import running
 from tests.servers import trimaran as server
 from trimaran.disk import paced

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 from nacl import bindings
 
-from tests.encryption.keys import activate_new_key, add_key, cli
+from tests.plugins.storage.encrypted.keys import activate_new_key, add_key, cli
 from trimaran.hooks.storage import StorageCorruptError, StorageError
 from trimaran_encrypted import Keyring
 from trimaran_encrypted.cipher import OVERHEAD_BYTES, new_key

@@ -8,8 +8,8 @@ from hashlib import sha256
 import pytest
 
 import trimaran
-from tests.encryption.keys import SECRET, add_key, cli, encrypted, flags
-from tests.order.server import postgres_programs
+from tests.plugins.order.server import postgres_programs
+from tests.plugins.storage.encrypted.keys import SECRET, add_key, cli, encrypted, flags
 from trimaran.hooks.order import SharedLogError
 from trimaran_encrypted.key_file import read_key_file
 

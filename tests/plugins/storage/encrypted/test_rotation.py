@@ -9,9 +9,9 @@ from contextlib import ExitStack
 import pytest
 
 import trimaran
-from tests.cluster.harness import wait_for
-from tests.encryption.keys import SECRET, activate_new_key, add_key, cli, encrypted, flags
+from tests.plugins.storage.encrypted.keys import SECRET, activate_new_key, add_key, cli, encrypted, flags
 from tests.servers import REPOSITORY, child_environment, free_port
+from tests.system.cluster.harness import wait_for
 from trimaran.hooks.storage import StorageForeignError
 from trimaran_encrypted import Keyring
 from trimaran_encrypted.key_file import KeyFileError, read_key_file, retired_path

@@ -6,8 +6,8 @@ import trustme
 from click.testing import CliRunner
 from structlog.testing import capture_logs
 
+from tests.plugins.transport.certificates import write_pair
 from tests.servers import free_port
-from tests.transport.certificates import write_pair
 from trimaran_cli import main
 from trimaran_client import open_node_blocking
 

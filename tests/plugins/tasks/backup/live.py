@@ -6,7 +6,7 @@ from urllib.request import urlopen
 
 from click.testing import CliRunner
 
-from tests.cluster.harness import wait_for
+from tests.system.cluster.harness import wait_for
 from trimaran_backup.catalog import catalogs
 from trimaran_backup.destination import open_destination
 from trimaran_backup.errors import ArchiveError

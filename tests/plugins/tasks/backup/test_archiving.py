@@ -8,8 +8,18 @@ import time
 import grpc
 import pytest
 
-from tests.backup.live import archived, archiving, cli, logged, metrics, newest_catalog, observed, restored, snapshots
-from tests.cluster.harness import wait_for
+from tests.plugins.tasks.backup.live import (
+    archived,
+    archiving,
+    cli,
+    logged,
+    metrics,
+    newest_catalog,
+    observed,
+    restored,
+    snapshots,
+)
+from tests.system.cluster.harness import wait_for
 from trimaran import StartupError, errors
 from trimaran.api import messages as pb
 from trimaran_backup import directory

@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.backup.live import archived, newest_catalog, restored, snapshots
-from tests.cluster.harness import cluster_of, wait_for
-from tests.cluster.history import eventually
-from tests.soak.combination import Combination, cluster_with
+from tests.plugins.tasks.backup.live import archived, newest_catalog, restored, snapshots
+from tests.system.cluster.harness import cluster_of, wait_for
+from tests.system.cluster.history import eventually
+from tests.system.soak.combination import Combination, cluster_with
 from trimaran_testing.sim.plan import Features
 
 pytestmark = pytest.mark.long

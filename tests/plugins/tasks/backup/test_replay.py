@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from tests.backup.made import NOON, Made, contents, loaded, replayed
+from tests.plugins.tasks.backup.made import NOON, Made, contents, loaded, replayed
 from trimaran.api import messages as pb
 from trimaran.state.entry import Kind
 from trimaran_backup.catalog import Catalog, Target

@@ -6,9 +6,18 @@ from contextlib import closing
 
 import pytest
 
-from tests.backup.live import archived, archiving, cli, logged, metrics, newest_catalog, observed, restored
-from tests.cli.s3_server import BUCKET, environment, faulty_proxy, seaweedfs
-from tests.cluster.harness import wait_for
+from tests.plugins.commands.s3_server import BUCKET, environment, faulty_proxy, seaweedfs
+from tests.plugins.tasks.backup.live import (
+    archived,
+    archiving,
+    cli,
+    logged,
+    metrics,
+    newest_catalog,
+    observed,
+    restored,
+)
+from tests.system.cluster.harness import wait_for
 from trimaran_backup import s3 as s3_destination
 from trimaran_backup.destination import open_destination
 from trimaran_client import open_node_blocking

@@ -4,8 +4,8 @@ import itertools
 
 import pytest
 
-from tests.member.plain import PlainMember
-from tests.mutations.inject import Mutation, mutated
+from tests.kernel.member.plain import PlainMember
+from tests.system.mutations.inject import Mutation, mutated
 from trimaran.member.peer_rpc import PeerMethod
 from trimaran_autojoin.admission import Admission
 from trimaran_autojoin.protocol import Found, JoinRequest, JoinResponse, Newcomer, Standing

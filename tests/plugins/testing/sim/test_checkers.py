@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.sim.made import S, made
+from tests.plugins.testing.sim.made import S, made
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
 from trimaran_client.requests import Delete, Get, Put, Txn, WatchFrom

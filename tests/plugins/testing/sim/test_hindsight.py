@@ -1,6 +1,6 @@
 """The stored records place unknown writes, and never make a wrong history pass."""
 
-from tests.sim.histories import delete, history, kv, put, read
+from tests.plugins.testing.sim.histories import delete, history, kv, put, read
 from trimaran.api import messages as pb
 from trimaran.mvcc.revision import Revision
 from trimaran_testing.sim.hindsight import narrowed

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.sim.histories import Line, delete, history, kv, put, read
-from tests.sim.made import made
+from tests.plugins.testing.sim.histories import Line, delete, history, kv, put, read
+from tests.plugins.testing.sim.made import made
 from trimaran_client.requests import Compare, Put, Relation, Target, Txn
 from trimaran_client.values import KeyValue, PutResult, TxnResult
 from trimaran_testing.sim.linearizability import check

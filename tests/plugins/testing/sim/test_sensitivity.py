@@ -5,7 +5,7 @@ from itertools import count, islice
 
 import pytest
 
-from tests.mutations.inject import Mutation, load, mutated
+from tests.system.mutations.inject import Mutation, load, mutated
 from trimaran_testing.sim.plan import RunSettings, make_plan
 from trimaran_testing.sim.run import run
 

@@ -8,7 +8,7 @@ from itertools import count
 import pytest
 from click.testing import CliRunner
 
-from tests.sim.lying import lying
+from tests.plugins.testing.sim.lying import lying
 from trimaran_cli import main
 from trimaran_cli import sim as command
 from trimaran_testing.sim.plan import RunSettings, make_plan

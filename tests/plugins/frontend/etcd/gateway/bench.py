@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import h11
 
-from tests.frontend.peer import EchoMember
+from tests.plugins.frontend.etcd.peer import EchoMember
 from trimaran_etcd.context import OVERHEAD_BYTES, CallContext
 from trimaran_etcd.deadlines import DeadlineWheel
 from trimaran_etcd.gateway.queue import SliceQueue

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.frontend.peer import EchoMember
+from tests.plugins.frontend.etcd.peer import EchoMember
 from trimaran.api.call import Method
 
 

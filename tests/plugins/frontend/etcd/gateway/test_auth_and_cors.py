@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.frontend.peer import EchoMember
-from tests.gateway.asking import ask, b64, streaming
-from tests.gateway.bench import Bench
+from tests.plugins.frontend.etcd.gateway.asking import ask, b64, streaming
+from tests.plugins.frontend.etcd.gateway.bench import Bench
+from tests.plugins.frontend.etcd.peer import EchoMember
 from tests.servers import ETCD, Server, etcd, require_tool, running, trimaran
 from trimaran.api.call import Call, Method
 from trimaran.hooks.auth import CertificateName

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.gateway.conftest import RunClient
+from tests.plugins.frontend.etcd.gateway.conftest import RunClient
 from tests.servers import Server
 
 pytestmark = pytest.mark.long

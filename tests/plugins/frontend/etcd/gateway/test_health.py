@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.frontend.peer import EchoMember
-from tests.gateway.asking import ask
-from tests.gateway.bench import Bench
+from tests.plugins.frontend.etcd.gateway.asking import ask
+from tests.plugins.frontend.etcd.gateway.bench import Bench
+from tests.plugins.frontend.etcd.peer import EchoMember
 from tests.servers import Server, require_tool, running, trimaran
 from trimaran.api.call import Call, Method
 from trimaran.api.messages import RangeRequest

@@ -8,9 +8,9 @@ import socket
 
 import pytest
 
-from tests.gateway.asking import ask, b64, raw, read_all
-from tests.gateway.bench import RECEIVE_BYTES_MAX, Bench
-from tests.gateway.store import PUT, Store, post
+from tests.plugins.frontend.etcd.gateway.asking import ask, b64, raw, read_all
+from tests.plugins.frontend.etcd.gateway.bench import RECEIVE_BYTES_MAX, Bench
+from tests.plugins.frontend.etcd.gateway.store import PUT, Store, post
 from tests.servers import Server
 from trimaran.api.call import Method
 from trimaran.api.messages import KeyValue, RangeResponse

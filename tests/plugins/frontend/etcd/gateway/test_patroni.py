@@ -8,8 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import cluster_of
-from tests.gateway.postgres import LOOP_S, PostgresNode, postgres_nodes, require_postgres, wait_for
+from tests.plugins.frontend.etcd.gateway.postgres import (
+    LOOP_S,
+    PostgresNode,
+    postgres_nodes,
+    require_postgres,
+    wait_for,
+)
+from tests.system.cluster.harness import cluster_of
 
 pytestmark = pytest.mark.long
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from tests.gateway.asking import Response, ask, b64
+from tests.plugins.frontend.etcd.gateway.asking import Response, ask, b64
 from tests.servers import Server, etcd, require_tool, running, trimaran
 from trimaran_etcd.gateway.routes import paths
 

@@ -12,9 +12,9 @@ import trio
 import trio.testing
 import trustme
 
-from tests.frontend.peer import HELLO, EchoMember
-from tests.frontend.serving import connected, host_port, run, serving
-from tests.gateway.store import PUT, Store, post
+from tests.plugins.frontend.etcd.gateway.store import PUT, Store, post
+from tests.plugins.frontend.etcd.peer import HELLO, EchoMember
+from tests.plugins.frontend.etcd.serving import connected, host_port, run, serving
 from trimaran.api.call import Call, Method
 from trimaran.api.messages import KeyValue, RangeResponse
 from trimaran.hooks.frontend import TlsFiles

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.gateway.asking import Response, ask, b64, connect, raw, streaming
+from tests.plugins.frontend.etcd.gateway.asking import Response, ask, b64, connect, raw, streaming
 from tests.servers import Server
 
 
