@@ -6,12 +6,14 @@ import ast
 import re
 import tomllib
 from collections.abc import Iterable, Iterator
+from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
 
 import pytest
 
 from tests.build import REPOSITORY
+from tests.public import public_names
 
 KERNEL = REPOSITORY / "kernel" / "trimaran"
 PLUGINS = {path.name: path for path in sorted((REPOSITORY / "plugins").glob("*/trimaran_*")) if path.is_dir()}
@@ -23,17 +25,6 @@ PURE = LAYERS[:7]
 #: Modules of `trimaran` that only give the client and the command line their public paths.
 FACADES = {"__main__.py", "client.py", "errors.py", "recipes.py"}
 ENTRY_POINTS = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]["entry-points"]
-#: What third parties are promised, with everything below each name. The table in docs/upgrading.md lists the same.
-PUBLIC = {
-    "trimaran.client", "trimaran.errors", "trimaran.recipes",
-    "trimaran.hooks", "trimaran.api", "trimaran.order", "trimaran.disk", "trimaran.mvcc.batch", "trimaran.mvcc.revision",
-    "trimaran.metrics.family", "trimaran.metrics.histogram", "trimaran.raft.Config", "trimaran.raft.Raft",
-    "trimaran.node", "trimaran_support", "trimaran_cli.api",
-    "trimaran_encrypted.Encryption", "trimaran_encrypted.Keyring", "trimaran_encrypted.cipher.Key",
-    "trimaran_encrypted.files.StreamEncoder", "trimaran_encrypted.files.open_stream",
-}  # fmt: skip
-#: Of these packages, only the names in `__init__.pyi` are public.
-PUBLIC_FRONTS = {"trimaran_tools", "trimaran_testing"}
 
 _PART = "an optional part of the node"
 _FORMATS = "reads or writes the kernel's stored formats"
@@ -91,6 +82,7 @@ def imports(path: Path) -> Iterator[str]:
             yield from (f"{node.module}.{alias.name}" for alias in node.names)
 
 
+@cache
 def imported(folder: Path) -> list[tuple[Path, str]]:
     """(file, name) for every import in the folder."""
     found = [(path.relative_to(REPOSITORY), name) for path in sorted(folder.rglob("*.py")) for name in imports(path)]
@@ -150,10 +142,7 @@ def is_below(name: str, parents: Iterable[str]) -> bool:
 
 
 def is_public(name: str) -> bool:
-    package, _, rest = name.partition(".")
-    if package in PUBLIC_FRONTS:
-        return f" import {rest} as {rest}\n" in (PLUGINS[package] / "__init__.pyi").read_text()
-    return is_below(name, PUBLIC) and not is_below(name, INSIDERS)
+    return name in public_names()
 
 
 def kernel_internals(package: str) -> list[tuple[str, str]]:
@@ -191,12 +180,6 @@ def test_plugins_have_no_exemptions() -> None:
     plugins = {re.split("[.:]", target)[0] for points in groups for target in points.values()}
     assert not [insider for insider in INSIDERS if is_below(insider, plugins)]
     assert plugins & LIBRARIES.keys() == {"trimaran_etcd", "trimaran_cli"}
-
-
-def test_manual_promises_the_public_names() -> None:
-    section = (REPOSITORY / "docs" / "upgrading.md").read_text().partition("## Imports")[2]
-    table = "".join(line for line in section.splitlines() if line.startswith("|"))
-    assert set(re.findall(r"`(trimaran[._][\w.]*\w)(?:\.\*)?`", table)) == PUBLIC | PUBLIC_FRONTS
 
 
 def test_layers_do_not_import_the_public_front() -> None:

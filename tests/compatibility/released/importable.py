@@ -1,24 +1,17 @@
-"""Every module of the releases, with the public names that it defined.
+"""Every module of the two 0.1.0 releases, which had no list of public imports, with the names that it defined.
 
 `python -m tests.compatibility.released.importable COMMIT...` prints importable.txt from the repository's history.
 """
 
-import ast
 import subprocess
 import sys
 from collections import defaultdict
 
+from tests.public import defined
+
 
 def git(*arguments):
     return subprocess.run(["git", *arguments], capture_output=True, text=True, check=True).stdout
-
-
-def defined(source):
-    for node in ast.parse(source).body:
-        targets = getattr(node, "targets", [getattr(node, "target", None)])
-        for name in [getattr(node, "name", ""), *(each.id for each in targets if isinstance(each, ast.Name))]:
-            if len(name) > 1 and not name.startswith("_"):  # a single letter is a type variable
-                yield name
 
 
 def main(commits):

@@ -1,19 +1,22 @@
-"""The packages of an earlier release, taken from the repository's history."""
+"""The releases, and the packages of one of them, taken from the repository's history."""
 
+import os
 import subprocess
 import tomllib
 from pathlib import Path
 
 import pytest
 
-from tests.build import REPOSITORY
+from tests.build import REPOSITORY, import_dirs
 from tests.servers import require_tool
 
-RELEASE = "5aff342"
+#: The version of each release by its commit, oldest first.
+RELEASES = {"81089b5": "0.1.0", "5aff342": "0.1.0", "401bb02": "0.2.0", "8697483": "0.3.0"}
 
 
-def released_build(target: Path, release: str = RELEASE) -> Path:
-    command = [require_tool("git"), "archive", release, "kernel", "plugins", "pyproject.toml"]
+def released_build(target: Path, release: str) -> Path:
+    """Write the release's files to a new directory. Its packages are in `python_path(target)`."""
+    command = [require_tool("git"), "archive", release, "--", ".", ":!tests", ":!docs"]
     archive = subprocess.run(command, cwd=REPOSITORY, capture_output=True, check=False)
     if archive.returncode:
         pytest.skip(f"this checkout lacks the history: {archive.stderr.decode().strip()}")
@@ -21,6 +24,10 @@ def released_build(target: Path, release: str = RELEASE) -> Path:
     subprocess.run(["tar", "-x", "-C", target], input=archive.stdout, check=True)
     _write_metadata(target)
     return target
+
+
+def python_path(checkout: Path) -> str:
+    return os.pathsep.join(str(checkout / part) for part in import_dirs(checkout))
 
 
 def _write_metadata(target):

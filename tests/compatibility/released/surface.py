@@ -1,97 +1,88 @@
-"""The public interface for users' programs and scripts: names, methods, arguments, plugins, commands and options.
+"""What a release offers to programs and scripts: names, arguments, plugins, commands, flags, routes and chart values.
 
-`python -m tests.compatibility.released.surface` prints the installed release's. COMMIT.txt has the interface of a past release.
+COMMIT.txt has the surface of a past release; record.py writes it. Each line is a path and its details.
 """
 
 from __future__ import annotations
 
+import dataclasses
 import inspect
 import sys
-from collections.abc import Iterator
-from importlib import import_module
-from importlib.metadata import entry_points
+from collections.abc import Iterable, Iterator
+from importlib.metadata import distribution
+from pathlib import Path
 from typing import Any
 
 import click
+import yaml
 
-#: The modules that the documentation tells users to import, and the interfaces for plugins.
-MODULES = (
-    "trimaran",
-    "trimaran.api.call",
-    "trimaran.client",
-    "trimaran.hooks",
-    "trimaran.hooks.auth",
-    "trimaran.hooks.datadir",
-    "trimaran.hooks.framing",
-    "trimaran.hooks.frontend",
-    "trimaran.hooks.fsync",
-    "trimaran.hooks.loader",
-    "trimaran.hooks.names",
-    "trimaran.hooks.spec",
-    "trimaran.hooks.text",
-    "trimaran.hooks.order",
-    "trimaran.hooks.pages",
-    "trimaran.hooks.sockets",
-    "trimaran.hooks.storage",
-    "trimaran.hooks.tls",
-    "trimaran.hooks.transport",
-    "trimaran.member.call",
-    "trimaran.mvcc.batch",
-    "trimaran.mvcc.revision",
-    "trimaran.order",
-    "trimaran.raft",
-    "trimaran.recipes",
-    "trimaran.runtime.config",
-    "trimaran.testing",
-    "trimaran.testing.cluster",
-    "trimaran.testing.fixtures",
-    "trimaran.testing.recording",
-    "trimaran.tls",
-)
-#: In these modules, only the names that plugins need.
-NAMES = {module: ["Entry", "EntryKind", "HardState"] for module in ("trimaran.order", "trimaran.raft")}
-GROUPS = (
-    "trimaran.storage",
-    "trimaran.transport",
-    "trimaran.frontend",
-    "trimaran.auth",
-    "trimaran.pages",
-    "trimaran.order",
-)
+from tests import public
 
-#: A name and its details: arguments with their positions, base classes of an error, options of a command.
+#: A path and its details: arguments with their positions, base classes of an error, options of a command.
 Entry = tuple[str, list[str]]
 
 
-def surface() -> Iterator[Entry]:
-    for module_name in MODULES:
-        module = import_module(module_name)
-        names = (
-            NAMES.get(module_name)
-            or getattr(module, "__all__", None)
-            or [name for name in vars(module) if _is_ours(module, name)]
-        )
-        for name in [*names, *_former_names(module.__name__)]:
-            yield from _value(f"{module_name}.{name}", getattr(module, name))
-    errors = import_module("trimaran").errors
-    for name in dir(errors):
-        value = getattr(errors, name)
-        if inspect.isclass(value) and issubclass(value, BaseException):
-            yield from _value(f"trimaran.errors.{name}", value)
-    for group in GROUPS:
-        yield f"plugins {group}", sorted(point.name for point in entry_points(group=group))
-    yield from _command("$ trimaran", import_module("trimaran.cli").main)
+def surface(checkout: Path, names: Iterable[str]) -> Iterator[Entry]:
+    """The surface of the trimaran on `sys.path` and of its checkout, with those of `names` that it has."""
+    for name in names:
+        yield from _name(name)
+    yield from _plugins()
+    yield from _command("$ trimaran", public.resolve("trimaran.cli.main"))
+    yield from _routes()
+    yield from _chart("chart ", yaml.safe_load((checkout / "deploy/chart/values.yaml").read_text()))
 
 
-def _former_names(module: str) -> list[str]:
-    rows = getattr(import_module("trimaran.moved"), "_MOVED", ())
-    return [row.partition(":")[2] for row in rows if row.startswith(f"{module}:")]
+def listed_names() -> Iterator[str]:
+    """The public names of the trimaran on `sys.path`. An earlier release lacks some of the list's entries."""
+    for entry in [*public.ENTRIES, *public.FORMER]:
+        if _exists(entry.removesuffix(".*")):
+            yield from public.expand(entry)
 
 
-def _is_ours(module: Any, name: str) -> bool:
-    value = getattr(module, name)
-    home = getattr(value, "__module__", module.__name__)
-    return not name.startswith("_") and not inspect.ismodule(value) and home.startswith("trimaran")
+def _exists(path: str) -> bool:
+    try:
+        public.resolve(path)
+    except ModuleNotFoundError as error:
+        if not error.name.startswith("trimaran"):
+            raise
+        return False
+    return True
+
+
+def _name(path: str) -> Iterator[Entry]:
+    """A module, or a name in one. The members of a class come with the class."""
+    parent = path.rpartition(".")[0]
+    if _exists(path) and (not parent or inspect.ismodule(public.resolve(parent))):
+        yield from _value(path, public.resolve(path))
+
+
+def _plugins() -> Iterator[Entry]:
+    points = distribution("trimaran").entry_points
+    for group in sorted(points.groups - {"console_scripts", "trimaran.kernel"}):
+        yield f"plugins {group}", sorted(points.select(group=group).names)
+        for point in points.select(group=group):
+            declaration = getattr(point.load(), group.replace(".", "_"))()
+            if options := getattr(declaration, "options_type", None):
+                yield f"options {group} {point.name}", sorted(map(_option, dataclasses.fields(options)))
+
+
+def _option(field: dataclasses.Field[Any]) -> str:
+    required = field.default is dataclasses.MISSING and field.default_factory is dataclasses.MISSING
+    return f"{field.name}={'' if required else '?'}"
+
+
+def _routes() -> Iterator[Entry]:
+    routes = public.resolve("trimaran_etcd.gateway.routes")
+    yield from ((f"route {url}", [rpc]) for url, rpc in routes.paths().items())
+    pages = [routes.METRICS, routes.VERSION, routes.HEALTH, routes.VARIABLES, *routes.CHECKS]
+    yield from ((f"route {url}", []) for url in pages)
+
+
+def _chart(prefix: str, values: dict[str, Any]) -> Iterator[Entry]:
+    for key, value in values.items():
+        yield prefix + key, []
+        if isinstance(value, dict):
+            yield from _chart(f"{prefix}{key}.", value)
 
 
 def _value(path: str, value: Any) -> Iterator[Entry]:
@@ -100,9 +91,9 @@ def _value(path: str, value: Any) -> Iterator[Entry]:
         return
     errors = [f"is {base.__name__}" for base in value.__mro__[1:] if issubclass(base, Exception)]
     yield path, errors + _arguments(value)
-    for name in sorted(
-        {name for base in value.__mro__ if base.__module__.startswith("trimaran") for name in vars(base)}
-    ):
+    ours = [vars(base) for base in value.__mro__ if str(base.__module__).startswith("trimaran")]
+    # The keys of a TypedDict and the attributes of a Protocol exist only as annotations.
+    for name in sorted({name for members in ours for name in [*members, *members.get("__annotations__", ())]}):
         if not name.startswith(("_", "test_")):  # the names of tests in a suite may change
             member = getattr(value, name, None)
             yield f"{path}.{name}", _arguments(member) if inspect.isroutine(member) else []
@@ -137,9 +128,25 @@ def _command(path: str, command: click.Command) -> Iterator[Entry]:
             yield from _command(f"{path} {name}", below)
 
 
-def as_text(entries: Iterator[Entry]) -> str:
+def as_text(entries: Iterable[Entry]) -> str:
     return "".join(" ".join([path, "|", *held]).strip() + "\n" for path, held in sorted(dict(entries).items()))
 
 
+def parsed(text: str) -> dict[str, set[str]]:
+    return {path: set(held.split()) for path, _, held in (line.partition(" |") for line in text.splitlines())}
+
+
+def breaks(released: dict[str, set[str]], today: dict[str, set[str]]) -> Iterator[str]:
+    """What would break a program written for the release. New names and new optional arguments do not."""
+    for path, held in released.items():
+        if path not in today:
+            yield f"{path} is gone"
+            continue
+        missing = {name.rstrip("?") for name in held} - {name.rstrip("?") for name in today[path]}
+        required = {name for name in today[path] - held if name[0].isdigit() or name.endswith("=")} if held else set()
+        yield from (f"{path}: {name} is gone" for name in sorted(missing))
+        yield from (f"{path}: {name} must now be given" for name in sorted(required) if not name.endswith("?"))
+
+
 if __name__ == "__main__":
-    sys.stdout.write(as_text(surface()))
+    sys.stdout.write(as_text(surface(Path(sys.argv[1]), listed_names())))

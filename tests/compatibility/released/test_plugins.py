@@ -1,6 +1,6 @@
 """Plugins written for earlier releases work, and pass the current suites.
 
-templates/ is what `trimaran plugin new` wrote in the first release. Those of the last release come from the history.
+templates/ is what `trimaran plugin new` wrote in the first release. Those of the second release come from the history.
 """
 
 from __future__ import annotations
@@ -33,8 +33,10 @@ def test_a_plugin_of_the_first_release_passes(kind: str, tmp_path: Path, monkeyp
 
 @pytest.mark.long
 @pytest.mark.parametrize("kind", ["auth", "frontend", "order", "storage", "transport"])
-def test_a_plugin_of_the_last_release_passes(kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(scaffold, "_TEMPLATES", released_build(tmp_path / "release") / "kernel/trimaran_cli/templates")
+def test_a_plugin_of_the_second_release_passes(kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(
+        scaffold, "_TEMPLATES", released_build(tmp_path / "release", "5aff342") / "kernel/trimaran_cli/templates"
+    )
     check(kind, set(), tmp_path)
 
 

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import inspect
 from importlib import import_module
 from pathlib import Path
 
 import pytest
 
-from tests.compatibility.released.surface import as_text, surface
+from tests.build import REPOSITORY
+from tests.compatibility.released.released_build import RELEASES
+from tests.compatibility.released.surface import as_text, breaks, listed_names, parsed, surface
+from tests.public import resolve
 
 HERE = Path(__file__).parent
 
@@ -17,7 +21,7 @@ def rows(name: str) -> dict[str, set[str]]:
     return {module: set(names) for module, *names in lines}
 
 
-def test_modules_and_names_of_the_releases_still_import() -> None:
+def test_modules_and_names_of_the_first_two_releases_still_import() -> None:
     missing = {}
     for module, names in rows("importable.txt").items():
         imported = import_module(module)
@@ -41,21 +45,44 @@ def test_old_module_does_not_replace_a_function_of_the_same_name() -> None:
     assert import_module("trimaran.client.recipes.stm").stm is import_module("trimaran.recipes").stm
 
 
-def parsed(text: str) -> dict[str, set[str]]:
-    return {path: set(held.split()) for path, _, held in (line.partition(" |") for line in text.splitlines())}
+def recorded(release: str) -> dict[str, set[str]]:
+    return parsed((HERE / f"{release}.txt").read_text(encoding="utf-8"))
+
+
+def python_paths(released: dict[str, set[str]]) -> list[str]:
+    return [path for path in released if path.startswith("trimaran")]
 
 
 @pytest.mark.source  # compiled methods have other signatures
-@pytest.mark.parametrize("release", ["81089b5", "5aff342"])
-def test_public_interface_of_the_release_is_kept(release: str) -> None:
-    """New names and new optional arguments are allowed. `python -m tests.compatibility.released.surface` prints a new list."""
-    today, gone = parsed(as_text(surface())), []
-    for path, held in parsed((HERE / f"{release}.txt").read_text(encoding="utf-8")).items():
-        if path not in today:
-            gone.append(path)
-            continue
-        missing = {name.rstrip("?") for name in held} - {name.rstrip("?") for name in today[path]}
-        demanded = {name for name in today[path] - held if name[0].isdigit() or name.endswith("=")} if held else set()
-        gone += [f"{path}: {name} is gone" for name in sorted(missing)]
-        gone += [f"{path}: {name} must now be given" for name in sorted(demanded) if not name.endswith("?")]
-    assert not gone
+@pytest.mark.parametrize("release", RELEASES)
+def test_surface_of_the_release_is_kept(release: str) -> None:
+    released = recorded(release)
+    today = parsed(as_text(surface(REPOSITORY, python_paths(released))))
+    assert not list(breaks(released, today))
+
+
+def test_nothing_has_left_the_public_list_since_the_last_release() -> None:
+    listed = set(listed_names())
+    released = python_paths(recorded([*RELEASES][-1]))
+    assert not [path for path in released if path not in listed and not is_member_of_a_class(path, listed)]
+
+
+def is_member_of_a_class(path: str, listed: set[str]) -> bool:
+    parent = path.rpartition(".")[0]
+    return parent in listed and inspect.isclass(resolve(parent))
+
+
+@pytest.mark.parametrize(
+    ("released", "today", "found"),
+    [
+        ("f | 0:a", "f | 0:a 1:b? c=?\ng |", []),
+        ("f | 0:a", "f | 0:a?", []),
+        ("f | 0:a", "g | 0:a", ["f is gone"]),
+        ("f | 0:a?", "f | 0:a", ["f: 0:a must now be given"]),
+        ("f | 0:a?", "f | a=?", ["f: 0:a is gone"]),
+        ("f | 0:a", "f | 0:a b=", ["f: b= must now be given"]),
+        ("$ get | --rev=VALUE", "$ get | --rev", ["$ get: --rev=VALUE is gone"]),
+    ],
+)
+def test_only_incompatible_changes_are_reported(released: str, today: str, found: list[str]) -> None:
+    assert list(breaks(parsed(released), parsed(today))) == found

@@ -6,9 +6,10 @@ import re
 from collections.abc import Iterable, Iterator
 from enum import Enum
 
+from tests import public
 from tests.build import REPOSITORY
 from tests.project.manual.commands import commands
-from tests.project.manual.markdown import prose
+from tests.project.manual.markdown import code, prose, table
 from tests.project.manual.metrics import metrics
 from tests.project.manual.python_api import defined_in, described, error_table, exported
 from tests.project.manual.settings import plugin_options, settings
@@ -66,6 +67,13 @@ def pages() -> dict[str, str]:
             "See [Metrics and tracing](../metrics.md) for scraping and alerts.",
             metrics(),
         ),
+        "imports.md": _page(
+            "Public imports",
+            "Import these modules and names, as the built-in plugins do. They [keep working](../upgrading.md#imports) in later\n"
+            "releases. `a.b.*` stands for a package with all its modules. A module's public names are those that it defines or\n"
+            "re-exports, and that do not begin with an underscore.",
+            _imports(),
+        ),
         "client.md": _page("`trimaran.client`", _CLIENT, _client()),
         "recipes.md": _page(
             "`trimaran.recipes`",
@@ -93,6 +101,20 @@ _CLIENT = (
     "The API of [the client](../client.md) and of [embedded nodes](../embedding.md). The functions that open one, and `Put`,\n"
     "`Get`, `Delete`, `Txn` and `Key`, are also available directly in `trimaran`."
 )
+
+
+def _imports() -> Iterator[str]:
+    yield table(["for", "import from"], [[audience, _codes(entries)] for audience, entries in public.PUBLIC.items()])
+    yield f"Internal, although in one of these packages: {_codes(public.INTERNAL)}."
+    yield f"Documented by earlier releases, and kept for the programs that use them: {_codes(public.FORMER)}."
+
+
+def _codes(entries: list[str]) -> str:
+    return ", ".join(map(code, entries))
+
+
+def _entries_below(package: str) -> Iterator[str]:
+    return (block for entry in public.ENTRIES if entry.startswith(f"{package}.") for block in _module(entry))
 
 
 def _client() -> Iterator[str]:
@@ -135,19 +157,12 @@ def _member_default(name: str) -> str:
 
 def _tools() -> Iterator[str]:
     yield from described(exported("trimaran_tools"))
-    for name in ("Keyring", "Encryption", "cipher.Key", "files.StreamEncoder", "files.open_stream"):
-        yield from _module(f"trimaran_encrypted.{name}")
+    yield from _entries_below("trimaran_encrypted")
 
 
 def _testing() -> Iterator[str]:
     yield from described(exported("trimaran_testing"))
-    for module in (
-        "trimaran_testing.fixtures",
-        "trimaran_testing.failover",
-        "trimaran_testing.cluster",
-        "trimaran_testing.local.LocalNet",
-    ):
-        yield from _module(module)
+    yield from _entries_below("trimaran_testing")
 
 
 def _interface(name: str) -> str:

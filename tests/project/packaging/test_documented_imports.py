@@ -17,10 +17,8 @@ from pathlib import Path
 import pytest
 
 from tests.build import REPOSITORY
-from trimaran.moved import current_name
+from tests.public import public_names
 
-#: Aliases that are the documented path. All others exist only for compatibility.
-DOCUMENTED_ALIASES = {"trimaran.client", "trimaran.errors", "trimaran.recipes"}
 _LINE_START = r"^\s*(?:>>> |\.\.\. )?"
 _FROM = re.compile(rf"{_LINE_START}from (trimaran[\w.]*) import (\([^)]*\)|[^#\n]+)", re.MULTILINE)
 _MODULE = re.compile(rf'(?:{_LINE_START}import |pytest_plugins = \[")(trimaran[\w.]*)', re.MULTILINE)
@@ -70,9 +68,9 @@ def test_no_name_is_documented_under_two_paths() -> None:
     assert not {name: modules for (name, _), modules in paths.items() if len(modules) > 1}
 
 
-def test_no_import_uses_a_compatibility_alias_or_an_internal_package() -> None:
-    modules = documented_modules() - DOCUMENTED_ALIASES
-    assert not [module for module in modules if current_name(module) != module or module.startswith("trimaran_client")]
+def test_every_documented_import_is_public() -> None:
+    documented = documented_modules() | {f"{module}.{name}" for module, name in documented_names()}
+    assert not documented - public_names()
 
 
 @pytest.fixture(scope="module")

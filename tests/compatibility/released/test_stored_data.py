@@ -1,0 +1,84 @@
+"""Data that a release stored opens whole: its data directories, snapshot files and backup archives."""
+
+import json
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.compatibility.released import samples
+from tests.compatibility.released.released_build import RELEASES
+from tests.plugins.tasks.backup.live import cli
+from tests.servers import running
+from trimaran.errors import PermissionDenied
+
+pytestmark = pytest.mark.long
+
+#: The samples begin with 0.3.0. The upgrade drills run the earlier releases.
+WITH_SAMPLES = [*RELEASES][[*RELEASES].index("8697483") :]
+
+
+@pytest.fixture(params=WITH_SAMPLES)
+def folder(request, sample, tmp_path):
+    archive = Path(__file__).with_name(f"{request.param}.tar.gz")
+    subprocess.run(["tar", "-xzf", archive, "-C", tmp_path, f"./{sample}"], check=True)
+    return tmp_path / sample
+
+
+@pytest.fixture
+def expected(folder):
+    return json.loads((folder / "expected.json").read_text())
+
+
+def key_flags(folder):
+    return ["--encryption-key-file", folder / "data.key"] if (folder / "data.key").exists() else []
+
+
+def assert_serves(server, contents):
+    with samples.connect(server) as client:
+        assert samples.contents(client) == contents
+    with samples.connect(server, "alice") as client:
+        assert client.get("app/large").value == samples.LARGE
+        with pytest.raises(PermissionDenied):
+            client.get("sessions/kept")
+
+
+def assert_restores(source, folder, sample, contents, *flags):
+    (folder / "data").rename(folder / "original")
+    flags = [*flags, *samples.config_flags(folder, sample), *key_flags(folder)]
+    cli("snapshot", "restore", source, "--data-dir", folder / "data", *flags)
+    with running(samples.member(folder, sample)) as server:
+        assert_serves(server, contents)
+
+
+@pytest.mark.parametrize("sample", samples.SAMPLES)
+def test_data_directory_opens_whole_and_keeps_new_writes(folder, sample, expected):
+    check = ["check", folder / "data", *samples.config_flags(folder, sample)]
+    cli(*check)
+    server = samples.member(folder, sample)
+    with running(server), samples.connect(server) as client:
+        assert_serves(server, expected["last"])
+        assert samples.identity(client) == expected["identity"]
+        assert client.put("app/new", b"value").revision == expected["last"]["revision"] + 1
+        written = samples.contents(client)
+    with running(server):
+        assert_serves(server, written)
+    cli(*check)
+
+
+@pytest.mark.parametrize("sample", samples.BACKED_UP)
+def test_snapshot_restores_whole(folder, sample, expected):
+    assert_restores(folder / "snapshot.db", folder, sample, expected["last"])
+
+
+@pytest.mark.parametrize("sample", samples.BACKED_UP)
+def test_archive_verifies_and_restores_its_latest_point(folder, sample, expected):
+    cli("backup", "status", folder / "archive", "--verify", *key_flags(folder))
+    assert_restores(folder / "archive", folder, sample, expected["last"])
+
+
+@pytest.mark.parametrize(("sample", "flag"), [("plain", "--to"), ("encrypted", "--to-rev")])
+def test_archive_restores_an_earlier_point(folder, sample, flag, expected):
+    revision = expected["first"]["revision"]
+    point = revision if flag == "--to-rev" else expected["last"]["history"][str(revision + 1)]["time"]
+    assert_restores(folder / "archive", folder, sample, expected["first"], flag, point)
