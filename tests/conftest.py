@@ -1,27 +1,27 @@
-"""Activates the build under test, and adds the running servers' logs to a failed test's report.
+"""Activates the build under test, and loads this project's pytest plugins.
 
-Tests marked `source` are deselected on the compiled build. A quick run does not import files that have only
-long tests. With `--no-loadscope-reorder`, files start in an order that leaves no worker alone at the end.
+Tests marked `source` are deselected on the compiled build. With `--no-loadscope-reorder`, files start in an order that
+leaves no worker alone at the end.
 """
 
 from __future__ import annotations
 
+import gc
 from collections import Counter
-from collections.abc import Generator
 from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 
 from tests import build
-from tests.servers import running_server_logs
-from tests.timeouts import pytest_timeout_set_timer  # noqa: F401 - a hook
+
+pytest_plugins = ["tests.costs", "tests.evidence", "tests.leaks", "tests.replay", "tests.timeouts"]
 
 # At import, because pytest may load the conftest.py of a subdirectory, which imports trimaran, before it calls any hook.
 build.activate()
 
 # By default Hypothesis fails an example that takes 200 ms, which any example can on a busy machine.
-settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile("untimed", deadline=None, print_blob=True, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("untimed")
 
 #: Files with at most this many tests start first, because some take minutes. The others follow, largest first.
@@ -47,18 +47,7 @@ def _phase(path: Path, tests: int) -> int:
     return 2 if path.is_relative_to(_SHORT_FILES) else 1
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(
-    item: pytest.Item, call: pytest.CallInfo[None]
-) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    report = yield
-    if report.failed:
-        report.sections += running_server_logs()
-    return report
-
-
-def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Do not import files whose tests are all left out: the import alone takes as long as some tests."""
-    if config.option.markexpr != "not long" or collection_path.suffix != ".py":
-        return None
-    return b"\npytestmark = pytest.mark.long\n" in collection_path.read_bytes() or None
+def pytest_collection_finish() -> None:
+    """Thousands of collected tests would otherwise make each full garbage collection take most of a second."""
+    gc.collect()
+    gc.freeze()

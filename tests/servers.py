@@ -16,12 +16,13 @@ import random
 import re
 import select
 import shutil
+import signal
 import socket
 import ssl
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -35,7 +36,8 @@ from tests.build import python_path
 DSN_VARIABLE = "TEST_ORDER_DSN"
 HEALTHY_WITHIN_S = 30.0
 STOPPED_WITHIN_S = 10.0
-LOG_BYTES_SHOWN = 6000
+#: Enough for the stacks of a member's threads, and the events before them.
+LOG_BYTES_SHOWN = 12_000
 # etcd's defaults; the ids of the member and of the cluster are hashes over these two strings.
 MEMBER_NAME = "default"
 PEER_URL = "http://localhost:2380"
@@ -129,11 +131,7 @@ class Server:
         return self.directory / "server.log"
 
     def log_tail(self) -> str:
-        if not self.log_path.exists():
-            return ""
-        with self.log_path.open("rb") as log:
-            log.seek(max(0, self.log_path.stat().st_size - LOG_BYTES_SHOWN))
-            return log.read().decode(errors="replace")
+        return log_tail(self.log_path)
 
     def start(self) -> None:
         """Start the process and return as soon as it reports that it is healthy."""
@@ -166,9 +164,18 @@ class Server:
         try:
             self.process.wait(STOPPED_WITHIN_S)
         except subprocess.TimeoutExpired:
+            self.abort()
             raise ServerFailedError(self._failure(f"did not end within {STOPPED_WITHIN_S} s of SIGTERM")) from None
         finally:
             self.kill()
+
+    def abort(self) -> None:
+        """End the process with SIGABRT, on which Python and Go write the stacks of all threads to the log."""
+        if self.process is not None:
+            self.process.send_signal(signal.SIGABRT)
+            with contextlib.suppress(subprocess.TimeoutExpired):  # a stopped process only ends on SIGKILL
+                self.process.wait(STOPPED_WITHIN_S)
+        self.kill()
 
     def kill(self) -> None:
         """SIGKILL; returns when the process is gone."""
@@ -186,6 +193,7 @@ class Server:
             if self.process.poll() is not None:
                 raise ServerFailedError(self._failure(f"ended with code {self.process.returncode}"))
             if time.monotonic() > deadline:
+                self.abort()
                 raise ServerFailedError(self._failure(f"was not healthy within {HEALTHY_WITHIN_S} s"))
             # Only the interval between two checks of the condition.
             select.select([], [], [], 0.02)
@@ -241,9 +249,16 @@ def trimaran(directory: Path, *flags: str, tls: ssl.SSLContext | None = None) ->
     return Server("trimaran", [*command, *flags], url, directory, tls)
 
 
-def running_server_logs() -> Sequence[tuple[str, str]]:
-    """Return (title, end of the log) of each server that runs, for a failing test's report."""
-    return [(f"log of {server.kind} at {server.url}", server.log_tail()) for server in _running]
+def running_server_logs() -> set[Path]:
+    return {server.log_path for server in _running}
+
+
+def log_tail(path: Path) -> str:
+    if not path.exists():
+        return ""
+    with path.open("rb") as log:
+        log.seek(max(0, path.stat().st_size - LOG_BYTES_SHOWN))
+        return log.read().decode(errors="replace")
 
 
 def _common(directory: Path, url: str) -> list[str]:
@@ -264,6 +279,8 @@ def child_environment() -> dict[str, str]:
     kept["PYTHONPATH"] = python_path()
     # A server's stdout is a file here, and after a crash its last lines are the most important.
     kept["PYTHONUNBUFFERED"] = "1"
+    # For `Server.abort`.
+    kept["PYTHONFAULTHANDLER"] = "1"
     # Without Python's bytecode cache, each start of a server would compile the whole source.
     kept.pop("PYTHONDONTWRITEBYTECODE", None)
     return kept

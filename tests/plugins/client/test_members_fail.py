@@ -17,8 +17,9 @@ import pytest
 
 import trimaran
 from tests.benchmark.cluster import leader, members, started
+from tests.evidence import real_disk
 from tests.servers import Server, require_tool
-from tests.system.cluster.harness import Cluster, cluster_of, real_disk
+from tests.system.cluster.harness import Cluster, cluster_of
 from tests.system.cluster.proxy import Policy, Rule
 from trimaran import Key, Put
 from trimaran.api.errors import ApiError

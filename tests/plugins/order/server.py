@@ -7,7 +7,6 @@ import shutil
 import signal
 import socket
 import subprocess
-import tempfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -16,6 +15,7 @@ from select import select
 
 import psycopg
 
+from tests.evidence import scratch
 from tests.plugins.frontend.etcd.gateway.postgres import (
     USER,
     WITHIN_S,
@@ -128,14 +128,11 @@ class Postgres:
 def postgres_folder() -> Iterator[Path]:
     """A folder for servers; a socket's path has at most 107 bytes."""
     require_postgres()
-    folder = Path(tempfile.mkdtemp(prefix="pg-", dir="/tmp"))
-    try:
+    with scratch("pg-", "/tmp") as folder:
         folder.chmod(0o700)
         if os.geteuid() == 0:
             shutil.chown(folder, USER, USER)
         yield folder
-    finally:
-        shutil.rmtree(folder, ignore_errors=True)
 
 
 @contextmanager

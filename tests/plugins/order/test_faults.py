@@ -5,8 +5,6 @@ After each fault, the history of all clients and watchers is checked. TRIMARAN_F
 
 from __future__ import annotations
 
-import os
-import sys
 import threading
 from collections.abc import Iterator
 from random import Random
@@ -16,6 +14,7 @@ import pytest
 
 from tests.plugins.order.cluster import DATABASE_FAULTS, PROCESS_FAULTS, cluster_over
 from tests.plugins.order.server import Postgres, dsn_of, postgres_pair
+from tests.seeds import fault_seed
 from tests.system.cluster.harness import Cluster, events, wait_for
 from tests.system.cluster.history import Load, check_hashes, open_requests
 from tests.system.cluster.nemeses import SOME, Nemesis
@@ -26,7 +25,7 @@ from trimaran_client.requests import WatchFrom
 
 pytestmark = pytest.mark.long
 
-SEED = int(os.environ.get("TRIMARAN_FAULT_SEED", "0")) or Random().getrandbits(32)
+SEED = fault_seed()
 
 
 @pytest.fixture(scope="module")
@@ -47,7 +46,6 @@ def finish(cluster: Cluster, load: Load) -> None:
 @pytest.mark.parametrize("nemesis", PROCESS_FAULTS, ids=lambda nemesis: nemesis.__name__)
 def test_guarantees_hold_under_fault(three: Cluster, nemesis: Nemesis) -> None:
     chance = Random(SEED)
-    sys.stderr.write(f"TRIMARAN_FAULT_SEED={SEED}\n")
     with Load(three, nemesis.__name__.encode(), chance) as load:
         nemesis(three, load, chance)
         finish(three, load)
@@ -56,7 +54,6 @@ def test_guarantees_hold_under_fault(three: Cluster, nemesis: Nemesis) -> None:
 @pytest.mark.parametrize("name", DATABASE_FAULTS)
 def test_guarantees_hold_after_an_operator_action(three: Cluster, postgres: Postgres, name: str) -> None:
     chance = Random(SEED)
-    sys.stderr.write(f"TRIMARAN_FAULT_SEED={SEED}\n")
     with Load(three, name.encode(), chance) as load:
         DATABASE_FAULTS[name](postgres, load, chance)
         finish(three, load)

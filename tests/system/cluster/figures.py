@@ -25,9 +25,10 @@ from pathlib import Path
 
 import grpc
 
+from tests.evidence import real_disk
 from tests.servers import Server, free_port, require_tool
 from tests.system.cluster.client import Client
-from tests.system.cluster.harness import Cluster, cluster_of, real_disk, wait_for
+from tests.system.cluster.harness import Cluster, cluster_of, wait_for
 from tests.system.cluster.proxy import Policy, Rule
 from trimaran.api import messages as pb
 

@@ -15,7 +15,6 @@ import signal
 import ssl
 import subprocess
 import sys
-import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -25,8 +24,10 @@ from random import Random
 from typing import Any, TypeVar
 
 import grpc
+import pytest
 
-from tests.servers import REPOSITORY, Server, free_port
+from tests.evidence import real_disk
+from tests.servers import Server, free_port
 from tests.system.cluster.client import Client, Credentials
 from tests.system.cluster.proxy import Network
 from trimaran.state.membership import initial_members
@@ -202,7 +203,18 @@ class Cluster:
                 raise ClusterFailedError(f"{name} ended with code {process.returncode}\n{server.log_tail()}")
             return server.healthy()
 
-        wait_for(f"{name} is healthy", healthy, within_s)
+        try:
+            wait_for(f"{name} is healthy", healthy, within_s)
+        except ClusterFailedError:
+            server.abort()
+            raise
+
+    def abort(self, *names: str) -> None:
+        """End the processes with a dump of their stacks in their logs."""
+        for name in names:
+            if self.members[name].running:
+                self.resume(name)
+                self.members[name].server.abort()
 
     def kill(self, *names: str) -> None:
         """Kill with kill -9; returns when the processes are gone."""
@@ -227,6 +239,7 @@ class Cluster:
         try:
             code = server.process.wait(within_s)
         except subprocess.TimeoutExpired:
+            server.abort()
             raise ClusterFailedError(f"{name} did not end within {within_s:g} s\n{server.log_tail()}") from None
         server.kill()
         return code
@@ -363,13 +376,6 @@ class Cluster:
             parts.append(f"{name}: {member.resident_mib()} MiB, {dict(kinds.most_common())}")
         return "\n".join(parts)
 
-    def logs(self, lines_max: int = 40) -> str:
-        parts = []
-        for name, member in self.members.items():
-            parts.append(f"--- log of {name} ({member.id:x}, {member.address})")
-            parts += member.log_text.splitlines()[-lines_max:]
-        return "\n".join(parts)
-
 
 def events(cluster: Cluster, name: str, event: str) -> list[dict[str, Any]]:
     """The events of one kind in this member's log."""
@@ -378,22 +384,10 @@ def events(cluster: Cluster, name: str, event: str) -> list[dict[str, Any]]:
 
 
 @contextlib.contextmanager
-def real_disk(prefix: str) -> Iterator[Path]:
-    """A directory on the disk that the checkout is on: /tmp may be a tmpfs, which hides what a real disk does."""
-    parent = REPOSITORY / ".pytest_cache"
-    parent.mkdir(exist_ok=True)
-    directory = Path(tempfile.mkdtemp(prefix=prefix, dir=parent))
-    try:
-        yield directory
-    finally:
-        shutil.rmtree(directory, ignore_errors=True)
-
-
-@contextlib.contextmanager
 def cluster_of(
     size: int, *flags: str, memory: bool = False, start: bool = True, make: Callable[..., Cluster] = Cluster
 ) -> Iterator[Cluster]:
-    """A running cluster, removed at the end of the block. If the block fails, the error shows the members' logs."""
+    """A running cluster, removed at the end of the block. If the block fails, the members' logs end with their stacks."""
     storage = ("--storage", "memory") if memory else ()
     with real_disk("cluster-") as directory, Network() as network:
         cluster = make(network, directory, size, [*storage, *flags])
@@ -403,8 +397,8 @@ def cluster_of(
             yield cluster
             crashes = cluster.crashes()
             assert not crashes, "\n".join(crashes)
-        except BaseException:
-            sys.stderr.write(cluster.logs() + "\n")
+        except (Exception, pytest.fail.Exception):
+            cluster.abort(*cluster.members)
             raise
         finally:
             cluster.close()

@@ -14,13 +14,14 @@ from random import Random
 
 import pytest
 
+from tests.seeds import fault_seed
 from tests.system.cluster.harness import Cluster, cluster_of
 from tests.system.cluster.history import Load
 from tests.system.cluster.nemeses import NEMESES, SOME, Nemesis
 
 pytestmark = pytest.mark.long
 
-SEED = int(os.environ.get("TRIMARAN_FAULT_SEED", "0")) or Random().getrandbits(32)
+SEED = fault_seed()
 ROUNDS = int(os.environ.get("TRIMARAN_FAULT_ROUNDS", "2"))
 MEMBERS = int(os.environ.get("TRIMARAN_FAULT_MEMBERS", "5"))
 
@@ -50,7 +51,6 @@ class Rounds:
             crashes = cluster.crashes()
             assert not crashes, "\n".join(crashes)
         except BaseException as error:
-            sys.stderr.write(f"replay with TRIMARAN_FAULT_SEED={SEED}\n{cluster.logs(60)}\n")
             self._cluster = None
             with contextlib.suppress(type(error)):
                 self._stack.__exit__(type(error), error, error.__traceback__)

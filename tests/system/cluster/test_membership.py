@@ -11,6 +11,7 @@ from random import Random
 
 import pytest
 
+from tests.seeds import fault_seed
 from tests.servers import require_tool
 from tests.system.cluster.client import Client
 from tests.system.cluster.harness import Cluster, cluster_of, events, wait_for
@@ -19,7 +20,7 @@ from tests.system.cluster.proxy import Policy
 
 pytestmark = pytest.mark.long
 
-SEED = int(os.environ.get("TRIMARAN_FAULT_SEED", "0")) or 1
+SEED = fault_seed(1)
 SOME = 30
 
 

@@ -17,6 +17,7 @@ from typing import Any
 import grpc
 import pytest
 
+from tests.seeds import fault_seed
 from tests.servers import require_tool
 from tests.system.cluster.client import Client
 from tests.system.cluster.harness import Cluster, cluster_of, wait_for
@@ -27,7 +28,7 @@ from trimaran.api import messages as pb
 
 pytestmark = pytest.mark.long
 
-SEED = int(os.environ.get("TRIMARAN_FAULT_SEED", "0")) or 1
+SEED = fault_seed(1)
 
 
 @pytest.fixture(scope="module")

@@ -38,7 +38,7 @@ class Unit:
     def __init__(self, root: Path) -> None:
         self._root = root
         self._pid = root / "pid"
-        self._log = root / "journal"
+        self._log = root / "journal.log"
 
     def _placed(self, text: str) -> str:
         for path in ("/etc/trimaran", "/var/lib/trimaran", "/var/backups/trimaran", "/opt/trimaran"):
@@ -75,7 +75,7 @@ class Unit:
                 stdout=log,
                 stderr=log,
                 start_new_session=True,
-                env={**os.environ, "NOTIFY_SOCKET": "@" + address[1:]},
+                env={**os.environ, "NOTIFY_SOCKET": "@" + address[1:], "PYTHONFAULTHANDLER": "1"},
             )
         self._pid.write_text(str(process.pid))
         deadline = time.monotonic() + WITHIN_S
@@ -85,6 +85,7 @@ class Unit:
             if process.poll() is not None:
                 sys.exit(f"Job for trimaran.service failed.\n{self._log.read_bytes()[began:].decode()[-2000:]}")
             if time.monotonic() > deadline:
+                self.stop(signal.SIGABRT)  # writes its stacks to the journal
                 sys.exit(f"trimaran.service is not ready after {WITHIN_S:g} s")
 
     def run_once(self, name: str) -> int:
@@ -107,6 +108,7 @@ class Unit:
         deadline = time.monotonic() + WITHIN_S
         while self.running():
             if time.monotonic() > deadline:
+                os.kill(pid, signal.SIGABRT)
                 sys.exit(f"trimaran.service has not stopped after {WITHIN_S:g} s")
             time.sleep(0.02)
 

@@ -10,9 +10,10 @@ from pathlib import Path
 import grpc
 import pytest
 
+from tests.evidence import real_disk
 from tests.plugins.tasks.backup.live import archived
 from tests.servers import REPOSITORY
-from tests.system.cluster.harness import real_disk, wait_for
+from tests.system.cluster.harness import wait_for
 from tests.system.drills.world import HOSTS, World, drills
 
 pytestmark = pytest.mark.long

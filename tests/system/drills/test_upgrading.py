@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.compatibility.released.released_build import released_build
-from tests.system.cluster.harness import real_disk, wait_for
+from tests.evidence import real_disk
+from tests.system.cluster.harness import wait_for
 from tests.system.cluster.history import eventually
 from tests.system.drills.load import Load, verify
 from tests.system.drills.world import HOSTS, World
@@ -85,7 +86,7 @@ def test_three_members_upgrade_and_downgrade_under_load_without_data_loss(world:
 
 def _one_goes_up_and_back(world: World, load: Load, older: str) -> None:
     """While two members run the older build, no entry of the newer kind is logged, even if the newer build leads."""
-    world.shell("ssh m1 /opt/trimaran/bin/pip install /usr/src/trimaran-0.3.0 && ssh m1 systemctl restart trimaran")
+    world.shell("ssh m1 /opt/trimaran/bin/pip install /usr/src/trimaran-0.4.0 && ssh m1 systemctl restart trimaran")
     world.client(world.leader()).move_leader(
         world.client("m1").status().header.member_id
     ) if world.leader() != "m1" else None
@@ -108,7 +109,7 @@ def _the_older_build_is_refused(world: World, older: str) -> None:
     )
     assert re.search(f"the cluster is at version {NEWER}, (and|but) this build (is of|has) version {older}", said)
     world.shell(
-        "ssh m2 /opt/trimaran/bin/pip install /usr/src/trimaran-0.3.0; ssh m2 systemctl start trimaran; "
+        "ssh m2 /opt/trimaran/bin/pip install /usr/src/trimaran-0.4.0; ssh m2 systemctl start trimaran; "
         + world.healthy
     )
 
@@ -116,7 +117,7 @@ def _the_older_build_is_refused(world: World, older: str) -> None:
 def _the_older_build_does_not_join(world: World, older: str) -> None:
     peer = f"http://127.0.0.1:{world.ports['m4'][1]}"
     # The response is "unhealthy cluster" until a member that has just come back has been up for 5 seconds.
-    world.shell(f"until trimaran member add m4 --learner --peer-urls {peer}; do :; done")
+    world.shell(f"until trimaran member add m4 --learner --peer-urls {peer}; do sleep 0.5; done")
     cluster = ",".join(f"{host}=http://127.0.0.1:{world.ports[host][1]}" for host in HOSTS)
     own = ['name = "m4"', 'data-dir = "/var/lib/trimaran/data"', f'listen-peer-urls = "{peer}"']
     own += [

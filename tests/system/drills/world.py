@@ -16,7 +16,8 @@ import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
-from tests.build import PYTHONPATH, import_dirs
+from tests.build import PYTHONPATH
+from tests.compatibility.released.released_build import python_path
 from tests.servers import REPOSITORY, free_port
 from tests.system.cluster.client import Client
 from tests.system.cluster.harness import wait_for
@@ -58,7 +59,7 @@ esac
 
 def packages(root: Path) -> str:
     """The PYTHONPATH of the build in this directory; for the checkout, that of the build under test."""
-    return PYTHONPATH if root == REPOSITORY else os.pathsep.join(str(root / part) for part in import_dirs(root))
+    return PYTHONPATH if root == REPOSITORY else python_path(root)
 
 
 def drills(page: str) -> list[str]:
@@ -170,7 +171,7 @@ class World:
             self.configure(host, *lines)
         self.shell("for host in m1 m2 m3; do ssh $host systemctl start --no-block trimaran; done; " + self.healthy)
 
-    healthy = "until trimaran endpoint health >health 2>&1; do :; done"
+    healthy = "until trimaran endpoint health >health 2>&1; do sleep 0.5; done"
 
     def client(self, host: str) -> Client:
         return self._clients[host]
@@ -179,7 +180,7 @@ class World:
         return self.directory / host / "var/lib/trimaran/data"
 
     def journal(self, host: str) -> str:
-        path = self.directory / host / "journal"
+        path = self.directory / host / "journal.log"
         return path.read_text(errors="replace") if path.exists() else ""
 
     def journals(self) -> str:

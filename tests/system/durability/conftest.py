@@ -2,24 +2,22 @@
 
 from __future__ import annotations
 
-import shutil
 import sqlite3
-import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
-from tests.servers import REPOSITORY, trimaran
+from tests.evidence import real_disk
+from tests.servers import trimaran
 from tests.system.durability.workload import Ledger, Load
 
 
 @pytest.fixture(scope="module")
 def killed_once() -> Iterator[Path]:
     """A member's data directory as kill -9 left it, with its journals. Tests use a copy."""
-    with _directory() as directory:
+    with real_disk("durability-") as directory:
         server = trimaran(directory)
         server.start()
         with Load(server.address, [Ledger(0)], writes_max=50) as load:
@@ -42,14 +40,5 @@ def _await_state(path: Path) -> None:
 @pytest.fixture
 def disk() -> Iterator[Path]:
     """etcd's postmortem of the 3.5 data inconsistency: it was missed because tests ran on a tmpfs."""
-    with _directory() as directory:
+    with real_disk("durability-") as directory:
         yield directory
-
-
-@contextmanager
-def _directory() -> Iterator[Path]:
-    parent = REPOSITORY / ".pytest_cache"
-    parent.mkdir(exist_ok=True)
-    directory = Path(tempfile.mkdtemp(prefix="durability-", dir=parent))
-    yield directory
-    shutil.rmtree(directory)

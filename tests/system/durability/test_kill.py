@@ -14,6 +14,7 @@ from random import Random
 
 import pytest
 
+from tests.seeds import fault_seed
 from tests.servers import Server, ServerFailedError, trimaran
 from tests.system.durability.workload import Client, Ledger, Load, hash_kv, judge, unless_gone
 from trimaran.api import messages as pb
@@ -21,7 +22,7 @@ from trimaran.api import messages as pb
 pytestmark = pytest.mark.long
 
 KILLS = int(os.environ.get("TRIMARAN_KILLS", "25"))
-SEED = int(os.environ.get("TRIMARAN_KILL_SEED", "0")) or Random().getrandbits(32)
+SEED = fault_seed()
 WRITERS = 4
 #: One round in this many also kills during the start, or compacts before the kill.
 START_EVERY = 6
@@ -114,9 +115,6 @@ def test_acknowledged_writes_survive_kill_9(disk: Path, flags: tuple[str, ...]) 
         examine(server, ledgers, hashes, chance, revision)
         assert stop_in_order(server) == 0, server.log_tail()
         check_command(server, flags)
-    except BaseException:
-        sys.stderr.write(f"replay with TRIMARAN_KILL_SEED={SEED} TRIMARAN_KILLS={KILLS}\n")
-        raise
     finally:
         server.kill()
     assert sum(len(ledger.acknowledged) for ledger in ledgers) > kills

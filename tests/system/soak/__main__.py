@@ -9,7 +9,7 @@ import time
 
 import click
 
-from tests import build
+from tests import build, evidence
 from tests.compiled import run_compiled
 
 
@@ -30,6 +30,8 @@ def main(minutes, first_seed):
         try:
             run_round(seed, lambda line: click.echo(f"  {line}"))
         except BaseException:
+            for title, text in evidence.logs():
+                click.echo(f"--- {title}\n{text}", err=True)
             click.echo(f"to repeat this round: python -m tests.system.soak --minutes 0 --first-seed {seed}", err=True)
             raise
         seed += 1

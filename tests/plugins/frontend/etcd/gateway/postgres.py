@@ -16,7 +16,6 @@ import os
 import shutil
 import signal
 import subprocess
-import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -24,6 +23,7 @@ from typing import Any, TypeVar
 
 import pytest
 
+from tests.evidence import scratch
 from tests.servers import free_port, require_tool
 
 T = TypeVar("T")
@@ -174,8 +174,7 @@ class PostgresNode:
 @contextlib.contextmanager
 def postgres_nodes(names: Sequence[str], python: Path, stores: Sequence[str]) -> Iterator[list[PostgresNode]]:
     """Create nodes without starting them; their processes and files are removed at the end of the block."""
-    folder = Path(tempfile.mkdtemp(prefix="pg-", dir="/tmp"))
-    try:
+    with scratch("pg-", "/tmp") as folder:
         folder.chmod(0o700)
         nodes = [PostgresNode(name, folder, python.with_name("patroni"), stores) for name in names]
         if os.geteuid() == 0:
@@ -189,8 +188,6 @@ def postgres_nodes(names: Sequence[str], python: Path, stores: Sequence[str]) ->
         finally:
             for node in nodes:
                 node.kill()
-    finally:
-        shutil.rmtree(folder, ignore_errors=True)
 
 
 def require_postgres() -> None:
