@@ -1,6 +1,6 @@
 """`python -m tests.compiled [PYTEST ARGUMENTS]`: build the compiled wheel, as `pip install` does, and test it.
 
-Without arguments, it runs the tests that are not marked `long`.
+Without arguments, it runs the quick tier.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import click
 from tests.build import EXPECTED_VARIABLE, REPOSITORY, SITE_VARIABLE, is_compiled
 
 VARIABLE = "TRIMARAN_COMPILE"
-QUICK = ("-n", "4", "--dist", "loadfile", "-m", "not long")
+QUICK = ("-n", "3", "--dist", "loadfile", "@tests/quick.txt")
 
 
 @click.command(context_settings={"ignore_unknown_options": True})

@@ -6,7 +6,8 @@ import pytest
 
 from tests.servers import require_tool
 
-pytestmark = [pytest.mark.long, pytest.mark.source]  # the echo server subclasses a module that is otherwise compiled
+# The echo server subclasses a module that is otherwise compiled.
+pytestmark = [pytest.mark.long, pytest.mark.extended, pytest.mark.source]
 
 
 def test_every_server_echoes_the_request_and_is_measured_in_each_round() -> None:

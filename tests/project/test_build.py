@@ -21,8 +21,6 @@ from trimaran.order import Entry, EntryKind, HardState
 from trimaran_testing.storage import record
 
 EXPECTED = os.environ.get(build.EXPECTED_VARIABLE) or ("compiled" if build.is_compiled() else "pure Python")
-#: Selected by both `-m long` and `-m 'not long'`, so that each of the two runs checks its own build.
-in_each_run = pytest.mark.parametrize("run", ["quick", pytest.param("long", marks=pytest.mark.long)])
 
 
 def assert_is_under_test(module_file: str) -> None:
@@ -30,20 +28,17 @@ def assert_is_under_test(module_file: str) -> None:
     assert module_file.endswith(".so" if EXPECTED == "compiled" else ".py")
 
 
-@in_each_run
-def test_this_process_imports_the_expected_build(run: str) -> None:
+def test_this_process_imports_the_expected_build() -> None:
     assert running_build().kind == EXPECTED
     assert_is_under_test(store.__file__)
 
 
-@in_each_run
-def test_a_child_process_imports_the_expected_build(run: str, tmp_path: Path) -> None:
+def test_a_child_process_imports_the_expected_build(tmp_path: Path) -> None:
     code = "from trimaran.mvcc import store; print(store.__file__, end='')"
     assert_is_under_test(subprocess.check_output([sys.executable, "-c", code], text=True, cwd=tmp_path))
 
 
-@in_each_run
-def test_a_server_runs_the_expected_build(run: str, tmp_path: Path) -> None:
+def test_a_server_runs_the_expected_build(tmp_path: Path) -> None:
     with servers.running(servers.trimaran(tmp_path)) as server, trimaran.connect_blocking(server.url) as client:
         client.put("key", b"value")
         assert client.get("key").value == b"value"

@@ -25,7 +25,7 @@ from trimaran_cli.serve import serve
 from trimaran_cli.values import parse_duration
 from trimaran_client.blocking import BlockingRemoteClient
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.extended]
 
 
 def spellings(option: click.Parameter) -> dict[object, str]:

@@ -13,7 +13,7 @@ import pytest
 from tests.build import PYTHONPATH
 from tests.servers import REPOSITORY
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.extended]
 
 DOCS = REPOSITORY / "docs"
 _BLOCK = re.compile(r"```python\n((?:(?!```).)*)```\n\n```text\n(.*?)```", re.DOTALL)

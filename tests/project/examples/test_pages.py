@@ -22,7 +22,7 @@ from tests.build import PYTHONPATH
 from tests.servers import REPOSITORY, Server, etcd, require_tool, running, trimaran
 from trimaran_client import Auth, Cluster, Maintenance, RemoteClient
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.extended]
 
 ADDRESS = "127.0.0.1:2379"
 PAGES = ("client.md", "recipes.md", "from-other-stores.md", "embedding.md")

@@ -111,4 +111,4 @@ def test_the_readme_names_its_two_commands() -> None:
     readme = (REPOSITORY / "README.md").read_text()
     first_screen = "\n".join(readme.splitlines()[:32])
     assert "pip install -q . && .venv/bin/trimaran serve\n" in first_screen
-    assert "/pytest -n 4 --dist loadfile -m 'not long'\n" in first_screen
+    assert "/pytest -n 3 --dist loadfile @tests/quick.txt\n" in first_screen

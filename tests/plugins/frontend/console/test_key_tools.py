@@ -10,7 +10,7 @@ from tests.plugins.frontend.console.world import LIMITS, READER_PASSWORD, appoin
 from tests.servers import running, trimaran
 from tests.system.cluster.harness import wait_for
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.extended]
 
 LISTED = "[...document.querySelectorAll('.split > div:first-child tbody td:first-child')].map((each) => each.innerText)"
 MARKUP = "<img src=x onerror=alert(1)>"

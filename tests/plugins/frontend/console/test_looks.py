@@ -15,7 +15,7 @@ from tests.plugins.frontend.console.gateway import Gateway
 from tests.plugins.frontend.console.world import furnish
 from tests.servers import Server, running, trimaran
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.extended]
 
 VIEWS = ("overview", "top", "members", "keys", "watch", "leases", "users", "alarms")
 

@@ -14,7 +14,7 @@ from tests.plugins.frontend.console.world import READER_PASSWORD, ROOT_PASSWORD,
 from tests.servers import Server, running, trimaran
 from tests.system.cluster.harness import wait_for
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.extended]
 
 HOSTILE = "<img src=x onerror='window.pwned = 1'>\u202e\x1b"
 ESCAPED = r"<img src=x onerror='window.pwned = 1'>\u{202e}\x1b"
