@@ -1,7 +1,7 @@
 """A pytest plugin: `--costs N` lists the N test files that used the most CPU time.
 
 A run on two cores is limited by CPU time, whereas a file's duration mostly shows how busy the other workers were.
-A child process counts for the test that waits for its end.
+A child process is charged to the test that waits for it to exit.
 """
 
 import os

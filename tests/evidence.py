@@ -3,6 +3,7 @@
 pytest itself keeps `tmp_path`. Any other temporary directory that has logs must come from `scratch`.
 """
 
+import os
 import shutil
 import sys
 import tempfile
@@ -48,8 +49,11 @@ def real_disk(prefix):
 
 def logs(*directories):
     """(title, last lines) for the log of each running server, and each log in these and the scratch directories."""
-    paths = {path for directory in (*_in_use, *_left, *directories) for path in directory.rglob("*.log")}
-    return [(f"end of {path}", log_tail(path)) for path in sorted(paths | running_server_logs()) if path.is_file()]
+    paths = running_server_logs()
+    for directory in (*_in_use, *_left, *directories):
+        for folder, _, names in os.walk(directory):  # unlike rglob, it skips a folder that a running server removes
+            paths.update(Path(folder, name) for name in names if name.endswith(".log"))
+    return [(f"end of {path}", log_tail(path)) for path in sorted(paths) if path.is_file()]
 
 
 @pytest.hookimpl(wrapper=True)

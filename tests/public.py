@@ -25,7 +25,7 @@ PUBLIC = {
         "trimaran_support.*",
     ],
     "commands plugins": ["trimaran_cli.api"],
-    "a consensus built on Raft": ["trimaran.raft.Config", "trimaran.raft.Raft"],
+    "consensus plugins built on Raft": ["trimaran.raft.Config", "trimaran.raft.Raft"],
     "launchers and offline tools": ["trimaran.node", "trimaran_tools"],
     "files encrypted with a member's keys": [
         "trimaran_encrypted.Keyring",
@@ -50,6 +50,8 @@ PUBLIC = {
 FORMER = ["trimaran.member.call", "trimaran.runtime.node.NodeError"]
 #: Internal modules of public packages.
 INTERNAL = ["trimaran_support.self_signed"]
+#: Of these classes, only the members of an interface are public.
+INTERFACES = {"trimaran.raft.Raft": "trimaran.order.Consensus"}
 
 ENTRIES = [entry for entries in PUBLIC.values() for entry in entries]
 

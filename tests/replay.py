@@ -18,6 +18,8 @@ from tests.leaks import SUSPECTS
 from tests.seeds import SEED_VARIABLE
 
 _EXAMPLE = re.compile(r"@reproduce_failure\('([^']+)', b'([^']+)'\)")
+#: Read before any test can change them.
+_VARIABLES = {name: value for name, value in os.environ.items() if re.fullmatch("CI|TRIMARAN_.*", name)}
 #: They name the files of one CI run. `python -m tests.compiled` builds its own.
 _NOT_REPEATED = {build.SITE_VARIABLE, "TRIMARAN_TEST_WHEEL"}
 
@@ -44,7 +46,7 @@ def pytest_runtest_makereport(item, call):
 
 
 def _command(item, call):
-    variables = {name: value for name, value in os.environ.items() if re.fullmatch("CI|TRIMARAN_.*", name)}
+    variables = dict(_VARIABLES)
     if (seed := getattr(item.module, "SEED", None)) is not None:
         variables[SEED_VARIABLE] = str(seed)
     settings = [f"{name}={shlex.quote(variables[name])}" for name in sorted(variables.keys() - _NOT_REPEATED)]

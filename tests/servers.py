@@ -254,11 +254,12 @@ def running_server_logs() -> set[Path]:
 
 
 def log_tail(path: Path) -> str:
-    if not path.exists():
-        return ""
-    with path.open("rb") as log:
-        log.seek(max(0, path.stat().st_size - LOG_BYTES_SHOWN))
-        return log.read().decode(errors="replace")
+    try:
+        with path.open("rb") as log:
+            log.seek(max(0, log.seek(0, os.SEEK_END) - LOG_BYTES_SHOWN))
+            return log.read().decode(errors="replace")
+    except OSError as error:
+        return f"(cannot read the log: {error})"
 
 
 def _common(directory: Path, url: str) -> list[str]:

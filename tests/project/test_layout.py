@@ -7,7 +7,7 @@ import pytest
 from tests.build import REPOSITORY
 
 TESTS = REPOSITORY / "tests"
-#: No test in these may be marked `extended`.
+#: No test in these may be marked `extended`. Other files have such tests too, among tests that may be.
 GUARDS = [
     "kernel",
     "system",
@@ -17,17 +17,21 @@ GUARDS = [
     "compatibility/interop/test_secrets.py",
     "plugins/admission",
     "plugins/auth",
+    "plugins/observer",
     "plugins/order",
     "plugins/storage",
     "plugins/tasks",
     "plugins/testing",
     "plugins/transport",
+    "plugins/commands/test_snapshot_s3.py",
+    "plugins/frontend/etcd/test_client_tls.py",
     "plugins/frontend/console/test_access.py",
     "plugins/frontend/console/test_hostile.py",
     "project/deploy/test_chart_recovery.py",
     "project/deploy/test_chart_secrets.py",
     "project/deploy/test_image_settings.py",
     "project/examples/test_access_control.py",
+    "project/examples/test_compose.py",
 ]
 
 

@@ -16,7 +16,7 @@ import click
 import trimaran
 from tests.build import REPOSITORY
 from tests.compatibility.released import samples
-from tests.compatibility.released.released_build import python_path, released_build
+from tests.compatibility.released.released_build import package_path, released_build
 from tests.plugins.tasks.backup.live import archived
 from tests.servers import running
 
@@ -73,7 +73,7 @@ def _run(checkout, module, *arguments):
 
 def _environment(checkout):
     libraries = dict.fromkeys(sysconfig.get_path(name) for name in ("purelib", "platlib"))
-    return {"PYTHONPATH": os.pathsep.join([python_path(checkout), *libraries])}
+    return {"PYTHONPATH": os.pathsep.join([package_path(checkout), *libraries])}
 
 
 if __name__ == "__main__":

@@ -10,12 +10,12 @@ import pytest
 from tests.build import REPOSITORY, import_dirs
 from tests.servers import require_tool
 
-#: The version of each release by its commit, oldest first.
-RELEASES = {"81089b5": "0.1.0", "5aff342": "0.1.0", "401bb02": "0.2.0", "8697483": "0.3.0"}
+#: The commit of each release, oldest first. CHANGELOG.md has their versions.
+RELEASES = ["81089b5", "5aff342", "401bb02", "8697483"]
 
 
 def released_build(target: Path, release: str) -> Path:
-    """Write the release's files to a new directory. Its packages are in `python_path(target)`."""
+    """Write the release's files to a new directory. Its packages are in `package_path(target)`."""
     command = [require_tool("git"), "archive", release, "--", ".", ":!tests", ":!docs"]
     archive = subprocess.run(command, cwd=REPOSITORY, capture_output=True, check=False)
     if archive.returncode:
@@ -26,7 +26,7 @@ def released_build(target: Path, release: str) -> Path:
     return target
 
 
-def python_path(checkout: Path) -> str:
+def package_path(checkout: Path) -> str:
     return os.pathsep.join(str(checkout / part) for part in import_dirs(checkout))
 
 

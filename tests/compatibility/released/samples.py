@@ -74,7 +74,7 @@ def write_second_part(client):
 
 
 def contents(client):
-    """Everything that the store has, in JSON's types."""
+    """The store's contents, as JSON values."""
     revision, hashed, auth = client.get_prefix("").revision, client.maintenance.hash_kv(), client.auth
     leases = [client.lease_time_to_live(lease, keys=True) for lease in sorted(client.leases())]
     return {

@@ -20,6 +20,8 @@ from tests import public
 
 #: A path and its details: arguments with their positions, base classes of an error, options of a command.
 Entry = tuple[str, list[str]]
+#: An entry without any detail has no known signature.
+_NO_ARGUMENTS = "()"
 
 
 def surface(checkout: Path, names: Iterable[str]) -> Iterator[Entry]:
@@ -91,7 +93,8 @@ def _value(path: str, value: Any) -> Iterator[Entry]:
         return
     errors = [f"is {base.__name__}" for base in value.__mro__[1:] if issubclass(base, Exception)]
     yield path, errors + _arguments(value)
-    ours = [vars(base) for base in value.__mro__ if str(base.__module__).startswith("trimaran")]
+    interface = public.resolve(public.INTERFACES[path]) if path in public.INTERFACES else value
+    ours = [vars(base) for base in interface.__mro__ if str(base.__module__).startswith("trimaran")]
     # The keys of a TypedDict and the attributes of a Protocol exist only as annotations.
     for name in sorted({name for members in ours for name in [*members, *members.get("__annotations__", ())]}):
         if not name.startswith(("_", "test_")):  # the names of tests in a suite may change
@@ -110,7 +113,7 @@ def _arguments(function: Any) -> list[str]:
         (f"{p.name}=" if p.kind in by_name else f"{place}:{p.name}")
         + ("?" if p.default is not p.empty or p.kind in (p.VAR_KEYWORD, p.VAR_POSITIONAL) else "")
         for place, p in enumerate(parameters)
-    ]
+    ] or [_NO_ARGUMENTS]
 
 
 def _command(path: str, command: click.Command) -> Iterator[Entry]:
@@ -142,7 +145,7 @@ def breaks(released: dict[str, set[str]], today: dict[str, set[str]]) -> Iterato
         if path not in today:
             yield f"{path} is gone"
             continue
-        missing = {name.rstrip("?") for name in held} - {name.rstrip("?") for name in today[path]}
+        missing = {name.rstrip("?") for name in held - {_NO_ARGUMENTS}} - {name.rstrip("?") for name in today[path]}
         required = {name for name in today[path] - held if name[0].isdigit() or name.endswith("=")} if held else set()
         yield from (f"{path}: {name} is gone" for name in sorted(missing))
         yield from (f"{path}: {name} must now be given" for name in sorted(required) if not name.endswith("?"))

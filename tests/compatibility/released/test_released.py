@@ -63,7 +63,7 @@ def test_surface_of_the_release_is_kept(release: str) -> None:
 
 def test_nothing_has_left_the_public_list_since_the_last_release() -> None:
     listed = set(listed_names())
-    released = python_paths(recorded([*RELEASES][-1]))
+    released = python_paths(recorded(RELEASES[-1]))
     assert not [path for path in released if path not in listed and not is_member_of_a_class(path, listed)]
 
 
@@ -81,6 +81,8 @@ def is_member_of_a_class(path: str, listed: set[str]) -> bool:
         ("f | 0:a?", "f | 0:a", ["f: 0:a must now be given"]),
         ("f | 0:a?", "f | a=?", ["f: 0:a is gone"]),
         ("f | 0:a", "f | 0:a b=", ["f: b= must now be given"]),
+        ("f | ()", "f | 0:a?", []),
+        ("f | ()", "f | 0:a", ["f: 0:a must now be given"]),
         ("$ get | --rev=VALUE", "$ get | --rev", ["$ get: --rev=VALUE is gone"]),
     ],
 )

@@ -1,4 +1,4 @@
-"""Data that a release stored opens whole: its data directories, snapshot files and backup archives."""
+"""Data that a release stored opens intact: its data directories, snapshot files and backup archives."""
 
 import json
 import subprocess
@@ -15,7 +15,7 @@ from trimaran.errors import PermissionDenied
 pytestmark = pytest.mark.long
 
 #: The samples begin with 0.3.0. The upgrade drills run the earlier releases.
-WITH_SAMPLES = [*RELEASES][[*RELEASES].index("8697483") :]
+WITH_SAMPLES = RELEASES[RELEASES.index("8697483") :]
 
 
 @pytest.fixture(params=WITH_SAMPLES)
@@ -52,7 +52,7 @@ def assert_restores(source, folder, sample, contents, *flags):
 
 
 @pytest.mark.parametrize("sample", samples.SAMPLES)
-def test_data_directory_opens_whole_and_keeps_new_writes(folder, sample, expected):
+def test_data_directory_opens_intact_and_keeps_new_writes(folder, sample, expected):
     check = ["check", folder / "data", *samples.config_flags(folder, sample)]
     cli(*check)
     server = samples.member(folder, sample)
@@ -67,7 +67,7 @@ def test_data_directory_opens_whole_and_keeps_new_writes(folder, sample, expecte
 
 
 @pytest.mark.parametrize("sample", samples.BACKED_UP)
-def test_snapshot_restores_whole(folder, sample, expected):
+def test_snapshot_restores_completely(folder, sample, expected):
     assert_restores(folder / "snapshot.db", folder, sample, expected["last"])
 
 

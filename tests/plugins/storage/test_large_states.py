@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.compatibility.released.released_build import python_path, released_build
+from tests.compatibility.released.released_build import package_path, released_build
 from tests.plugins.storage.batches import record as key_value
 from trimaran.disk import space
 from trimaran.hooks.storage import StorageCorruptError, StorageError
@@ -179,7 +179,7 @@ class TestCoveringIndex:
         with closing(SqliteState(path)) as store:
             fill(store, 2000, 2000)
         older = released_build(path.parent / "older", "401bb02")
-        subprocess.run([sys.executable, "-c", WRITES, path], env={"PYTHONPATH": python_path(older)}, check=True)
+        subprocess.run([sys.executable, "-c", WRITES, path], env={"PYTHONPATH": package_path(older)}, check=True)
         assert has_index(path)
         with closing(SqliteState(path)) as store:
             assert [each.main for each in store.index_records((0, 0), 5000)] == [*range(3, 2002), 5000]

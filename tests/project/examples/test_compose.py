@@ -19,7 +19,7 @@ import pytest
 from tests.doc_examples import shown
 from tests.servers import REPOSITORY, child_environment, free_port
 
-pytestmark = [pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.long
 PAGE = (REPOSITORY / "docs" / "compose.md").read_text()
 
 

@@ -13,7 +13,7 @@ import pytest
 from tests.build import PYTHONPATH
 from tests.servers import REPOSITORY
 
-pytestmark = [pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.long
 
 DOCS = REPOSITORY / "docs"
 _BLOCK = re.compile(r"```python\n((?:(?!```).)*)```\n\n```text\n(.*?)```", re.DOTALL)
@@ -60,6 +60,7 @@ def test_every_block_that_is_a_program_is_run() -> None:
 
 
 @pytest.mark.parametrize("block", range(len(BLOCKS)))
+@pytest.mark.extended
 def test_code_block_prints_the_documented_output(block: int, tmp_path: Path) -> None:
     code, output = BLOCKS[block]
     assert run(["-W", "error", "-c", code], tmp_path) == output
@@ -71,11 +72,13 @@ def test_every_example_is_run() -> None:
 
 
 @pytest.mark.parametrize("name", sorted(EXAMPLES))
+@pytest.mark.extended
 def test_example_runs_and_prints_the_documented_output(name: str, tmp_path: Path) -> None:
     printed = run(["-W", "error", str(DOCS / "examples" / name)], tmp_path)
     assert printed.splitlines() == EXAMPLES[name]
 
 
+@pytest.mark.extended
 def test_example_project_passes_its_own_tests(tmp_path: Path) -> None:
     project = DOCS / "examples" / "testing_project"
     # Hypothesis may be installed here but is not the project's, and it warns of trio's use of it.

@@ -22,7 +22,7 @@ from tests.build import PYTHONPATH
 from tests.servers import REPOSITORY, Server, etcd, require_tool, running, trimaran
 from trimaran_client import Auth, Cluster, Maintenance, RemoteClient
 
-pytestmark = [pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.long
 
 ADDRESS = "127.0.0.1:2379"
 PAGES = ("client.md", "recipes.md", "from-other-stores.md", "embedding.md")
@@ -38,6 +38,7 @@ DESCRIBE: dict[str, Callable[[Path], Server]] = {"trimaran": trimaran, "etcd": e
 
 @pytest.mark.parametrize("kind", ["trimaran", "etcd"])
 @pytest.mark.parametrize("page", PAGES)
+@pytest.mark.extended
 def test_page_session_produces_the_documented_output(page: str, kind: str, tmp_path: Path) -> None:
     if kind == "etcd":
         require_tool("etcd")
@@ -47,6 +48,7 @@ def test_page_session_produces_the_documented_output(page: str, kind: str, tmp_p
 
 
 @pytest.mark.parametrize("program", range(len(PROGRAMS)))
+@pytest.mark.extended
 def test_program_prints_the_documented_output(program: int, tmp_path: Path) -> None:
     code, output = PROGRAMS[program]
     server = _secured(tmp_path) if f"https://{ADDRESS}" in code else trimaran(tmp_path / "server")

@@ -105,6 +105,8 @@ _CLIENT = (
 
 def _imports() -> Iterator[str]:
     yield table(["for", "import from"], [[audience, _codes(entries)] for audience, entries in public.PUBLIC.items()])
+    for name, interface in public.INTERFACES.items():
+        yield f"Of {code(name)}, only the constructor and the members of {code(interface)} are public."
     yield f"Internal, although in one of these packages: {_codes(public.INTERNAL)}."
     yield f"Documented by earlier releases, and kept for the programs that use them: {_codes(public.FORMER)}."
 

@@ -84,6 +84,19 @@ def test_three_members_upgrade_and_downgrade_under_load_without_data_loss(world:
     assert "Traceback" not in world.journals()
 
 
+@pytest.mark.parametrize("release", ["8697483"])
+def test_release_with_the_same_cluster_version_is_upgraded_and_rolled_back_under_load(world: World) -> None:
+    world.start()
+    with Load(world) as load:
+        for checkout in ("trimaran-0.4.0", "trimaran-0.2.0"):  # the second is the world's name for any older release
+            load.progress()
+            world.run(PAGE, "upgrade", lambda block, checkout=checkout: block.replace("trimaran-0.4.0", checkout))
+            assert cluster_versions(world) == {NEWER}
+        load.progress()
+    verify(world, load.acknowledged)
+    assert re.findall(r'"version": "(0[.\d]+)"', world.journal("m1")) == ["0.3.0", "0.4.0", "0.3.0"]
+
+
 def _one_goes_up_and_back(world: World, load: Load, older: str) -> None:
     """While two members run the older build, no entry of the newer kind is logged, even if the newer build leads."""
     world.shell("ssh m1 /opt/trimaran/bin/pip install /usr/src/trimaran-0.4.0 && ssh m1 systemctl restart trimaran")

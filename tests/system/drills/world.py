@@ -17,7 +17,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from tests.build import PYTHONPATH
-from tests.compatibility.released.released_build import python_path
+from tests.compatibility.released.released_build import package_path
 from tests.servers import REPOSITORY, free_port
 from tests.system.cluster.client import Client
 from tests.system.cluster.harness import wait_for
@@ -59,7 +59,7 @@ esac
 
 def packages(root: Path) -> str:
     """The PYTHONPATH of the build in this directory; for the checkout, that of the build under test."""
-    return PYTHONPATH if root == REPOSITORY else python_path(root)
+    return PYTHONPATH if root == REPOSITORY else package_path(root)
 
 
 def drills(page: str) -> list[str]:

@@ -1,6 +1,6 @@
 """kill -9 at random moments, under load and during start: every acknowledged write is there, complete, at its revision.
 
-TRIMARAN_KILLS sets the number of kills, TRIMARAN_KILL_SEED their moments.
+TRIMARAN_KILLS sets the number of kills, TRIMARAN_FAULT_SEED their moments.
 """
 
 from __future__ import annotations

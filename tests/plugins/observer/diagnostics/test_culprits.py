@@ -104,7 +104,6 @@ def signed_in(stack, cluster, name, user):
 
 
 @pytest.mark.parametrize("replication", ["raft", "postgresql"])
-@pytest.mark.extended
 def test_top_names_each_culprit(tmp_path, replication):
     with cluster_with_slow_authorizer(tmp_path, replication) as cluster, ExitStack() as stack:
         prepare(cluster)
