@@ -93,13 +93,20 @@ def _value(path: str, value: Any) -> Iterator[Entry]:
         return
     errors = [f"is {base.__name__}" for base in value.__mro__[1:] if issubclass(base, Exception)]
     yield path, errors + _arguments(value)
-    interface = public.resolve(public.INTERFACES[path]) if path in public.INTERFACES else value
-    ours = [vars(base) for base in interface.__mro__ if str(base.__module__).startswith("trimaran")]
-    # The keys of a TypedDict and the attributes of a Protocol exist only as annotations.
-    for name in sorted({name for members in ours for name in [*members, *members.get("__annotations__", ())]}):
+    names = _members(value)
+    if path in public.INTERFACES:
+        assigned = value.__init__.__code__.co_names  # includes the attributes of an instance
+        names = names.union(assigned) & _members(public.resolve(public.INTERFACES[path]))
+    for name in sorted(names):
         if not name.startswith(("_", "test_")):  # the names of tests in a suite may change
             member = getattr(value, name, None)
             yield f"{path}.{name}", _arguments(member) if inspect.isroutine(member) else []
+
+
+def _members(value: type) -> set[str]:
+    """The keys of a TypedDict and the attributes of a Protocol exist only as annotations."""
+    ours = [vars(base) for base in value.__mro__ if str(base.__module__).startswith("trimaran")]
+    return {name for members in ours for name in [*members, *members.get("__annotations__", ())]}
 
 
 def _arguments(function: Any) -> list[str]:
