@@ -6,6 +6,7 @@ COMMIT.txt has the surface of a past release; record.py writes it. Each line is 
 from __future__ import annotations
 
 import dataclasses
+import dis
 import inspect
 import sys
 from collections.abc import Iterable, Iterator
@@ -95,8 +96,8 @@ def _value(path: str, value: Any) -> Iterator[Entry]:
     yield path, errors + _arguments(value)
     names = _members(value)
     if path in public.INTERFACES:
-        assigned = value.__init__.__code__.co_names  # includes the attributes of an instance
-        names = names.union(assigned) & _members(public.resolve(public.INTERFACES[path]))
+        assigned = {each.argval for each in dis.get_instructions(value.__init__) if each.opname == "STORE_ATTR"}
+        names = (names | assigned) & _members(public.resolve(public.INTERFACES[path]))
     for name in sorted(names):
         if not name.startswith(("_", "test_")):  # the names of tests in a suite may change
             member = getattr(value, name, None)

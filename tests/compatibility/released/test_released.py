@@ -61,6 +61,14 @@ def test_surface_of_the_release_is_kept(release: str) -> None:
     assert not list(breaks(released, today))
 
 
+@pytest.mark.source
+def test_property_that_only_the_interface_still_has_is_not_in_the_surface(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(resolve("trimaran.raft.Raft"), "commit")
+    paths = dict(surface(REPOSITORY, ["trimaran.raft.Raft"]))
+    assert "trimaran.raft.Raft.term" in paths
+    assert "trimaran.raft.Raft.commit" not in paths
+
+
 def test_nothing_has_left_the_public_list_since_the_last_release() -> None:
     listed = set(listed_names())
     released = python_paths(recorded(RELEASES[-1]))
