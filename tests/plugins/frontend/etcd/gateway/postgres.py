@@ -167,13 +167,10 @@ class PostgresNode:
         )
         return done.stdout.strip()
 
-    def log_tail(self) -> str:
-        return "\n".join(self._log.read_text(errors="replace").splitlines()[-40:]) if self._log.exists() else ""
-
 
 @contextlib.contextmanager
 def postgres_nodes(names: Sequence[str], python: Path, stores: Sequence[str]) -> Iterator[list[PostgresNode]]:
-    """Create nodes without starting them; their processes and files are removed at the end of the block."""
+    """Create nodes without starting them; the block's end kills them, and removes their files unless it has failed."""
     with scratch("pg-", "/tmp") as folder:
         folder.chmod(0o700)
         nodes = [PostgresNode(name, folder, python.with_name("patroni"), stores) for name in names]
@@ -183,7 +180,7 @@ def postgres_nodes(names: Sequence[str], python: Path, stores: Sequence[str]) ->
             yield nodes
         except BaseException:
             for node in nodes:
-                print(f"--- log of {node.name}, {node.status()}\n{node.log_tail()}")  # noqa: T201 - shown on failure
+                print(f"status of {node.name}: {node.status()}")  # noqa: T201 - shown on failure
             raise
         finally:
             for node in nodes:
