@@ -65,7 +65,9 @@ HOT = (
     "trimaran_h2/frames.py",
     "trimaran_h2/headers.py",
     "trimaran/member/activity.py",
+    "trimaran/member/applier.py",
     "trimaran/member/auth.py",
+    "trimaran/member/fair_queue.py",
     "trimaran/member/peer_rpcs.py",
     "trimaran/member/core.py",
     "trimaran/member/peer_rpc.py",
@@ -86,6 +88,7 @@ HOT = (
     "trimaran/member/services/base.py",
     "trimaran/member/services/kv.py",
     "trimaran/member/services/lease.py",
+    "trimaran/member/services/renewals.py",
     "trimaran/member/services/watch.py",
     "trimaran/member/quota.py",
     "trimaran/member/steps.py",
@@ -150,7 +153,6 @@ HOT = (
 )
 #: Compiled too with TRIMARAN_COMPILE=all: the simulator, and what an embedded node's calls pass through.
 HOT_ALL = (
-    "trimaran_client/embedded/task_calls.py",
     "trimaran_client/embedded/backend.py",
     "trimaran_client/embedded/calls.py",
     "trimaran_client/requests.py",

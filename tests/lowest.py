@@ -14,11 +14,11 @@ from pathlib import Path
 PYPROJECT = Path(__file__).resolve().parent.parent / "pyproject.toml"
 #: The linters and the long tests' clients run at their newest versions only.
 _UNPINNED_EXTRAS = ("dev",)
-_BOUNDED = re.compile(r"(?P<name>[\w.-]+)(\[[\w,-]+\])?>=(?P<version>[\w.]+)")
+_BOUNDED = re.compile(r"(?P<name>[\w.-]+)(\[[\w,-]+\])?>=(?P<version>[\w.]+)(,<[\w.]+)?")
 
 
 def constraints(pyproject: str) -> list[str]:
-    """Raises ValueError for a requirement that is not of the form NAME>=VERSION."""
+    """Raises ValueError for a requirement that is not of the form NAME>=VERSION, with an optional upper bound."""
     project = tomllib.loads(pyproject)["project"]
     requirements = list(project["dependencies"])
     for extra, listed in project["optional-dependencies"].items():

@@ -160,14 +160,15 @@ def test_no_final_constant_is_a_fixed_length_tuple_of_floats(path: Path) -> None
 
 @pytest.mark.parametrize("modules", [DEFAULT, MODULES], ids=["default", "all"])
 def test_no_interpreted_class_inherits_from_a_compiled_one(modules: list[Path]) -> None:
-    """mypyc forbids such a class. Protocols, errors and named tuples stay Python classes; they all have a base."""
+    """mypyc forbids such a class. Protocols, errors and named tuples stay Python classes."""
     plain = {
         (path.relative_to(folder).with_suffix("").as_posix().replace("/", "."), node.name)
         for folder in PACKAGE_DIRS
         for path in modules
         if path.is_relative_to(folder)
         for node in ast.parse(path.read_text()).body
-        if isinstance(node, ast.ClassDef) and not node.bases
+        if isinstance(node, ast.ClassDef)
+        and not any(re.search("Protocol|Error|NamedTuple", ast.unparse(base)) for base in node.bases)
     }
     assert plain
     for path in (path for folder in PACKAGE_DIRS for path in folder.rglob("*.py") if path not in modules):

@@ -23,13 +23,26 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Writes on {{ $labels.instance }} do not commit.
-          description: Look for writes_stalled in its log. Typical causes are a hung disk or a missing synchronous standby.
+          description: Look for disk_stalled and writes_stalled in its log. Typical causes are a hung disk or a missing synchronous standby.
       - alert: TrimaranAlarmActive
         expr: max by (job, alarm_type) (etcd_debugging_server_alarms{job=~".*trimaran.*"}) == 1
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} rejects writes because of a {{ $labels.alarm_type }} alarm."
-          description: For NOSPACE, find what fills the store (trimaran usage), compact or delete, and disarm the alarm. For CORRUPT, replace the member that it names.
+          description: For NOSPACE, find what fills the store (trimaran usage), compact or delete, and disarm the alarm. For CORRUPT, keep every member's data, and see the manual's page on disaster recovery.
+      - alert: TrimaranMembersNotCompared
+        expr: trimaran_comparison_incomplete_seconds{job=~".*trimaran.*"} > 900
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot confirm that the members have the same data."
+          description: members_not_compared in its log names the members. Start or reconnect them.
+      - alert: TrimaranMemberRepaired
+        # A repair at the start happens before the first scrape, so the counter never shows an increase.
+        expr: trimaran_repairs_total{job=~".*trimaran.*"} > 0 unless trimaran_repairs_total == trimaran_repairs_total offset 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has repaired damaged data."
+          description: Check its disk and memory. state_damaged in its log gives the cause.
       - alert: TrimaranQuotaNearlyFull
         expr: >-
           etcd_mvcc_db_total_size_in_bytes{job=~".*trimaran.*"}

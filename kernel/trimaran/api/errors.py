@@ -504,6 +504,13 @@ class SessionExpired(ApiError):
     text = "mutex: session is expired"
 
 
+class Repairing(ApiError):
+    """Ends a stream on a member that repairs its state. etcd's Go client would give up a watch after NoLeader."""
+
+    code = StatusCode.UNAVAILABLE
+    text = "etcdserver: the member is repairing its state"
+
+
 class HistoryLost(ApiError):
     """The shared log was restored from a backup, or failed over to a copy that lagged behind."""
 

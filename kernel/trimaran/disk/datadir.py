@@ -20,7 +20,7 @@ from pathlib import Path
 from types import TracebackType
 
 from trimaran.disk.forks import release_in_children
-from trimaran.disk.fsync import fsync_dir, fsync_file
+from trimaran.disk.fsync import fsync_dir, fsync_file, replace_file  # noqa: F401 - 0.1.0 offered `fsync_file` here
 from trimaran.hooks.storage import StorageError, StorageForeignError, StorageLockedError
 
 #: In the first line of `format`. It increases when older releases must not use the directory any more.
@@ -41,6 +41,7 @@ _UNRELATED = "unrelated"
 _DATA_NAME = re.compile(r"member|log|log-dir|(log|state)(\.db|-\d+\.mdb).*")
 #: Link to the log's directory, if the log is elsewhere.
 LOG_LINK = "log-dir"
+#: What an interrupted `replace_file` leaves.
 _FORMAT_NEW = "format.new"
 #: Names allowed in an unused directory: files written here before `format`; those that mkfs, a file server or a desktop
 #: leave in the root of a volume; placeholders that keep an empty directory in a repository or an image; and a directory
@@ -330,14 +331,7 @@ def _write_format(path: Path, found: dict[str, str]) -> None:
     text = f"{_MAGIC} {version}\n" + "".join(f"{role} {name}\n" for role, name in sorted(found.items()))
     if (path / _FORMAT).exists() and (path / _FORMAT).read_text(encoding="utf-8") == text:
         return
-    fd = os.open(path / _FORMAT_NEW, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-    try:
-        os.write(fd, text.encode())
-        fsync_file(fd)
-    finally:
-        os.close(fd)
-    os.rename(path / _FORMAT_NEW, path / _FORMAT)
-    fsync_dir(path)
+    replace_file(path / _FORMAT, text.encode())
 
 
 def _file_id(fd: int) -> tuple[int, int]:

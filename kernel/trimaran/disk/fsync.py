@@ -42,6 +42,17 @@ def fsync_data(fd: int) -> None:
         fsync_file(fd)
 
 
+def replace_file(path: Path, data: bytes) -> None:
+    """Write a small file atomically and durably, with mode 0600."""
+    fresh = path.with_name(f"{path.name}.new")
+    with os.fdopen(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600), "wb") as file:
+        file.write(data)
+        file.flush()
+        fsync_file(file.fileno())
+    fresh.rename(path)
+    fsync_dir(path.parent)
+
+
 def fsync_dir(path: Path) -> None:
     """Make the names in a directory durable.
 

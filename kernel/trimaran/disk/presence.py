@@ -36,6 +36,9 @@ class Presence:
         """Both stores have written to their files: from now on, `check` requires them. Raises OSError."""
         self._seen = self._files()
 
+    def forget(self) -> None:
+        self._seen = None
+
     def check(self) -> None:
         """Raises StorageError if a file is missing; OSError if that cannot be determined."""
         if not self._has_lock():

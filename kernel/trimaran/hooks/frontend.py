@@ -48,7 +48,7 @@ class Condition(NamedTuple):
     """The member's condition, for probes.
 
     `alarms` are unique names from the API; `stopped` is the reason, or "" if it runs. `write_problem` says why
-    its writes do not commit, or is "".
+    its writes do not commit, or is "". While it `is_repairing`, it serves no requests, but should not be restarted.
     """
 
     alarms: Sequence[str] = ()
@@ -56,6 +56,7 @@ class Condition(NamedTuple):
     is_learner: bool = False
     stopped: str = ""
     write_problem: str = ""
+    is_repairing: bool = False
 
 
 class Served(Protocol):

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, Protocol, runtime_checkable
+from typing import Any, NamedTuple, Protocol, Self, runtime_checkable
 
 from trimaran.failures import StartupError
 from trimaran.hooks.log import Logger
@@ -70,10 +70,30 @@ class Position(NamedTuple):
     mark: int
 
 
+class ChainedPosition(Position):
+    """A position that also has the `chain` of its batch; 0 if that is unknown.
+
+    It unpacks and compares as a plain `Position`, so logs and wrappers that know no chain need not treat it differently.
+    """
+
+    chain: int = 0
+
+    def __new__(cls, index: int, term: int, mark: int, chain: int = 0) -> Self:
+        position = tuple.__new__(cls, (index, term, mark))
+        position.chain = chain
+        return position
+
+
+def chain_of(position: Position) -> int:
+    """The position's chain, or 0 if it has none."""
+    return position.chain if isinstance(position, ChainedPosition) else 0
+
+
 class Batch(NamedTuple):
     """Entries that were added together.
 
     `last` is the index of the last of its `count` entries. `mark` was chosen at random by its writer, and has 63 bits.
+    `chain` identifies this batch together with all batches before it, in at most 64 bits; 0 in a log without a chain.
     """
 
     last: int
@@ -81,6 +101,7 @@ class Batch(NamedTuple):
     term: int
     mark: int
     data: bytes
+    chain: int = 0
 
 
 class View(NamedTuple):
@@ -119,6 +140,11 @@ class SharedLog(Protocol):
 
     Retention. Only `trim` removes batches and their marks, and only `save` replaces the snapshot. Nothing expires, and
     nothing is evicted to limit the log's length or memory. A full log refuses the write instead.
+
+    Chain. A log that can lose batches, in a failover or a restore, should give each batch a `chain`: a hash of the batch's
+    index, term and mark and of the previous batch's chain, which never changes. Without one, a member misses the loss if a
+    repeated mark gets the same index and term again. In a log with a chain, `load` returns a `ChainedPosition`, and `save`
+    refuses a position whose chain is neither 0 nor that of its batch.
     """
 
     #: The same for all members that share this log, and different for every log. 64 bits, unsigned, not 0.

@@ -20,6 +20,8 @@ first call that writes creates missing files and migrates old ones; at a start, 
 
 Errors. A method that cannot do its work raises `StorageError`. If a write raises it, the member stops, and calls only
 `close` afterwards (a failed fsync must not be retried, because the kernel has marked the pages as clean).
+StorageCorruptError from the state makes the member repair itself: it closes both stores and opens them again. The kernel
+verifies what it reads from a state, with checksums in the bucket "checksums". A log must verify itself.
 Source: docs/design.md, "Order and durability".
 """
 
@@ -56,6 +58,10 @@ class StorageForeignError(StorageError):
 
 class StorageCorruptError(StorageError):
     """Stored data has a wrong checksum or violates an invariant. The text names the place. Nothing was changed."""
+
+
+class StorageUnrecognizedError(StorageForeignError, StorageCorruptError):
+    """Data is not in this plugin's format at all: it is either another program's, or damaged."""
 
 
 class LogContents(NamedTuple):
@@ -278,6 +284,8 @@ class StoragePlugin:
     `default_log` names the storage plugin for the log if the configuration names none; empty means this plugin itself.
     `on_disk` is False for a plugin that keeps nothing when the process ends. A store on a server keeps its data: the data
     directory then has only the member's identity.
+    `state_files` are glob patterns for the state's files in the data directory. A repair moves them away and opens an empty
+    store. Without them, it calls `install` on the damaged one.
     """
 
     name: str
@@ -288,3 +296,4 @@ class StoragePlugin:
     on_disk: bool = True
     options_type: type | None = None
     api_version: int = field(default=STORAGE_API_VERSION)
+    state_files: tuple[str, ...] = ()

@@ -52,6 +52,9 @@ class Link(Protocol):
         greeting: the greeting from `dial`; authenticated if the transport does that.
         proved: the other side has proved to be one of these members; None if the transport proves nothing. Empty for an
             accepted client that belongs to no member (yet).
+
+    A link may also have `received_bytes`, which grows while a message arrives. Without it, a link counts as dead if one
+    message takes longer than two election timeouts.
     """
 
     remote: str

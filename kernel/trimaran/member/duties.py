@@ -58,5 +58,6 @@ class Publication:
             self._is_done = True
             self._done()
         elif member.stopped is None:
-            self._failed(outcome.error)
+            if member.out_of_service is None:
+                self._failed(outcome.error)
             member.timers.call_after(member.config.heartbeat_s, self.propose)

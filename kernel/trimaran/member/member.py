@@ -16,17 +16,19 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Final, Protocol
 
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
 from trimaran.api.learner_policy import LearnerMode
 from trimaran.api.wire import varint
+from trimaran.member.applier import Applier
 from trimaran.member.config import MemberConfig
 from trimaran.member.core import MemberCore, MemberRandomness
 from trimaran.member.host import MemberHost
 from trimaran.member.leader_requests import LeaderRequests
-from trimaran.member.lease_expiry import expire_leases, take_over_leases
+from trimaran.member.lease_expiry import LeaseExpiry
 from trimaran.member.log_write import LogWrite
 from trimaran.member.peer_rpc import PeerRpc
 from trimaran.member.peer_rpcs import PeerRpcs
@@ -34,12 +36,12 @@ from trimaran.member.proposals import Proposals
 from trimaran.member.quota import FairQuota, Semaphore
 from trimaran.member.reads import Reads
 from trimaran.member.replication import CHANGING_MEMBERS, LocalLog, Replication
-from trimaran.member.request_trace import APPLY, COMMIT, PERSIST, RequestTraces
+from trimaran.member.request_trace import COMMIT, PERSIST, RequestTraces
+from trimaran.member.steps import Resume, Wait
 from trimaran.member.value_reads import ValueReads
-from trimaran.metrics.member import SLOW_APPLY_S
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.watch import WatchHub
-from trimaran.order import ConfChange, Entry, EntryKind, Message, Order, Role
+from trimaran.order import ConfChange, Entry, Message, Order, Role
 from trimaran.state.auth import MEMBER, Who
 from trimaran.state.entry import Kind
 from trimaran.state.machine import ApplyResult, Machine
@@ -66,6 +68,9 @@ NO_LEADER_ELECTIONS: Final = 3
 
 class OpenCall(Protocol):
     """A call that stays open after its request: a stream, or a response that takes several turns."""
+
+    #: False if it can be served by a member that applies no entries.
+    needs_state: bool
 
     def fail(self, error: ApiError) -> None: ...
 
@@ -104,8 +109,6 @@ class Member(MemberCore):
         self.replication: Replication = replication or LocalLog(order, config)
         self.hub = WatchHub(machine.store)
         self.listeners: list[MemberListener] = []
-        #: Called with the entries that have just been applied, for code that keeps a copy of the log.
-        self.on_applied: Callable[[Sequence[Entry]], None] | None = None
         self.stored_bytes = 0
         #: Whether this member is a learner, which does not vote; learners.py says what it serves.
         self.is_learner = False
@@ -120,15 +123,24 @@ class Member(MemberCore):
         self.proposals = Proposals(self, serial)
         self.leader_requests = LeaderRequests(self, self.proposals)
         self.reads = Reads(self, serial)
+        #: Confirms that this member still leads, without waiting for its state. Its contexts differ from those of reads.
+        self.leadership = Reads(self, serial | 1 << 63, needs_state=False)
+        self._leader_waits: dict[int, Resume] = {}
+        self._leader_wait_serial = 0
+        self._turn_jobs: list[Callable[[], None]] = []
         self.value_reads = ValueReads(self)
         self._write: LogWrite | None = None
         self._messages: list[Message] = []
-        self._deferred: list[Entry] = []
-        self._auth_seen = machine.auth.changed
+        self.applier = Applier(
+            self, self.hub, self.proposals, self.reads, self.leader_requests, self._apply_config, self._auth_changed
+        )
         self._leader_before = 0
         self._leader_term = 0
         self._leaderless_ticks = 0
         self.peer_rpcs = PeerRpcs(self, serial)
+        self._expiry = LeaseExpiry(
+            self.leader_requests, self.peer_rpcs, self.confirm_leadership, self.next_turn, self._leases_expired
+        )
         self._next_turn: deque[Callable[[None], None]] = deque()
         self.watches = FairQuota(WATCHES_MAX)
         self.renewals = FairQuota(RENEWALS_ALL_MAX)
@@ -146,6 +158,7 @@ class Member(MemberCore):
         #: Number of batches that the state store has committed; see `save_mark`.
         self.batches_saved = 0
         machine.lessor.now = now
+        machine.store.pending.on_failure = self.fail
         self._update_own_status()
 
     # Called by services.
@@ -188,6 +201,11 @@ class Member(MemberCore):
         self.proposals.add(kind, body, done, added_bytes, who, b"")
 
     @property
+    def is_reloading(self) -> bool:
+        """Over a shared log, a repaired member resumes before it has reloaded its state."""
+        return self.out_of_service is not None and self.store.retired
+
+    @property
     def is_current(self) -> bool:
         """Whether a read may run immediately, without asking others."""
         return self.machine.applied_index >= self.order.index_at_once() and self.stopped is None
@@ -200,10 +218,44 @@ class Member(MemberCore):
         if self.stopped is not None:
             done(self.stopped)
             return
+        if self.failure is not None:
+            done(self.out_of_service)
+            return
         if self.is_current:
             done(None)
             return
+        if self.is_stalled:
+            done(errors.NoLeader())
+            return
         self.reads.add(done if self.traces is None else self.traces.reading(done))
+        self.host.wake()
+
+    def confirm_leadership(self, done: Callable[[ApiError | None], None]) -> None:
+        """Like `read` on a leader, but `done` does not wait for the state: see `leadership.confirmed_index`."""
+        self.leadership.add(done)
+        self.host.wake()
+
+    def while_leading(self, wait: Wait, resume: Resume) -> None:
+        """Like `wait`, but `resume` gets an ApiError as soon as this member stops leading."""
+        self._leader_wait_serial += 1
+        self._leader_waits[self._leader_wait_serial] = resume
+        wait(partial(self._leader_wait_ended, self._leader_wait_serial))
+
+    def _leader_wait_ended(self, serial: int, value: object) -> None:
+        resume = self._leader_waits.pop(serial, None)
+        if resume is not None:
+            resume(value)
+
+    def unapplied(self, index: int) -> Sequence[Entry] | None:
+        """The entries after the applied one, at least up to `index`; None if they have not all arrived."""
+        consensus = self.order.consensus
+        if consensus is not None and index <= consensus.last_index:
+            return consensus.tail(self.machine.applied_index, index)
+        return list(self.applier.backlog) if index <= self.applier.last_index else None
+
+    def in_this_turn(self, job: Callable[[], None]) -> None:
+        """Run a job when the input of this turn has been read, to handle it as one batch."""
+        self._turn_jobs.append(job)
         self.host.wake()
 
     def next_turn(self, resume: Callable[[None], None]) -> None:
@@ -240,13 +292,19 @@ class Member(MemberCore):
         If a follower also receives entries to write, committed entries are applied in the next call: the leader waits
         for the write.
         """
-        if self._deferred:
-            deferred, self._deferred = self._deferred, []
-            self._apply(deferred)
+        applier = self.applier
+        while self._turn_jobs:
+            self._turn_jobs.pop()()
+        if applier.backlog and not applier.is_paused:
+            applier.run()
+        if self.proposals.queued:
+            self.proposals.admit()
         if self.proposals.entries:
             self.proposals.hand_over()
         if self.reads.new:
             self.reads.ask()
+        if self.leadership.new:
+            self.leadership.ask()
         order = self.order
         while order.has_ready():
             ready = order.ready()
@@ -258,14 +316,16 @@ class Member(MemberCore):
                 self._write.collect(ready)
             self._messages.extend(ready.messages)
             if ready.committed:
-                if self._deferred or (ready.entries and not self.is_leader):
-                    self._deferred.extend(ready.committed)
-                else:
-                    self._apply(ready.committed)
+                waits = applier.is_busy or (bool(ready.entries) and not self.is_leader)
+                applier.backlog.extend(ready.committed)
+                if not waits:
+                    applier.run()
             for state in ready.reads:
                 self.reads.confirmed(state)
+                self.leadership.confirmed(state)
             for context in ready.reads_dropped:
                 self.reads.dropped(context)
+                self.leadership.dropped(context)
 
     def take_log_write(self) -> LogWrite | None:
         """The next log write, or None. The runtime calls `log_written` when it is durable."""
@@ -288,7 +348,7 @@ class Member(MemberCore):
     @property
     def holds(self) -> bool:
         """Whether the last `pump` has left committed entries to apply."""
-        return bool(self._deferred)
+        return self.applier.is_busy
 
     @property
     def has_messages(self) -> bool:
@@ -321,40 +381,68 @@ class Member(MemberCore):
         """The link to this peer is broken: messages to it are lost."""
         self.linked_since.pop(peer, None)
         self.replication.peer_lost(peer)
+        if peer == self.order.forwards_to:
+            self.proposals.release_windows()
         self.host.wake()
 
-    def tick(self, now: float) -> None:
-        """One heartbeat interval has passed: advance the order, run timers, expire leases, end requests that timed out."""
-        self.machine.lessor.tick(now)
+    def tick(self, now: float, stalled_s: float = 0.0) -> None:
+        """One heartbeat interval has passed: advance the order, run timers, expire leases, end requests that timed out.
+
+        A request does not time out while its entry may be among those that wait to be applied. See `tick_leases` too.
+        """
         self.order.tick()
+        self.tick_leases(now, stalled_s)
         self.timers.run(now)
-        self.proposals.tick(now)
+        self.proposals.tick(self.applier.caught_up_with(now))
         self.peer_rpcs.tick(now)
-        if self.is_leader:
-            expire_leases(self.leader_requests, self._leases_expired)
-        elif not self.has_leader:
+        if not self.has_leader:
             self._tick_without_leader()
         self.reads.tick(now)
+        self.leadership.tick(now)
+
+    def tick_leases(self, now: float, stalled_s: float = 0.0) -> None:
+        """A part of `tick`. Also call it in between, at least every LEASE_TICK_S.
+
+        `stalled_s`: for how much of the time since the last call the process was paused, or its loop blocked.
+        """
+        self.machine.lessor.tick(now, stalled_s)
+        if self.is_leader and self.failure is None:
+            self._expiry.tick()
         self.host.wake()
+
+    def stall(self) -> None:
+        """Its disk hangs: send the clients that need current data to other members. Call it at every tick meanwhile."""
+        self.is_stalled = True
+        self.reads.stop(errors.NoLeader())
+        for call in [call for call, needs_leader in self._open_calls.items() if needs_leader and call.needs_state]:
+            call.fail(errors.NoLeader())
 
     @property
     def has_background_work(self) -> bool:
-        return bool(self._next_turn) or self._may_compact or self.hub.behind
+        return bool(self._next_turn) or self.applier.is_paused or self._may_compact or self.hub.behind
 
     @property
     def _may_compact(self) -> bool:
-        """A compaction waits for the state store, whose backlog would otherwise hold up writes. A save wakes the member."""
-        return self.machine.compacting and not self.store.retired and len(self.store.batch.dropped) < DROPPED_MAX
+        """A compaction waits for the state store, whose backlog would otherwise hold up writes. A save wakes the member.
+
+        It also waits for a paused entry or its events, which may need the records that it removes.
+        """
+        store = self.store
+        is_possible = self.machine.compacting and not (store.retired or store.is_hiding or self.hub.is_publishing)
+        return is_possible and len(store.batch.dropped) < DROPPED_MAX
 
     def background(self) -> bool:
         """Do one slice of each kind of long work; True if there is more.
 
         Slices are sized to take a few milliseconds, so that a turn of the loop stays short.
         """
+        was_applying = self.applier.is_paused
+        if was_applying:
+            self.applier.run()
         waiting = self._next_turn
         for _ in range(min(len(waiting), PIECES_PER_TURN)):
             waiting.popleft()(None)
-        more = bool(waiting)
+        more = bool(waiting) or was_applying
         activity = self.activity
         if self._may_compact:
             began = activity.stopwatch()
@@ -374,6 +462,8 @@ class Member(MemberCore):
         """
         batch = self.store.batch
         if not batch and self.machine.applied_index == self._saved_index:
+            return 0
+        if self.failure is not None or self.store.retired:
             return 0
         return 1 + len(batch.revisions) + len(batch.dropped) + batch.record_bytes // CHANGE_BYTES
 
@@ -413,7 +503,9 @@ class Member(MemberCore):
             self.end_streams(errors.HistoryLost())
         self.machine.retire()
         machine.count_on(self.metrics)
+        machine.pace = self.machine.pace
         machine.lessor.now = self.timers.now
+        machine.store.pending.on_failure = self.fail
         self.machine, self.store = machine, machine.store
         self.hub.restore(machine.store)
         self._auth_changed([None])  # any user's password may have changed
@@ -422,8 +514,29 @@ class Member(MemberCore):
         self._versions_taken.clear()
         self.saved_version = machine.version.current
         self.replication.log_replaced()
+        self.proposals.release_windows()
         self._update_own_status()
         self.reads.restored(machine.applied_index)
+
+    def suspend(self) -> None:
+        """After a failure: end all requests, and read nothing more from the store. The order continues, to hand over."""
+        assert self.out_of_service is not None, "a member is suspended after a failure"
+        self.store.retire()
+        self.applier.abandon()
+        self.machine.lessor.demote()
+        self._end_leadership(self.out_of_service)
+        self.proposals.stop(errors.TimeoutDueToLeaderFail())  # they may still be applied by the others
+        self.reads.stop(self.out_of_service)
+        self.end_streams(self.out_of_service)
+
+    def replace_order(self, order: Order) -> None:
+        """Forget the previous order, and what it has not written or sent, as a restart would."""
+        self.order = order
+        self._write, self._messages = None, []
+        if order.consensus is not None:
+            self.consensus, self.replication = order.consensus, LocalLog(order, self.config)
+        else:
+            self._role_changed(order.role, order.leader)
 
     def end_streams(self, error: ApiError) -> None:
         """End all calls that stay open. Their clients reopen them."""
@@ -433,70 +546,24 @@ class Member(MemberCore):
     def stop(self, error: ApiError) -> None:
         """End all waiting requests with `error`, and all later ones too."""
         self.stopped = error
+        self.applier.respond()
         self.proposals.stop(error)
         self.reads.stop(error)
+        self._end_leadership(error)
         self.peer_rpcs.stop(error)
         self.end_streams(error)
         self.value_reads.stop()
         self._next_turn.clear()
 
-    # Persist and apply.
-
-    def _apply(self, entries: Sequence[Entry]) -> None:
-        began = self.host.stopwatch()
-        if self.traces is not None:
-            self.traces.enter(APPLY, entries)
-        machine, proposals = self.machine, self.proposals
-        finished: list[tuple[Callable[[ApplyResult], None], ApplyResult]] = []
-        answered = bool(proposals.pending)
-        stopwatch, entry_began = self.activity.stopwatch, began
-        for entry in entries:
-            if entry.kind is EntryKind.CONFIG:
-                outcome = self._apply_config(entry)
-            else:
-                outcome = machine.apply(entry.index, entry.term, entry.data, answered=answered)
-                if machine.auth.changed != self._auth_seen:
-                    # A user who loses access to a key still gets its events up to this entry, and none after it.
-                    self._publish()
-                    self._auth_changed(machine.auth.take_dead_tokens())
-            if answered:
-                entry_ended = stopwatch()
-                outcome.apply_s, entry_began = entry_ended - entry_began, entry_ended
-            waiting = proposals.pending.pop(outcome.request_id, None)
-            if waiting is not None:
-                proposals.pending_bytes -= waiting[1]
-                finished.append((waiting[2], outcome))
-        last = entries[-1]
-        self.order.applied_to(last.index)
-        if self.on_applied is not None:
-            self.on_applied(entries)
-        if not machine.lessor.primary and self.is_leader:
-            take_over_leases(self.leader_requests)
-        self._publish()
-        ended = stopwatch()
-        self.activity.ran("applying entries", began, ended)
-        if ended - began > SLOW_APPLY_S:
-            self.metrics.slow_applies += 1
-        if self.traces is not None:
-            self.traces.applied(entries)
-        proposals.applied += len(finished)
-        for done, outcome in finished:
-            done(outcome)
-        self.reads.applied(last.index)
+    # Called by the applier.
 
     def _auth_changed(self, dead_tokens: Sequence[str | None]) -> None:
-        self._auth_seen = self.machine.auth.changed
         for listener in self.listeners:
             listener.auth_changed(dead_tokens)
 
     def _leases_expired(self, result: ApplyResult) -> None:
         for listener in self.listeners:
             listener.leases_expired(result)
-
-    def _publish(self) -> None:
-        changes = self.machine.take_changes()
-        if changes:
-            self.hub.publish(changes)
 
     def _apply_config(self, entry: Entry) -> ApplyResult:
         consensus = self.replication.consensus_for(CHANGING_MEMBERS)
@@ -523,6 +590,7 @@ class Member(MemberCore):
         now = self.host.now()
         if role is not Role.LEADER:
             self.machine.lessor.demote()
+            self._end_leadership(errors.LeaderChanged())
         if leader != self._leader_before:
             if self._leader_before:
                 self.leader_lost_at = now
@@ -531,9 +599,15 @@ class Member(MemberCore):
             self.leader_since = now
             self.metrics.leader_changes += leader != 0
             self.reads.leader_changed()
+            self.proposals.release_windows()
         if leader:
             self._leader_term, self._leaderless_ticks = self.order.term, 0
         self.host.role_changed(role, leader, self.order.term)
+
+    def _end_leadership(self, error: ApiError) -> None:
+        self.leadership.stop(error)
+        for serial in list(self._leader_waits):
+            self._leader_wait_ended(serial, error)
 
     def _tick_without_leader(self) -> None:
         self._leaderless_ticks += 1

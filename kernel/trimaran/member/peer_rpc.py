@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import IntEnum
-from struct import Struct, error
+from struct import Struct, error, pack, unpack_from
 from typing import Final, NamedTuple
 
 from trimaran.order import Message
@@ -23,7 +23,7 @@ _HEAD: Final = Struct(">BBQQQ")  # type, method, receiver, sender, number
 class PeerMethod(IntEnum):
     """The comments give the bodies of request and response. The numbers are part of the protocol and never change."""
 
-    LEASE_RENEW = 1  # lease id, signed 64 bits -> its remaining seconds, signed 64 bits; 0: no such lease
+    LEASE_RENEW = 1  # lease ids (one before version 3.7.4) -> the remaining seconds of each; 0: no such lease
     LEASE_TIME_TO_LIVE = 2  # LeaseTimeToLiveRequest -> LeaseTimeToLiveResponse without its header
     MEMBER_CHANGE = 3  # an encoded MemberChange -> index up to which the leader has applied, inclusive
     HASH_KV = 4  # revision, signed 64 bits -> HashKVResponse without its header
@@ -36,6 +36,14 @@ class PeerMethod(IntEnum):
     KEYS = 11  # the caller's id, 64 bits, and its KeyReport (trimaran_maintenance) -> the member's KeyReport
     REENCRYPT = 12  # like KEYS, after starting a re-encryption
     SERVICE = 13  # the name of a services plugin's handler, a NUL, and its request -> its response
+    FINGERPRINT = 14  # the index of a COMPARE entry -> the member's Fingerprint there; nothing while it computes that
+    OUTVOTED = 15  # the same index, and whether the member is ahead -> whether it repairs itself
+    LEASE_RENEW_PROMPTLY = 16  # like LEASE_RENEW, with -1 for a lease whose renewal would wait for the log
+    WAITING_RENEWALS = 17  # nothing -> the ids of the leases whose renewals wait at the member
+
+
+#: Calls on which leases depend. They must not wait behind entries on a link.
+_VITAL: Final = (PeerMethod.LEASE_RENEW, PeerMethod.LEASE_RENEW_PROMPTLY, PeerMethod.WAITING_RENEWALS)
 
 
 class PeerRpc(NamedTuple):
@@ -53,6 +61,10 @@ class PeerRpc(NamedTuple):
     is_response: bool = False
     refused: bool = False
 
+    @property
+    def is_vital(self) -> bool:
+        return self.method in _VITAL
+
     def encode(self) -> bytes:
         which = _REQUEST if not self.is_response else _REFUSAL if self.refused else _RESPONSE
         return _HEAD.pack(which, self.method, self.to, self.sender, self.number) + self.body
@@ -60,6 +72,15 @@ class PeerRpc(NamedTuple):
 
 _METHODS: Final = {int(method): method for method in PeerMethod}
 _WHICH: Final = {_REQUEST: (False, False), _RESPONSE: (True, False), _REFUSAL: (True, True)}
+
+
+def encode_numbers(numbers: list[int]) -> bytes:
+    """Lease ids or TTLs, each with 64 bits and a sign."""
+    return pack(f">{len(numbers)}q", *numbers)
+
+
+def decode_numbers(body: bytes) -> list[int]:
+    return list(unpack_from(f">{len(body) // 8}q", body))
 
 
 def decode_peer_message(data: bytes, decode: Callable[[bytes], Message]) -> Message | PeerRpc:

@@ -27,7 +27,14 @@ HELD_MAX: Final = 10_000
 #: Time until an unanswered request is sent again, in seconds. It doubles with each repetition.
 REPEAT_S: Final = 0.5
 #: Requests that are cheap, and harmless if they arrive twice.
-_REPEATABLE: Final = (PeerMethod.LEASE_RENEW, PeerMethod.LEASE_TIME_TO_LIVE, PeerMethod.STATUS, PeerMethod.VERSION)
+_REPEATABLE: Final = (
+    PeerMethod.LEASE_RENEW,
+    PeerMethod.LEASE_RENEW_PROMPTLY,
+    PeerMethod.WAITING_RENEWALS,
+    PeerMethod.LEASE_TIME_TO_LIVE,
+    PeerMethod.STATUS,
+    PeerMethod.VERSION,
+)
 
 #: On the wire, only this text marks the refusal of an unknown method.
 _UNSUPPORTED: Final = "does not support the peer RPC"
@@ -104,7 +111,9 @@ class PeerRpcs:
                 call.done(_error(rpc.body) if rpc.refused else rpc.body)
             return
         handler = self._handlers.get(rpc.method)
-        if handler is None:
+        if self._member.out_of_service is not None:
+            self._answer(rpc, self._member.out_of_service)
+        elif handler is None:
             text = f"member {self._member.id:x} {_UNSUPPORTED} {rpc.method}: upgrade it"
             self._answer(rpc, ApiError(text))
         else:

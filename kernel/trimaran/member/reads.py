@@ -28,8 +28,12 @@ Done = Callable[[ApiError | None], None]
 
 
 class Reads:
-    def __init__(self, member: MemberCore, first_serial: int) -> None:
+    """Without `needs_state`, a read ends when it is confirmed. `confirmed_index` is then the index that it would need."""
+
+    def __init__(self, member: MemberCore, first_serial: int, *, needs_state: bool = True) -> None:
         self._member = member
+        self._needs_state = needs_state
+        self.confirmed_index = 0
         self._serial = first_serial
         self.waiting = 0
         #: Reads that no read index request covers yet.
@@ -74,7 +78,8 @@ class Reads:
         asked = self._asked.pop(state.context, None)
         if asked is None:
             return  # the request was repeated meanwhile
-        if state.index <= self._member.machine.applied_index:
+        self.confirmed_index = state.index
+        if state.index <= self._member.machine.applied_index or not self._needs_state:
             self._finish(asked[2])
         else:
             self._serial += 1

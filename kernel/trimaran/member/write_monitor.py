@@ -19,11 +19,12 @@ if TYPE_CHECKING:
 
 #: Election timeouts without an applied proposal after which writes count as stalled.
 STALLED_ELECTIONS: Final = 3
+#: The kind and body of an entry that has no effect at any cluster version.
+NOTHING: Final = (Kind.LEASE_CHECKPOINT, b"")
 
 
 def propose_nothing(member: Member) -> None:
-    """Propose an entry that has no effect at any cluster version."""
-    member.propose(Kind.LEASE_CHECKPOINT, b"", lambda _: None)
+    member.propose(*NOTHING, lambda _: None)
 
 
 class WriteMonitor:
@@ -47,7 +48,7 @@ class WriteMonitor:
         if member.proposals.applied != self._applied:
             self._applied, self._waited_ticks = member.proposals.applied, 0
             self._report("")
-        elif member.has_leader and (self._waited_ticks or member.proposals.pending):
+        elif member.has_leader and not member.applier.is_paused and (self._waited_ticks or member.proposals.pending):
             self._wait()
         self.start()
 

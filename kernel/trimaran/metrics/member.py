@@ -54,6 +54,7 @@ class MemberMetrics:
         "ranges",
         "read_indexes_failed",
         "read_s",
+        "repairs",
         "slow_applies",
         "slow_read_indexes",
         "state_batch_records",
@@ -105,6 +106,7 @@ class MemberMetrics:
         self.backend_snapshot_s = Histogram(DATABASE_S)
         self.defragment_s = Histogram(DEFRAGMENT_S)
         self.defragmenting = 0
+        self.repairs = 0
         # The loop: durations of the member's turns; and how late ticks came, which includes delays by other tasks.
         self.turn_s = Histogram(TURN_S)
         self.lateness_s = Histogram(TURN_S)

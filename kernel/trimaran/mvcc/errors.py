@@ -38,11 +38,15 @@ class StoreReplaced(Exception):
     """The read needs older records, which a snapshot is replacing or has replaced. Repeat it on the new store."""
 
 
+class ChecksumError(Exception):
+    """What a state store has returned is not what was written to it."""
+
+
 class MissingRecord(Exception):
     """A record in the index is not in the state store: the data directory has lost a write."""
 
     def __init__(self, main: int, sub: int) -> None:
-        super().__init__(f"revision record ({main}, {sub}) is indexed but not stored; restore this member from a peer")
+        super().__init__(f"revision record ({main}, {sub}) is indexed but not stored")
         self.main = main
         self.sub = sub
 

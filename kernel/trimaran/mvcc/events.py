@@ -7,13 +7,15 @@ Source: etcd server/etcdserver/api/v3rpc/watch.go (behaviour).
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Generator, Sequence
 from typing import Final, NamedTuple
 
 from trimaran.api.wire import DELETE, PUT, encode_event, encode_tombstone, field_bytes, mod_revision
 from trimaran.mvcc.matching import Watcher
+from trimaran.mvcc.pace import BYTES_PER_KEY, KEYS_PER_DISK_READ, KEYS_PER_EVENT, Pace
 from trimaran.mvcc.revision import Revision
 from trimaran.mvcc.store import Store
+from trimaran.mvcc.values import is_stub
 
 #: Field number of WatchResponse.events.
 _EVENTS: Final = 11
@@ -42,6 +44,12 @@ class HistoryEvent:
         if self._plain is None:
             self._plain = self._encode(None)
         return self._plain
+
+    def cost(self, want_prev: bool) -> int:
+        """The work of `field`, in keys visited, apart from copying."""
+        record = self.record
+        has_prev = want_prev and self._with_prev is None and record.create_revision != record.main
+        return KEYS_PER_DISK_READ if has_prev and (self._prev is None or is_stub(self._prev)) else KEYS_PER_EVENT
 
     def _encode(self, prev: bytes | None) -> bytes:
         record = self.record
@@ -75,14 +83,26 @@ class Events:
         self.list: list[HistoryEvent] = []
         self._joined: dict[tuple[bool, bool, bool, int], Joined] = {}
 
-    def joined(self, watcher: Watcher) -> Joined:
-        """The events for this watcher: from its next revision on, after its filters."""
-        skipped = _skipped(self.list, watcher.next_revision)
-        options = (watcher.want_prev_kv, watcher.no_put, watcher.no_delete, skipped)
-        joined = self._joined.get(options)
-        if joined is None:
-            joined = self._joined[options] = _join(self.list[skipped:] if skipped else self.list, *options[:3])
+    def joined(self, watcher: Watcher) -> Joined | None:
+        """The events for this watcher: from its next revision on, after its filters. None before `join`."""
+        return self._joined.get(self._options(watcher))
+
+    def join(self, watcher: Watcher, pace: Pace) -> Generator[None, None, Joined]:
+        options = self._options(watcher)
+        want_prev, no_put, no_delete, skipped = options
+        fields: list[bytes] = []
+        for event in self.list[skipped:] if skipped else self.list:
+            if not (no_delete if event.record.tombstone else no_put):
+                cost = event.cost(want_prev)
+                field = event.field(want_prev)
+                fields.append(field)
+                if pace.ends_slice(cost + len(field) // BYTES_PER_KEY):
+                    yield
+        joined = self._joined[options] = Joined(b"".join(fields), len(fields))
         return joined
+
+    def _options(self, watcher: Watcher) -> tuple[bool, bool, bool, int]:
+        return watcher.want_prev_kv, watcher.no_put, watcher.no_delete, _skipped(self.list, watcher.next_revision)
 
 
 def _skipped(events: Sequence[HistoryEvent], next_revision: int) -> int:
@@ -97,9 +117,3 @@ def _skipped(events: Sequence[HistoryEvent], next_revision: int) -> int:
         else:
             high = middle
     return low
-
-
-def _join(events: Sequence[HistoryEvent], want_prev: bool, no_put: bool, no_delete: bool) -> Joined:
-    if no_put or no_delete:
-        events = [event for event in events if not (no_delete if event.record.tombstone else no_put)]
-    return Joined(b"".join([event.field(want_prev) for event in events]), len(events))

@@ -11,6 +11,7 @@ from struct import Struct
 from typing import Final
 
 _POSITION: Final = Struct("=QQ")
+_TWO_POSITIONS: Final = Struct("=QQQQ")
 POSITION_BYTES: Final = _POSITION.size
 _unpack_main: Final = Struct("=Q").unpack_from
 
@@ -18,6 +19,11 @@ _unpack_main: Final = Struct("=Q").unpack_from
 def append(history: bytearray, main: int, sub: int, tombstone: bool) -> None:
     """Add a position, which must be greater than all before it."""
     history += _POSITION.pack(main, sub << 1 | tombstone)
+
+
+def deletion(main: int, sub: int, tombstone_main: int, tombstone_sub: int) -> bytes:
+    """The two positions that a deletion adds: the key's last record, and its tombstone."""
+    return _TWO_POSITIONS.pack(main, sub << 1, tombstone_main, tombstone_sub << 1 | 1)
 
 
 def position(history: bytearray, i: int) -> tuple[int, int, bool]:

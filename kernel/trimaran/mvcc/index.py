@@ -13,7 +13,7 @@ Source: etcd server/storage/mvcc/key_index.go, index.go (behaviour).
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final
 
@@ -23,15 +23,13 @@ from trimaran.api.wire import mod_revision
 from trimaran.mvcc import history
 from trimaran.mvcc.key_counts import KeyCounts
 from trimaran.mvcc.revision import Revision
+from trimaran.mvcc.sorted_keys import add_all, remove_all, sorted_steps
 from trimaran.mvcc.values import UNLIMITED, ValueCache, encode_stub
 
 Position = tuple[int, int]
 
-#: Above this number of deleted keys, they are added to `ghosts` together.
+#: Above this number of deleted keys, they are moved to `ghosts` together.
 _BULK_KEYS: Final = 32
-#: If at least one key in this many is deleted, sorting the others again is faster than removing each.
-_REBUILT_SHARE: Final = 8
-_SORT_SLICE_KEYS: Final = 20_000
 #: New keys that may wait for their place among the sorted keys. Adding them takes a few milliseconds.
 _NEW_KEYS: Final = 2_048
 
@@ -93,14 +91,18 @@ class KeyIndex:
         history.append(past, main, self.subs.pop(key, 0), False)
         return past
 
-    def delete(self, keys: Sequence[bytes], main: int, first_sub: int) -> None:
+    def delete(self, keys: list[bytes], main: int, first_sub: int) -> None:
         """Add a tombstone to each of these live keys, in ascending order, with subs from first_sub on."""
         sub = first_sub
         for key in keys:
             prev = self.live.pop(key)
             self.values.replaced(key, prev, None)
-            past = self._retire(key, mod_revision(prev))
-            history.append(past, main, sub, True)
+            positions = history.deletion(mod_revision(prev), self.subs.pop(key, 0), main, sub)
+            past = self.older.get(key)
+            if past is None:
+                self.older[key] = bytearray(positions)
+            else:
+                past += positions
             sub += 1
         self.key_counts.record_deletions(main, keys)
         if len(keys) <= _BULK_KEYS:
@@ -108,19 +110,8 @@ class KeyIndex:
                 self.keys.remove(key)
                 self.ghosts.add(key)
         else:
-            self._remove_sorted(keys)
-            self.ghosts.update(keys)
-
-    def _remove_sorted(self, keys: Sequence[bytes]) -> None:
-        """Remove many keys, which have left `live`, from the sorted keys."""
-        ordered = self.keys
-        first, last = ordered.bisect_left(keys[0]), ordered.bisect_right(keys[-1])
-        if len(ordered) <= _REBUILT_SHARE * len(keys):
-            between = [key for key in ordered[first:last] if key in self.live] if last - first > len(keys) else []
-            self._keys = SortedList(ordered[:first] + between + ordered[last:])
-        else:
-            for key in keys:
-                ordered.remove(key)
+            remove_all(self.keys, keys)
+            add_all(self.ghosts, keys)
 
     def undo(self, record: Revision, prev: bytes | None) -> None:
         """Undo the newest change of a key; `prev` is the KeyValue it had before."""
@@ -276,22 +267,7 @@ class KeyIndex:
         self.key_counts = KeyCounts(revision)
         keys = list(self.live)
         if in_steps:
-            keys = yield from _sorted_steps(keys)
+            keys = yield from sorted_steps(keys)
         self._keys = SortedList(keys)
         yield
-        self.ghosts = SortedList((yield from _sorted_steps([key for key in self.older if key not in self.live])))
-
-
-def _sorted_steps(keys: list[bytes]) -> Generator[None, None, list[bytes]]:
-    """Sort in steps: first small runs, then merges of two (sorting two runs is one linear merge)."""
-    runs = []
-    for start in range(0, len(keys), _SORT_SLICE_KEYS):
-        runs.append(sorted(keys[start : start + _SORT_SLICE_KEYS]))
-        yield
-    while len(runs) > 1:
-        merged = []
-        for i in range(0, len(runs), 2):
-            merged.append(sorted(runs[i] + runs[i + 1]) if i + 1 < len(runs) else runs[i])
-            yield
-        runs = merged
-    return runs[0] if runs else []
+        self.ghosts = SortedList((yield from sorted_steps([key for key in self.older if key not in self.live])))

@@ -7,7 +7,7 @@ missing there are newer than all it has.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from operator import attrgetter
 from typing import Final
 
@@ -25,13 +25,20 @@ _position: Final = attrgetter("position")
 
 
 class Pending:
-    """An overlay of a RevisionView."""
+    """An overlay of a RevisionView.
 
-    __slots__ = ("_records", "_view")
+    Attributes:
+        has_failed: a read of the view has raised an error, or has not found a record.
+        on_failure: gets that error, and returns the one to raise instead.
+    """
+
+    __slots__ = ("_records", "_view", "has_failed", "on_failure")
 
     def __init__(self, view: RevisionView) -> None:
         self._view: RevisionView | None = view
         self._records: list[Revision] = []
+        self.has_failed = False
+        self.on_failure: Callable[[Exception], Exception] | None = None
 
     def __len__(self) -> int:
         return len(self._records)
@@ -44,6 +51,10 @@ class Pending:
         if self._view is None:
             raise StoreReplaced
         return self._view
+
+    def _failed(self, error: Exception) -> Exception:
+        self.has_failed = True
+        return error if self.on_failure is None else self.on_failure(error)
 
     def add(self, records: Iterable[Revision]) -> None:
         self._records += records
@@ -62,9 +73,13 @@ class Pending:
         i = bisect_left(self._records, (main, sub), key=_position)
         if i < len(self._records) and self._records[i].position == (main, sub):
             return self._records[i].wire
-        wire = self._attached().revision(main, sub)
+        view = self._attached()
+        try:
+            wire = view.revision(main, sub)
+        except Exception as error:
+            raise self._failed(error)  # noqa: B904 - it may be the same error
         if wire is None:
-            raise MissingRecord(main, sub)
+            raise self._failed(MissingRecord(main, sub))
         return wire
 
     def records(self, start: tuple[int, int], limit: int) -> list[Revision]:
@@ -72,7 +87,11 @@ class Pending:
 
         Records that a compaction has dropped may still be among them, below its revision.
         """
-        found = self._attached().revisions(start, limit)
+        view = self._attached()
+        try:
+            found = view.revisions(start, limit)
+        except Exception as error:
+            raise self._failed(error)  # noqa: B904 - it may be the same error
         if len(found) < limit and self._records:
             after = (found[-1].main, found[-1].sub + 1) if found else start
             i = bisect_left(self._records, after, key=_position)

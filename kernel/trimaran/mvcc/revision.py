@@ -6,6 +6,7 @@ Source: etcd server/storage/mvcc/revision.go (behaviour).
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from struct import Struct
 from typing import Final
 
@@ -64,6 +65,20 @@ class Revision:
 
     def __repr__(self) -> str:
         return f"Revision{self.fields()!r}"
+
+
+def in_parts(records: Iterable[Revision], records_max: int, bytes_max: int) -> Iterator[list[Revision]]:
+    """Split records into lists, none of them empty. A list ends with the record that reaches either limit."""
+    part: list[Revision] = []
+    size = 0
+    for record in records:
+        part.append(record)
+        size += len(record.wire)
+        if len(part) == records_max or size >= bytes_max:
+            yield part
+            part, size = [], 0
+    if part:
+        yield part
 
 
 def revision_key(main: int, sub: int, tombstone: bool) -> bytes:

@@ -2,7 +2,7 @@
 
 Owns the revision counter, the compaction revision, the key index, and the records that are not in the view yet. It
 serves reads; writes use one WriteTxn at a time. Changes are recorded in `batch`, which the owner takes and commits at
-any time, replacing it between transactions. Knows nothing of users, watches or time, and of leases only that a KeyValue
+any time: a transaction adds to it only when it ends. Knows nothing of users, watches or time, and of leases only that a KeyValue
 names one.
 
 Invariants: `revision` never decreases, even after restarts; `compact_revision` <= `revision`; no result depends on the
@@ -12,7 +12,7 @@ Source: etcd server/storage/mvcc/kvstore.go, kvstore_txn.go (behaviour).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
@@ -21,8 +21,10 @@ from trimaran.metrics.member import MemberMetrics
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.errors import CompactedRevision, FutureRevision
 from trimaran.mvcc.index import KeyIndex, Position
+from trimaran.mvcc.pace import BYTES_PER_KEY, KEYS_PER_DISK_READ, Pace
+from trimaran.mvcc.pace import SLICE_KEYS as SLICE_KEYS
 from trimaran.mvcc.pending import SLICE_BYTES, Pending
-from trimaran.mvcc.revision import Revision, revision_key
+from trimaran.mvcc.revision import Revision, in_parts, revision_key
 from trimaran.mvcc.txn import WriteTxn
 from trimaran.mvcc.values import UNLIMITED, ValueRead, is_stub, key_of
 from trimaran.mvcc.view import RevisionView
@@ -33,9 +35,8 @@ META_BUCKET: Final = "meta"
 SCHEDULED_COMPACT_KEY: Final[bytes] = b"scheduledCompactRev"
 FINISHED_COMPACT_KEY: Final[bytes] = b"finishedCompactRev"
 
-#: Records read, or keys visited, per slice; this takes a few ms.
+#: Records read per slice; this takes a few ms.
 SLICE_RECORDS: Final = 2_000
-SLICE_KEYS: Final = 1_000
 #: Looking up one older record in the view, which may read from the disk, counts as visiting this many keys.
 _KEYS_PER_FETCH: Final = 10
 #: Records read at a time when loading. This many stay in the processor's cache until they are indexed; 2,000 take 20 %
@@ -85,17 +86,6 @@ class HashBlock(NamedTuple):
     summary: tuple[int, int]
 
 
-def _passing_part(records: Iterator[Revision]) -> list[Revision]:
-    part: list[Revision] = []
-    size = 0
-    for record in records:
-        part.append(record)
-        size += len(record.wire)
-        if len(part) == _PASSING_RECORDS or size >= _LOAD_BYTES:
-            break
-    return part
-
-
 class Store:
     """Call `load` (or run `load_slices` to its end) before anything else.
 
@@ -104,11 +94,12 @@ class Store:
         compact_revision: reads below it are refused; -1 for a store that was never compacted.
         finished_compact_revision: up to here, unreachable records are known to be removed; -1 for none.
         dropping_revision: up to here, a compaction has begun to remove records; -1 for none.
-        batch: the recorded changes. Replace it only between transactions.
+        batch: the recorded changes.
         hashes: those of finished compactions, newest last (see compaction.py).
         hash_blocks: those of the latest compaction, if it has finished with a hash (see hash_blocks.py).
         leased: lease by key after `load`; the owner takes it and sets it to an empty dict.
         retired: see `retire`.
+        is_hiding: the open transaction is paused, and has changed the index. Reads then find `revision` in the history.
         values: the cache of current values. Reads return whole KeyValues, unless they say that they may return stubs.
     """
 
@@ -131,6 +122,7 @@ class Store:
         self.hash_blocks: list[HashBlock] = []
         self.leased: dict[bytes, int] = {}
         self.retired = False
+        self.is_hiding = False
         self._has_records = False
         #: Counts the store's operations.
         self.metrics = MemberMetrics()
@@ -144,10 +136,10 @@ class Store:
 
     def load_passing(self, records: Iterable[Revision]) -> Iterator[Revision]:
         """Pass on all records that the view will have, and load them by the way: `load_slices` then reads none again."""
-        return chain.from_iterable(self._load_parts(iter(records)))
+        return chain.from_iterable(self._load_parts(records))
 
-    def _load_parts(self, records: Iterator[Revision]) -> Iterator[list[Revision]]:
-        while part := _passing_part(records):
+    def _load_parts(self, records: Iterable[Revision]) -> Iterator[list[Revision]]:
+        for part in in_parts(records, _PASSING_RECORDS, _LOAD_BYTES):
             self._load(part)
             yield part
         self._has_records = True
@@ -200,11 +192,14 @@ class Store:
 
     def peek(self, key: bytes) -> bytes | None:
         """The current KeyValue or its stub; None for a missing key."""
+        if self.is_hiding:
+            seen = self.index.at(key, self.revision)
+            return None if seen is None else self._fetch(seen)
         return self.index.live.get(key)
 
     def get(self, key: bytes) -> bytes | None:
         """The hot path of a Get: the current KeyValue; None for a missing key."""
-        wire = self.index.live.get(key)
+        wire = self.peek(key) if self.is_hiding else self.index.live.get(key)
         if wire is None:
             return None
         if not is_stub(wire):
@@ -216,6 +211,18 @@ class Store:
     def whole(self, wire: bytes) -> bytes:
         """The KeyValue of a stub whose record is not compacted. Anything else is returned unchanged."""
         return self.finish_read(self.begin_read([wire]), may_evict=False)[0] if is_stub(wire) else wire
+
+    def whole_slices(self, wires: list[bytes], pace: Pace) -> Generator[None, None, list[bytes]]:
+        """`whole` for each of these. Their revision must stay readable."""
+        if not self.values.has_stubs:
+            return wires
+        found: list[bytes] = []
+        for wire in wires:
+            whole = self.whole(wire)
+            found.append(whole)
+            if pace.ends_slice(1 if whole is wire else KEYS_PER_DISK_READ + len(whole) // BYTES_PER_KEY):
+                yield
+        return found
 
     def begin_read(self, stubs: list[bytes]) -> ValueRead:
         positions: list[Position] = []
@@ -324,7 +331,7 @@ class Store:
             return self._single(key, revision, count_only, current)
         end = None if range_end == b"\0" else range_end
         first, last = self.index.bounds(key, end)
-        if revision == current:
+        if revision == current and not self.is_hiding:
             stop = min(last, first + limit) if limit > 0 else last
             return RangeResult(current, [] if count_only else self.index.current(first, stop), last - first)
         count = self._count_by_census(key, end, revision, last - first)
@@ -347,6 +354,19 @@ class Store:
         if revision < self.compact_revision:
             raise CompactedRevision(revision, self.compact_revision)
         return revision
+
+    def live_count(self, key: bytes, range_end: bytes) -> int:
+        """The number of live keys in a range with an end, for estimates: it includes a paused transaction. O(log n)."""
+        first, last = self.index.bounds(key, None if range_end == b"\0" else range_end)
+        return last - first
+
+    def check_readable(self, revision: int) -> None:
+        """Raises CompactedRevision or FutureRevision."""
+        self._readable(revision, self.revision)
+
+    def _is_live(self, revision: int) -> bool:
+        """Whether nothing was written since, so that the live keys are the visible ones."""
+        return revision == self.revision and not self.is_hiding
 
     def _single(self, key: bytes, revision: int, count_only: bool, current: int) -> RangeResult:
         seen: bytes | Position | None = self.peek(key) if revision == current else self.index.at(key, revision)
@@ -418,7 +438,7 @@ class Store:
         cursor: bytes | None = key
         while cursor is not None and wanted:
             self._readable(revision, self.revision)
-            if revision == self.revision:  # nothing was written since, so the live keys are the visible ones
+            if self._is_live(revision):
                 kvs, cursor = self._newest(cursor, end, SLICE_KEYS if wanted < 0 else min(SLICE_KEYS, wanted))
                 count = len(kvs)
                 yield RangeSlice(kvs, count)
@@ -456,7 +476,7 @@ class Store:
             return
         end = None if range_end == b"\0" else range_end
         first, last = self.index.bounds(key, end)
-        count = last - first if revision == self.revision else self._count_by_census(key, end, revision, last - first)
+        count = last - first if self._is_live(revision) else self._count_by_census(key, end, revision, last - first)
         if count is not None:
             yield count, False
             return
@@ -473,6 +493,18 @@ class Store:
         assert self._txn is None, "a transaction is open"
         self._txn = WriteTxn(self)
         return self._txn
+
+    def pause_txn(self) -> None:
+        """Let others read until `resume_txn`. They do not see the open transaction, if there is one."""
+        self.is_hiding = self._txn is not None and self._txn.changed
+
+    def resume_txn(self) -> None:
+        self.is_hiding = False
+
+    def abort_txn(self) -> None:
+        """Undo the open transaction, if there is one."""
+        if self._txn is not None:
+            self._txn.abort()
 
     def end_txn(self, txn: WriteTxn, records: list[Revision]) -> None:
         """Called by WriteTxn: it has ended and written these records."""

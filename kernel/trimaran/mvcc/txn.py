@@ -1,15 +1,17 @@
 """A write transaction: changes that become visible together, at one revision.
 
-Changes go directly into the index, so the transaction reads its own writes; `abort` undoes them one by one. Nothing
-else may use the store meanwhile: the apply loop opens, uses and ends a transaction without interruption.
+Changes go directly into the index, so the transaction reads its own writes; `abort` undoes them one by one. Others
+may read meanwhile only if it is paused (`Store.pause_txn`), and nothing else may write.
 Source: etcd server/storage/mvcc/kvstore_txn.go (behaviour).
 """
 
 from __future__ import annotations
 
+from collections.abc import Generator
 from typing import TYPE_CHECKING
 
 from trimaran.api.wire import encode_kv, encode_tombstone, lineage
+from trimaran.mvcc.pace import KEYS_PER_DELETION, Pace, to_end
 from trimaran.mvcc.revision import Revision
 
 if TYPE_CHECKING:
@@ -56,6 +58,9 @@ class WriteTxn:
     def whole(self, wire: bytes) -> bytes:
         return self._store.whole(wire)
 
+    def whole_slices(self, wires: list[bytes], pace: Pace) -> Generator[None, None, list[bytes]]:
+        return self._store.whole_slices(wires, pace)
+
     def range(
         self,
         key: bytes,
@@ -89,31 +94,45 @@ class WriteTxn:
 
     def delete_range(self, key: bytes, range_end: bytes) -> list[bytes]:
         """Delete the keys that `range` finds for the same bounds; returns their KeyValues or stubs, in key order."""
+        return to_end(self.delete_slices(key, range_end, Pace()))
+
+    def delete_slices(self, key: bytes, range_end: bytes, pace: Pace) -> Generator[None, None, list[bytes]]:
+        """`delete_range` in slices."""
         self.metrics.deletes += 1
-        index = self._store.index
+        index, before = self._store.index, len(self.prevs)
         if not range_end:
-            keys = [key] if key in index.live else []
-        else:
+            self._delete([key] if key in index.live else [])
+            return self.prevs[before:]  # type: ignore[return-value]  # a deleted key had a KeyValue
+        while True:
             first, last = index.bounds(key, None if range_end == b"\0" else range_end)
-            keys = index.keys[first:last]
-        return self._delete(keys)
+            stop = min(last, first + _part_keys(pace))
+            self._delete(index.keys[first:stop])
+            if pace.ends_slice((stop - first) * KEYS_PER_DELETION):
+                yield
+            if stop == last:
+                return self.prevs[before:]  # type: ignore[return-value]
 
     def delete_keys(self, keys: list[bytes]) -> None:
         """Like `delete_range` for each of these keys, which must exist and be in ascending order."""
         self.metrics.deletes += len(keys)
         self._delete(keys)
 
-    def _delete(self, keys: list[bytes]) -> list[bytes]:
+    def delete_keys_in_slices(self, keys: list[bytes], pace: Pace) -> Generator[None, None, None]:
+        for first in range(0, len(keys), _part_keys(pace)):
+            part = keys[first : first + _part_keys(pace)]
+            self.delete_keys(part)
+            if pace.ends_slice(len(part) * KEYS_PER_DELETION):
+                yield
+
+    def _delete(self, keys: list[bytes]) -> None:
         if not keys:
-            return []
+            return
         index, records, main = self._store.index, self.records, self.main
         live = index.live
-        prevs = [live[key] for key in keys]
+        self.prevs += [live[key] for key in keys]
         index.delete(keys, main, len(records))
         for key in keys:
             records.append(Revision(main, len(records), key, 0, 0, 0, True, encode_tombstone(key)))
-        self.prevs += prevs
-        return prevs
 
     def commit(self) -> None:
         """Apply the changes to the store. The revision increases only if there are any."""
@@ -125,3 +144,8 @@ class WriteTxn:
             self._store.index.undo(record, prev)
         self.records, self.prevs = [], []
         self._store.end_txn(self, [])
+
+
+def _part_keys(pace: Pace) -> int:
+    """How many keys to delete at a time."""
+    return 1 + pace.slice_keys // KEYS_PER_DELETION

@@ -13,12 +13,13 @@ Source: etcd server/storage/mvcc/watchable_store.go, watcher_group.go (behaviour
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Sequence
+from collections.abc import Generator, Iterator, Sequence
 from itertools import islice
 from typing import Final
 
-from trimaran.mvcc.events import Events, HistoryEvent
+from trimaran.mvcc.events import Events, HistoryEvent, Joined
 from trimaran.mvcc.matching import Group, State, Watcher, WatcherIndex, WatchSink
+from trimaran.mvcc.pace import APPLY_SLICE_KEYS, BYTES_PER_KEY, KEYS_PER_EVENT, Pace, to_end
 from trimaran.mvcc.revision import Revision
 from trimaran.mvcc.store import Store
 from trimaran.mvcc.txn import WriteTxn
@@ -31,6 +32,9 @@ SHARED_MAX: Final = 512
 _FURTHER_RECORDS: Final = 128
 #: How many unsynced watchers are examined to choose those of a slice.
 _CONSIDERED_MAX: Final = 4 * SHARED_MAX
+#: The work of one delivery, and of reading one record of the history, in keys visited.
+_KEYS_PER_DELIVERY: Final = 4
+_KEYS_PER_RECORD: Final = 10
 
 
 class WatchHub:
@@ -51,6 +55,10 @@ class WatchHub:
         self._unsynced: OrderedDict[Watcher, None] = OrderedDict()
         self._synced_count = 0
         self._held_count = 0
+        self._waiting_sinks: dict[WatchSink, None] = {}
+        self.pace = Pace(APPLY_SLICE_KEYS)
+        #: A step of catching up that has not fitted in one slice, and its first revision.
+        self._unfinished: tuple[Iterator[None], int] | None = None
 
     # -- watchers
 
@@ -139,7 +147,17 @@ class WatchHub:
     @property
     def behind(self) -> bool:
         """Whether `catch_up` has work. A retired store has no history, so watchers then wait for `restore`."""
-        return bool(self._unsynced) and not self._store.retired
+        has_work = bool(self._unsynced) or self._unfinished is not None
+        return has_work and not self._store.retired and not self.is_publishing
+
+    @property
+    def is_publishing(self) -> bool:
+        """Whether some synced watchers may still lack events that the store has."""
+        return self._reaching != self.revision
+
+    def when_published(self, sink: WatchSink) -> None:
+        """Call the sink's `caught_up` when `is_publishing` ends."""
+        self._waiting_sinks[sink] = None
 
     @property
     def counts(self) -> tuple[int, int, int]:
@@ -163,35 +181,57 @@ class WatchHub:
 
     def publish(self, txns: Sequence[WriteTxn]) -> None:
         """Deliver the store's changes since the last call, in order."""
+        to_end(self.publish_slices(txns, Pace()))
+
+    def publish_slices(self, txns: Sequence[WriteTxn], pace: Pace) -> Generator[None, None, None]:
+        """`publish` in slices. Watchers may come and go in between, but no compaction may remove records."""
         last = next((txn.main for txn in reversed(txns) if txn.changed), self.revision)
         assert self.revision <= last <= self._store.revision, "published in order, and after the commit"
         self._reaching = last
         if self._synced_count:
-            for group, events in self._matched(txns).items():
+            found = yield from self._matched(txns, pace)
+            for group, events in found.items():
                 for watcher in list(group.synced):
-                    if watcher.state is State.SYNCED:
-                        self._deliver(watcher, events, last)
+                    joined = events.joined(watcher)
+                    if joined is None:
+                        joined = yield from events.join(watcher, pace)
+                    if watcher.state is State.SYNCED and pace.ends_slice(self._deliver(watcher, joined, last)):
+                        yield
         self.revision = last
+        if self._waiting_sinks:
+            self._notify_sinks()
 
-    def _matched(self, txns: Sequence[WriteTxn]) -> dict[Group, Events]:
+    def _notify_sinks(self) -> None:
+        sinks, self._waiting_sinks = self._waiting_sinks, {}
+        for sink in sinks:
+            sink.caught_up()
+
+    def _matched(self, txns: Sequence[WriteTxn], pace: Pace) -> Generator[None, None, dict[Group, Events]]:
         found: dict[Group, Events] = {}
         for txn in txns:
-            for record, prev in zip(txn.records, txn.prevs, strict=True):
+            for number, record in enumerate(txn.records):
                 event = None
-                for group in self._index.match(record.key):
+                groups = self._index.match(record.key)
+                for group in groups:
                     if group.synced:
-                        event = event or HistoryEvent(self._store, record, prev)
-                        found.setdefault(group, Events()).list.append(event)
+                        event = event or HistoryEvent(self._store, record, txn.prevs[number])
+                        events = found.get(group)
+                        if events is None:
+                            events = found[group] = Events()
+                        events.list.append(event)
+                if pace.ends_slice(KEYS_PER_EVENT + len(groups)):
+                    yield
         return found
 
-    def _deliver(self, watcher: Watcher, events: Events, revision: int) -> None:
-        """Deliver the events that the watcher needs; after that it has every event up to `revision`."""
-        fields, count = events.joined(watcher)
+    def _deliver(self, watcher: Watcher, joined: Joined, revision: int) -> int:
+        """Deliver the events that the watcher needs; after that it has every event up to `revision`. Returns the cost."""
+        fields, count = joined
         # Before calling the sink, because that may hold the watcher.
         watcher.next_revision = max(watcher.next_revision, revision + 1)
         if count:
             self.events += count
             watcher.sink.deliver(watcher, fields, count, revision)
+        return _KEYS_PER_DELIVERY + len(fields) // BYTES_PER_KEY
 
     # -- catching up
 
@@ -199,58 +239,76 @@ class WatchHub:
         """Read about `records_max` older records for the watcher that has waited longest, and for those at a similar
         position.
 
-        True while any watcher lags behind. A slice ends at the end of a revision, however many records that has.
+        True while any watcher lags behind. A revision with many records takes several calls, and is delivered as one.
         """
+        unfinished, self._unfinished = self._unfinished, None
+        if unfinished is None or unfinished[1] < self._store.compact_revision:
+            unfinished = self._next_step(records_max)
+        self.pace.begin_slice()
+        if unfinished is not None:
+            for _ in unfinished[0]:
+                self._unfinished = unfinished
+                break
+        self._notify_sinks()
+        return bool(self._unsynced) or self._unfinished is not None
+
+    def _next_step(self, records_max: int) -> tuple[Iterator[None], int] | None:
         while self._unsynced:
             leader = next(iter(self._unsynced))
             if leader.next_revision >= self._store.compact_revision:
-                self._catch_up_from(leader.next_revision, records_max)
-                break
+                return self._catch_up_from(leader.next_revision, records_max), leader.next_revision
             self._tell_compacted(leader)
-        return bool(self._unsynced)
+        return None
 
     def _tell_compacted(self, watcher: Watcher) -> None:
         self.remove(watcher)
         watcher.sink.compacted(watcher, self._store.compact_revision)
 
-    def _catch_up_from(self, first: int, records_max: int) -> None:
-        records, last = self._window(first, records_max)
+    def _catch_up_from(self, first: int, records_max: int) -> Generator[None, None, None]:
+        records: list[Revision] = []
+        last = yield from self._window(first, records_max, records)
         near = [w for w in islice(self._unsynced, _CONSIDERED_MAX) if first <= w.next_revision <= last][:SHARED_MAX]
-        found = self._events_for(near, records)
-        sinks: dict[WatchSink, None] = {}
+        found = yield from self._events_for(near, records)
         for watcher in near:
-            if watcher.state is not State.UNSYNCED:
-                continue  # another watcher's sink has removed or held it
-            assert watcher.group is not None
-            events = found[watcher.group]
+            if watcher.state is not State.UNSYNCED or watcher.group is None:
+                continue  # it was removed or held meanwhile
+            events, joined = found[watcher.group], Joined(b"", 0)
             if events.list:
-                self._deliver(watcher, events, last)
-            else:
-                watcher.next_revision = last + 1
-            if watcher.state is State.UNSYNCED:
-                del self._unsynced[watcher]
-                self._place(watcher)
-                if self.synced(watcher):
-                    sinks[watcher.sink] = None
-        for sink in sinks:
-            sink.caught_up()
+                joined = events.joined(watcher) or (yield from events.join(watcher, self.pace))
+            if watcher in self._unsynced and self.pace.ends_slice(self._deliver_late(watcher, joined, last)):
+                yield
 
-    def _window(self, first: int, records_max: int) -> tuple[list[Revision], int]:
-        """Records from revision `first` on, and the last revision that is complete.
+    def _deliver_late(self, watcher: Watcher, joined: Joined, revision: int) -> int:
+        cost = self._deliver(watcher, joined, revision)
+        if watcher.state is State.UNSYNCED:
+            del self._unsynced[watcher]
+            self._place(watcher)
+            if self.synced(watcher):
+                self._waiting_sinks[watcher.sink] = None
+        return cost
+
+    def _window(self, first: int, records_max: int, records: list[Revision]) -> Generator[None, None, int]:
+        """Add the records from revision `first` on to `records`, and return the last revision that is complete.
 
         Ends early when the records have SLICE_BYTES, the limit for one delivery to a lagging watcher.
         """
         pending = self._store.pending
-        records, more = pending.page((first, 0), records_max)
+        page, more = pending.page((first, 0), records_max)
+        records += page
         while more and records[-1].main == records[0].main:  # a single revision may be larger than a slice
+            size = sum([len(record.wire) for record in page])
+            if self.pace.ends_slice(len(page) * _KEYS_PER_RECORD + size // BYTES_PER_KEY):
+                yield
             page, more = pending.page((records[-1].main, records[-1].sub + 1), min(_FURTHER_RECORDS, records_max))
             records += page
         last = min(records[-1].main - 1, self.revision) if more else self.revision
         while records and records[-1].main > last:
             records.pop()
-        return records, last
+        return last
 
-    def _events_for(self, watchers: Sequence[Watcher], records: Sequence[Revision]) -> dict[Group, Events]:
+    def _events_for(
+        self, watchers: Sequence[Watcher], records: Sequence[Revision]
+    ) -> Generator[None, None, dict[Group, Events]]:
         found = {watcher.group: Events() for watcher in watchers if watcher.group is not None}
         for record in records:
             event = None
@@ -259,6 +317,8 @@ class WatchHub:
                 if events is not None:
                     event = event or HistoryEvent(self._store, record)
                     events.list.append(event)
+            if self.pace.ends_slice(KEYS_PER_EVENT):
+                yield
         return found
 
     def restore(self, store: Store) -> None:
@@ -269,6 +329,8 @@ class WatchHub:
         assert store.revision >= self.revision or not list(self._index.groups()), "watchers have seen later revisions"
         self._store = store
         self._reaching = store.revision
+        self._unfinished = None
+        self._waiting_sinks.clear()
         for group in self._index.groups():
             for watcher in list(group.synced):
                 self._displace(watcher)

@@ -14,6 +14,7 @@ class Message(Protocol):
     """A message of a consensus to another member.
 
     `can_wait`: the next message to the same member includes its content. `snapshot`: the receiver also needs the state.
+    A message may also have `is_vital`. If that is true, it takes a link without entries, and may overtake other messages.
     """
 
     to: int

@@ -61,6 +61,8 @@ from trimaran.raft.read_index import Read, ReadIndex
 from trimaran.raft.reconfigure import changed
 
 _NORMAL: Final = EntryKind.NORMAL
+#: A probe is repeated at every heartbeat, even while it is still crossing a slow link. So it carries no more than this.
+_PROBE_BYTES_MAX: Final = 16 * 1024
 
 
 class LeaderState:
@@ -470,6 +472,9 @@ class LeaderState:
         size = 0
         if progress.next <= log.last_index and not progress.inflights.full:
             entries, size = log.slice(progress.next, self._config.append_bytes_max)
+        is_bare_probe = size > _PROBE_BYTES_MAX and progress.state is ProgressState.PROBE
+        if is_bare_probe:
+            entries, size, progress.forced = [], 0, True
         vouched = self._vouch(progress, previous + len(entries))
         if log.commit <= min(progress.vouched, progress.match):
             progress.sent_commit = log.commit  # the follower knows of the commit already
@@ -493,6 +498,8 @@ class LeaderState:
             )
         )
         progress.sent(len(entries), size, log.commit)
+        if is_bare_probe:
+            progress.paused = True
         return True
 
     def _vouch(self, progress: Progress, last: int) -> int:

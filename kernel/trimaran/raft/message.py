@@ -46,6 +46,14 @@ class MessageKind(IntEnum):
 #: Requests to the leader of any term. All other messages need a term.
 TERMLESS: Final = (MessageKind.PROPOSE, MessageKind.TRANSFER_LEADER, MessageKind.READ_INDEX)
 
+#: They keep or elect a leader, and depend on no append before them.
+_VITAL: Final = frozenset(
+    (
+        *(MessageKind.HEARTBEAT, MessageKind.HEARTBEAT_RESPONSE, MessageKind.VOTE, MessageKind.VOTE_RESPONSE),
+        *(MessageKind.PRE_VOTE, MessageKind.PRE_VOTE_RESPONSE),
+    )
+)
+
 _REJECT: Final = 1
 _FORCE: Final = 2
 _SNAPSHOT: Final = 4
@@ -162,6 +170,10 @@ class Message:
     @property
     def answers_heartbeat(self) -> bool:
         return self.kind is MessageKind.HEARTBEAT_RESPONSE
+
+    @property
+    def is_vital(self) -> bool:
+        return self.kind in _VITAL
 
     def __repr__(self) -> str:
         fields = [f"{self.kind.name} {self.sender}->{self.to} term={self.term}"]

@@ -149,7 +149,7 @@ class NodeActivity:
         return self._member.store.range(key, range_end, count_only=True).count
 
     def create_revision(self, key: bytes) -> int:
-        wire = self._member.store.index.live.get(key)
+        wire = self._member.store.peek(key)
         return 0 if wire is None else lineage(wire)[0]
 
     # Calls between members.

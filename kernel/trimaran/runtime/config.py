@@ -162,6 +162,8 @@ class NodeConfig(SharedSettings):
     value_cache_bytes: int = 0
     #: Where a member over a shared log caches its state. None: in memory.
     state_cache_dir: Path | None = None
+    #: Whether a member whose state is damaged replaces it with another member's. Otherwise it stops.
+    auto_repair: bool = True
 
     def __post_init__(self) -> None:
         if not self.authorization:

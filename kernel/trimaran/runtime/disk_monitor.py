@@ -36,9 +36,14 @@ class DiskMonitor:
         self._member.timers.call_after(0.0, self._tick)
 
     def remember_files(self) -> None:
-        """Call this once the member has written an entry: the log opens its files only then."""
-        if self._presence is not None:
+        """Call this once the member has written an entry: the log opens its files only then. A repair calls it again."""
+        if self._presence is not None and self._member.out_of_service is None:
             self._guarded(self._presence.remember)
+
+    def forget_files(self) -> None:
+        """A repair is about to replace them."""
+        if self._presence is not None:
+            self._presence.forget()
 
     def _tick(self) -> None:
         member = self._member

@@ -6,9 +6,11 @@ is outside the kernel, in trimaran_shared_log. member/replication.py has the mem
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Protocol
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Protocol
 
 import trio
 
@@ -20,6 +22,7 @@ from trimaran.member.member import Member
 from trimaran.order import SnapshotMeta
 from trimaran.runtime.config import NodeConfig
 from trimaran.runtime.host import TrioHost
+from trimaran.runtime.optional import optional_part
 from trimaran.runtime.peers import Peers
 from trimaran.runtime.persistence import SnapshotContent
 from trimaran.runtime.stores import Stores, StoreWork
@@ -27,9 +30,10 @@ from trimaran.state.membership import Membership
 
 if TYPE_CHECKING:
     from trimaran.runtime.node import Node
+    from trimaran.runtime.repair import RepairPolicy
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Resources:
     """The resources that are opened before a member starts."""
 
@@ -40,6 +44,13 @@ class Resources:
     host: TrioHost
     random: MemberRandomness
     plugins: Plugins = field(default_factory=Plugins)
+    make_repairs: Callable[..., Any] = field(default_factory=lambda: optional_part("repair"))
+
+    @cached_property
+    def repairs(self) -> RepairPolicy:
+        """Raises PluginError."""
+        policy: RepairPolicy = self.make_repairs(self)
+        return policy
 
 
 class PeerExchange(Protocol):
@@ -63,7 +74,7 @@ class PeerExchange(Protocol):
 
 
 class Engine(Protocol):
-    """One for each node. The node calls the methods once each, in this order."""
+    """One for each node. The node calls `configure`, `start` and `connect` once each, in this order."""
 
     #: Whether the member stores its own copy of the data, which can become corrupt.
     stores_data: bool
@@ -77,3 +88,7 @@ class Engine(Protocol):
     def start(self, resources: Resources, nursery: trio.Nursery) -> AbstractAsyncContextManager[Member]: ...
 
     def connect(self, node: Node, resources: Resources, store_work: StoreWork, /) -> PeerExchange: ...
+
+    async def repair(self, node: Node, resources: Resources, reason: str, /) -> None:
+        """Give the suspended member a new state, and call `node.recovery.resume`. Raises StartupError."""
+        ...

@@ -6,12 +6,14 @@ Sits between the links (peers.py) and the member. Knows no clients and no stores
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Protocol
 
 import trio
 
 from trimaran.hooks.log import Logger
 from trimaran.hooks.transport import Link, LinkError
+from trimaran.member.halted import HaltedOrder
 from trimaran.member.member import Member
 from trimaran.member.peer_rpc import PeerRpc, decode_peer_message
 from trimaran.order import Consensus, LeaderUnknown, Message, ProgressState, ProtocolError, SnapshotMeta
@@ -21,11 +23,13 @@ from trimaran.runtime.host import TrioHost
 from trimaran.runtime.join import encode_roster
 from trimaran.runtime.offers import Received
 from trimaran.runtime.peers import Peers
+from trimaran.runtime.repair_files import write_peers
+from trimaran.runtime.repair_link import send_state
 from trimaran.runtime.rosters import Rosters
 from trimaran.runtime.snapshots import Snapshots
 from trimaran.runtime.stores import StoreWork
 from trimaran.runtime.worker import Worker
-from trimaran.state.membership import Membership
+from trimaran.state.membership import MemberInfo, Membership
 from trimaran.state.version import Version
 
 
@@ -63,7 +67,12 @@ class Exchange:
         self._member = owner.member
         self._consensus = consensus
         self._peers = peers
+        self._store_work = store_work
+        self._worker = worker
         self._snapshots = Snapshots(owner, consensus, peers, store_work, worker)
+        self._is_halted = False
+        #: By receiver: the transfer of this member's state for a repair.
+        self._repairs: dict[int, trio.CancelScope] = {}
         self._rosters = Rosters(owner.member, peers, owner.log, owner.start_soon)
         self.with_turn = owner.with_turn
         self.removed = owner.removed
@@ -72,6 +81,19 @@ class Exchange:
         self.log_lost = owner.log_lost
         self.diverged = owner.diverged
         peers.attach(self, owner.member.id, owner.member.cluster_id)
+
+    # For a repair.
+
+    def halt(self) -> None:
+        """Leave the consensus. To the other members, this one is silent from now on."""
+        self._is_halted = True
+        self._snapshots.halt()
+        self._member.replace_order(HaltedOrder(self._consensus.status()))
+
+    def continue_with(self, consensus: Consensus) -> None:
+        self._consensus, self._is_halted = consensus, False
+        self._snapshots = Snapshots(self._owner, consensus, self._peers, self._store_work, self._worker)
+        self._member.replace_order(consensus)
 
     # For the node's turn.
 
@@ -89,9 +111,17 @@ class Exchange:
             peers.send(rpc.to, rpc)
         peers.flush()
 
-    def follow(self, _members: Membership) -> None:
-        """Connect to new members, and disconnect removed ones."""
+    def follow(self, members: Membership) -> None:
+        """Connect to new members, and disconnect removed ones. Record them for a repair."""
         self._rosters.follow()
+        directory = self._store_work.files.directory
+        if directory is not None and members:
+            listed = [MemberInfo(each.id, "", each.peer_urls) for each in members.all()]
+            self._worker.submit(partial(write_peers, directory, listed), self._peers_written)
+
+    def _peers_written(self, error: Exception | None) -> None:
+        if error is not None:
+            self._owner.log.warning("peers_not_recorded", error=str(error), next_step="check the data directory")
 
     def claim(self, meta: SnapshotMeta) -> Received:
         """Return the snapshot that the consensus wants to install."""
@@ -108,7 +138,7 @@ class Exchange:
             and progress.active
             and progress.state is ProgressState.REPLICATE
         ]
-        if not heirs:
+        if not heirs or self._is_halted:
             return
         heir = max(heirs)[1]
         try:
@@ -155,6 +185,8 @@ class Exchange:
         if isinstance(message, PeerRpc):
             self._member.receive_rpc(message)
             return
+        if self._is_halted:
+            return
         if message.answers_heartbeat:
             self._owner.host.slowness.answered(message.sender, trio.current_time())
         if message.snapshot is not None:
@@ -169,6 +201,13 @@ class Exchange:
             self._owner.host.slowness.forget(peer)
 
     async def receive_snapshot(self, link: Link, sender: int) -> None:
-        if self._owner.installing:
+        if self._owner.installing or self._member.failure is not None:
             raise LinkError(f"{link.remote}: a snapshot is being installed")
         await self._snapshots.receive(link, sender)
+
+    async def send_state(self, link: Link, receiver: int) -> None:
+        """Replaces an earlier transfer to the same member, which may be gone without having closed its link."""
+        if receiver in self._repairs:
+            self._repairs[receiver].cancel()
+        with trio.CancelScope() as self._repairs[receiver]:
+            await send_state(link, self._member, self._store_work, self._worker, lambda: self._owner.installing)

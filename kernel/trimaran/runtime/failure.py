@@ -50,11 +50,23 @@ class Failures:
                 "store_failed", store=which, error=str(error), next_step="fix the cause, then restart the member"
             )
 
+    def damaged(self, error: Exception, advice: str) -> None:
+        """The state is damaged, and is not repaired."""
+        if self._fail(NodeError(f"the state store failed, so this member stops: {error}; {advice}"), error):
+            self.log.error("state_damaged", reason=str(error), next_step=advice)
+
+    def repair_failed(self, error: StartupError) -> None:
+        failure = (
+            error if isinstance(error, NodeError) else NodeError(f"the repair failed, so this member stops: {error}")
+        )
+        if self._fail(failure, error.__cause__ if failure is error else error):
+            self.log.error("repair_failed", error=str(error))
+
     def _files_lost(self, reason: str) -> None:
         if self._fail(NodeError(f"{reason}, so this member stops: {_FILES_ADVICE}")):
             self.log.error("data_dir_lost", reason=reason, next_step=_FILES_ADVICE)
 
-    def _fail(self, failure: NodeError, cause: Exception | None = None) -> bool:
+    def _fail(self, failure: NodeError, cause: BaseException | None = None) -> bool:
         """The first failure ends the node. Returns whether this is the first."""
         if self._failure is not None:
             return False

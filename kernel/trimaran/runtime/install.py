@@ -56,6 +56,14 @@ def replace_state(
     passing: Callable[[Iterable[Revision]], Iterable[Revision]] = iter,
 ) -> None:
     """`passing` sees each record on its way."""
+    pairs, revisions = read_state(snapshot, file)
+    stores.state.install(pairs, passing(revisions))
+
+
+def read_state(
+    snapshot: SnapshotMeta, file: ByteReader
+) -> tuple[dict[str, list[tuple[bytes, bytes]]], Iterable[Revision]]:
+    """The content to install. The records are read later. Raises DumpError."""
     pairs, revisions = read_parts(file)
     version = dict(pairs.get(meta.BUCKET, [])).get(VERSION_KEY)
     if version is not None and (reason := objection(decode_version(version))):
@@ -63,7 +71,7 @@ def replace_state(
     kept = [(key, value) for key, value in pairs.get(meta.BUCKET, []) if key != meta.INSTALLED_KEY]
     kept.append((meta.INSTALLED_KEY, meta.encode_applied(snapshot.index, snapshot.term)))
     pairs[meta.BUCKET] = sorted(kept)
-    stores.state.install(pairs, passing(revisions))
+    return pairs, revisions
 
 
 def settle(stores: StoreJobs, contents: LogContents, machine: Machine) -> LogContents:
@@ -72,7 +80,7 @@ def settle(stores: StoreJobs, contents: LogContents, machine: Machine) -> LogCon
     if installed is None or meta.decode_applied(installed) != (machine.applied_index, machine.applied_term):
         return contents
     index, term = machine.applied_index, machine.applied_term
-    if _holds(contents, index, term):
+    if index < contents.start_index or holds(contents, index, term):  # the first: the state has fallen back
         return contents
     hard_state = HardState(max(contents.hard_state.term, term), contents.hard_state.vote, index)
     if hard_state.term != contents.hard_state.term:
@@ -81,7 +89,7 @@ def settle(stores: StoreJobs, contents: LogContents, machine: Machine) -> LogCon
     return LogContents(hard_state, index, term, [])
 
 
-def _holds(contents: LogContents, index: int, term: int) -> bool:
+def holds(contents: LogContents, index: int, term: int) -> bool:
     at = index - contents.start_index
     if at == 0:
         return contents.start_term == term

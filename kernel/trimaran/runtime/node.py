@@ -5,11 +5,13 @@ links.
 
 Order. The log is durable before anything is applied. The state store may lag behind: its batches contain their applied
 index, and the log is kept until the state is synced up to it. Failures. If a store fails, the node ends: nothing is
-retried, all waiting requests get an error, and `run` raises.
+retried, all waiting requests get an error, and `run` raises. Only a damaged state is repaired (recovery.py).
 """
 
 from __future__ import annotations
 
+import itertools
+import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
@@ -28,19 +30,17 @@ from trimaran.hooks.log import Logger
 from trimaran.hooks.order import OrderPlugin
 from trimaran.hooks.pages import Pages, PagesOptions
 from trimaran.hooks.services import ServiceMethod
-from trimaran.hooks.storage import StorageError
 from trimaran.hooks.transport import KnownPeer
-from trimaran.member.corruption import Comparison, CorruptionCheck
+from trimaran.member.corruption import Comparison, CorruptionCheck, is_blamed
 from trimaran.member.duties import Publication, begin_duties
 from trimaran.member.incarnation import record_incarnation
-from trimaran.member.lease_expiry import checkpoint_leases
+from trimaran.member.lease_expiry import LEASE_TICK_S, checkpoint_leases
 from trimaran.member.member import Member
 from trimaran.member.request_trace import RequestTraces
 from trimaran.member.version_keeper import VersionKeeper
 from trimaran.member.write_monitor import WriteMonitor
 from trimaran.metrics.family import Family
 from trimaran.metrics.member import MemberMetrics
-from trimaran.mvcc.errors import MissingRecord
 from trimaran.order import SnapshotMeta
 from trimaran.runtime.activity import NodeActivity
 from trimaran.runtime.auth import OpenedPlugins, make_providers, open_plugins
@@ -57,8 +57,10 @@ from trimaran.runtime.peers import Peers
 from trimaran.runtime.persistence import Persistence, SnapshotContent
 from trimaran.runtime.policy import Policies, open_policies
 from trimaran.runtime.reclaim import Reclaimer
+from trimaran.runtime.recovery import DAMAGE, Recovery
 from trimaran.runtime.services import open_services, serve_all
 from trimaran.runtime.spool import Spool
+from trimaran.runtime.stalls import StallMonitor
 from trimaran.runtime.start import ConsensusEngine
 from trimaran.runtime.stores import StoreWork, open_stores
 from trimaran.runtime.turn import Turn
@@ -67,8 +69,10 @@ from trimaran.state.membership import MemberInfo, Membership
 
 #: How long a stop waits until the last proposals (lease checkpoints) are written, in seconds.
 _STOP_S = 5.0
-#: Of the reads of old or evicted values within a turn.
-_READ_ERRORS = (StorageError, MissingRecord)
+#: A tick of a busy member may be this late. Any further delay does not count against leases.
+_USUAL_LATENESS_S = 0.1
+_REPAIRING = "the member is repairing its state"
+_OUTVOTED_ADVICE = "these members repair themselves; if a CORRUPT alarm names them, see docs/disaster-recovery.md"
 _QUORUM_ADVICE = "this member waits for a quorum: start the other members"
 
 
@@ -118,10 +122,11 @@ class Node(Failures):
         self.with_turn = self._turn.with_work
         stores.arrivals.run = self.arrive
         member.value_reads.response_bytes_max = host.system.memory_bytes() // 2
-        if hasattr(type(stores.state), "read_revisions"):
+        if stores.reads_on_thread:
             member.value_reads.read_records = stores.read_records
         self._bug: Exception | None = None
         store_work = StoreWork(stores, Spool(spool_dir, stores.wrappers, host.system), self._persistence)
+        self.recovery = Recovery(self, resources, self._persistence, store_work.files)
         self._exchange = engine.connect(self, resources, store_work)
         self.reclaimer = Reclaimer(member, stores, store_work, self.in_turn)
         self.disk = DiskMonitor(member, stores.data_dir, store_work.files, self._files_lost)
@@ -130,11 +135,13 @@ class Node(Failures):
         serve_all(self.pipeline, store_work, services)
         self.methods: Mapping[str, Method] = self.pipeline.methods
         self._collect_metrics: Callable[[Node], Sequence[Family]] = optional_part("metrics")
-        self.corruption = CorruptionCheck(member)
+        self.corruption = CorruptionCheck(member, repairs=self.recovery.is_enabled)
         self.corruption.on_round = self._compared
         self.versions = VersionKeeper(member)
         self.versions.on_change = lambda version: log.info("cluster_version", version=str(version))
         self.writes = WriteMonitor(member, self._writes_changed)
+        hand_over = partial(self.start_soon, self._exchange.hand_over, config.election_timeout_s)
+        self.stalls = StallMonitor(member, self._persistence, hand_over)
         self.tasks = None if make_tasks is None else make_tasks(self, store_work)
 
     @property
@@ -185,6 +192,8 @@ class Node(Failures):
         member = self.member
         if member.stopped is not None:
             return False, member.stopped.text
+        if member.out_of_service is not None:
+            return False, _REPAIRING
         if not member.has_leader:
             return False, "RAFT NO LEADER"
         if member.machine.alarms.no_space:
@@ -193,14 +202,15 @@ class Node(Failures):
         return not problem, problem
 
     def _write_problem(self) -> str:
-        return self.writes.problem or self._policies.problem
+        return self.stalls.problem or self.writes.problem or self._policies.problem
 
     def condition(self) -> Condition:
         member = self.member
         active = sorted({alarm for alarm, _ in member.machine.alarms.active()})
         stopped = "" if member.stopped is None else member.stopped.text
         alarms = [AlarmType.Name(alarm) for alarm in active]
-        return Condition(alarms, member.has_leader, member.is_learner, stopped, self._write_problem())
+        is_repairing = member.out_of_service is not None
+        return Condition(alarms, member.has_leader, member.is_learner, stopped, self._write_problem(), is_repairing)
 
     def figures(self) -> Sequence[Family]:
         return [*self._collect_metrics(self), *self._policies.metrics(), *(self.tasks.metrics() if self.tasks else ())]
@@ -227,10 +237,7 @@ class Node(Failures):
             await self._signal.wait()
             if self._bug is not None:
                 raise self._bug
-            try:
-                self._turn.take()
-            except _READ_ERRORS as error:
-                self.store_failed("state", error)
+            self._turn.take()
             if self._failure is not None:
                 raise self._failure
 
@@ -240,20 +247,28 @@ class Node(Failures):
         """
         try:
             self._turn.with_work(work)
-        except _READ_ERRORS as error:
-            self.store_failed("state", error)
         except Exception as error:
             self._bug = error
             self._signal.set()
 
     async def _tick(self) -> None:
         """Advance the member's time. After a pause of the process this is one tick, however long the pause was."""
-        while True:
-            due = trio.current_time() + self.config.heartbeat_interval_s
+        parts = math.ceil(round(self.config.heartbeat_interval_s / LEASE_TICK_S, 6))
+        interval_s = self.config.heartbeat_interval_s / parts
+        for number in itertools.count(1):
+            due = trio.current_time() + interval_s
             await trio.sleep_until(due)
             now = trio.current_time()
             self._note_lateness(now - due, now)
-            self.member.tick(now)
+            stalled_s = max(0.0, now - due - _USUAL_LATENESS_S)
+            if number % parts:
+                self.member.tick_leases(now, stalled_s)
+                continue
+            self.member.tick(now, stalled_s)
+            if self.engine.stores_data and self.member.failure is None:
+                self.stalls.tick()
+            if (damage := self._stores.damage) is not None and self.member.failure is None:
+                self.member.fail(damage)
 
     def _note_lateness(self, late_s: float, now: float) -> None:
         metrics = self.metrics
@@ -268,18 +283,30 @@ class Node(Failures):
         self._exchange.send()
 
     def members_changed(self, members: Membership) -> None:
+        self._stores.log_worker.may_block = len(members) == 1
         self._exchange.follow(members)
+
+    def state_failed(self, error: BaseException) -> None:
+        if not self.recovery.is_repairing and not self.failed:
+            self.store_failed("state", error if isinstance(error, Exception) else RuntimeError(repr(error)))
 
     # Used by the persistence (persistence.PersistenceOwner).
 
     def wake(self) -> None:
         self._signal.set()
 
+    def store_failed(self, which: str, error: Exception) -> None:
+        if which == "state" and isinstance(error, DAMAGE):
+            self.recovery.begin(error)
+        else:
+            super().store_failed(which, error)
+
     def claim(self, meta: SnapshotMeta) -> SnapshotContent:
         return self._exchange.claim(meta)
 
     def log_written(self, took_s: float, entries: int, at: float) -> None:
         self.host.slowness.written(took_s, entries, at)
+        self.stalls.written(took_s)
 
     def log_truncated(self, index: int) -> None:
         self.log.debug("log_cut", index=index)
@@ -328,15 +355,12 @@ class Node(Failures):
             "revision": comparison.revision,
             "not_compared": [f"{member:x}" for member in comparison.silent],
         }
-        if comparison.corrupt:
+        if comparison.is_split:
+            self.log.error("members_differ", corrupt=[], next_step=SPLIT_ADVICE, **shown)
+        elif comparison.corrupt:
             corrupt = [f"{member:x}" for member in comparison.corrupt]
-            self.log.error(
-                "members_differ",
-                corrupt=corrupt,
-                next_step=SPLIT_ADVICE,
-                **shown,
-            )
-        elif comparison.silent and len(comparison.silent) >= len(self.member.machine.members) - 1:
+            self.log.error("members_differ", corrupt=corrupt, next_step=_OUTVOTED_ADVICE, **shown)
+        elif comparison.silent:
             self.log.warning("members_not_compared", **shown)
         else:
             self.log.info("members_agree", **shown)
@@ -367,17 +391,8 @@ class Node(Failures):
     lead = publish  # the name in earlier releases
 
     async def check_own_hash(self) -> None:
-        """Compare this member's data with the others' before it serves clients. Raises NodeError if it differs."""
-        try:
-            comparison: Comparison = await run_steps(self.corruption.compare())
-        except errors.ApiError as error:  # the periodic check follows
-            self.log.debug("members_not_compared", error=error.text)
-            return
-        if self.member.id in comparison.corrupt:
-            raise NodeError(
-                f"member {self.member.id:x} has different data from the other members at revision {comparison.revision}: "
-                f"{SPLIT_ADVICE}"
-            )
+        """Compare this member's data with the others' before it serves clients. If it differs, it is repaired or stops."""
+        await run_steps(self.corruption.check_own())
 
     def close_persistence(self) -> None:
         self._persistence.close()
@@ -512,10 +527,12 @@ async def _running(
                 await node.publish()
                 node.disk.remember_files()
                 if config.initial_corrupt_check and len(member.machine.members) > 1 and has_old_data:
-                    if member.used_bytes > resources.stores.value_cache_bytes:  # reading it all may take minutes
+                    is_large = member.used_bytes > resources.stores.value_cache_bytes  # reading it may take minutes
+                    if is_large and not is_blamed(member):
                         nursery.start_soon(node.check_own_hash)
                     else:
                         await node.check_own_hash()
+                await node.recovery.until_in_service()
                 for frontend in node.frontends:
                     nursery.start_soon(frontend.serve)
                 if node.tasks is not None:

@@ -200,10 +200,12 @@ class ObserverQueue:
         self._busy_since = self._system.monotonic()
         try:
             self._record(tuple(batch))
-        except BaseException:  # the thread must survive whatever a plugin raises
+        except BaseException as error:  # no exception of a plugin may end the thread
             if not self._failing:
                 effect = "requests are refused" if self.required else "events are dropped"
-                self._log.error("observer_failed", observer=self.name, effect=effect, error=traceback.format_exc())
+                # A full disk or an unreachable destination is not a bug, so it gets no traceback.
+                cause = f"{type(error).__name__}: {error}" if isinstance(error, OSError) else traceback.format_exc()
+                self._log.error("observer_failed", observer=self.name, effect=effect, error=cause)
             self._failing = True
         else:
             if self._failing:

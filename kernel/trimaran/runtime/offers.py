@@ -48,6 +48,12 @@ class Offers:
             if unwanted is not None:
                 unwanted.close()
 
+    def discard(self) -> None:
+        """The consensus is being replaced."""
+        if self._offered is not None:
+            self._offered.close()
+            self._offered = None
+
     def claim(self, meta: SnapshotMeta) -> Received:
         """Return the snapshot that the consensus wants to install. The caller must close it."""
         received, self._offered = self._offered, None

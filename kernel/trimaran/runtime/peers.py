@@ -1,7 +1,6 @@
-"""Links to the other members. Messages go out over one link per peer, dialed here, and come in over links dialed by the
-peers.
+"""Links to the other members. Messages go out over links dialed here, and come in over links dialed by the peers.
 
-Owns the transports, which members are dialed (peer.py keeps the link to each), and which links are accepted. It knows
+Owns the transports, which members are dialed (peer.py keeps the links to each), and which links are accepted. It knows
 only the sender and receiver of a message.
 Invariants: a message reaches the member only over an accepted link of its sender; queues for peers are bounded; links
 of removed members and of other incarnations are closed.
@@ -43,7 +42,7 @@ from trimaran.runtime.greeting import (
     accepted_data,
     decode_greeting,
 )
-from trimaran.runtime.peer import PING, PONG, Peer
+from trimaran.runtime.peer import PING, Peer, Ponger, link_failure
 from trimaran.runtime.signal import Signal
 from trimaran.runtime.witness import encode_report, recorded_index
 from trimaran.state.membership import MemberInfo
@@ -60,6 +59,8 @@ HANDSHAKE_S = 5.0
 #: How long a greeting may wait for its response.
 _GREETING_S = 5.0
 _STRANGERS_MAX = 8
+#: The greetings whose response has the record of witness.py.
+_WITNESSED = (Purpose.MESSAGES, Purpose.REPAIR)
 
 
 class Inbox(Protocol):
@@ -85,6 +86,10 @@ class Inbox(Protocol):
 
     async def receive_snapshot(self, link: Link, sender: int) -> None:
         """Receive a snapshot that `sender` streams over `link`. Raises LinkError."""
+        ...
+
+    async def send_state(self, link: Link, receiver: int) -> None:
+        """Send this member's state to `receiver`, which is repairing itself. Raises LinkError."""
         ...
 
     def removed(self, why: str) -> None: ...
@@ -327,6 +332,18 @@ class Peers:
         assert failure is not None
         raise failure
 
+    async def dial_for_repair(self, member: int) -> tuple[Link, int]:
+        """Like `dial_member`. Also returns the highest index that the member has seen this one apply."""
+        failure = LinkError(f"member {member:x} has no known peer URL")
+        for url in next((each.peer_urls for each in self.members if each.id == member), ()):
+            try:
+                link, response = await self._dial(url, self.greeting(Purpose.REPAIR, member))
+            except LinkError as error:
+                failure = error
+            else:
+                return link, recorded_index(response)
+        raise failure
+
     def greeting(self, purpose: Purpose, to: int) -> Greeting:
         url = next((url for each in self.members if each.id == self._own for url in each.peer_urls), "")
         return Greeting(purpose, self._cluster, self._own, to, incarnation=self.incarnation, url=url)
@@ -351,7 +368,7 @@ class Peers:
         asked = result is GreetingResult.WELCOME and greeting.purpose is Purpose.MEMBERS
         peer = self._peers.get(greeting.sender)
         response = inbox.roster() if asked else reason.encode()
-        if result is GreetingResult.WELCOME and greeting.purpose is Purpose.MESSAGES and peer is not None:
+        if result is GreetingResult.WELCOME and greeting.purpose in _WITNESSED and peer is not None:
             response = peer.witness.record(greeting.incarnation)
         await link.send([bytes([result]) + response])
         if result is not GreetingResult.WELCOME:
@@ -383,12 +400,21 @@ class Peers:
         if greeting.purpose is Purpose.SNAPSHOT:
             await inbox.receive_snapshot(link, greeting.sender)
             return
+        if greeting.purpose is Purpose.REPAIR:
+            await inbox.send_state(link, greeting.sender)
+            return
         metrics = self.metrics_for(greeting.sender)
-        while messages := await link.receive():
-            metrics.received_bytes += sum(map(len, messages))
-            inbox.with_turn(partial(self._deliver, messages, link, greeting, inbox))
-            if pings := messages.count(PING):
-                await link.send([PONG + encode_report(self.incarnation, inbox.progress()[0])] * pings)
+        ponger = Ponger(link, lambda: encode_report(self.incarnation, inbox.progress()[0]))
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(ponger.run, self.timeout_s)
+                while messages := await link.receive():
+                    metrics.received_bytes += sum(map(len, messages))
+                    inbox.with_turn(partial(self._deliver, messages, link, greeting, inbox))
+                    await ponger.received(messages)
+                nursery.cancel_scope.cancel()
+        except BaseExceptionGroup as group:
+            raise link_failure(group) from None
 
     def _deliver(self, messages: Sequence[bytes], link: Link, greeting: Greeting, inbox: Inbox) -> None:
         """Pass messages to the member. Raises LinkError for one that no correct member sends."""

@@ -77,7 +77,7 @@ class PersistenceOwner(Protocol):
         ...
 
     def store_failed(self, which: str, error: Exception) -> None:
-        """A store has failed, so this member must stop. Called once."""
+        """A store has failed, so this member must stop, or be repaired."""
         ...
 
 
@@ -93,8 +93,9 @@ class Persistence:
         self._advancing = False
         self._written: list[LogWrite] = []
         self._saves = 0
+        self._saving_changes = 0
         #: Used only on the state's thread.
-        self._commit_failed = False
+        self._commit_error: Exception | None = None
         self._waiting_for_saves: list[Resume] = []
         self._unsaved_since = inf
         self._installation: Running | None = None
@@ -172,13 +173,46 @@ class Persistence:
         if self._installation is not None:
             self._installation.cancel()
 
+    @property
+    def is_state_usable(self) -> bool:
+        return not self.failed and self._member.failure is None and not self._member.is_reloading
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no write is in progress. After a failure, one of the log may still be with its worker."""
+        return not self._saves and not (self._is_installation_running or (self._log_busy and not self.failed))
+
+    @property
+    def is_writing(self) -> bool:
+        """Whether entries are being written, or wait for a save of the state or for earlier entries to be applied."""
+        is_waiting = self._log_busy or self.awaited_changes > 0 or self._member.applier.is_backlogged
+        return is_waiting and not (self.failed or self.installing)
+
+    @property
+    def awaited_changes(self) -> int:
+        """The size of the saves that the log waits for; 0 if it does not wait."""
+        return self._saving_changes if self._member.unsaved > _STATE_BACKLOG else 0
+
+    @property
+    def _is_installation_running(self) -> bool:
+        return self._installation is not None and not self._installation.done
+
+    def start_over(self) -> None:
+        """The stores have been opened again, after a repair."""
+        self._written = []
+        self._commit_error = None
+        self.failed = self.installing = self._log_busy = False
+
     # The log.
 
     def _write_log(self) -> None:
-        if self._log_busy or self.failed or self._member.unsaved > _STATE_BACKLOG:
+        if self._log_busy or self.failed or self._member.unsaved > _STATE_BACKLOG or self._member.applier.is_backlogged:
             return
         write = self._member.take_log_write()
         if write is None:
+            return
+        if write.snapshot is not None and self._member.failure is not None:
+            self.failed = True  # later writes depend on this one, and the repair makes them all obsolete
             return
         self._log_busy = True
         if write.snapshot is not None:
@@ -190,8 +224,7 @@ class Persistence:
         done = partial(self._log_written, write, self._owner.now())
         if self._member.has_messages:
             self._owner.send()  # the other members write the same entries meanwhile
-        # During a long write the loop continues to take requests and apply entries. A short write may run on the loop's
-        # thread.
+        # During a long write the loop continues to take requests and apply entries. It may wait for a short one.
         self._stores.log_worker.submit(job, done, short=write.entry_bytes <= _SHORT_BYTES)
 
     def _append(self, write: LogWrite) -> None:
@@ -232,6 +265,7 @@ class Persistence:
 
     def _start_save(self) -> None:
         """Commit the accumulated changes. If the log is long, also sync the state, so that the log can be truncated."""
+        self._saving_changes += self._member.unsaved
         batch = self._member.take_batch()
         truncation = self._member.replication.truncation_due(self._member.machine)
         state = self._stores.state
@@ -240,14 +274,16 @@ class Persistence:
         metrics.state_batch_records.observe(len(batch.revisions))
 
         def job() -> StoreSize:
-            if self._commit_failed:  # this job was waiting behind it, and its batch would leave a gap
-                raise StorageError("an earlier commit has failed")
+            if self._commit_error is not None:  # this job was waiting behind it, and its batch would leave a gap
+                raise self._commit_error
             began = stopwatch()
-            self._commit_failed = True
-            state.commit(batch)
-            if truncation is not None:
-                state.sync()
-            self._commit_failed = False
+            try:
+                state.commit(batch)
+                if truncation is not None:
+                    state.sync()
+            except BaseException as error:
+                self._commit_error = error if isinstance(error, Exception) else StorageError(repr(error))
+                raise
             metrics.backend_commit_s.observe(stopwatch() - began)
             return state.size()
 
@@ -265,16 +301,16 @@ class Persistence:
             if truncation is not None:
                 self._truncate_log(*truncation)
         if not self._saves:
+            self._saving_changes = 0
             waiting, self._waiting_for_saves = self._waiting_for_saves, []
             for resume in waiting:
                 resume(None)
         self._owner.wake()
 
     def _fail(self, which: str, error: Exception) -> None:
-        """The first failure ends the member. A failed write must never be retried."""
-        if not self.failed:
-            self.failed = True
-            self._owner.store_failed(which, error)
+        """A failed write must never be retried."""
+        self.failed = True
+        self._owner.store_failed(which, error)
 
     # Installing a snapshot.
 
@@ -296,6 +332,7 @@ class Persistence:
             if write.entries or hard_state != alone:
                 append = partial(stores.log.append, write.entries, hard_state)
                 yield from carried_out(stores.log_worker, append, self.in_turn)
+            size = stores.state.size()
         except (StorageError, DumpError, OSError) as error:
             self._fail("state", error)
             return
@@ -303,7 +340,7 @@ class Persistence:
             received.close()
         member.adopt(machine)
         self._owner.installed(snapshot.index)
-        self.measured(stores.state.size())
+        self.measured(size)
         self._written.append(write)
         self._log_busy = self.installing = False
         self._owner.wake()

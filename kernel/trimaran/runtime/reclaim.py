@@ -50,7 +50,7 @@ class Reclaimer:
         member, state = self._member, self._stores.state
         if member.stopped is not None:
             return
-        if self._unused_bytes < _UNUSED_BYTES_MIN or member.machine.compacting:
+        if self._unused_bytes < _UNUSED_BYTES_MIN or member.machine.compacting or member.store.retired:
             self.start()
             return
         self._stores.state_worker.submit(
@@ -74,7 +74,12 @@ class Reclaimer:
         member = self._member
         self._left_bytes = min(self._left_bytes, self._unused_bytes)
         # An open snapshot may be what holds the space.
-        if not member.config.auto_defragment or member.stopped is not None or self._work.spooling:
+        if (
+            not member.config.auto_defragment
+            or member.stopped is not None
+            or member.store.retired
+            or self._work.spooling
+        ):
             return False
         gain = self._unused_bytes - self._left_bytes
         return size.in_use <= DEFRAGMENT_USED_BYTES_MAX and gain >= max(DEFRAGMENT_UNUSED_BYTES_MIN, size.in_use)

@@ -15,6 +15,7 @@ import trio
 
 from trimaran.disk.space import NoSpaceError
 from trimaran.hooks.log import Logger
+from trimaran.hooks.storage import StorageError
 from trimaran.hooks.transport import Link, LinkError
 from trimaran.member.member import Member
 from trimaran.order import Consensus, Message, ProtocolError, SnapshotMeta
@@ -56,7 +57,15 @@ class Snapshots:
         self._receiving: trio.CancelScope | None = None
         #: By receiver, the announcement of the attempt whose result the consensus waits for.
         self._latest: dict[int, Message] = {}
+        self._is_halted = False
         self._offers = Offers(consensus, owner.member.step)
+
+    def halt(self) -> None:
+        """The member leaves its consensus: receive nothing more for it."""
+        self._is_halted = True
+        self._offers.discard()
+        if self._receiving is not None:
+            self._receiving.cancel()
 
     # To another member.
 
@@ -101,7 +110,7 @@ class Snapshots:
             finally:
                 with trio.CancelScope(shield=True):
                     await link.aclose()
-        except (LinkError, NoSpaceError, OSError) as error:
+        except (LinkError, StorageError, OSError) as error:
             log.warning("snapshot_not_sent", peer=peer, reason=str(error))
         except RemovedError as error:
             self._owner.removed(str(error))
@@ -151,6 +160,9 @@ class Snapshots:
         owner.in_turn(partial(self._offer, received))
 
     def _offer(self, received: transfer.ReceivedSnapshot) -> None:
+        if self._is_halted:
+            received.close()
+            return
         try:
             self._offers.offer(received)
         except ProtocolError as error:

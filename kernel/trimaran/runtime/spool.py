@@ -50,8 +50,11 @@ class Spool:
             if self.outgoing:
                 self.check(reserve=RESERVE_BYTES // 2)
         except NoSpaceError as error:
-            for snapshot in list(self.outgoing):
-                snapshot.close(error)
+            self.end_outgoing(error)
+
+    def end_outgoing(self, error: StorageError) -> None:
+        for snapshot in list(self.outgoing):
+            snapshot.close(error)
 
 
 class SpooledSnapshot:
@@ -87,7 +90,7 @@ class SpooledSnapshot:
         return self
 
     def read_blocking(self, size: int) -> bytes:
-        """Read on the calling thread. Raises NoSpaceError, OSError."""
+        """Read on the calling thread. Raises StorageError, OSError."""
         if self._failure is not None:
             raise self._failure
         return self._file.read(size)

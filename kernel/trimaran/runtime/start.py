@@ -15,7 +15,14 @@ import trio
 from trimaran.hooks.loader import make_options
 from trimaran.hooks.log import Logger
 from trimaran.hooks.order import ConsensusOptions
-from trimaran.hooks.storage import LogContents, StateStore, StorageCorruptError, StorageForeignError
+from trimaran.hooks.storage import (
+    LogContents,
+    StateStore,
+    StorageCorruptError,
+    StorageError,
+    StorageForeignError,
+    StorageUnrecognizedError,
+)
 from trimaran.member.core import MemberRandomness
 from trimaran.member.member import Member
 from trimaran.member.replication import Replication
@@ -38,6 +45,17 @@ from trimaran.runtime.install import settle
 from trimaran.runtime.join import Place, ask_each_member, find_cluster, place_in
 from trimaran.runtime.new_cluster import alone
 from trimaran.runtime.peers import Peers
+from trimaran.runtime.recovery import LOG_ADVICE
+from trimaran.runtime.repair import (
+    Repair,
+    carry_out,
+    end_repair,
+    interrupted_repair,
+    load_log,
+    read_log,
+    repair_at_start,
+)
+from trimaran.runtime.repair_files import INTERRUPTED, unfinished_repair
 from trimaran.runtime.stores import Stores, StoreWork
 from trimaran.state.machine import Machine
 from trimaran.state.membership import MemberInfo, cluster_id, initial_members
@@ -72,10 +90,49 @@ class ConsensusEngine:
     async def _start_member(self, resources: Resources) -> Member:
         """Not part of `start`, whose variables would keep the loaded log and state for as long as the node runs."""
         stores = resources.stores
-        contents = await stores.log_worker.run(stores.log.load)
+        contents = await load_log(resources)
+        reason = interrupted_repair(resources)
+        if reason is None:
+            try:
+                return await self._load_member(resources, contents)
+            except StorageError:
+                if stores.damage is None:
+                    raise
+            reason = str(stores.damage)
+            contents = await read_log(stores, stores.reopen_log)
+        began = trio.current_time()
+        await repair_at_start(resources, contents, reason)
+        member = await self._load_member(resources, contents)
+        member.metrics.repairs += 1
+        seconds = round(trio.current_time() - began, 3)
+        resources.host.log.info("repair_finished", index=member.machine.applied_index, seconds=seconds)
+        return member
+
+    async def _load_member(self, resources: Resources, contents: LogContents) -> Member:
         place, contents = await self.find_place(resources, contents)
         self._consensus, machine = await _load(resources, contents, place)
-        return await start_member(resources, self._consensus, machine)
+        member = await start_member(resources, self._consensus, machine)
+        await end_repair(resources.stores)
+        return member
+
+    async def repair(self, node: Node, resources: Resources, reason: str) -> None:
+        stores, member = resources.stores, node.member
+        await self._exchange.hand_over(resources.config.election_timeout_s)
+        self._exchange.halt()
+        await node.recovery.drain()
+        await stores.drain()
+        contents = await read_log(stores, stores.reopen_log)
+        own, applied = Identity(member.id, member.cluster_id), member.machine.applied_index
+        await carry_out(resources, Repair(resources, own, contents, resources.peers.members, applied), reason)
+        machine = await load_machine(stores, node.log)
+        contents = await stores.log_worker.run(lambda: settle(stores, contents, machine))
+        check_contents(contents, machine)
+        member.measured(*await stores.state_worker.run(stores.state.size))
+        await end_repair(stores)
+        self._consensus = _open_consensus(resources, member.id, contents, machine)
+        self._exchange.continue_with(self._consensus)
+        member.adopt(machine)
+        node.recovery.resume()
 
     async def find_place(self, resources: Resources, contents: LogContents) -> tuple[Place | None, LogContents]:  # noqa: ARG002
         """Where a cluster has just admitted this member, whose stores are then empty; None if its settings and data
@@ -84,7 +141,8 @@ class ConsensusEngine:
         return None, contents
 
     def connect(self, node: Node, resources: Resources, store_work: StoreWork) -> Exchange:
-        return Exchange(node, self._consensus, resources.peers, store_work, resources.stores.snapshot_worker)
+        self._exchange = Exchange(node, self._consensus, resources.peers, store_work, resources.stores.snapshot_worker)
+        return self._exchange
 
 
 async def _load(resources: Resources, contents: LogContents, place: Place | None) -> tuple[Consensus, Machine]:
@@ -94,13 +152,13 @@ async def _load(resources: Resources, contents: LogContents, place: Place | None
     configuration does not match the cluster.
     """
     config, stores, peers, random = resources.config, resources.stores, resources.peers, resources.random
-    log, open_consensus = resources.host.log, resources.order.open_consensus
-    assert open_consensus is not None, "a shared log has its own engine"
-    options = make_options(resources.order, config.order_options)
+    log = resources.host.log
     machine = await load_machine(stores, log)
     if reason := machine.version.objection(machine.version.current):
         raise StorageForeignError(f"{config.data_dir}: {reason}")
     if machine.members.cluster_id == 0:
+        if stores.data_dir is not None and unfinished_repair(config.data_dir) is not None:
+            raise StorageForeignError(f"{config.data_dir} has no state: {INTERRUPTED}")
         check_empty(contents)
         peers.incarnation = new_incarnation(random)
         if place is None and config.initial_cluster_state == EXISTING:
@@ -112,6 +170,8 @@ async def _load(resources: Resources, contents: LogContents, place: Place | None
     else:
         own_id = _own_id(config, stores, machine)
         contents = await stores.log_worker.run(lambda: settle(stores, contents, machine))
+        if machine.applied_index < contents.start_index:
+            stores.distrust(StorageUnrecognizedError(_misfit(contents, machine)))
     check_contents(contents, machine)
     if not peers.incarnation:
         peers.incarnation = _own_incarnation(config, stores, machine, own_id, random)
@@ -123,14 +183,21 @@ async def _load(resources: Resources, contents: LogContents, place: Place | None
         )
     if machine.conf_state.members() == (own_id,):
         contents = await _truncate_applied(contents, machine, stores)
+    return _open_consensus(resources, own_id, contents, machine), machine
+
+
+def _open_consensus(resources: Resources, own_id: int, contents: LogContents, machine: Machine) -> Consensus:
+    config, open_consensus = resources.config, resources.order.open_consensus
+    assert open_consensus is not None, "a shared log has its own engine"
+    options = make_options(resources.order, config.order_options)
     try:
-        consensus = open_consensus(
+        return open_consensus(
             ConsensusOptions(
                 own_id,
                 contents,
                 machine.conf_state,
                 machine.applied_index,
-                random,
+                resources.random,
                 config.election_ticks,
                 config.pre_vote,
                 config.initial_election_tick_advance,
@@ -139,7 +206,6 @@ async def _load(resources: Resources, contents: LogContents, place: Place | None
         )
     except ValueError as error:
         raise StorageCorruptError(f"the log in {config.data_dir} is inconsistent: {error}") from error
-    return consensus, machine
 
 
 async def start_member(
@@ -339,7 +405,8 @@ def check_empty(contents: LogContents) -> None:
     if contents.entries or contents.start_index:
         raise StorageForeignError(
             "the log has entries, but the state store is empty: data is missing, or they belong to different members. "
-            "Restore both from the same backup, or move both away to start without data"
+            "If the log is this member's own, create an empty file `repairing` in the data directory to fetch the state "
+            "from another member. Otherwise replace the member, or restore a backup if it is alone (docs/disaster-recovery.md)"
         )
 
 
@@ -347,7 +414,11 @@ def check_contents(contents: LogContents, machine: Machine) -> None:
     """The log must continue from the applied index without a gap. A state ahead of its log was not written from it."""
     last = contents.start_index + len(contents.entries)
     if machine.applied_index < contents.start_index or machine.applied_index > last:
-        raise StorageForeignError(
-            f"the state store has applied entry {machine.applied_index}, but the log covers positions {contents.start_index} "
-            f"to {last}: the two do not belong together. Restore both from the same backup"
-        )
+        raise StorageForeignError(f"{_misfit(contents, machine)}. {LOG_ADVICE}")
+
+
+def _misfit(contents: LogContents, machine: Machine) -> str:
+    return (
+        f"the state store has applied entry {machine.applied_index}, but the log covers positions {contents.start_index} "
+        f"to {contents.start_index + len(contents.entries)}: the two do not belong together"
+    )

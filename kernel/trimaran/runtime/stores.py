@@ -6,16 +6,19 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, NamedTuple, Protocol
+from pathlib import Path
+from typing import Any, Final, NamedTuple, NoReturn, Protocol, cast
 
 from trimaran.disk.datadir import DataDir, open_data_dir
 from trimaran.disk.space import check_space_to_defragment
 from trimaran.hooks.loader import PluginError, Plugins, make_options
 from trimaran.hooks.log import Logger
 from trimaran.hooks.storage import (
+    LogContents,
     LogStore,
     StateSnapshot,
     StateStore,
+    StorageCorruptError,
     StorageError,
     StorageOptions,
     StoragePlugin,
@@ -24,6 +27,7 @@ from trimaran.hooks.storage import (
 )
 from trimaran.metrics.member import MemberMetrics
 from trimaran.mvcc.values import UNLIMITED
+from trimaran.runtime.checked_state import CheckedState
 from trimaran.runtime.config import NodeConfig
 from trimaran.runtime.jobs import StoreJobs
 from trimaran.runtime.spool import Spool, SpooledSnapshot, WriteSnapshot, write_dump
@@ -51,7 +55,49 @@ class Stores(StoreJobs):
     summary: str = ""
     arrivals: Arrivals = field(default_factory=Arrivals)
     wrappers: Wrappers = NO_WRAPPERS
+    openers: Openers | None = None
+    #: The layer that verifies the state; None for a state in memory.
+    checked: CheckedState | None = None
     _value_worker: Worker | None = field(default=None, init=False)
+
+    @property
+    def damage(self) -> Exception | None:
+        """What any thread has found wrong with the state."""
+        return None if self.checked is None else self.checked.damage
+
+    def distrust(self, error: Exception) -> None:
+        """No more snapshots are taken of this state."""
+        if self.checked is not None:
+            self.checked.damage = self.checked.damage or error
+
+    @property
+    def reads_on_thread(self) -> bool:
+        state = self.state.inner if isinstance(self.state, CheckedState) else self.state
+        return hasattr(type(state), "read_revisions")
+
+    async def drain(self) -> None:
+        """Wait for the jobs that have been submitted. One of the state may lead to one for a snapshot."""
+        for worker in (self.log_worker, self.state_worker, self.snapshot_worker, self._value_worker):
+            if worker is not None:
+                await worker.run(lambda: None)
+
+    def reopen_log(self) -> LogContents:
+        """Read the log from the disk again, as a start does. Blocks. Raises StorageError."""
+        assert self.openers is not None
+        self.log.close()
+        self.log = self.openers.log()
+        return self.log.load()
+
+    def reopen_state(self, dispose: Callable[[Sequence[Path]], None]) -> None:
+        """Close the state, let `dispose` remove its files, and open it again. Blocks. Raises StorageError, OSError."""
+        assert self.openers is not None
+        state, self.state = self.state, _unopened(StorageError("the state store is being replaced"))
+        state.close()
+        if self.data_dir is not None and self.openers.state_files:
+            found = {file for pattern in self.openers.state_files for file in self.data_dir.path.glob(pattern)}
+            dispose(sorted(found))
+        self.state = self.openers.state()
+        self.checked = self.state if isinstance(self.state, CheckedState) else None
 
     def read_records(
         self, positions: list[tuple[int, int]], done: Callable[[Sequence[bytes | None] | Exception], None]
@@ -71,6 +117,34 @@ class Stores(StoreJobs):
         await self.snapshot_worker.close()
         self.wrappers.close_files()
         OpenDirectory(self.log, self.state, self.data_dir, self.summary).close()
+
+
+class Openers(NamedTuple):
+    """They open a directory's stores, with their wrappers. `state_files` is that of the state's plugin."""
+
+    log: Callable[[], LogStore]
+    state: Callable[[], StateStore]
+    state_files: Sequence[str]
+    is_log_durable: bool
+
+
+class _Unopened:
+    """Stands for a state store that is not open. Each of its methods raises the reason."""
+
+    def __init__(self, error: Exception) -> None:
+        self._error = error
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise self._error
+
+    def close(self) -> None:
+        """Nothing is open."""
+
+
+def _unopened(error: Exception) -> CheckedState:
+    state = CheckedState(cast("StateStore", _Unopened(error)))
+    state.damage = error
+    return state
 
 
 class OpenDirectory(NamedTuple):
@@ -108,9 +182,13 @@ def open_directory(
 
     Raises StorageError or PluginError; a refused directory is unchanged.
     """
+    return _open(config, plugins, wrappers, to_serve=to_serve)[0]
+
+
+def _open(
+    config: NodeConfig, plugins: Plugins, wrappers: Wrappers | None, *, to_serve: bool
+) -> tuple[OpenDirectory, Openers]:
     state_plugin, log_plugin = storage_plugins(config, plugins)
-    assert state_plugin.open_state is not None
-    assert log_plugin.open_log is not None
     state_options, log_options = storage_options(config, state_plugin), storage_options(config, log_plugin)
     wrappers = wrappers or open_wrappers(config, plugins)
     if wrappers.formats and log_plugin.on_disk and not state_plugin.on_disk:  # a wrapper may keep notes in the state
@@ -121,11 +199,20 @@ def open_directory(
         if data_dir is not None:
             data_dir.claim(log=log_plugin.name, state=state_plugin.name, wrappers=wrappers.formats)
         log_dir = config.data_dir if data_dir is None else data_dir.log_dir(config.wal_dir)
-        state = state_plugin.open_state(StorageOptions(config.data_dir, state_options))
-        state = wrappers.state(state, on_disk=state_plugin.on_disk)
+        openers = Openers(
+            partial(_open_log, log_plugin, StorageOptions(log_dir, log_options), wrappers),
+            partial(_open_state, state_plugin, StorageOptions(config.data_dir, state_options), wrappers),
+            state_plugin.state_files,
+            log_plugin.on_disk,
+        )
         try:
-            log = log_plugin.open_log(StorageOptions(log_dir, log_options))
-            log = wrappers.log(log, on_disk=log_plugin.on_disk)
+            state = openers.state()
+        except StorageCorruptError as error:
+            if not to_serve:
+                raise
+            state = _unopened(error)  # the member finds it at its first read, and may be repaired
+        try:
+            log = openers.log()
         except BaseException:
             state.close()
             raise
@@ -133,13 +220,24 @@ def open_directory(
         if data_dir is not None:
             data_dir.close()
         raise
-    return OpenDirectory(log, state, data_dir, f"state: {state_plugin.name}, log: {log_plugin.name}")
+    return OpenDirectory(log, state, data_dir, f"state: {state_plugin.name}, log: {log_plugin.name}"), openers
+
+
+def _open_log(plugin: StoragePlugin, options: StorageOptions, wrappers: Wrappers) -> LogStore:
+    assert plugin.open_log is not None
+    return wrappers.log(plugin.open_log(options), on_disk=plugin.on_disk)
+
+
+def _open_state(plugin: StoragePlugin, options: StorageOptions, wrappers: Wrappers) -> StateStore:
+    assert plugin.open_state is not None
+    state = wrappers.state(plugin.open_state(options), on_disk=plugin.on_disk)
+    return CheckedState(state) if plugin.on_disk else state
 
 
 def open_stores(config: NodeConfig, plugins: Plugins, log: Logger | None = None, *, to_serve: bool = False) -> Stores:
     """`open_directory`, plus the threads. Raises the same errors."""
     wrappers = open_wrappers(config, plugins, log)
-    opened = open_directory(config, plugins, wrappers, to_serve=to_serve)
+    opened, openers = _open(config, plugins, wrappers, to_serve=to_serve)
     arrivals, system = Arrivals(), SYSTEM.get()
     return Stores(
         opened.log,
@@ -151,6 +249,8 @@ def open_stores(config: NodeConfig, plugins: Plugins, log: Logger | None = None,
         summary=opened.summary,
         arrivals=arrivals,
         wrappers=wrappers,
+        openers=openers,
+        checked=opened.state if isinstance(opened.state, CheckedState) else None,
         value_cache_bytes=value_cache_limit(config, plugins),
     )
 
@@ -180,8 +280,8 @@ class StoresOwner(Protocol):
     def measured(self, size: StoreSize) -> None: ...
 
     @property
-    def failed(self) -> bool:
-        """Whether a write of a store has failed."""
+    def is_state_usable(self) -> bool:
+        """Whether the state store has, or is about to have, the member's state."""
         ...
 
     @property
@@ -236,11 +336,12 @@ class StoreWork:
         """A view of the state with everything applied so far. `done` is called between turns, and must close it."""
 
         def taken(result: StateSnapshot | Exception) -> None:
-            if self._turns.failed and not isinstance(result, Exception):  # it may lack the last changes
+            if not (was_usable and self._turns.is_state_usable) and not isinstance(result, Exception):
                 result.close()
                 result = StorageError("a store of this member has failed")
             done(result)
 
+        was_usable = self._turns.is_state_usable
         self._turns.flush_state()
         self._stores.state_worker.submit(self._stores.state.snapshot, taken)
 
@@ -251,7 +352,11 @@ class StoreWork:
         """
         stores, turns = self._stores, self._turns
         began = turns.stopwatch()
-        expected_bytes = stores.state.size().in_use
+        try:
+            expected_bytes = stores.state.size().in_use
+        except StorageError as error:
+            turns.in_turn(partial(done, error))
+            return
         self.spooling += 1
 
         def finished(result: SpooledSnapshot | Exception) -> None:
@@ -259,6 +364,8 @@ class StoreWork:
             turns.metrics.backend_snapshot_s.observe(turns.stopwatch() - began)
             if not isinstance(result, Exception):
                 self.files.outgoing[result] = None
+                if not turns.is_state_usable:
+                    result.close(StorageError("the state of this member has failed"))
             turns.in_turn(partial(done, result))
 
         def taken(result: StateSnapshot | Exception) -> None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import hashlib
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
 import trio
@@ -30,8 +30,13 @@ _PROBE_S = 2.0
 
 async def send_snapshot(link: Link, message: Message, snapshot: SpooledSnapshot, worker: Worker) -> None:
     """Returns when the other side has everything. Raises LinkError; NoSpaceError or OSError if the snapshot cannot be read back."""
+    await send_file(link, _HEAD + message.encode(), snapshot, worker)
+
+
+async def send_file(link: Link, head: bytes, snapshot: SpooledSnapshot, worker: Worker) -> None:
+    """Like `send_snapshot`, with any first message."""
     digest = hashlib.sha256()
-    await link.send([_HEAD + message.encode()])
+    await link.send([head])
     left = snapshot.size
     while left:
         part = await worker.run(partial(snapshot.read_blocking, min(PART_BYTES, left)))
@@ -70,9 +75,15 @@ async def receive_snapshot(
     link: Link, decode: Callable[[bytes], Message], spool: Spool, worker: Worker
 ) -> ReceivedSnapshot:
     """Raises LinkError for an incomplete, altered or invalid stream; NoSpaceError or OSError if it cannot be stored."""
-    parts = _Parts(link)
+    parts = Parts(link.receive)
     message = _announcement(link, decode, await anext(parts, b""))
     assert message.snapshot is not None, "checked above"
+    file = await receive_file(link, parts, spool, worker)
+    return ReceivedSnapshot(message, message.snapshot, file, file.size)
+
+
+async def receive_file(link: Link, parts: Parts, spool: Spool, worker: Worker) -> IncomingFile:
+    """The stream after its first message. Raises the errors of `receive_snapshot`."""
     file, digest = IncomingFile(spool), hashlib.sha256()
     try:
         async for part in parts:
@@ -81,7 +92,7 @@ async def receive_snapshot(
                 await worker.run(partial(file.write, part[1:]))
             elif part == _END + digest.digest():
                 await worker.run(file.rewind)
-                return ReceivedSnapshot(message, message.snapshot, file, file.size)
+                return file
             else:
                 raise LinkError(f"{link.remote}: the snapshot does not match its hash: it was corrupted in transit")
         raise LinkError(f"{link.remote}: the snapshot was truncated after {file.size} bytes")
@@ -98,19 +109,19 @@ async def acknowledge(link: Link) -> None:
             pass
 
 
-class _Parts:
+class Parts:
     """The messages of a link, one at a time."""
 
-    def __init__(self, link: Link) -> None:
-        self._link = link
+    def __init__(self, receive: Callable[[], Awaitable[Sequence[bytes]]]) -> None:
+        self._receive = receive
         self._waiting: deque[bytes] = deque()
 
-    def __aiter__(self) -> _Parts:
+    def __aiter__(self) -> Parts:
         return self
 
     async def __anext__(self) -> bytes:
         if not self._waiting:
-            self._waiting.extend(await self._link.receive())
+            self._waiting.extend(await self._receive())
         if not self._waiting:
             raise StopAsyncIteration
         return self._waiting.popleft()

@@ -33,6 +33,10 @@ class TurnOwner(Protocol):
         """The cluster's members have changed."""
         ...
 
+    def state_failed(self, error: BaseException) -> None:
+        """The member's state must not be used any more. Called at each turn."""
+        ...
+
     def not_understood(self, reason: str) -> None:
         """The log has entries that this build does not know."""
         ...
@@ -83,20 +87,24 @@ class Turn:
         member, owner = self._member, self._owner
         if not owner.failed:
             began = member.host.stopwatch()
-            self._work(member, owner)
-            member.metrics.turn_s.observe(member.host.stopwatch() - began)
-            if member.background() if with_slices else member.has_background_work:
-                self._signal.set()
+            try:
+                self._work(member, owner)
+                member.metrics.turn_s.observe(member.host.stopwatch() - began)
+                if member.background() if with_slices else member.has_background_work:
+                    self._signal.set()
+            except EntryError as error:
+                owner.not_understood(str(error))
+            except errors.ApiError:  # from a failed read of the store
+                if member.failure is None:
+                    raise
+            if member.failure is not None:
+                owner.state_failed(member.failure)
         if owner.failed:
             member.stop(errors.Stopped())
         self._flush()
 
     def _work(self, member: Member, owner: TurnOwner) -> None:
-        try:
-            self._persistence.advance()
-        except EntryError as error:
-            owner.not_understood(str(error))
-            return
+        self._persistence.advance()
         self._flush()  # before messages to other members: a client waits for each response
         if member.has_messages or member.peer_rpcs.waiting:
             owner.send()

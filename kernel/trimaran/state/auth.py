@@ -169,6 +169,12 @@ class AuthState:
     def roles_body(self) -> bytes:
         return pb.AuthRoleListResponse(roles=_in_order(self._roles)).SerializeToString()
 
+    def encoded(self) -> list[bytes]:
+        """All of it, in an order that is the same on every member."""
+        users = [self._users[name].SerializeToString() for name in _in_order(self._users)]
+        roles = [self._roles[name].SerializeToString() for name in _in_order(self._roles)]
+        return [b"%d %d %d" % (self.enabled, self.revision, len(users)), *users, *roles]
+
     def summary(self) -> str:
         """A readable description."""
         state = "on" if self.enabled else "off"

@@ -58,6 +58,7 @@ class Kind(IntEnum):
     LEASE_REVOKE_IF = 18  # the digest of the keys that the lease must have (leases.digest), then a LeaseRevokeRequest
     IF_LEASE_KEYS = 19  # a LeaseCondition (lease_condition.py), then a PutRequest or a TxnRequest
     TIMED = 20  # only in the header of an entry with a time, which also has the request's own kind
+    COMPARE = 21  # empty: marks the point at which the members compare their states
     AUTH_ENABLE = 64  # AuthEnableRequest
     AUTH_DISABLE = 65  # AuthDisableRequest
     USER_ADD = 66  # AuthUserAddRequest with the hash instead of the password
@@ -97,6 +98,7 @@ SINCE: Final[dict[Kind, Version]] = {
     Kind.LEASE_REVOKE_IF: Version(3, 7, 1),
     Kind.IF_LEASE_KEYS: Version(3, 7, 2),
     Kind.TIMED: Version(3, 7, 3),
+    Kind.COMPARE: Version(3, 7, 4),
 }
 
 _KINDS: Final[dict[int, Kind]] = {int(kind): kind for kind in Kind if kind is not Kind.TIMED}
@@ -140,6 +142,15 @@ def request_id_of(payload: bytes) -> int:
     if len(payload) < _HEADER_BYTES:
         raise EntryError(f"entry of {len(payload)} bytes, shorter than its header of {_HEADER_BYTES}")
     return int(_HEADER.unpack_from(payload)[2])
+
+
+def kind_of(payload: bytes) -> int:
+    """The number of a payload's kind, without decoding the rest; 0 if it has none."""
+    if len(payload) < _HEADER_BYTES:
+        return 0
+    return (
+        payload[_TIMED_HEADER_BYTES - 1] if payload[1] == _TIMED and len(payload) >= _TIMED_HEADER_BYTES else payload[1]
+    )
 
 
 def encode_leader_only(term: int, sequence: int, kind: Kind, body: bytes) -> bytes:

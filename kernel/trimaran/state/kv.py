@@ -2,13 +2,13 @@
 
 Works on mvcc's Store or on an open WriteTxn (`KeyReader`). A body is the response without field 1, its header, which the
 responding member adds in front. KeyValues stay in their wire form, and are decoded only for filters, sort orders or
-keys_only. Everything here runs in one step; sliced_range.py and range_stream.py read in slices.
+keys_only. Nothing may be written between the slices here; the reads of sliced_range.py and range_stream.py allow that.
 Source: etcd server/etcdserver/txn/{range,put,delete}.go, server/etcdserver/v3_server.go (rangeStream); behaviour.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from typing import Any, Final, Protocol
 
 from trimaran.api import messages as pb
@@ -19,6 +19,7 @@ from trimaran.api.range import RangeFields, has_revision_filters, is_default_ord
 from trimaran.api.wire import decode_kv, encode_kv, lease_of, lineage, varint
 from trimaran.metrics.member import MemberMetrics
 from trimaran.mvcc.errors import CompactedRevision, FutureRevision
+from trimaran.mvcc.pace import Pace, to_end
 from trimaran.mvcc.store import RangeResult, Store
 from trimaran.mvcc.txn import WriteTxn
 from trimaran.mvcc.values import is_stub, key_of, numbers_end
@@ -60,6 +61,8 @@ class KeyReader(Protocol):
 
     def whole(self, wire: bytes) -> bytes: ...
 
+    def whole_slices(self, wires: list[bytes], pace: Pace) -> Generator[None, None, list[bytes]]: ...
+
     @property
     def metrics(self) -> MemberMetrics: ...
 
@@ -81,6 +84,16 @@ def range_body(reader: KeyReader, request: RangeFields) -> bytes:
     reader.metrics.ranges += 1
     if not request.range_end and is_plain_get(request):
         return get_body(reader.get(request.key))
+    return to_end(_range_slices(reader, request, Pace()))
+
+
+def range_slices(txn: WriteTxn, request: RangeFields, pace: Pace) -> Generator[None, None, bytes]:
+    """`range_body` for a transaction. The keys are found in one step, and their evicted values are read in slices."""
+    txn.metrics.ranges += 1
+    return _range_slices(txn, request, pace)
+
+
+def _range_slices(reader: KeyReader, request: RangeFields, pace: Pace) -> Generator[None, None, bytes]:
     try:
         result = reader.range(
             request.key,
@@ -88,20 +101,28 @@ def range_body(reader: KeyReader, request: RangeFields) -> bytes:
             revision=max(request.revision, 0),
             limit=read_limit(request),
             count_only=request.count_only,
-            stubs=not sorts_by_value(request),
+            stubs=True,
         )
     except CompactedRevision:
         raise Compacted from None
     except FutureRevision:
         raise FutureRev from None
+    if pace.ends_slice(len(result.kvs)):
+        yield
     wires = filtered(request, result.kvs)
+    if sorts_by_value(request):
+        wires = yield from reader.whole_slices(wires, pace)
     if needs_sorting(request):
         wires = sorted(wires, key=sort_key(request), reverse=is_descending(request))
     more = 0 < request.limit < len(wires)
     body = LongMessage()
     if more:
         wires = wires[: request.limit]
-    body.add_kvs(projected(request, wires) if request.keys_only else [reader.whole(wire) for wire in wires])
+    if request.keys_only:
+        wires = projected(request, wires)
+    else:
+        wires = yield from reader.whole_slices(wires, pace)
+    body.add_kvs(wires)
     body.add(last_fields(more, result.count))
     return body.joined()
 
@@ -223,14 +244,23 @@ def put(txn: WriteTxn, request: PutFields, answered: bool = True) -> bytes:
 
 def delete_range(txn: WriteTxn, request: pb.DeleteRangeRequest, answered: bool = True) -> bytes:
     """Delete, and return the DeleteRangeResponse without its header."""
-    prevs = txn.delete_range(request.key, request.range_end)
+    return to_end(delete_slices(txn, request, answered, Pace()))
+
+
+def delete_slices(
+    txn: WriteTxn, request: pb.DeleteRangeRequest, answered: bool, pace: Pace
+) -> Generator[None, None, bytes]:
+    """`delete_range` in slices."""
+    prevs = yield from txn.delete_slices(request.key, request.range_end, pace)
     if not prevs:
         return b""
     deleted = b"\x10" + varint(len(prevs))
     if not (request.prev_kv and answered):
         return deleted
     parts = [deleted]
-    for prev in prevs:
-        wire = txn.whole(prev)
+    wires = yield from txn.whole_slices(prevs, pace)
+    for wire in wires:
         parts += (b"\x1a", varint(len(wire)), wire)
+        if pace.ends_slice(1):
+            yield
     return b"".join(parts)

@@ -6,8 +6,8 @@ It has two separate parts:
 * local to the primary (the leader): expiry and checkpoint times, relative to `now`, which the member sets. They decide
   what is *proposed* but never affect apply. So members stay equal even if their clocks differ.
 
-Invariants: a lease has at most one valid entry in each heap, so renewing costs O(1), and a heap has at most one entry
-per lease (outdated entries are skipped when they reach the top).
+Invariants: a lease does not expire while it is held for a renewal; a lease has at most one valid entry in each heap, so
+renewing costs O(1), and a heap has at most one entry per lease (outdated entries are skipped when they reach the top).
 Source: etcd server/lease/lessor.go (behaviour). The checkpoint interval differs: a lease is checkpointed half its TTL
 after its last renewal (etcd: 5 minutes after the grant). So a lease that is kept alive costs no entries, yet a lease
 shorter than 5 minutes that is never renewed still expires despite elections (etcd issue 14253).
@@ -19,13 +19,14 @@ import math
 from bisect import insort
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import sha256
-from heapq import heapify, heappop, heappush
+from heapq import heapify, heappop, heappush, heapreplace
 from struct import Struct
 from typing import Final, NamedTuple
 
 from trimaran.api import messages as pb
 from trimaran.api.errors import LeaseExist, LeaseNotFound, LeaseTTLTooLarge
 from trimaran.mvcc.batch import WriteBatch
+from trimaran.state.entry import Kind, decode_entry, kind_of
 
 BUCKET: Final = "leases"
 DIGEST_BYTES: Final = 32
@@ -72,11 +73,14 @@ class Lease:
         "client",
         "expiry",
         "expiry_due",
+        "holds",
         "id",
+        "is_expiring",
         "keys",
         "refreshed",
         "remaining",
         "sorted",
+        "spared_until",
         "ttl",
     )
 
@@ -94,6 +98,12 @@ class Lease:
         self.expiry_due = math.inf
         self.checkpoint_at = math.inf
         self.checkpoint_due = math.inf
+        #: The number of renewals that wait at this member.
+        self.holds = 0
+        #: It does not expire before this time, because of a renewal that has not been confirmed.
+        self.spared_until = -math.inf
+        #: `expired` has returned it.
+        self.is_expiring = False
         #: A checkpoint was returned and is not applied yet. A renewal must come after it in the log.
         self.checkpointing = False
         #: The sequence number of the entry with the newest checkpoint. Earlier entries do not end `checkpointing`.
@@ -116,6 +126,16 @@ class Lease:
 def digest(keys: Iterable[bytes]) -> bytes:
     """Identifies a set of keys, in DIGEST_BYTES."""
     return sha256(b"".join([_KEY.pack(len(key)) + key for key in sorted(keys)])).digest()
+
+
+def revoked_by(payload: bytes) -> int:
+    """The lease that a client's entry may revoke; 0 for none."""
+    kind = kind_of(payload)
+    if kind not in (Kind.LEASE_REVOKE, Kind.LEASE_REVOKE_IF):
+        return 0
+    body = decode_entry(payload).body
+    lease: int = pb.LeaseRevokeRequest.FromString(body if kind == Kind.LEASE_REVOKE else body[DIGEST_BYTES:]).ID
+    return lease
 
 
 def prepare_grant(request: pb.LeaseGrantRequest, min_ttl_s: int, random_id: int) -> pb.LeaseGrantRequest:
@@ -142,6 +162,8 @@ class Lessor:
         #: Leases granted, renewed or taken over since the last tick.
         self._fresh: dict[int, Lease] = {}
         self._refreshes = 0
+        #: How far `now` is behind the member's clock.
+        self._stalled_s = 0.0
 
     def __len__(self) -> int:
         return len(self._leases)
@@ -159,6 +181,10 @@ class Lessor:
         """See `Lease.sorted_keys`. An unknown lease has none."""
         found = self._leases.get(lease)
         return () if found is None else found.sorted_keys()
+
+    def key_count(self, lease: int) -> int:
+        found = self._leases.get(lease)
+        return 0 if found is None or found.keys is None else len(found.keys)
 
     def lease_of(self, key: bytes) -> int:
         """The lease of a key, 0 for none."""
@@ -226,6 +252,13 @@ class Lessor:
         if earlier:
             self._detach(key, earlier)
 
+    def detach_all(self, lease: int) -> None:
+        """Faster than `detach` for each of its keys."""
+        found, lease_of = self._leases[lease], self._lease_of
+        for key in found.keys or ():
+            del lease_of[key]
+        found.keys = found.sorted = None
+
     def _detach(self, key: bytes, lease: int) -> None:
         del self._lease_of[key]
         found = self._leases[lease]
@@ -244,7 +277,7 @@ class Lessor:
         self._expiries = []
         self._checkpoints = []
         for lease in self._leases.values():
-            lease.checkpointing = lease.clearing = False
+            lease.checkpointing = lease.clearing = lease.is_expiring = False
             lease.checkpoint_sequence = 0
             lease.expiry = lease.expiry_due = self.now + extend_s + (lease.remaining or lease.ttl)
             lease.checkpoint_at = lease.checkpoint_due = self.now + _checkpoint_interval(lease)
@@ -261,11 +294,14 @@ class Lessor:
         self._checkpoints = []
         self._fresh = {}
 
-    def tick(self, now: float) -> None:
+    def tick(self, now: float, stalled_s: float = 0.0) -> None:
         """Advance the time. The TTL of leases granted, renewed or taken over since the last tick starts at this tick.
 
         `now` does not change between ticks. If the TTL started at the previous tick, the lease would expire too early.
+        `stalled_s` is the part of the time since then in which the member could not serve renewals; it does not count.
         """
+        self._stalled_s += stalled_s
+        now -= self._stalled_s
         passed_s = now - self.now
         self.now = now
         if self._fresh:
@@ -285,7 +321,7 @@ class Lessor:
         found = self._leases.get(lease)
         if found is None:
             raise LeaseNotFound
-        if found.expiry <= self.now:
+        if found.is_expiring:
             raise LeaseExpiringError
         if found.remaining or found.checkpointing:
             found.clearing = True
@@ -293,24 +329,59 @@ class Lessor:
         self._refresh(found)
         return found.ttl
 
-    def expired(self, limit: int) -> list[int]:
-        """Up to `limit` expired leases, to be proposed as LEASE_EXPIRE. O(log n) each, O(1) for none.
+    def is_clearing(self, lease: int) -> bool:
+        """Whether `renew` has asked for its checkpoint to be cleared."""
+        found = self._leases.get(lease)
+        return found is not None and found.clearing and not found.is_expiring
 
-        A lease that still exists after EXPIRED_RETRY_S is returned again.
+    def hold(self, leases: Iterable[int]) -> list[Lease]:
+        """Renewals of these leases have arrived: they do not expire until the result is passed to `release`."""
+        held = [self._leases[lease] for lease in leases if lease in self._leases]
+        for lease in held:
+            lease.holds += 1
+        return held
+
+    def release(self, held: list[Lease]) -> None:
+        """The leases get another TTL even if their renewals have failed, because those had arrived in time."""
+        for lease in held:
+            lease.holds -= 1
+            lease.clearing = lease.clearing and lease.holds > 0
+            lease.spared_until = self.now + lease.ttl
+
+    def spare(self, leases: Iterable[int]) -> None:
+        """Renewals of these leases wait at another member."""
+        self.release(self.hold(leases))
+
+    def has_expired(self) -> bool:
+        """Whether `expired` would return a lease now."""
+        return self._next_expired(self.now) is not None
+
+    def expired(self, limit: int, until: float = math.inf) -> list[int]:
+        """Up to `limit` leases that had expired by `until`, to be proposed as LEASE_EXPIRE. O(log n) each, O(1) for none.
+
+        They cannot be renewed any more. One that still exists after EXPIRED_RETRY_S is returned again.
         """
         found: list[int] = []
-        while self._expiries and self._expiries[0][0] <= self.now and len(found) < limit:
-            due, lease_id = heappop(self._expiries)
+        while len(found) < limit and (lease := self._next_expired(min(until, self.now))) is not None:
+            found.append(lease.id)
+            lease.is_expiring, lease.expiry_due = True, self.now + EXPIRED_RETRY_S
+            heapreplace(self._expiries, (lease.expiry_due, lease.id))
+        return found
+
+    def _next_expired(self, until: float) -> Lease | None:
+        """It is left at the top of the heap."""
+        while self._expiries and self._expiries[0][0] <= until:
+            due, lease_id = self._expiries[0]
             lease = self._leases.get(lease_id)
             if lease is None or lease.expiry_due != due:
+                heappop(self._expiries)
                 continue
-            if lease.expiry <= self.now:
-                found.append(lease_id)
-                lease.expiry_due = self.now + EXPIRED_RETRY_S
-            else:
-                lease.expiry_due = lease.expiry
-            heappush(self._expiries, (lease.expiry_due, lease_id))
-        return found
+            ends_at = max(lease.expiry, lease.spared_until, self.now + lease.ttl if lease.holds else -math.inf)
+            if lease.is_expiring or ends_at <= until:
+                return lease
+            lease.expiry_due = ends_at
+            heapreplace(self._expiries, (ends_at, lease_id))
+        return None
 
     def due_checkpoints(self, limit: int, sequence: int = 0) -> list[Checkpoint]:
         """Up to `limit` due checkpoints, to be proposed in one LEASE_CHECKPOINT with this sequence number. O(log n) each.
@@ -346,7 +417,7 @@ class Lessor:
         return min(expiry, checkpoint)
 
     def _take_checkpoint(self, lease: Lease, sequence: int) -> Checkpoint | None:
-        if lease.clearing or lease.expiry <= self.now:
+        if lease.clearing or lease.holds or lease.expiry <= self.now:
             return None
         remaining = math.ceil(lease.expiry - self.now)
         if remaining >= (lease.remaining or lease.ttl):
@@ -383,7 +454,8 @@ class Lessor:
             return pb.LeaseTimeToLiveResponse(ID=request.ID, TTL=-1).SerializeToString()
         keys = lease.sorted_keys() if request.keys else []
         # Some time has passed since the last tick, so a lease that was just granted for 60 s has 59 left, as in etcd.
-        left = math.trunc(lease.expiry - self.now - 0.001)
+        # One that is overdue has 0 until it is revoked, because clients take -1 for a lease that is gone.
+        left = max(0, math.trunc(lease.expiry - self.now - 0.001))
         response = pb.LeaseTimeToLiveResponse(ID=lease.id, TTL=left, grantedTTL=lease.ttl, keys=keys)
         return response.SerializeToString()
 

@@ -5,15 +5,16 @@ waiting requests; of the storage it knows only a read view.
 Invariants: entries are applied in index order without a gap; the state after entry n, and every outcome, depends only
 on the entries up to n (no clock, no randomness, no iteration over a set, no difference between members); a batch
 contains the applied index of the state that it completes; a refused request changes only that index, and for a
-leader's request the sequence number.
+leader's request the sequence number; an entry that fails for a local reason changes nothing; an entry pauses only
+before its first change outside the open transaction, so between its slices the state is that of the previous entry.
 Source: etcd server/etcdserver/apply/ (behaviour).
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, Protocol
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from typing import Any, Final, Protocol, TypeAlias
 
 from google.protobuf.message import DecodeError
 
@@ -28,6 +29,8 @@ from trimaran.metrics.member import MemberMetrics
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.compaction import Compaction, resume
 from trimaran.mvcc.errors import CompactedRevision, FutureRevision
+from trimaran.mvcc.pace import APPLY_SLICE_KEYS, Pace, to_end
+from trimaran.mvcc.sorted_keys import sorted_steps
 from trimaran.mvcc.store import Store
 from trimaran.mvcc.txn import WriteTxn
 from trimaran.mvcc.values import UNLIMITED
@@ -42,11 +45,16 @@ from trimaran.state.cost import txn_cost
 from trimaran.state.entry import EntryError, Kind, LoggedRequest, decode_entry, decode_expiry, decode_leader_only
 from trimaran.state.lease_condition import LeaseKeysChanged, decode_conditional
 from trimaran.state.leases import Lessor
+from trimaran.state.mark import MARKS_MAX, Mark, take_mark
 from trimaran.state.membership import ChangeKind, MemberChange, MemberInfo, Membership, decode_change, member_info
 from trimaran.state.times import RevisionTimes
 
 #: Keys attached to their leases between two yields of load_slices; about 1 ms.
 _LOAD_SLICE_KEYS: Final = 2_000
+
+#: A handler's result: the response body, or slices that return it.
+Slices: TypeAlias = Generator[None, None, bytes]
+Body: TypeAlias = "bytes | Slices"
 
 
 class StateView(RevisionView, Protocol):
@@ -94,11 +102,14 @@ class Machine:
         self.applied_term = 0
         #: The sequence number of the last LEADER_ONLY entry that took effect.
         self.leader_sequence = 0
+        #: What the last COMPARE entries have found, by their index.
+        self.marks: dict[int, Mark] = {}
+        self.pace = Pace(APPLY_SLICE_KEYS)
         self._recorded_index = 0
         self._changes: list[WriteTxn] = []
         self._expired: list[tuple[int, Sequence[bytes], int]] = []
         self._compactions: deque[Compaction] = deque()
-        self._handlers: Mapping[Kind, Callable[[LoggedRequest, bool], bytes]] = {
+        self._handlers: dict[Kind, Callable[[LoggedRequest, bool], Body]] = {
             Kind.PUT: self._put,
             Kind.DELETE_RANGE: self._delete_range,
             Kind.TXN: self._txn,
@@ -118,7 +129,9 @@ class Machine:
             Kind.DEPART: self._depart,
             Kind.LEADER_ONLY: self._leader_only,
             Kind.INCARNATION: self._incarnation,
-        } | {kind: self._auth for kind in Kind if 64 <= kind < 128}
+            Kind.COMPARE: self._compare,
+        }
+        self._handlers.update({kind: self._auth for kind in Kind if 64 <= kind < 128})
 
     @property
     def metrics(self) -> MemberMetrics:
@@ -188,25 +201,69 @@ class Machine:
     # -- apply
 
     def apply(self, index: int, term: int, payload: bytes, *, answered: bool = True) -> ApplyResult:
-        """Apply the next entry. A refused request is a normal outcome. Only a bug or a corrupt log raises (EntryError);
-        then the member must stop.
+        """Apply the next entry. A refused request is a normal outcome.
+
+        Raises EntryError for a corrupt log, and the error of a failed read. The entry is then not applied, and the member
+        must not continue with this state.
 
         `answered` False: no request on this member waits for the body, so reads that only fill it are skipped.
+        """
+        begun = self.begin(index, term, payload, answered)
+        return begun if isinstance(begun, ApplyResult) else to_end(begun)
+
+    def begin(
+        self, index: int, term: int, payload: bytes, answered: bool
+    ) -> ApplyResult | Generator[None, None, ApplyResult]:
+        """Like `apply`, but an entry that may take long is returned as slices, whose length `pace` decides.
+
+        Between them the state may be read and saved, but not compacted.
         """
         if not payload:
             self._step_to(index, term)
             return ApplyResult(self.store.revision, b"")
         request = decode_entry(payload)
         self._check_understood(request, term)
+        term_before = self.applied_term
         self._step_to(index, term)
         handler, unchanged = self._handlers[request.kind], len(self._changes)
         try:
             body = handler(request, answered)
-        except ApiError as error:
+        except BaseException as error:
+            return self._undone(request, term_before, error)
+        if isinstance(body, bytes):
+            return self._applied(request, body, unchanged)
+        self.applied_index, self.applied_term = index - 1, term_before
+        return self._in_slices(request, term, body)
+
+    def _in_slices(self, request: LoggedRequest, term: int, slices: Slices) -> Generator[None, None, ApplyResult]:
+        index_before, term_before = self.applied_index, self.applied_term
+        while True:
+            self.applied_index, self.applied_term = index_before + 1, term
+            unchanged = len(self._changes)
+            try:
+                next(slices)
+            except StopIteration as done:
+                return self._applied(request, done.value, unchanged)
+            except BaseException as error:
+                return self._undone(request, term_before, error)
+            self.applied_index, self.applied_term = index_before, term_before
+            self.store.pause_txn()
+            yield
+            self.store.resume_txn()
+
+    def _undone(self, request: LoggedRequest, term_before: int, error: BaseException) -> ApplyResult:
+        """The outcome of a refused request. Raises any other error."""
+        self.store.abort_txn()
+        if isinstance(error, ApiError) and not self.store.pending.has_failed:
             return ApplyResult(self.store.revision, b"", error, request.request_id)
-        except DecodeError as malformed:
-            text = f"entry {index} ({request.kind.name}) has a malformed body: {malformed}"
-            raise EntryError(text) from malformed
+        # Handlers read the store only inside a transaction or before any change, so nothing else needs undoing.
+        index = self.applied_index
+        self.applied_index, self.applied_term = index - 1, term_before
+        if isinstance(error, DecodeError):
+            raise EntryError(f"entry {index} ({request.kind.name}) has a malformed body: {error}") from error
+        raise error
+
+    def _applied(self, request: LoggedRequest, body: bytes, unchanged: int) -> ApplyResult:
         result = ApplyResult(self.store.revision, body, None, request.request_id)
         if len(self._changes) > unchanged:
             result.written = self._changes[-1]
@@ -314,7 +371,7 @@ class Machine:
             self._compactions.popleft()
         return bool(self._compactions)
 
-    # -- handlers: raise ApiError with nothing changed, or return the response body
+    # -- handlers: raise ApiError with nothing changed outside the open transaction, or return the response body
 
     def _refuse(self, kind: Kind, *, adds_data: bool = False) -> None:
         error = self.alarms.refusal(kind, adds_data)
@@ -339,29 +396,25 @@ class Machine:
         self._commit(writing)
         return body
 
-    def _delete_range(self, logged: LoggedRequest, answered: bool) -> bytes:
+    def _delete_range(self, logged: LoggedRequest, answered: bool) -> Slices:
         self._refuse(Kind.DELETE_RANGE)
         request = pb.DeleteRangeRequest.FromString(logged.body)
         if self.auth.enabled:
             self._authorize(logged, needs.write, request)
         writing = self.store.write()
-        body = kv.delete_range(writing, request, answered)
+        body = yield from kv.delete_slices(writing, request, answered, self.pace)
         self._commit(writing)
         return body
 
-    def _txn(self, logged: LoggedRequest, answered: bool) -> bytes:
+    def _txn(self, logged: LoggedRequest, answered: bool) -> Slices:
         request = parse_transaction(logged.body)
         self._refuse(Kind.TXN, adds_data=self.alarms.no_space and txn_cost(request) > 0)
         if self.auth.enabled:
             self._authorize(logged, needs.transaction, request)
-        chosen = txn.plan(self.store, request)
+        chosen = yield from txn.plan_slices(self.store, request, self.store.revision, self.pace)
         txn.check(self.store, self.lessor, chosen)
         writing = self.store.write()
-        try:
-            body = txn.execute(writing, chosen, read=answered)
-        except ApiError:
-            writing.abort()
-            raise
+        body = yield from txn.execute_slices(writing, chosen, answered, self.pace)
         self.store.metrics.txns += len(chosen.ops) > 1
         self._commit(writing)
         return body
@@ -388,17 +441,17 @@ class Machine:
         self.metrics.lease_ttls_s.observe(lease.ttl)
         return pb.LeaseGrantResponse(ID=lease.id, TTL=lease.ttl).SerializeToString()
 
-    def _lease_revoke(self, logged: LoggedRequest, _answered: bool) -> bytes:
+    def _lease_revoke(self, logged: LoggedRequest, _answered: bool) -> Slices:
         self._refuse(Kind.LEASE_REVOKE)
         request = pb.LeaseRevokeRequest.FromString(logged.body)
         if self.auth.enabled:
             self._authorize(logged, needs.revocation, request)
         if request.ID not in self.lessor:
             raise LeaseNotFound
-        self._revoke(request.ID)
+        yield from self._revoke(request.ID)
         return b""
 
-    def _lease_revoke_if(self, logged: LoggedRequest, answered: bool) -> bytes:
+    def _lease_revoke_if(self, logged: LoggedRequest, answered: bool) -> Body:
         """A revocation that plugins have allowed for certain keys. If there are others now, they must be asked again."""
         expected, body = logged.body[: leases.DIGEST_BYTES], logged.body[leases.DIGEST_BYTES :]
         lease = self.lessor.get(pb.LeaseRevokeRequest.FromString(body).ID)
@@ -406,50 +459,73 @@ class Machine:
             raise LeaseKeysChanged
         return self._apply_inner(logged, Kind.LEASE_REVOKE, body, answered)
 
-    def _if_lease_keys(self, logged: LoggedRequest, answered: bool) -> bytes:
+    def _if_lease_keys(self, logged: LoggedRequest, answered: bool) -> Body:
         condition, kind, body = decode_conditional(logged.body)
         if not condition.holds(self.lessor):
             raise LeaseKeysChanged
         return self._apply_inner(logged, kind, body, answered)
 
-    def _apply_inner(self, logged: LoggedRequest, kind: Kind, body: bytes, answered: bool) -> bytes:
-        inner = LoggedRequest(kind, logged.request_id, logged.user, logged.auth_revision, body, logged.second)
-        return self._handlers[kind](inner, answered)
+    def _apply_inner(self, logged: LoggedRequest, kind: Kind, body: bytes, answered: bool) -> Body:
+        return self._handlers[kind](_inner(logged, kind, body), answered)
 
-    def _lease_expire(self, logged: LoggedRequest, _answered: bool) -> bytes:
+    def _lease_expire(self, logged: LoggedRequest, _answered: bool) -> Slices:
+        """Only the first revocation may pause, so a leader gives a lease with many keys an entry of its own."""
         self._refuse(Kind.LEASE_EXPIRE)
         term, expired = decode_expiry(logged.body)
         # A leader of an earlier term may have been paused while clients renewed: its entry is ignored (etcd issues
         # 12528, 15247).
-        if term == self.applied_term:
-            for lease in expired:
-                if lease in self.lessor:
-                    keys = self.lessor.keys_of(lease)
-                    self._revoke(lease)
-                    self._expired.append((lease, keys, self.store.revision))
+        for lease in expired if term == self.applied_term else ():
+            if lease in self.lessor:
+                if self._expired:
+                    keys = to_end(self._revoke(lease))
+                else:
+                    keys = yield from self._revoke(lease)
+                self._expired.append((lease, keys, self.store.revision))
         return b""
 
-    def _revoke(self, lease: int) -> None:
+    def _revoke(self, lease: int) -> Generator[None, None, list[bytes]]:
+        """Returns the lease's keys."""
         found = self.lessor.get(lease)
         assert found is not None, f"lease {lease:x} disappeared while it was being revoked"
+        if found.sorted is None and found.keys is not None and len(found.keys) > self.pace.slice_keys:
+            ordered = yield from sorted_steps(list(found.keys))
+            found.sorted = ordered
+        keys = found.sorted_keys()
         writing = self.store.write()
-        writing.delete_keys(found.sorted_keys())
+        yield from writing.delete_keys_in_slices(keys, self.pace)
+        self.lessor.detach_all(lease)
         self._commit(writing)
         self.lessor.drop(lease, self.store.batch)
         self.metrics.leases_revoked += 1
+        return keys
 
     def _lease_checkpoint(self, logged: LoggedRequest, _answered: bool) -> bytes:
         for checkpoint in pb.LeaseCheckpointRequest.FromString(logged.body).checkpoints:
             self.lessor.checkpoint(checkpoint.ID, checkpoint.remaining_TTL, self.store.batch, self.leader_sequence)
         return b""
 
-    def _leader_only(self, logged: LoggedRequest, answered: bool) -> bytes:
+    def _leader_only(self, logged: LoggedRequest, answered: bool) -> Body:
         term, sequence, kind, body = decode_leader_only(logged.body)
         if self._is_stale(term, sequence, self.applied_term):
             raise LeaderChanged
+        if kind is Kind.LEASE_EXPIRE:
+            return self._record_afterwards(sequence, self._lease_expire(_inner(logged, kind, body), answered))
+        self._record_sequence(sequence)
+        return self._apply_inner(logged, kind, body, answered)
+
+    def _record_afterwards(self, sequence: int, slices: Slices) -> Slices:
+        """A state that is saved during a pause must not have the number: the entry would be stale when it is replayed."""
+        try:
+            body = yield from slices
+        except ApiError:
+            self._record_sequence(sequence)
+            raise
+        self._record_sequence(sequence)
+        return body
+
+    def _record_sequence(self, sequence: int) -> None:
         self.leader_sequence = sequence
         self.store.batch.put(meta.BUCKET, meta.LEADER_SEQUENCE_KEY, meta.encode_sequence(sequence))
-        return self._apply_inner(logged, kind, body, answered)
 
     def _is_stale(self, term: int, sequence: int, entry_term: int) -> bool:
         """Whether a leader's request reached the log after its term, a later request, or a downgrade."""
@@ -470,6 +546,13 @@ class Machine:
         if self.version.allows(Kind.INCARNATION):  # a downgrade may have overtaken it
             self.members.record_incarnation(member.ID, member.incarnation, self.store.batch)
         return b""
+
+    def _compare(self, _logged: LoggedRequest, _answered: bool) -> bytes:
+        """The response is the entry's index."""
+        self.marks[self.applied_index] = take_mark(self.store, self.lessor, self.auth, self.members, self.alarms)
+        if len(self.marks) > MARKS_MAX:
+            del self.marks[min(self.marks)]
+        return self.applied_index.to_bytes(8, "big")
 
     def _arrive(self, logged: LoggedRequest, _answered: bool) -> bytes:
         self.members.arrive(member_info(pb.Member.FromString(logged.body)), self.store.batch)
@@ -524,6 +607,10 @@ class Machine:
             else:
                 self.lessor.attach(record.key, record.lease)
         self._changes.append(writing)
+
+
+def _inner(logged: LoggedRequest, kind: Kind, body: bytes) -> LoggedRequest:
+    return LoggedRequest(kind, logged.request_id, logged.user, logged.auth_revision, body, logged.second)
 
 
 def _who(logged: LoggedRequest) -> Who:

@@ -16,6 +16,7 @@ from trimaran.api.errors import Compacted, FutureRev, StatusCode, StatusError
 from trimaran.api.long_message import LongMessage
 from trimaran.api.range import RangeFields
 from trimaran.mvcc.errors import CompactedRevision, FutureRevision
+from trimaran.mvcc.pace import Pace as Pace
 from trimaran.mvcc.pending import SLICE_BYTES
 from trimaran.mvcc.store import SLICE_KEYS, Store
 from trimaran.mvcc.values import ValueRead
@@ -28,22 +29,6 @@ RESTARTS_MAX: Final = 3
 _first: Final = itemgetter(0)
 #: What a read yields between its slices.
 Pause: TypeAlias = "ValueRead | None"
-
-
-class Pace:
-    """Adds up the work of one request, in keys visited, so that many short ranges make up slices too."""
-
-    __slots__ = ("_spent",)
-
-    def __init__(self) -> None:
-        self._spent = 0
-
-    def ends_slice(self, cost: int) -> bool:
-        self._spent += cost
-        if self._spent < SLICE_KEYS:
-            return False
-        self._spent = 0
-        return True
 
 
 def range_message(

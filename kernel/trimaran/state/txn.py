@@ -10,25 +10,30 @@ from __future__ import annotations
 from collections.abc import Generator, Iterator
 from typing import Final, TypeAlias
 
-from trimaran.api.errors import Compacted
+from trimaran.api.errors import Compacted, FutureRev
 from trimaran.api.long_message import LongMessage
 from trimaran.api.messages import DeleteRangeRequest
 from trimaran.api.put import PutFields
 from trimaran.api.range import RangeFields
 from trimaran.api.transaction import TxnFields
 from trimaran.api.wire import field_bytes, varint
+from trimaran.mvcc.errors import CompactedRevision
+from trimaran.mvcc.pace import KEYS_PER_DELETION, SLICE_KEYS, Pace, to_end
 from trimaran.mvcc.store import Store
 from trimaran.mvcc.txn import WriteTxn
 from trimaran.state import compare, kv
-from trimaran.state.kv import Header, KeyReader
+from trimaran.state.kv import Header
 from trimaran.state.leases import Lessor
-from trimaran.state.sliced_range import RESTARTS_MAX, Pace, Pause, needs_slices, overtaken, range_message
+from trimaran.state.sliced_range import RESTARTS_MAX, Pause, needs_slices, overtaken, range_message
 
 _SUCCEEDED: Final = b"\x10\x01"
 _EMPTY_HEADER: Final = b"\x0a\x00"
 #: Tags of TxnResponse.responses and of ResponseOp.response_range.
 _RESPONSES_TAG: Final = b"\x1a"
 _RANGE_TAG: Final = b"\x0a"
+
+#: The work of one operation, in keys visited.
+_KEYS_PER_OPERATION: Final = 8
 
 # Fields of ResponseOp.
 _RANGE, _PUT, _DELETE_RANGE, _TXN = 1, 2, 3, 4
@@ -61,15 +66,29 @@ def ranges(request: TxnFields) -> list[RangeFields]:
     return [op for ops in (request.success, request.failure) for op in ops if isinstance(op, RangeFields)]
 
 
-def plan(reader: KeyReader, request: TxnFields) -> Plan:
+def plan(store: Store, request: TxnFields) -> Plan:
     """Evaluate the comparisons and choose the branches. Checks and writes nothing."""
+    return to_end(plan_slices(store, request, store.revision, Pace()))
+
+
+def plan_slices(store: Store, request: TxnFields, revision: int, pace: Pace) -> Generator[None, None, Plan]:
+    """`plan` for the state at `revision`, in slices. Raises CompactedRevision."""
     succeeded = True
     for condition in request.compare:
-        if not compare.holds(reader, condition):
-            succeeded = False
+        if condition.range_end or revision != store.revision:
+            succeeded = yield from compare.holds_at(store, condition, revision, pace)
+        else:
+            succeeded = compare.holds(store, condition)
+        if not succeeded:
             break
-    ops = request.success if succeeded else request.failure
-    return Plan(succeeded, [plan(reader, op) if isinstance(op, TxnFields) else op for op in ops])
+    steps: list[Step] = []
+    for op in request.success if succeeded else request.failure:
+        if isinstance(op, TxnFields):
+            nested = yield from plan_slices(store, op, revision, pace)
+            steps.append(nested)
+        else:
+            steps.append(op)
+    return Plan(succeeded, steps)
 
 
 def check(store: Store, lessor: Lessor, chosen: Plan) -> None:
@@ -88,13 +107,36 @@ def execute(txn: WriteTxn, chosen: Plan, *, read: bool = True) -> bytes:
     Raises ApiError for a case that `check` cannot detect (a put that ignores its value, after a delete that etcd's
     overlap check allows). Then abort the transaction.
     """
-    if not read:
-        for op in chosen.ops:
-            _write(txn, op)
-        return b""
-    parts = [_SUCCEEDED] if chosen.succeeded else []
-    written = _header(txn.main)
-    parts += [field_bytes(3, _execute_op(txn, op, written)) for op in chosen.ops]
+    return to_end(execute_slices(txn, chosen, read, Pace()))
+
+
+def execute_slices(txn: WriteTxn, chosen: Plan, read: bool, pace: Pace) -> Generator[None, None, bytes]:
+    """`execute` in slices. Inner headers have only the revision; that of a nested transaction is empty."""
+    parts = [_SUCCEEDED] if chosen.succeeded and read else []
+    written = _header(txn.main) if read else b""
+    for op in chosen.ops:
+        if isinstance(op, PutFields):
+            field, body = _PUT, written + kv.put(txn, op, read)
+        elif isinstance(op, Plan):
+            body = yield from execute_slices(txn, op, read, pace)
+            field, body = _TXN, _EMPTY_HEADER + body
+        elif isinstance(op, RangeFields):
+            if not read:
+                continue
+            if op.range_end:
+                body = yield from kv.range_slices(txn, op, pace)
+            else:
+                body = kv.range_body(txn, op)
+            field, body = _RANGE, _header(txn.revision) + body
+        elif op is not None:
+            body = yield from kv.delete_slices(txn, op, read, pace)
+            field, body = _DELETE_RANGE, _header(txn.revision) + body
+        else:
+            field, body = 0, b""
+        if read:
+            parts.append(field_bytes(3, field_bytes(field, body) if field else b""))
+        if pace.ends_slice(_KEYS_PER_OPERATION):
+            yield
     return b"".join(parts)
 
 
@@ -114,62 +156,70 @@ def read_message(
     """Run a readonly transaction in slices: yields between them, returns the TxnResponse. Writes may happen in between.
 
     Ranges without a revision are read at the revision of the comparisons. If a compaction removes it meanwhile,
-    everything is read again: in one step, unless that could take many values from the disk.
+    everything is read again: in one step, unless that could compare many keys or take many values from the disk.
     """
-    chosen = plan(store, request)
+    revision, pace = store.revision, Pace()
+    try:
+        chosen = yield from plan_slices(store, request, revision, pace)
+    except CompactedRevision:
+        return (yield from _read_again(store, lessor, request, header, restarts))
     check(store, lessor, chosen)
     store.metrics.txns += len(chosen.ops) > 1
-    revision, pace = store.revision, Pace()
     inner = _header(revision)
     message = LongMessage(header(revision) + (_SUCCEEDED if chosen.succeeded else b""))
     for op in chosen.ops:
         assert isinstance(op, RangeFields), op
+        if op.revision > revision:  # it has been written since the comparisons began
+            raise FutureRev
         pinned = op if op.revision > 0 else op.at(revision)
         try:
             response = yield from range_message(store, pinned, lambda _: inner, pace)
         except Compacted:
-            if not any(needs_slices(store, each) for each in ranges(request)):
-                return LongMessage(header(store.revision) + read_body(store, lessor, request))
-            if restarts == RESTARTS_MAX:
-                raise overtaken() from None
             message.clear()
-            return (yield from read_message(store, lessor, request, header, restarts + 1))
+            return (yield from _read_again(store, lessor, request, header, restarts))
         range_head = _RANGE_TAG + varint(response.size)
         message.add(_RESPONSES_TAG + varint(len(range_head) + response.size) + range_head)
         message.extend(response)
     return message
 
 
+def _read_again(
+    store: Store, lessor: Lessor, request: TxnFields, header: Header, restarts: int
+) -> Generator[Pause, None, LongMessage]:
+    if compared_keys(store, request) <= SLICE_KEYS and not any(needs_slices(store, each) for each in ranges(request)):
+        return LongMessage(header(store.revision) + read_body(store, lessor, request))
+    if restarts == RESTARTS_MAX:
+        raise overtaken()
+    return (yield from read_message(store, lessor, request, header, restarts + 1))
+
+
+def compared_keys(store: Store, request: TxnFields) -> int:
+    """How many keys its own range comparisons cover. O(log n) for each."""
+    count = 0
+    for condition in request.compare:
+        if condition.range_end:
+            count += store.live_count(condition.key, condition.range_end)
+    return count
+
+
+def visited_keys(store: Store, request: TxnFields) -> int:
+    """An estimate of the work that its ranges would cause now, in keys visited. Both branches count."""
+    count = compared_keys(store, request)
+    for ops in (request.success, request.failure):
+        for op in ops:
+            if isinstance(op, TxnFields):
+                count += visited_keys(store, op)
+            elif isinstance(op, RangeFields):
+                count += store.live_count(op.key, op.range_end) if op.range_end and not kv.read_limit(op) else 0
+            elif op is not None and not isinstance(op, PutFields) and op.range_end:
+                count += store.live_count(op.key, op.range_end) * KEYS_PER_DELETION
+    return count
+
+
 def read_steps(store: Store, lessor: Lessor, request: TxnFields, header: Header) -> Generator[Pause, None, bytes]:
     """Like `read_message`, but joins the response."""
     message = yield from read_message(store, lessor, request, header)
     return message.joined()
-
-
-def _write(txn: WriteTxn, op: Step) -> None:
-    if isinstance(op, PutFields):
-        kv.put(txn, op, False)
-    elif isinstance(op, Plan):
-        execute(txn, op, read=False)
-    elif op is not None and not isinstance(op, RangeFields):
-        kv.delete_range(txn, op, False)
-
-
-def _execute_op(txn: WriteTxn, op: Step, written: bytes) -> bytes:
-    """A ResponseOp. Inner headers have only the revision; that of a nested transaction is empty.
-
-    `written` is the header of the transaction's own revision.
-    """
-    if isinstance(op, PutFields):
-        return field_bytes(_PUT, written + kv.put(txn, op))
-    if isinstance(op, RangeFields):
-        return field_bytes(_RANGE, _header(txn.revision) + kv.range_body(txn, op))
-    if isinstance(op, Plan):
-        return field_bytes(_TXN, _EMPTY_HEADER + execute(txn, op))
-    if op is not None:
-        body = kv.delete_range(txn, op)
-        return field_bytes(_DELETE_RANGE, _header(txn.revision) + body)
-    return b""
 
 
 def _header(revision: int) -> bytes:

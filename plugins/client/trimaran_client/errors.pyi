@@ -50,6 +50,7 @@ from trimaran.api.errors import PermissionNotGiven as PermissionNotGiven
 from trimaran.api.errors import PermissionNotGranted as PermissionNotGranted
 from trimaran.api.errors import RangeStreamFiltered as RangeStreamFiltered
 from trimaran.api.errors import RangeStreamSorted as RangeStreamSorted
+from trimaran.api.errors import Repairing as Repairing
 from trimaran.api.errors import RequestTooLarge as RequestTooLarge
 from trimaran.api.errors import RequestTooManyRequests as RequestTooManyRequests
 from trimaran.api.errors import RoleAlreadyExist as RoleAlreadyExist

@@ -13,13 +13,17 @@ import click
 import trio
 
 from trimaran.hooks.loader import PluginError
-from trimaran.hooks.storage import StorageError
+from trimaran.hooks.storage import StorageCorruptError, StorageError
 from trimaran.node import NodeConfig
 from trimaran_cli.ctl.grammar import CtlGroup, behind_the_command
 from trimaran_cli.storage_flags import data_flags, member_name_flag, stopped_member
 from trimaran_settings.plugin_options import PluginOptions
 from trimaran_tools.check import CheckReport, Progress, check_data_dir
 
+_ADVICE = (
+    "Before you move or delete anything: a member of a cluster repairs a damaged state when it starts, and must be "
+    "replaced if its log is damaged (docs/guarantees.md)"
+)
 _DATA_DIR = "DATA_DIR"
 _PERF = "perf"
 
@@ -66,6 +70,8 @@ def data_directory(
     """
     try:
         report = _run(stopped_member(data_dir, storage, log_storage, plugin_options, wrappers))
+    except StorageCorruptError as error:
+        raise click.ClickException(f"{error}. {_ADVICE}") from error
     except (StorageError, PluginError, OSError) as error:
         raise click.ClickException(str(error)) from error
     for line in _lines(data_dir, report):
@@ -73,7 +79,7 @@ def data_directory(
     for problem in report.problems:
         click.echo(f"PROBLEM {problem}", err=True)
     if report.problems:
-        raise click.ClickException(f"{data_dir} has {len(report.problems)} kind(s) of problem; see docs/operating.md")
+        raise click.ClickException(f"{data_dir} has {len(report.problems)} kind(s) of problem. {_ADVICE}")
     click.echo("no problems found")
 
 

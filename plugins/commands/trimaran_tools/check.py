@@ -29,6 +29,7 @@ from trimaran.mvcc.pending import Pending
 from trimaran.mvcc.revision import Revision
 from trimaran.order import EntryKind
 from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.repair_files import INTERRUPTED, unfinished_repair
 from trimaran.runtime.stores import Stores, open_stores
 from trimaran.state import auth, leases, membership, meta
 from trimaran.state.auth import AuthState
@@ -265,6 +266,10 @@ async def check_data_dir(
 def _check(stores: Stores, progress: Progress) -> CheckReport:
     problems = Problems()
     report = CheckReport(stores.summary)
+    if stores.checked is not None:  # its first error would hide the findings below, which say more
+        stores.state = stores.checked.inner
+    if stores.data_dir is not None and (reason := unfinished_repair(stores.data_dir.path)) is not None:
+        problems.add("repair", reason, INTERRUPTED)
     contents = _load_log(stores, problems)
     if contents is not None:
         report.log_start, report.log_last = contents.start_index, contents.start_index + len(contents.entries)
@@ -275,6 +280,8 @@ def _check(stores: Stores, progress: Progress) -> CheckReport:
             _check_fit(contents, stores, report, problems)
             if not problems:
                 _replay(contents, stores, report, problems)
+        if stores.checked is not None and not problems:
+            stores.checked.verify()
     except StorageCorruptError as error:
         problems.add("state", "state store", str(error))
     report.problems = list(problems.found.values())
@@ -334,7 +341,7 @@ def _records(state: StateStore, problems: Problems) -> Iterator[Revision]:
 def _compare_index(records: list[Revision], indexed: list[Revision], problems: Problems) -> None:
     for record, entry in zip_longest(records, indexed):
         if record is None or entry is None or record.fields()[:-1] != entry.fields()[:-1]:
-            text = "the store's index does not match its records: restore the member from its peers"
+            text = "the store's index does not match its records"
             problems.add("index", _place(record or entry), text)
             return
 
@@ -449,7 +456,7 @@ def _replay(contents: LogContents, stores: Stores, report: CheckReport, problems
                 break
             machine.apply(entry.index, entry.term, entry.data, answered=False)
     except (AssertionError, EntryError) as error:
-        place = f"entry {machine.applied_index}"
+        place = f"entry {machine.applied_index + 1}"
         problems.add("replay", place, f"the log cannot be applied to the state: {error}")
     report.revision = machine.store.revision
 

@@ -62,6 +62,9 @@ if TYPE_CHECKING:
 PREFIX: Final = Struct(">BI")
 _LENGTH: Final = Struct(">I")
 
+#: The calls that may carry large values. They end within the request timeout unless the member's queue moves.
+_WRITES: Final = ("/etcdserverpb.KV/Put", "/etcdserverpb.KV/Txn")
+
 #: HEADERS with the constant block of every response, then the header of a DATA frame and the message prefix.
 _REPLY_START: Final = Struct(f">IBI{len(RESPONSE_BLOCK)}sIBIBI")
 _REPLY_END: Final = Struct(f">IBI{len(OK_BLOCK)}s")
@@ -171,6 +174,7 @@ class GrpcCall(Stream):
         "span",
         "takes_turns",
         "tick",
+        "writing_bytes",
     )
 
     def __init__(
@@ -200,6 +204,7 @@ class GrpcCall(Stream):
         #: The size of a response that did not fit. The member's further messages are dropped too.
         self.dropped_bytes = 0
         self.takes_turns = False
+        self.writing_bytes = 0
         self.received_bytes = 0
         self.tick = 0
         self.began = 0.0
@@ -350,6 +355,9 @@ class GrpcCall(Stream):
                 return
             self.takes_turns = True
             turns.reserve(self, 1)
+        if len(message) > FRAME_BYTES_DEFAULT and self.path in _WRITES and not self.writing_bytes:
+            self.writing_bytes = len(message)
+            self.connection.usage.writing(len(message))
         try:
             if self.span is not None:
                 self.span.message("RECEIVED")
@@ -374,6 +382,9 @@ class GrpcCall(Stream):
         """Drop what a call holds until it ends."""
         self.handler = None
         self.body = self.message = self.request = None
+        if self.writing_bytes:
+            size, self.writing_bytes = self.writing_bytes, 0
+            self.connection.usage.writing(-size)
         if self.takes_turns:
             self.connection.usage.reads.leave(self)
             self.connection.usage.range_streams.leave(self)
@@ -397,6 +408,7 @@ class GrpcCall(Stream):
             or not self.remote_closed
             or self.headers_sent
             or self.takes_turns
+            or self.writing_bytes
         ):
             self.send(message)
             self.finish()

@@ -34,7 +34,7 @@ from trimaran_etcd.metrics.calls import CallMetrics
 from trimaran_etcd.metrics.checks import CheckMetrics
 from trimaran_etcd.metrics.exposition import Exposition
 from trimaran_etcd.options import EXTENSIVE, EtcdOptions
-from trimaran_etcd.poll import Poll
+from trimaran_etcd.poll import HANDSHAKES_ROUND_S, Poll
 from trimaran_etcd.tracing import Tracing
 from trimaran_etcd.wire import ClientWire, FrontendState
 
@@ -120,7 +120,7 @@ class EtcdFrontend:
 
         If cancelled, it sends every connection a final GOAWAY, if the socket accepts it immediately, and closes it.
         """
-        poll = Poll(self._served)
+        poll, handshakes = Poll(self._served), Poll(self._served, HANDSHAKES_ROUND_S, charges=False)
         try:
             async with trio.open_nursery() as nursery:
                 served = self._served
@@ -129,10 +129,11 @@ class EtcdFrontend:
                 parse = head_parser(served.methods, shown, own, self._calls)
                 site, probes = self._make_sites()
                 self._shared = shared = FrontendState(
-                    self._context, self._options, parse, poll, self._ended, site, probes
+                    self._context, self._options, parse, poll, self._ended, site, probes, handshakes
                 )
                 self._served.at_turn_end(shared.flush)
                 nursery.start_soon(poll.run, shared.flush)
+                nursery.start_soon(handshakes.run, shared.flush)
                 nursery.start_soon(self._run_deadlines)
                 nursery.start_soon(self._run_queue)
                 if "prometheus_client" not in sys.modules:
@@ -149,6 +150,7 @@ class EtcdFrontend:
                 nursery.cancel_scope.cancel()
         finally:
             poll.close()
+            handshakes.close()
             self.close()
             if self._tracing is not None:
                 await self._tracing.aclose()

@@ -2,13 +2,17 @@
 
 A task per connection would cost an additional turn of trio and a system call per read. A round calls each ready
 connection once, and then runs the member's turn for their input.
+
+A round has a limited time, so that heartbeats and other members are served in between. If it is not enough for all, the
+connections that have used the least time go first: a client that sends little does not wait for those that send much.
 """
 
 from __future__ import annotations
 
 import socket
+import time
 from collections.abc import Callable
-from selectors import EVENT_READ, EVENT_WRITE, DefaultSelector
+from selectors import EVENT_READ, EVENT_WRITE, DefaultSelector, SelectorKey
 from typing import Final, Protocol
 
 import trio
@@ -17,21 +21,42 @@ from trimaran.hooks.frontend import Served
 
 READ: Final = EVENT_READ
 WRITE: Final = EVENT_WRITE
+#: The time of a round, for established connections and for those in their TLS handshake, which takes 1 to 2 ms.
+ROUND_S: Final = 0.02
+HANDSHAKES_ROUND_S: Final = 0.003
 
 
 class Polled(Protocol):
-    """A connection. Its methods must not raise; they may watch or remove any socket."""
+    """A connection. Its methods must not raise; they may watch or remove any socket.
+
+    `used_s` orders the connections, lowest first. The poll adds the time that one uses while others have to wait.
+    """
+
+    used_s: float
 
     def on_readable(self) -> None: ...
     def on_writable(self) -> None: ...
 
 
 class Poll:
-    """`run` is its task. Call all other methods on the trio thread."""
+    """`run` is its task. Call all other methods on the trio thread. Unless it `charges`, it never changes a `used_s`."""
 
-    def __init__(self, served: Served) -> None:
+    def __init__(
+        self,
+        served: Served,
+        round_s: float = ROUND_S,
+        clock: Callable[[], float] = time.perf_counter,
+        *,
+        charges: bool = True,
+    ) -> None:
+        self._charges = charges
         self._served = served
         self._selector = DefaultSelector()
+        self._round_s = round_s
+        self._clock = clock
+        #: Whether the last round has left ready connections, and the least time that one of those has used.
+        self._is_behind = False
+        self._least_s = 0.0
 
     def watch(self, sock: socket.socket, polled: Polled, before: int, events: int) -> None:
         """Watch a socket for `events` (READ, WRITE, both, or 0 to stop). `before` are the events watched until now."""
@@ -54,9 +79,27 @@ class Poll:
         self._selector.close()
 
     def _round(self) -> None:
-        for key, events in self._selector.select(0):
+        ready, is_behind, clock = self._selector.select(0), self._is_behind, self._clock
+        if is_behind:
+            ready.sort(key=_used_s)
+        now = clock()
+        ends_at = now + self._round_s
+        self._is_behind = False
+        for key, events in ready:
             polled: Polled = key.data
+            if now >= ends_at:
+                self._is_behind = True
+                self._least_s = max(self._least_s, polled.used_s) if is_behind else self._least_s
+                return
             if events & WRITE:
                 polled.on_writable()
             if events & READ:
                 polled.on_readable()
+            began, now = now, clock()
+            if is_behind and self._charges:  # an idle connection saves up no credit
+                polled.used_s = max(polled.used_s, self._least_s) + now - began
+
+
+def _used_s(ready: tuple[SelectorKey, int]) -> float:
+    used_s: float = ready[0].data.used_s
+    return used_s

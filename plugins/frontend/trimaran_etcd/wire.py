@@ -65,6 +65,7 @@ class FrontendState:
         "_queued",
         "calls",
         "dirty",
+        "handshakes",
         "limits",
         "on_end",
         "parse",
@@ -87,7 +88,10 @@ class FrontendState:
         on_end: Callable[[ClientWire], None],
         site: Site,
         probes: Site,
+        handshakes: Poll | None = None,
     ) -> None:
+        """`handshakes` watches the connections that are in their TLS handshake, instead of `poll`."""
+        self.handshakes = handshakes or poll
         self.calls = calls
         self.wheel = calls.wheel
         self.timeouts_s = timeouts_s(options)
@@ -152,6 +156,7 @@ class ClientWire:
         "_may_be_plain",
         "_opened_at",
         "_paused",
+        "_poll",
         "_read_at",
         "_serves",
         "_shared",
@@ -165,6 +170,7 @@ class ClientWire:
         "http2",
         "peer",
         "tick",
+        "used_s",
     )
 
     def __init__(
@@ -189,6 +195,9 @@ class ClientWire:
         self._common_name = ""
         self._sniffed = b""
         self._unsent: Sequence[Piece] | None = None
+        self._poll = shared.poll if tls is None else shared.handshakes
+        # The oldest handshake goes first. If all took turns, a storm would make every one of them time out.
+        self.used_s = 0.0 if tls is None else trio.current_time()
         self._watched = 0
         self._paused = False
         self._broken = False
@@ -232,8 +241,14 @@ class ClientWire:
             if (self._unsent is not None or self._has_more) and not self._broken:
                 events |= WRITE
         if events != self._watched:
-            self._shared.poll.watch(self._socket, self, self._watched, events)
+            self._poll.watch(self._socket, self, self._watched, events)
             self._watched = events
+
+    def _end_handshake(self) -> None:
+        if self._watched:
+            self._poll.watch(self._socket, self, self._watched, 0)
+        self._poll, self._watched, self.used_s = self._shared.poll, 0, 0.0
+        self._watch()
 
     def _fail(self, error: Exception) -> None:
         """An exception of one connection must not affect another."""
@@ -268,6 +283,7 @@ class ClientWire:
             self._may_be_plain = False
             if data[0] != TLS_HANDSHAKE:
                 self._tls = None
+                self._end_handshake()
         http2 = self.http2
         progress_before = -1 if http2 is None else http2.progress
         if self._tls is not None:
@@ -309,6 +325,7 @@ class ClientWire:
             if tls.ready:
                 self._common_name = subject_of(tls.certificate)
                 refused = tls.refusal()
+                self._end_handshake()
         if tls.ready and not refused:
             plain = tls.read()
         self._send(tls.take_output())

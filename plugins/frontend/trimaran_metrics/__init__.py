@@ -84,6 +84,16 @@ def _server(node: Node) -> Iterator[Family]:
         ("server_id", "alarm_type"),
         [Sample((f"{of:x}", AlarmType.Name(alarm)), 1) for alarm, of in member.machine.alarms.active()],
     )
+    yield counter(
+        "trimaran_repairs_total", "Number of times this member has replaced its damaged state.", member.metrics.repairs
+    )
+    yield gauge("trimaran_repairing", "1 while this member repairs its state.", member.out_of_service is not None)
+    since = node.corruption.incomplete_since
+    yield gauge(
+        "trimaran_comparison_incomplete_seconds",
+        "How long this member has been unable to confirm that the members have the same data, in seconds.",
+        0 if since is None else member.timers.now - since,
+    )
     yield gauge("etcd_debugging_auth_revision", "Revision of the users and roles.", member.machine.auth.revision)
 
 
@@ -161,7 +171,8 @@ def _replication(node: Node) -> Iterator[Family]:
     order = node.config.order
     name = order if isinstance(order, str) else order.name
     yield named("trimaran_order_info", "1, with the name of the replication backend.", "order", name)
-    yield gauge("trimaran_writes_stalled", "1 while this member's writes do not commit.", bool(node.writes.problem))
+    is_stalled = bool(node.writes.problem or node.stalls.problem)
+    yield gauge("trimaran_writes_stalled", "1 while this member's writes do not commit.", is_stalled)
     if isinstance(node.engine, _MeasuredEngine):
         yield from node.engine.metrics()
 

@@ -47,7 +47,10 @@ _METRICS: Final = _COUNTERS | {
     "trimaran_backup_active",
     "trimaran_backup_newest_timestamp_seconds",
     "trimaran_build_info",
+    "trimaran_comparison_incomplete_seconds",
     "trimaran_order_info",
+    "trimaran_repairing",
+    "trimaran_repairs_total",
     "trimaran_policy_rules_info",
     "trimaran_writes_stalled",
 }

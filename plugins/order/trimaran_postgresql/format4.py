@@ -1,4 +1,5 @@
 """The migration to format 4: the procedures that members call. It leaves the functions of format 3 to older members.
+chain.py adds newer forms of those that append and read.
 
 A procedure commits before the server sends its result, so a member that stops reading holds no lock. A backend that waits
 for a synchronous standby does not notice that its client has gone. So every such commit takes an advisory lock first, and

@@ -1,4 +1,4 @@
-"""The shared log in a PostgreSQL database. schema.py has the tables, and format4.py the procedures.
+"""The shared log in a PostgreSQL database. schema.py has the tables, and format4.py and chain.py the procedures.
 
 A commit becomes visible before a synchronous standby has it if its wait is cancelled or the server crashes. So a view is
 returned only after a later commit has waited for the standby: the append itself, or one that the read makes if the view is
@@ -25,6 +25,7 @@ from psycopg import sql
 
 from trimaran.hooks.log import Logger
 from trimaran.hooks.order import PendingCall, Position, SharedLog, SharedLogOptions, View
+from trimaran_postgresql.chain import add_chain
 from trimaran_postgresql.dsn import conninfo
 from trimaran_postgresql.schema import ALIVE_S, prepare
 from trimaran_postgresql.servers import Servers, Surveyor
@@ -32,7 +33,7 @@ from trimaran_postgresql.session import Session
 from trimaran_postgresql.snapshots import Snapshots
 from trimaran_postgresql.throttle import Throttle
 from trimaran_postgresql.timeline import Timelines, checked
-from trimaran_postgresql.view import HEADER, decode_view
+from trimaran_postgresql.view import HEADER, checksum_of, decode_view
 
 #: Without notifications, the tables are read this often, in seconds.
 _POLL_S: Final = 0.05
@@ -83,6 +84,7 @@ def open_log(options: SharedLogOptions) -> SharedLog:
     session = Session(info, servers=servers)
     try:
         cluster = session.run(lambda connection: prepare(connection, own.schema, secrets.randbits(62) | 1))
+        session.run(lambda connection: add_chain(connection, own.schema))
     finally:
         session.close()
     _starting.pop(info, None)
@@ -120,8 +122,8 @@ class PostgresqlLog:
         self._delete_messages_query = query("CALL {s}.delete_letters({first}, %s, NULL)", "%s::bigint")
 
         # For Session.rows, which needs no connection to make its text.
-        self._append_text = query("CALL {s}.append_batch({first}, $2, $3, $4, $5, NULL)", "$1::bigint").as_bytes()
-        self._read_text = query("CALL {s}.read_log({first}, $2, NULL)", "$1::bigint").as_bytes()
+        self._append_text = query("CALL {s}.append_chained({first}, $2, $3, $4, $5, $6, NULL)", "$1::bigint").as_bytes()
+        self._read_text = query("CALL {s}.read_chained({first}, $2, NULL)", "$1::bigint").as_bytes()
         self._messages_text = query("SELECT * FROM {s}.letters_after({first}, $2)", "$1::bigint").as_bytes()
 
         self._lock_text = b"SELECT pg_try_advisory_lock_shared($1)"
@@ -139,20 +141,22 @@ class PostgresqlLog:
     # Appending.
 
     def append(self, after: int, mark: int, count: int, data: bytes) -> View:
-        rows = self._appending.rows(self._append_text, after, mark, count, data, self._sender)
-        return self._append_view(after, len(data), rows)
+        checksum = checksum_of(mark, count, data)
+        rows = self._appending.rows(self._append_text, after, mark, count, data, checksum, self._sender)
+        return self._append_view(after, mark, len(data), rows)
 
     def ask_append(self, after: int, mark: int, count: int, data: bytes) -> PendingCall | None:
-        socket = self._appending.ask(self._append_text, after, mark, count, data, self._sender)
+        checksum = checksum_of(mark, count, data)
+        socket = self._appending.ask(self._append_text, after, mark, count, data, checksum, self._sender)
         return (
             None
             if socket is None
-            else _PendingCall(socket, self._appending, partial(self._append_view, after, len(data)))
+            else _PendingCall(socket, self._appending, partial(self._append_view, after, mark, len(data)))
         )
 
-    def _append_view(self, after: int, own_bytes: int, rows: list[list[bytes]]) -> View:
+    def _append_view(self, after: int, mark: int, own_bytes: int, rows: list[list[bytes]]) -> View:
         self._appended_header = rows[0][0][: HEADER.size]
-        return self._view(after, own_bytes, rows[0][0])
+        return self._view(after, own_bytes, decode_view(rows[0][0], after, mark))
 
     # Reading.
 
@@ -166,11 +170,10 @@ class PostgresqlLog:
 
     def _read_view(self, after: int, rows: list[list[bytes]]) -> View:
         self._read_header = rows[0][0][: HEADER.size]
-        return self._view(after, 0, rows[0][0])
+        return self._view(after, 0, decode_view(rows[0][0], after))
 
-    def _view(self, after: int, own_bytes: int, packed: bytes) -> View:
+    def _view(self, after: int, own_bytes: int, view: View) -> View:
         """The view lacks the data that this call has added: `own_bytes`."""
-        view = decode_view(packed)
         batches = view.batches
         self._viewed_at = time.monotonic()
         if any(batch.count >= _BUSY_BATCH_ENTRIES for batch in batches if batch.last > after):

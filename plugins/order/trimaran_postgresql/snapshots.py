@@ -13,7 +13,7 @@ from typing import Any, Final
 import psycopg
 from psycopg import sql
 
-from trimaran.hooks.order import Position
+from trimaran.hooks.order import ChainedPosition, Position, TrimmedError, chain_of
 from trimaran_postgresql.servers import Servers
 from trimaran_postgresql.session import Session, execute
 from trimaran_postgresql.timeline import checked
@@ -32,6 +32,7 @@ SELECT set_config(name, wanted, true) FROM pg_settings JOIN (
 ) ours (name, wanted) USING (name) WHERE enumvals IS NULL OR wanted = ANY (enumvals)
 """
 _NEWEST: Final = "SELECT index, term, mark FROM {s}.snapshots ORDER BY index DESC LIMIT 1"
+_CHAIN: Final = "SELECT {s}.chain_at({})"
 _PARTS: Final = "SELECT data FROM {s}.snapshot_parts WHERE index = %s ORDER BY part"
 _OLD_PARTS: Final = "SELECT index, part, pg_column_size(data) FROM {s}.snapshot_parts WHERE index < %s"
 #: These check again that there is a newer snapshot: a pooler may send them to a new primary that lacks it.
@@ -83,8 +84,9 @@ class Snapshots:
                 for (data,) in parts.execute(self._query(_PARTS), [found[0]]):
                     with self._session.between_statements():
                         write(data)
+            chain = self._chain_at(connection, found[0])
             connection.execute(self._query("SELECT {s}.confirm(); COMMIT"))
-            return Position(*found)
+            return ChainedPosition(found[0], found[1], found[2], chain)
 
         return self._session.run(work)
 
@@ -96,12 +98,20 @@ class Snapshots:
             ):
                 connection.execute(self._query("SELECT {s}.confirm(); COMMIT"))
                 return False
+            if chain_of(position) not in (0, self._chain_at(connection, position.index)):
+                connection.execute("ROLLBACK")
+                raise TrimmedError(f"the log no longer has the history up to entry {position.index}")
             upload = self._upload(connection, parts)
             self._session.allow(_COMMIT_S)
             publish = self._query("SELECT {s}.publish_snapshot({}, {}, {}, {}); COMMIT", upload, *position)
             return connection.execute(publish).fetchone() == (True,)
 
         return self._session.run(work)
+
+    def _chain_at(self, connection: psycopg.Connection[Any], index: int) -> int:
+        """It stays valid for the transaction, which cannot outlast a failover. The snapshot's batch is never trimmed."""
+        [(chain,)] = connection.execute(self._query(_CHAIN, index)).fetchall()
+        return int(chain)
 
     def _upload(self, connection: psycopg.Connection[Any], parts: Iterator[bytes]) -> int:
         """Returns the temporary index of the parts."""

@@ -1,6 +1,6 @@
 """The state store of a member that has --state-cache-dir: a copy of the state on disk, which may be lost at any time.
 
-The layers are this class, the node's wrappers, checksums.py, and the storage plugin. Each batch is stored with the
+The layers are this class, the kernel's checksums, the node's wrappers, and the storage plugin. Each batch is stored with the
 member's progress, so the batches that survive a crash identify their position in the log. resume.py verifies that.
 Invariants: no snapshot is taken from files that were deleted or replaced; a cache that has failed is not used again.
 """
@@ -29,11 +29,11 @@ from trimaran.hooks.storage import (
 from trimaran.hooks.wrapper import ForwardingSnapshot, ForwardingState
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision
+from trimaran.runtime.checked_state import CheckedState
 from trimaran.runtime.config import ConfigError, NodeConfig
 from trimaran.runtime.stores import Stores, storage_options
 from trimaran.state import meta
 from trimaran_shared_log.cache_directory import CacheDirectory
-from trimaran_shared_log.checksums import ChecksummedState
 from trimaran_shared_log.progress import Progress, decode_progress
 
 T = TypeVar("T")
@@ -60,6 +60,7 @@ class StateCache(ForwardingState):
             raise ConfigError(f"--state-cache-dir needs a --storage that keeps its state on disk, not {plugin.name!r}")
         self._open_state, self._options = plugin.open_state, storage_options(config, plugin)
         self._wrappers = stores.wrappers
+        self._stores = stores
         self._log = log
         try:
             self._directory = CacheDirectory(path)
@@ -71,7 +72,9 @@ class StateCache(ForwardingState):
         self._applied: deque[Progress] = deque()
         #: The progress as of the snapshot that is installed next.
         self.installing: Progress | None = None
-        self._failure = ""
+        #: Whether the start has discarded a damaged cache.
+        self.was_damaged = False
+        self._failure: StorageError | None = None
         stores.state = self
 
     # Opening.
@@ -99,7 +102,7 @@ class StateCache(ForwardingState):
 
     def _open(self, store: Path) -> None:
         self._opened.close()
-        self._store, self._failure = store, ""
+        self._store, self._failure = store, None
         data_dir = self._opened.enter_context(open_data_dir(store))
         data_dir.claim(log="shared", state=self._plugin.name, wrappers=self._wrappers.formats)
         state = self._open_state(StorageOptions(store, self._options))
@@ -107,11 +110,10 @@ class StateCache(ForwardingState):
             state.sync()  # opens its files for writing, before anything is read from them
             self._presence = Presence(data_dir)
             self._presence.remember()
-            self.checksums = ChecksummedState(state)
         except BaseException:
             state.close()
             raise
-        self.inner = self._wrappers.state(self.checksums, on_disk=True)
+        self.inner = self._stores.checked = CheckedState(self._wrappers.state(state, on_disk=True), always=True)
         self._opened.callback(self.inner.close)
 
     def close(self) -> None:
@@ -128,15 +130,17 @@ class StateCache(ForwardingState):
             self._presence.check()
         except StorageError as error:
             raise StorageError(f"the state cache in {self.path} was deleted; the next start rebuilds it") from error
-        if self._failure:
+        if self._failure is not None:
             raise self._explained(self._failure)
 
-    def _explained(self, failure: str) -> StorageError:
+    def _explained(self, failure: StorageError) -> StorageError:
+        if isinstance(failure, _DAMAGE):
+            return StorageCorruptError(f"{failure}; no data is lost, and the state cache in {self.path} can be rebuilt")
         return StorageError(f"{failure}; no data is lost, and the next start rebuilds the state cache in {self.path}")
 
     def fail(self, error: StorageError) -> None:
         """Make `check` raise, and the next start discard the cache. May be called on any thread."""
-        self._failure = self._failure or str(error)
+        self._failure = self._failure or error
         try:
             (self._store / _FAILED).touch()
         except OSError as problem:
@@ -154,7 +158,7 @@ class StateCache(ForwardingState):
             write(*args)
         except StorageError as error:
             self.fail(error)
-            raise self._explained(str(error)) from error
+            raise self._explained(error) from error
 
     # Writing.
 

@@ -19,8 +19,8 @@ from trimaran.disk.datadir import make_dirs
 from trimaran.disk.forks import release_in_children
 from trimaran.hooks.storage import StorageError, StorageForeignError, StorageLockedError
 
-#: Increases with any change of what cache.py, checksums.py and progress.py store. A cache of another format is discarded.
-FORMAT: Final = 2
+#: Increases with any change of what cache.py and progress.py store. A cache of another format is discarded.
+FORMAT: Final = 3
 _STORE: Final = re.compile(r"trimaran-state-(\d+)-[0-9a-f]{16}")
 #: What mkfs, a file server or a desktop leaves in an empty directory.
 _IGNORED: Final = frozenset({"lost+found", ".snapshot", ".DS_Store"})

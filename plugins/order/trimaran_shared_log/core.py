@@ -19,8 +19,17 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
-from trimaran.hooks.order import AwayError, Position, SharedLog, SharedLogError, TrimmedError, View
-from trimaran.hooks.storage import StateSnapshot
+from trimaran.hooks.order import (
+    AwayError,
+    ChainedPosition,
+    Position,
+    SharedLog,
+    SharedLogError,
+    TrimmedError,
+    View,
+    chain_of,
+)
+from trimaran.hooks.storage import StateSnapshot, StorageCorruptError
 from trimaran.member.config import MemberConfig
 from trimaran.metrics.histogram import Histogram
 from trimaran.order import (
@@ -44,7 +53,7 @@ from trimaran_shared_log.appender import GATHER_THRESHOLD, Appender, MarkRandomn
 from trimaran_shared_log.backoff import Backoff
 from trimaran_shared_log.batch import decode_batch
 from trimaran_shared_log.calls import Calls, Poller
-from trimaran_shared_log.progress import EARLIER_BATCHES_MAX, Progress
+from trimaran_shared_log.progress import EARLIER_BATCHES_MAX, Progress, differs
 from trimaran_shared_log.snapshot import LoadedSnapshot, load_snapshot, save_snapshot
 
 #: The log is read at least this often, in seconds: its notifications may be lost.
@@ -180,6 +189,8 @@ class SharedOrder:
         self.on_progress: Callable[[Progress], None] | None = None
         #: Whether the state store is far behind. The log is then read only every READ_S, so that memory does not fill up.
         self.is_backlogged: Callable[[], bool] = lambda: False
+        #: Whether the member cannot lead. It then does not report that it is alive.
+        self.is_absent: Callable[[], bool] = lambda: False
         # The positions of batches that are not completely applied.
         self._unapplied: deque[Position] = deque()
         # Those of the last batches before them, for `Progress.earlier`.
@@ -203,7 +214,9 @@ class SharedOrder:
         self._loading = self._load_again = False
         self._load_backoff = Backoff(self._read_ticks)
         self._loaded: LoadedSnapshot | None = None
+        # The number of the first Ready that offered `_loaded`, whether the next one offers it, and who must close it.
         self._installing = 0
+        self._offering = self._claimed = False
         self.pace = pace
         self._snapshot_bytes = start.snapshot_bytes
         self._bytes_since = start.bytes_since
@@ -266,7 +279,7 @@ class SharedOrder:
         return bool(
             self._entries
             or self._reads
-            or (self._loaded is not None and not self._installing)
+            or self._offering
             or self.leader != self._given_soft.leader
             or self.role is not self._given_soft.role
         )
@@ -277,12 +290,12 @@ class SharedOrder:
         if self.leader != self._given_soft.leader or self.role is not self._given_soft.role:
             ready.soft = self._given_soft = SoftState(self.leader, self.role)
             self._given_term = self.term
-        if self._loaded is not None and not self._installing:
+        if self._loaded is not None and self._offering:
             position = self._loaded.position
             ready.snapshot = SnapshotMeta(position.index, position.term, ConfState())
             ready.hard_state = HardState(position.term, 0, position.index)
             ready.must_sync = True
-            self._installing = self._number
+            self._installing, self._offering = self._installing or self._number, False
         ready.committed, self._entries = self._entries, []
         ready.reads, self._reads = self._reads, []
         return ready
@@ -290,6 +303,7 @@ class SharedOrder:
     def claim(self) -> LoadedSnapshot:
         """The snapshot to install. The caller must close it."""
         assert self._loaded is not None, "only a loaded snapshot is installed"
+        self._offering, self._claimed = False, True
         return self._loaded
 
     def persisted(self, number: int) -> None:
@@ -300,16 +314,19 @@ class SharedOrder:
         self._earlier = deque([position], EARLIER_BATCHES_MAX)
         self.commit = position.index
         self._saved, self._snapshot_bytes, self._bytes_since = position.index, self._loaded.size_bytes, 0
-        self._loaded, self._installing, self._loading = None, 0, False
+        self._loaded, self._installing, self._loading, self._offering = None, 0, False, False
         self._read()
 
     def applied_to(self, index: int) -> None:
+        if self._loading:  # the state is about to be replaced
+            return
         unapplied = self._unapplied
         while unapplied[0].index < index:
             self._earlier.append(unapplied.popleft())
-        self._applied = unapplied[0]._replace(index=index)
+        end = unapplied[0]
+        self._applied = end if end.index == index else ChainedPosition(index, end.term, end.mark, chain_of(end))
         if self.on_progress is not None:
-            earlier = tuple(self._earlier)
+            earlier = () if chain_of(end) else tuple(self._earlier)
             self.on_progress(Progress(self._applied, self._saved, self._snapshot_bytes, self._bytes_since, earlier))
 
     @property
@@ -414,21 +431,23 @@ class SharedOrder:
             self._read()
 
     def _continue_from(self, end: Position, view: View, mark: int, payloads: Sequence[bytes]) -> None:
-        """Take the new entries of `view`, if it continues from `end`. Raises ValueError for a malformed batch."""
+        """Take the new entries of `view`, if it continues from `end`. Raises ValueError for a malformed or missing batch."""
         batches = view.batches
         if end.index > self.end.index:
             return  # requested before this member restarted from a snapshot
         if self.end.index < view.trimmed:
             self._restart()
-        elif any(_lacks(view, position) for position in {end, self.end}) or (end.index and not batches):
+        elif _lacks(view, self.end) or (end is not self.end and _lacks(view, end)) or (end.index and not batches):
             self._owner.history_lost(self.end)
             self._restart()
         else:
             for batch in batches:
                 if batch.last > self.end.index:
+                    if batch.last - batch.count > self.end.index:
+                        raise ValueError(f"the shared log lacks entry {self.end.index + 1}: restore a backup of it")
                     entries = payloads if batch.mark == mark else decode_batch(batch.data, batch.count)
                     new = entries[self.end.index - batch.last :]
-                    self._take(new, Position(batch.last, batch.term, batch.mark))
+                    self._take(new, ChainedPosition(batch.last, batch.term, batch.mark, batch.chain))
             self.commit = max(self.commit, view.last)
 
     def _take(self, payloads: Sequence[bytes], end: Position) -> None:
@@ -470,7 +489,7 @@ class SharedOrder:
             self._wait()
 
     def _attend(self) -> None:
-        if not self._attending:
+        if not self._attending and not self.is_absent():
             self._attending = True
             self._jobs.read.submit(partial(self._log.attend, self.id), self._have_attended)
 
@@ -502,6 +521,24 @@ class SharedOrder:
 
     # Snapshots.
 
+    def reload(self) -> None:
+        """Restart from the log's snapshot. May be called at any time: a later Ready offers a snapshot that is still unread.
+
+        An installation that is in progress may finish or fail; no entries follow it.
+        """
+        loaded = self._loaded
+        if loaded is None:
+            if not self._loading:
+                self._restart()
+        elif self._installing and not self._claimed:  # the member may still claim it for the earlier Ready
+            self._offering = True
+            self._owner.wake()
+        else:
+            if not self._claimed:
+                loaded.close()
+            self._loaded, self._installing, self._offering = None, 0, False
+            self._restart()
+
     def _restart(self) -> None:
         """Restart from the log's snapshot."""
         self._loading = True
@@ -522,8 +559,12 @@ class SharedOrder:
             self._owner.order_failed(SharedLogError("the log has lost its snapshot: restore a backup of it"))
         else:
             self._load_backoff.end()
-            self._loaded = loaded
+            self._loaded, self._offering, self._claimed = loaded, True, False
             self._owner.wake()
+
+    @property
+    def is_saving(self) -> bool:
+        return self._saving
 
     @property
     def _snapshot_due(self) -> bool:
@@ -562,7 +603,8 @@ class SharedOrder:
 
     def _saving_ended(self, result: Exception | None) -> None:
         self._saving = False
-        if not isinstance(result, TrimmedError):  # that one: another member has saved a newer snapshot
+        # Another member has saved a newer snapshot, or the state is damaged, which the node notices and repairs.
+        if not isinstance(result, TrimmedError | StorageCorruptError):
             self._have_done(result)
 
     def snapshot_failed(self) -> None:
@@ -571,9 +613,9 @@ class SharedOrder:
 
 
 def _lacks(view: View, position: Position) -> bool:
-    """Whether the log has another batch at this position. An old or partial view may have none there."""
-    index, term, mark = position
+    """Whether the log has another history at this position. An old or partial view may have none there."""
+    index = position.index
     if not index or index < view.trimmed:
         return False
     there = next((batch for batch in view.batches if batch.last >= index), None)
-    return there is not None and (there.term, there.mark) != (term, mark)
+    return there is not None and differs(there, position)

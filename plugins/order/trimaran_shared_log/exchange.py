@@ -71,9 +71,13 @@ class SharedExchange:
         self._rewriting: list[Callable[[Exception | None], None]] = []
         if store_work.wrappers.formats:
             store_work.defragment = self._rewrite if cache is None else self._rewrite_with_cache
-        if cache is not None:
-            order.is_backlogged = lambda: self._member.store.batch.record_bytes > _BACKLOG_BYTES
+        order.is_backlogged = self._is_backlogged
+        order.is_absent = lambda: self._member.is_reloading
         order.begin(self)
+
+    def _is_backlogged(self) -> bool:
+        is_unsaved = self._cache is not None and self._member.store.batch.record_bytes > _BACKLOG_BYTES
+        return is_unsaved or self._member.applier.is_backlogged
 
     def _rewrite_with_cache(self, done: Callable[[Exception | None], None]) -> None:
         self._store_work.defragment_state(lambda error: self._rewrite(done) if error is None else done(error))

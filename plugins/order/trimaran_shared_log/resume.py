@@ -1,6 +1,6 @@
 """Decides whether a starting member may continue from its state cache, and stops a running one whose cache is gone.
 
-Invariant: the member acts on a cached state only if the log has the same batches that the state applied last.
+Invariant: the member acts on a cached state only if the log has the history that the state applied.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from trimaran.hooks.log import Logger
 from trimaran.hooks.order import SharedLogError, View
 from trimaran.hooks.storage import StorageError
 from trimaran.runtime.node import Node
+from trimaran.runtime.recovery import DAMAGE, REPAIR_ADVICE
 from trimaran.runtime.start import load_machine
 from trimaran.runtime.stores import Stores
 from trimaran.state.machine import Machine
@@ -39,12 +40,14 @@ async def resume(
             raise StorageError(f"the log's snapshot is newer than entry {position.index}")
         await _check_history(progress, read)
         machine = await load_machine(stores, log)
-        cache.checksums.check_loaded()
         _check_machine(machine, progress, cluster_id)
     except SharedLogError:  # not a fault of the cache
         raise
     except Exception as error:  # damaged files can cause any error, and the snapshot is always a safe fallback
         log.warning("state_cache_discarded", path=str(cache.path), reason=str(error) or repr(error))
+        cache.was_damaged = isinstance(error, DAMAGE)
+        if cache.was_damaged:
+            log.error("state_damaged", reason=str(error), next_step=REPAIR_ADVICE)
         return None
     return machine, progress
 
@@ -80,6 +83,8 @@ def monitor(cache: StateCache, node: Node) -> None:
         if node.member.stopped is not None:
             return
         node.member.timers.call_after(_CHECK_S, check)
+        if node.member.failure is not None:  # a repair replaces the cache
+            return
         try:
             cache.check()
         except StorageError as error:

@@ -114,6 +114,9 @@ class SharedLogEngine:
                 event, cluster_id=f"{machine.members.cluster_id:x}", member_id=f"{own_id:x}", index=order.end.index
             )
             member = await start_member(resources, order, machine, RemoteLog())
+            if self._cache is not None and self._cache.was_damaged:
+                member.metrics.repairs += 1
+                log.info("repair_finished", index=machine.applied_index)
             del machine  # a snapshot may replace it, and must be able to free it
             yield member
         finally:
@@ -126,6 +129,21 @@ class SharedLogEngine:
         if self._cache is not None:
             monitor(self._cache, node)
         return self._exchange
+
+    async def repair(self, node: Node, resources: Resources, reason: str) -> None:
+        """The log has everything, so the member empties its cache and loads the log's snapshot."""
+        stores, order = resources.stores, self._order
+        order.leave(lambda: None)
+        await resources.repairs.admit(reason)
+        await node.recovery.drain()
+        await stores.drain()
+        while order.is_saving:  # noqa: ASYNC110 - once per repair; the snapshot is read from the cache
+            await trio.sleep(resources.config.heartbeat_interval_s)
+        if self._cache is not None:
+            await stores.state_worker.run(partial(self._cache.create, resources.random.getrandbits(64)))
+        node.member.replace_order(order)
+        order.reload()
+        node.recovery.resume()
 
     def metrics(self) -> Iterator[Family]:
         yield histogram(

@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from trimaran.hooks.log import Logger, QuietLog
-from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError
+from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError, StorageUnrecognizedError
 from trimaran_encrypted.cipher import HEADER_BYTES, Key, key_id_of
 from trimaran_encrypted.key_file import KeyFile, KeyFileError, read_key_file, retired_path
 
@@ -138,10 +138,15 @@ class Keyring:
     def failure(self, what: str, sealed: bytes) -> StorageError:
         key_id = key_id_of(sealed)
         if key_id is None:
-            return StorageForeignError(f"{what} is not encrypted, or is damaged: see docs/encryption.md")
-        if sealed[:HEADER_BYTES] not in self._by_header:
+            return StorageUnrecognizedError(f"{what} is not encrypted, or is damaged: see docs/encryption.md")
+        if not any(_is_alike(sealed[:HEADER_BYTES], header) for header in self._by_header):
             advice = "use the key file that has it"
             if os.path.exists(retired_path(self.path, key_id)):
                 advice = f"put it back with `trimaran encryption restore-key {self.path} {key_id}`"
             return StorageForeignError(f"{what} is encrypted with key {key_id}, which is not in {self.path}: {advice}")
         return StorageCorruptError(f"{what} failed authentication: it is damaged or was tampered with")
+
+
+def _is_alike(found: bytes, header: bytes) -> bool:
+    """Key IDs are random, so one that differs from a known one in a single byte is that one, damaged."""
+    return sum(one != other for one, other in zip(found, header, strict=True)) <= 1

@@ -15,13 +15,14 @@ from typing import Final
 from trimaran.hooks.storage import StateSnapshot, StateStore, read_revisions
 from trimaran.hooks.wrapper import ForwardingSnapshot, ForwardingState
 from trimaran.mvcc.batch import WriteBatch
-from trimaran.mvcc.revision import Revision
+from trimaran.mvcc.revision import Revision, in_parts
 from trimaran_encrypted.cipher import HEADER_BYTES, Key
 from trimaran_encrypted.keyring import Keyring
 from trimaran_encrypted.records import seal_revisions, unseal_revision
 
 _LOG_KEYS_BUCKET: Final = "encryptionLogKeys"
-#: `install` encrypts this many records at a time, or fewer once they have this size.
+#: This many records are encrypted at a time, or fewer once they have this size. The compiled cipher holds the GIL, so one
+#: call for a whole mass delete would stop the member's loop.
 _PART_RECORDS: Final = 32
 _PART_BYTES: Final = 1024 * 1024
 
@@ -49,7 +50,7 @@ class EncryptedState(ForwardingState):
         key = self._keys.active()
         self.used.add(key.header)
         sealed = WriteBatch()
-        sealed.add(seal_revisions(key, batch.revisions))
+        sealed.add(list(_seal_in_parts(key, batch.revisions)))
         sealed.dropped = batch.dropped
         for bucket, pairs in batch.pairs.items():
             sealed.pairs[bucket] = dict.fromkeys(pairs)
@@ -94,7 +95,7 @@ class EncryptedState(ForwardingState):
         key = self._keys.active()
         kept = self._older_log_keys(key)
         buckets = {**buckets, _LOG_KEYS_BUCKET: kept}
-        sealed = {bucket: _seal_pairs(key, bucket, list(pairs)) for bucket, pairs in buckets.items()}
+        sealed = {bucket: _seal_when_read(key, bucket, pairs) for bucket, pairs in buckets.items()}
         self.used.add(key.header)  # a failed install may have taken effect
         self.inner.install(sealed, _seal_in_parts(key, revisions))
         self.used, self.log_keys_kept = {key.header}, {header for header, _ in kept}
@@ -143,9 +144,16 @@ def _context(bucket: str, name: bytes) -> bytes:
 
 
 def _seal_pairs(key: Key, bucket: str, pairs: Sequence[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
-    names = [name for name, _ in pairs]
-    sealed = key.seal_all([_context(bucket, name) for name in names], [value for _, value in pairs])
-    return list(zip(names, sealed, strict=True))
+    sealed: list[bytes] = []
+    for first in range(0, len(pairs), _PART_RECORDS):
+        part = pairs[first : first + _PART_RECORDS]
+        sealed += key.seal_all([_context(bucket, name) for name, _ in part], [value for _, value in part])
+    return [(name, value) for (name, _), value in zip(pairs, sealed, strict=True)]
+
+
+def _seal_when_read(key: Key, bucket: str, pairs: Pairs) -> Iterator[tuple[bytes, bytes]]:
+    """The kernel's checksums are known only after the records have been read."""
+    yield from _seal_pairs(key, bucket, list(pairs))
 
 
 def _unseal_value(keys: Keyring, bucket: str, name: bytes, sealed: bytes) -> bytes:
@@ -160,15 +168,8 @@ def _unseal_pairs(keys: Keyring, bucket: str, pairs: Pairs) -> Iterator[tuple[by
 
 
 def _seal_in_parts(key: Key, revisions: Iterable[Revision]) -> Iterator[Revision]:
-    part: list[Revision] = []
-    size = 0
-    for record in revisions:
-        part.append(record)
-        size += len(record.wire)
-        if len(part) == _PART_RECORDS or size >= _PART_BYTES:
-            yield from seal_revisions(key, part)
-            part, size = [], 0
-    yield from seal_revisions(key, part)
+    for part in in_parts(revisions, _PART_RECORDS, _PART_BYTES):
+        yield from seal_revisions(key, part)
 
 
 def _unseal_revisions(keys: Keyring, revisions: Iterable[Revision]) -> Iterator[Revision]:

@@ -70,4 +70,5 @@ def trimaran_storage() -> StoragePlugin:
         # (docs/performance.md).
         default_log="segments",
         options_type=LmdbOptions,
+        state_files=("state-*.mdb", "state-*.mdb-lock"),
     )

@@ -25,7 +25,7 @@ import lmdb
 from lmdb.verify import VerifyError, verify
 
 from trimaran.disk.fsync import fsync_data, fsync_dir
-from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError
+from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError, StorageUnrecognizedError
 
 #: Default for the maximum size of a file. This is only address space: pages are loaded when they are read.
 MAP_BYTES: Final = 256 << 30
@@ -132,7 +132,7 @@ class LmdbFile:
             mark = txn.get(_MARK)
         name, _, version = bytes(mark or b"").partition(b" ")
         if name != self._kind.name.encode() or not version.isdigit():
-            raise StorageForeignError(f"{path} is not a trimaran {self._kind.name}: move it elsewhere")
+            raise StorageUnrecognizedError(f"{path} is not a trimaran {self._kind.name}: move it elsewhere")
         if int(version) > FORMAT_VERSION:
             raise StorageForeignError(
                 f"{path} has format {int(version)}; this plugin supports up to {FORMAT_VERSION}: use the newer release"
@@ -140,9 +140,7 @@ class LmdbFile:
         try:
             return {table: env.open_db(table.encode(), create=False) for table in self._kind.tables}
         except lmdb.NotFoundError as error:
-            raise StorageCorruptError(
-                f"{path}: a table is missing ({error}): restore the member from its peers"
-            ) from error
+            raise StorageCorruptError(f"{path}: a table is missing ({error})") from error
 
     # -- reading
 
@@ -331,7 +329,7 @@ class LmdbFile:
                 f"{path}: {error} while {doing}: use the version of LMDB that wrote it"
             ) from error
         except (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError) as error:
-            raise StorageCorruptError(f"{path}: {error} while {doing}: restore the member from its peers") from error
+            raise StorageCorruptError(f"{path}: {error} while {doing}") from error
         except lmdb.MemoryError as error:
             raise StorageError(
                 f"{path}: {error} while {doing}: {self._map_bytes} bytes of address space needed; lower map_bytes in "
@@ -382,7 +380,9 @@ def _check_whole(path: Path, verify_bytes_max: int) -> None:
         head = file.read(_MAGIC_AT + len(_MAGIC))
         size = file.seek(0, os.SEEK_END)
     if size and head[_MAGIC_AT:] != _MAGIC:
-        raise StorageForeignError(f"{path} is not an LMDB file: move it elsewhere, or choose another data directory")
+        raise StorageUnrecognizedError(
+            f"{path} is not an LMDB file: move it elsewhere, or choose another data directory"
+        )
     if size > verify_bytes_max:
         return
     try:
@@ -390,6 +390,4 @@ def _check_whole(path: Path, verify_bytes_max: int) -> None:
     except VerifyError as error:
         problems = [str(error)]
     if problems:
-        raise StorageCorruptError(
-            f"{path} has {len(problems)} errors, the first is: {problems[0]}; restore the member from its peers"
-        )
+        raise StorageCorruptError(f"{path} has {len(problems)} errors, the first is: {problems[0]}")

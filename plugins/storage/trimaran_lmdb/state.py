@@ -311,7 +311,7 @@ def _read(opened: Opened, read: Callable[[], _T]) -> _T:
 
 
 def _corrupt(opened: Opened, reason: Exception) -> StorageCorruptError:
-    return StorageCorruptError(f"{opened.path}: {reason}; restore the member from its peers")
+    return StorageCorruptError(f"{opened.path}: {reason}")
 
 
 def _size(opened: Opened, txn: lmdb.Transaction) -> StoreSize:

@@ -200,9 +200,7 @@ class SegmentLog:
             offset += record_bytes(len(body))
         behind = find_later_record(data, segment.seed, offset, replay.sequence)
         if behind is not None:
-            raise StorageCorruptError(
-                f"{segment.path} offset {offset}: bad record before a valid one at {behind}; restore the member"
-            )
+            raise StorageCorruptError(f"{segment.path} offset {offset}: bad record before a valid one at {behind}")
         self._offset = offset
         if last and record_begun(data, offset, replay.sequence):
             self.torn = (segment.path.name, offset)
@@ -418,7 +416,7 @@ def _read_header(path: Path, number: int, data: Content) -> Header:
     except NewerFormatError as newer:
         raise StorageForeignError(f"{path}: {newer}: use the newer release") from newer
     except ValueError as error:
-        raise StorageCorruptError(f"{path} offset 0: {error}; restore the member from its peers") from error
+        raise StorageCorruptError(f"{path} offset 0: {error}") from error
     if header.number != number or header.file_bytes != len(data):
         raise StorageCorruptError(
             f"{path} offset 0: segment {header.number} should have {header.file_bytes} bytes, but has {len(data)}"

@@ -35,4 +35,5 @@ def trimaran_storage() -> StoragePlugin:
         open_state=open_state,
         # An fsync of a preallocated file is much faster than a WAL commit (docs/performance.md).
         default_log="segments",
+        state_files=("state.db", "state.db-wal", "state.db-shm"),
     )

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import os
 import sqlite3
+import struct
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -22,7 +23,7 @@ from pathlib import Path
 from sqlite_utils import Database
 
 from trimaran.disk.fsync import fsync_data, fsync_dir
-from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError
+from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError, StorageUnrecognizedError
 
 #: The first version with generated columns, which the table of revisions needs. Debian 11 and RHEL 9 have 3.34, RHEL 8
 #: 3.26.
@@ -32,8 +33,11 @@ PAGE_BYTES = 4096
 _MAGIC = b"SQLite format 3\0"
 #: Size of SQLite's header: https://www.sqlite.org/fileformat.html#the_database_header
 _HEADER_BYTES = 100
+_FORMAT_VERSIONS = slice(18, 20)
 _USER_VERSION_AT = 60
 _APPLICATION_ID_AT = 68
+#: A higher schema version is damage, not that of a newer release.
+_VERSION_MAX = 100
 #: A checkpoint copies the WAL to the database file when it has about this size. A larger one would delay the syncs of
 #: the log on the same disk. This also limits what must be read again after a crash.
 _CHECKPOINT_BYTES = 4 << 20
@@ -45,6 +49,8 @@ _WAL_BYTES_KEPT = 16 << 20
 _REWRITTEN_BYTES = 1 << 20
 #: What one transaction adds to the WAL besides its rows: the inner pages of the trees that it changes.
 _TRANSACTION_PAGES = 5
+#: The statements are constants, so a missing table or column (SQLITE_ERROR) and a violated constraint mean damage too.
+_DAMAGE = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CONSTRAINT)
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,12 +74,13 @@ def storage_errors(path: Path, doing: str) -> Iterator[None]:
     except sqlite3.DatabaseError as error:
         code = getattr(error, "sqlite_errorcode", None)
         # The low byte is the primary error code; the rest has more details.
-        if code is not None and code & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
-            raise StorageCorruptError(f"{path}: {error} while {doing}: restore the member from its peers") from error
+        # Without a code, it is Python's own report of text that is not UTF-8, where this plugin has written none.
+        if isinstance(error, sqlite3.OperationalError) if code is None else code & 0xFF in _DAMAGE:
+            raise StorageCorruptError(f"{path}: {error} while {doing}") from error
         raise StorageError(f"{path}: {error} while {doing}") from error
     except UnicodeDecodeError as error:
         # Damaged text, either stored data or part of SQLite's own error message.
-        raise StorageCorruptError(f"{path}: {error} while {doing}: restore the member from its peers") from error
+        raise StorageCorruptError(f"{path}: {error} while {doing}") from error
     except (sqlite3.Error, OSError, OverflowError) as error:
         raise StorageError(f"{path}: {error} while {doing}") from error
 
@@ -134,6 +141,7 @@ class ReadOnlyDatabase:
         uri = f"{path.absolute().as_uri()}?mode=ro"
         if not wal.exists() or wal.stat().st_size <= _WAL_HEADER_BYTES:
             return _connect(f"{uri}&immutable=1")
+        _check_wal_header(wal)
         if not shm.exists():
             # SQLite requires this file to exist before it can work without it; it never reads it.
             os.close(os.open(shm, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
@@ -165,6 +173,9 @@ class ReadOnlyDatabase:
 
 #: The size of a WAL without content. From a read-only index, SQLite 3.40 retries such a WAL for ten seconds, and fails.
 _WAL_HEADER_BYTES = 32
+#: The magic number, whose last bit gives the byte order of checksums, and the two halves of the header's checksum.
+_WAL_HEADER = struct.Struct(">I20xII")
+_WAL_MAGIC = 0x377F0682
 #: On macOS, makes syncs flush the disk's cache too, as in disk/fsync.py; no effect elsewhere.
 _FULL_FSYNC = "PRAGMA fullfsync = ON"
 _SYNC_ERRORS = (sqlite3.SQLITE_IOERR_FSYNC, sqlite3.SQLITE_IOERR_DIR_FSYNC)
@@ -392,15 +403,37 @@ def _check_header(path: Path, schema: Schema) -> None:
     with path.open("rb") as file:
         header = file.read(_HEADER_BYTES)
     application_id = int.from_bytes(header[_APPLICATION_ID_AT : _APPLICATION_ID_AT + 4], "big")
-    if not header.startswith(_MAGIC) or application_id != schema.application_id:
-        raise StorageForeignError(
+    is_writable = set(header[_FORMAT_VERSIONS]) <= {1, 2}
+    if not header.startswith(_MAGIC) or not is_writable or application_id != schema.application_id:
+        raise StorageUnrecognizedError(
             f"{path} is not a trimaran {schema.name} file: move it elsewhere or choose another directory"
         )
     _check_version(path, schema, int.from_bytes(header[_USER_VERSION_AT : _USER_VERSION_AT + 4], "big"))
 
 
+def _check_wal_header(path: Path) -> None:
+    """A read-only connection would retry a damaged header for ten seconds, and then report a locking problem.
+
+    The header is synced before the first frame is written. Source: https://www.sqlite.org/fileformat.html (4.1, 4.2).
+    """
+    with storage_errors(path, "opening it"):
+        if not path.exists() or path.stat().st_size <= _WAL_HEADER.size:
+            return
+        with path.open("rb") as file:
+            header = file.read(_WAL_HEADER.size)
+    magic, *stored = _WAL_HEADER.unpack(header)
+    first = second = 0
+    for one, other in struct.iter_unpack(">II" if magic & 1 else "<II", header[:-8]):
+        first = (first + one + second) & 0xFFFFFFFF
+        second = (second + other + first) & 0xFFFFFFFF
+    if magic & ~1 != _WAL_MAGIC or stored != [first, second]:
+        raise StorageCorruptError(f"{path}: its header is damaged")
+
+
 def _check_version(path: Path, schema: Schema, version: int) -> None:
     known = len(schema.migrations)
+    if not 0 <= version <= _VERSION_MAX:
+        raise StorageUnrecognizedError(f"{path} has the invalid schema version {version}")
     if version > known:
         raise StorageForeignError(
             f"{path} has schema version {version}; this plugin supports up to {known}: use the newer release"

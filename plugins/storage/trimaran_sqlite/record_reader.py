@@ -87,6 +87,6 @@ def read_records(path: Path, connection: sqlite3.Connection, positions: Sequence
 def _read_singly(path: Path, connection: sqlite3.Connection, position: int) -> bytes | None:
     for (record,) in connection.execute(_ONE, (position,)).fetchall():
         if not isinstance(record, bytes):
-            raise StorageCorruptError(f"{path} has an invalid record at {position}: restore the member from its peers")
+            raise StorageCorruptError(f"{path} has an invalid record at {position}")
         return record
     return None

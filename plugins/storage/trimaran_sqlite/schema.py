@@ -23,6 +23,7 @@ from sqlite_utils import Database
 from trimaran_sqlite.database import Schema, run_all
 from trimaran_sqlite.schema_1 import state_1
 from trimaran_sqlite.views import VIEWS
+from trimaran_support.log_seal import UNSEALED_BYTES
 
 #: Bits for `sub` in a record's position: 16,777,216 changes per transaction, 549,755,813,888 revisions in total.
 SUB_BITS = 24
@@ -57,6 +58,21 @@ def _log_1(database: Database) -> None:
         ],
     )
 
+
+#: The log's checksums are not a migration, because release 0.3.0 refuses a higher version. It ignores these columns, and
+#: when it writes, the triggers remove the checksum from the seal.
+LOG_CHECKSUM_COLUMNS = (
+    "ALTER TABLE entries ADD COLUMN checksum INTEGER",
+    "ALTER TABLE promises ADD COLUMN seal BLOB",
+)
+_UNSEAL = f"BEGIN UPDATE promises SET seal = substr(seal, 1, {UNSEALED_BYTES}); END"  # noqa: S608 - a constant
+LOG_CHECKSUM_TRIGGERS = (
+    f"CREATE TRIGGER unsealed_entry AFTER INSERT ON entries WHEN NEW.checksum IS NULL {_UNSEAL}",
+    (
+        "CREATE TRIGGER unsealed_promise AFTER UPDATE OF term, vote, commit_index, start_index, start_term ON promises "
+        f"WHEN NEW.seal IS OLD.seal {_UNSEAL}"
+    ),
+)
 
 #: A row that fits into a page is never split, so a page of 4 KiB holds only one value of 2 KB. This size holds seven.
 _STATE_PAGE_BYTES = 16 * 1024

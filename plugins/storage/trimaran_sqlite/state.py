@@ -20,7 +20,7 @@ from typing import Any, TypeVar
 
 from trimaran.hooks.storage import StorageError, StoreSize
 from trimaran.mvcc.batch import WriteBatch
-from trimaran.mvcc.revision import Revision
+from trimaran.mvcc.revision import Revision, in_parts
 from trimaran_sqlite import covering, space
 from trimaran_sqlite.database import ReadOnlyDatabase, Writer, connect_reader, storage_errors
 from trimaran_sqlite.record_reader import NOWHERE, RecordReader, read_records
@@ -296,21 +296,8 @@ def _wal_bytes(batch: WriteBatch, page_bytes: int) -> int:
 
 def _insert(connection: sqlite3.Connection, revisions: Iterable[Revision]) -> None:
     """Converts the records part by part: all at once would copy them all, and hold the interpreter's lock meanwhile."""
-    for part in _parts(revisions):
+    for part in in_parts(revisions, _ROWS[0], _PART_BYTES):
         _execute(connection, _INSERTS, parameters(part))
-
-
-def _parts(revisions: Iterable[Revision]) -> Iterator[list[Revision]]:
-    part: list[Revision] = []
-    size = 0
-    for revision in revisions:
-        part.append(revision)
-        size += len(revision.wire)
-        if len(part) == _ROWS[0] or size >= _PART_BYTES:
-            yield part
-            part, size = [], 0
-    if part:
-        yield part
 
 
 def _execute(connection: sqlite3.Connection, statements: Mapping[int, str], values: list[Any]) -> None:

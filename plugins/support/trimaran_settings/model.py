@@ -274,6 +274,10 @@ class NodeSettings(_PythonOnly, total=False):
     initial_corrupt_check: Annotated[
         Boolean, Help("Compare this member's data with the other members' before it serves clients.")
     ]
+    auto_repair: Annotated[
+        Boolean,
+        Help("If this member's state is damaged, fetch it from another member and continue, instead of stopping."),
+    ]
     cert_file: Annotated[
         Text, Help("PEM file with the server certificate for clients (https)."), Field("client_tls", "cert_file")
     ]

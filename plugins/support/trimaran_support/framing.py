@@ -59,6 +59,7 @@ class StreamLink:
         self.remote = remote
         self.greeting = greeting
         self.proved = proved
+        self.received_bytes = 0
         self._stream = stream
         self._socket = stream.socket if isinstance(stream, trio.SocketStream) else None
         self._message_bytes_max = message_bytes_max
@@ -213,6 +214,7 @@ class StreamLink:
         except (trio.BrokenResourceError, trio.ClosedResourceError, OSError) as error:
             raise self._broke(error) from error
         self._buffer += data
+        self.received_bytes += len(data)
         return bool(data)
 
     async def _send(self, data: bytes) -> None:

@@ -33,7 +33,18 @@ from typing import Any, ClassVar
 from unittest import SkipTest
 
 from trimaran.hooks import order as seam
-from trimaran.hooks.order import AskableLog, AwayError, Batch, PendingCall, Position, SharedLog, TrimmedError, View
+from trimaran.hooks.order import (
+    AskableLog,
+    AwayError,
+    Batch,
+    ChainedPosition,
+    PendingCall,
+    Position,
+    SharedLog,
+    TrimmedError,
+    View,
+    chain_of,
+)
 from trimaran.order import interface as consensus_seam
 from trimaran_testing.forked import forked
 from trimaran_testing.power import PowerCut
@@ -435,6 +446,37 @@ class SharedLogContract(RenamedTests):
             view = log.read(4)
             equal((view.last, view.trimmed), (5, 4), "the last and the trimmed index")
             equal([batch.mark for batch in view.batches], [4, 5], "the batches from entry 4 on")
+
+    # --- the chain, if the log has one
+
+    @promised(seam.SharedLog, "a hash of the batch's index, term and mark and of the previous batch's chain")
+    def test_a_chain_depends_on_all_earlier_batches(self, tmp_path: Path) -> None:
+        chains = []
+        for first in (1, 2):
+            with self._members(tmp_path / str(first), 2) as (one, other):
+                one.attend(1)
+                appended = [one.append(at, mark, 1, b"x").batches[-1].chain for at, mark in enumerate((first, 8, 9))]
+                equal([batch.chain for batch in _all(other)], appended, "the chains that another member reads")
+                chains += appended
+        if any(chains) and (0 in chains or len(set(chains)) < len(chains)):
+            fail(f"two logs that differ in their first batch have the chains {chains[:3]} and {chains[3:]}")
+
+    @promised(
+        seam.SharedLog, "`load` returns a `ChainedPosition`, and `save` refuses a position whose chain is neither"
+    )
+    def test_a_snapshot_has_the_chain_of_its_batch(self, tmp_path: Path) -> None:
+        with self._members(tmp_path, 1) as (log,):
+            log.attend(1)
+            for mark in (6, 7, 8):
+                log.append(0, mark, 2, b"x")
+            earlier, chain, _ = [batch.chain for batch in _all(log)]
+            if chain:
+                wrong = ChainedPosition(3, 1, 7, earlier)
+                _refused(partial(log.save, wrong, iter([b"x"])), "a snapshot with the chain of another batch")
+            for position in (ChainedPosition(3, 1, 7, chain), Position(4, 1, 7)):
+                equal(log.save(position, iter([b"state"])), True, f"whether a snapshot at {position} was saved")
+                log.trim(position.index)
+                equal(chain_of(_loaded(log)[0] or position), chain, "the chain of the loaded snapshot")
 
 
 class ConsensusContract(RenamedTests):

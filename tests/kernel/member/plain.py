@@ -149,6 +149,8 @@ class PlainMember:
             random=rng,
         )
         self.member = Member(config or MemberConfig(), self.raft, self.machine, random=rng, now=self.now)
+        self.is_woken = False
+        self.member.host.wake = lambda: setattr(self, "is_woken", True)
         serve(self)
         self.writes: list[LogWrite] = []
         #: Every entry that was written.
@@ -163,6 +165,7 @@ class PlainMember:
     def settle(self) -> None:
         member = self.member
         while True:
+            self.is_woken = False
             member.pump()
             write = member.take_log_write()
             if write is not None:
@@ -172,7 +175,7 @@ class PlainMember:
                 member.log_written(self.writes.pop(0))
                 continue
             self.commit()
-            if not member.background() and write is None and not self.raft.has_ready():
+            if not member.background() and write is None and not (self.raft.has_ready() or self.is_woken):
                 return
 
     def commit(self) -> None:

@@ -43,6 +43,8 @@ class PlainPeer:
         )
         self.member = Member(config, raft, machine, random=cluster.random, now=cluster.now)
         self.member.host.now = lambda: cluster.now
+        self.is_woken = False
+        self.member.host.wake = lambda: setattr(self, "is_woken", True)
         serve(self)
         self.corruption = CorruptionCheck(self.member)
         self.corruption.start()
@@ -153,7 +155,7 @@ class PlainCluster:
                 busy |= self._turn(peer)
 
     def _turn(self, peer: PlainPeer) -> bool:
-        member = peer.member
+        member, peer.is_woken = peer.member, False
         member.pump()
         write = member.take_log_write()
         busy = write is not None
@@ -167,7 +169,7 @@ class PlainCluster:
             busy = True
             self._carry(peer, message)
         peer.commit()
-        return member.background() or busy or member.consensus.has_ready()
+        return member.background() or busy or member.consensus.has_ready() or peer.is_woken
 
     def _carry(self, peer: PlainPeer, message: Message | PeerRpc) -> None:
         to = self.peers.get(message.to)

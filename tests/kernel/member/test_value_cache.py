@@ -163,9 +163,10 @@ def test_unreadable_value_ends_its_call():
     plain = Cached()
     call = plain.start(KV + "Range", pb.RangeRequest(key=b"k001"))
     plain.revision = lambda *_: None
-    with pytest.raises(MissingRecord):
-        plain.jobs.pop()[1]([None])
-    assert call.status[0] == errors.Stopped.code
+    plain.jobs.pop()[1]([None])
+    assert call.status == (errors.NoLeader.code, errors.NoLeader.text)
+    assert isinstance(plain.member.failure, MissingRecord)
+    assert plain.start(KV + "Range", pb.RangeRequest(key=b"other", serializable=True)).status == call.status
 
 
 def test_concurrent_reads_share_a_job():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -19,6 +20,7 @@ from trimaran.api.messages import (
     MemberRemoveRequest,
     RangeRequest,
 )
+from trimaran.member import applier
 from trimaran.runtime.config import ConfigError
 from trimaran.runtime.node import Node, open_node
 from trimaran_testing.cluster import LocalCluster, QuietLog, open_cluster
@@ -84,6 +86,26 @@ def test_a_leader_that_stops_hands_over_first(tmp_path: Path) -> None:
                 assert cluster.leader.member.consensus.term == term + 1
                 assert await put(cluster.leader, b"k", b"v")
                 await cluster.start(old.config.name)
+
+    trio.run(main)
+
+
+def test_leader_that_cannot_apply_stops_writing_and_hands_over(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(applier, "BACKLOG_ENTRIES_MAX", 2)
+
+    async def main() -> None:
+        async with open_cluster(3, tmp_path, storage="memory", **QUICK) as cluster:
+            old = cluster.leader
+            other = cluster.nodes[others(cluster, old)[0]]
+            old.member.applier._paused = itertools.repeat(None)  # an entry without end
+            for n in range(10):
+                assert await put(other, b"k", b"%d" % n)
+            await cluster.until(lambda: cluster.leader not in (None, old))
+            assert len(old.member.applier.backlog) < 10
+            assert old.health() == (False, "it applies entries more slowly than the other members")
+            old.member.applier._paused = None
+            await cluster.until(lambda: old.health()[0])
+            assert await value(old, b"k") == b"9"
 
     trio.run(main)
 

@@ -49,4 +49,4 @@ def test_later_batch_is_not_committed_and_no_snapshot_is_taken():
         done(result)
     assert stores.state.commits == 1
     assert [type(each) for each in snapshots] == [StorageError]
-    owner.store_failed.assert_called_once()
+    assert {str(call.args[1]) for call in owner.store_failed.call_args_list} == {"unreachable"}

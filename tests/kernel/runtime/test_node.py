@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 import trio
+import trio.lowlevel
 from trio.testing import MockClock
 
 from tests.kernel.runtime.nodes import FailingLog, config
@@ -304,7 +305,11 @@ def test_remaining_lease_ttl_survives_a_restart(orderly: bool, tmp_path: Path) -
             with trio.fail_after(30):
                 while granted.expiry == before:  # the TTL counts from the first tick after the grant
                     await trio.sleep(0.01)
-            clock.jump(60)
+            for _ in range(600):  # one long jump would be a pause, which does not count
+                ticked_at = node.member.timers.now
+                clock.jump(0.1)
+                while node.member.timers.now == ticked_at:
+                    await trio.lowlevel.checkpoint()
             with trio.fail_after(30):
                 while not (found := node.member.machine.lessor.get(lease)) or not found.remaining:
                     await trio.sleep(0.01)
@@ -322,5 +327,5 @@ def test_remaining_lease_ttl_survives_a_restart(orderly: bool, tmp_path: Path) -
         lease = trio.run(spend, clock=clock)
     except KeyError as broken_off:
         lease = broken_off.args[0]
-    # 40 s are left, and a new leader adds one second.
-    assert 35 <= trio.run(left, lease) <= 42
+    # 40 s are left, or 50 s at the last checkpoint, and a new leader adds one second.
+    assert 35 <= trio.run(left, lease) - (0 if orderly else 10) <= 42

@@ -5,11 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from types import SimpleNamespace
 
+import pytest
 import trio
+from trio.testing import MockClock
 
+from trimaran.hooks.transport import LinkError
+from trimaran.member.peer_rpc import PeerMethod, PeerRpc
 from trimaran.metrics.peer import PeerMetrics
 from trimaran.raft import Message, MessageKind
-from trimaran.runtime.peer import Peer
+from trimaran.runtime.peer import PONG, Lane, Peer, Ponger
 
 
 class Taking:
@@ -28,9 +32,8 @@ def test_removed_member_receives_deferred_messages() -> None:
     """The commit of its removal is the last message to a member: no later one would carry it."""
 
     async def main() -> None:
-        peer = Peer(SimpleNamespace(metrics_for=lambda _: PeerMetrics()), 2, ())
-        link = peer._prompt = Taking()
-        peer.up = True
+        peer = Peer(SimpleNamespace(metrics_for=lambda _: PeerMetrics(), timeout_s=2.0), 2, ())
+        peer._main.open(link := Taking())
         news = Message(MessageKind.APPEND, to=2, sender=1, term=1, index=7, log_term=1, commit=7, no_ack=True)
         assert peer.put(news)
         peer.due_at = trio.current_time() + 60
@@ -38,3 +41,93 @@ def test_removed_member_receives_deferred_messages() -> None:
         assert link.sent == [news.encode()]
 
     trio.run(main)
+
+
+def test_heartbeats_and_renewals_take_their_own_link_while_it_is_up():
+    async def main():
+        peer = Peer(SimpleNamespace(metrics_for=lambda _: PeerMetrics(), timeout_s=2.0), 2, ())
+        append, heartbeat = (Message(kind, to=2, sender=1) for kind in (MessageKind.APPEND, MessageKind.HEARTBEAT))
+        renewal = PeerRpc(2, 1, PeerMethod.LEASE_RENEW_PROMPTLY, 1, b"")
+        peer._main.open(first := Taking())
+        peer.put(heartbeat)
+        peer._vital.open(second := Taking())
+        for message in (append, heartbeat, renewal):
+            peer.put(message)
+        peer.flush()
+        assert (first.sent, second.sent) == (
+            [heartbeat.encode(), append.encode()],
+            [heartbeat.encode(), renewal.encode()],
+        )
+
+    trio.run(main)
+
+
+class Unanswered:
+    """A link on which no message arrives."""
+
+    received_bytes = 0
+
+    def __init__(self):
+        self.sent = []
+
+    async def send(self, messages):
+        self.sent += messages
+
+    async def receive(self):
+        await trio.sleep_forever()
+
+
+def test_link_is_kept_alive_exactly_while_bytes_arrive():
+    async def main():
+        link = Unanswered()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(Ponger(link, bytes).run, 2.0)
+            await trio.sleep(0.1)
+            for _ in range(10):
+                link.received_bytes += 1
+                await trio.sleep(0.5)
+            await trio.sleep(60)
+            nursery.cancel_scope.cancel()
+        assert link.sent == [PONG] * 10
+
+    trio.run(main, clock=MockClock(autojump_threshold=0))
+
+
+def test_pause_of_the_process_does_not_count_against_a_link():
+    clock = MockClock(autojump_threshold=0)
+
+    async def pause():
+        await trio.sleep(0.1)
+        clock.jump(60)
+
+    async def main():
+        lane, link = Lane(2.0, PeerMetrics()), Unanswered()
+        lane.open(link)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(pause)
+            with pytest.raises(LinkError, match="has not responded for 2 s"):
+                await lane.run(link, "peer", print)
+        assert trio.current_time() == pytest.approx(61.6)
+
+    trio.run(main, clock=clock)
+
+
+def test_link_that_breaks_while_it_is_being_closed_does_not_end_the_member():
+    class BreaksOnClose:
+        async def receive(self):
+            await trio.sleep_forever()
+
+        async def send(self, _messages):
+            scope.cancel()
+            raise LinkError("its key is no longer known")
+
+    async def main():
+        nonlocal scope
+        lane, link = Lane(1.0, PeerMetrics()), BreaksOnClose()
+        lane.open(link)
+        with trio.CancelScope() as scope:
+            await lane.run(link, "test://peer", print)
+        return scope.cancelled_caught, lane.is_open
+
+    scope = None
+    assert trio.run(main) == (True, False)

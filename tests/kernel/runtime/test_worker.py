@@ -110,3 +110,22 @@ def test_exception_of_an_inline_job_is_its_result() -> None:
         await worker.close()
 
     trio.run(main)
+
+
+def test_short_job_that_hangs_does_not_block_the_loop_of_a_cluster_member(monkeypatch):
+    async def main():
+        worker, done, results = Worker("away"), [], []
+        worker.may_block = False
+        with monkeypatch.context() as patch:
+            patch.setattr(worker_module, "WAIT_S", 30.0)
+            worker.submit(here(done, "fast"), results.append, short=True)
+        assert results == ["away"], "before submit has returned"
+        go = threading.Event()
+        worker.submit(lambda: go.wait(30), results.append, short=True)
+        worker.submit(here(done, "behind it"), results.append, short=True)
+        assert results == ["away"]
+        go.set()
+        await worker.close()
+        assert results == ["away", True, "away"]
+
+    trio.run(main)

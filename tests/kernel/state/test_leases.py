@@ -163,6 +163,7 @@ def test_renewal_of_an_expired_lease_waits_for_the_revocation() -> None:
     """No keep-alive may succeed once the lease is being revoked (etcd issue 20813)."""
     lessor = primary((1, 10))
     lessor.now = 110.0
+    assert lessor.expired(1) == [1]
     with pytest.raises(LeaseExpiringError):
         lessor.renew(1)
     lessor.drop(1, WriteBatch())
@@ -294,7 +295,7 @@ def test_time_to_live_counts_whole_seconds_left() -> None:
     lessor.now = 100.1
     assert (ttl(lessor, 1), ttl(lessor, 2)) == (9, -1)
     lessor.now = 112.5
-    assert ttl(lessor, 1) == -2
+    assert ttl(lessor, 1) == 0
     body = lessor.time_to_live_body(pb.LeaseTimeToLiveRequest(ID=1, keys=True))
     response = pb.LeaseTimeToLiveResponse.FromString(body)
     assert (response.ID, response.grantedTTL, list(response.keys)) == (1, 10, [b"a", b"b"])

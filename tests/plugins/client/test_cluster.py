@@ -18,6 +18,15 @@ OTHER = "http://127.0.0.1:1"
 ANOTHER = "http://127.0.0.1:2"
 
 
+async def finish_change(own_end, client):
+    """etcd 3.4 responds to a membership change before Raft knows that it is applied, and until then drops the next one.
+
+    A later entry is applied only after that. See https://github.com/etcd-io/etcd/issues/14040.
+    """
+    if own_end.is_etcd:
+        await client.put("barrier", b"")
+
+
 async def test_members_are_listed(end: End) -> None:
     async with end.connect() as client:
         (member,) = await client.cluster.members()
@@ -38,8 +47,10 @@ async def test_learner_is_added_updated_and_removed(own_end: OwnEnd) -> None:
         assert sorted(added.members, key=lambda each: each.name) == [added.member, first]
         assert set(await client.cluster.members()) == {added.member, first}
 
+        await finish_change(own_end, client)
         moved = await client.cluster.update(added.member.id, [ANOTHER])
         assert [each.peer_urls for each in moved if each.id == added.member.id] == [(ANOTHER,)]
+        await finish_change(own_end, client)
         assert await client.cluster.remove(added.member.id) == (first,)
         assert await client.cluster.members() == (first,)
 
@@ -51,17 +62,23 @@ async def test_invalid_membership_change_raises_a_specific_error(own_end: OwnEnd
             await client.cluster.add(["not a url"])
         with pytest.raises(errors.PeerURLExist):
             await client.cluster.add(first.peer_urls, learner=True)
+        await finish_change(own_end, client)
         with pytest.raises(errors.MemberNotFound):
             await client.cluster.remove(77)
+        await finish_change(own_end, client)
         with pytest.raises(errors.MemberNotFound):
             await client.cluster.update(77, [OTHER])
+        await finish_change(own_end, client)
         with pytest.raises(errors.MemberNotFound):
             await client.cluster.promote(77)
+        await finish_change(own_end, client)
         with pytest.raises(errors.MemberNotLearner):
             await client.cluster.promote(first.id)
+        await finish_change(own_end, client)
         learner = (await client.cluster.add([OTHER], learner=True)).member
         with pytest.raises(errors.LearnerNotReady):
             await client.cluster.promote(learner.id)
+        await finish_change(own_end, client)
         with pytest.raises(errors.TooManyLearners):
             await client.cluster.add([ANOTHER], learner=True)
 

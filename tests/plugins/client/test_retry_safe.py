@@ -50,7 +50,7 @@ UNKNOWN = {
     "an etcd follower may have forwarded the promotion and retried it (server.go PromoteMember)": "MemberNotLearner",
     "it was proposed, and its outcome was not awaited": """
         Stopped Timeout TimeoutDueToLeaderFail TimeoutDueToConnectionLost TimeoutWaitAppliedIndex TimeoutLeaderTransfer
-        HistoryLost LeaderChanged Canceled DeadlineExceeded ContextDeadlineExceeded ContextCanceled
+        HistoryLost Repairing LeaderChanged Canceled DeadlineExceeded ContextDeadlineExceeded ContextCanceled
     """,
     "the connection ended while it was in flight": "ConnectionLost ClientClosed Deadline",
     "it ends a wait or a block, part of which may have been applied": """

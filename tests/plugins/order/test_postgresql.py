@@ -190,8 +190,8 @@ def test_the_log_is_searched_by_index_behind_a_pooler(postgres: Postgres) -> Non
     postgres.sql("VACUUM ANALYZE unset.batches")
     with psycopg.connect(postgres.dsn()) as session:
         for mark in range(2, 30):
-            session.execute("SELECT unset.insert_batch(%s, %s, 1, 'x', '')", [mark - 1, mark])
-            session.execute("SELECT unset.packed_view(%s, -1)", [mark - 1])
+            session.execute("SELECT unset.insert_chained(%s, %s, 1, 'x', -1, '')", [mark - 1, mark])
+            session.execute("SELECT unset.chained_view(%s, -1)", [mark - 1])
             session.execute("SELECT unset.snapshot_wanted(%s, 0, %s)", [mark, mark])
         scans = "SELECT seq_scan, idx_scan > 0 FROM pg_stat_xact_user_tables WHERE relid = 'unset.batches'::regclass"
         assert session.execute(scans).fetchall() == [(0, True)]

@@ -28,7 +28,7 @@ def create(connection: psycopg.Connection, name: str, number: int) -> None:
     connection.execute(f"INSERT INTO {name}.snapshot_parts VALUES (2, 0, %s)", [b"state" * 20_000])
 
 
-@pytest.mark.parametrize("number", [1, 2, 3])
+@pytest.mark.parametrize("number", [1, 2, 3, 4])
 def test_old_and_new_members_share_a_migrated_schema(postgres: Postgres, number: int) -> None:
     """The old member's statements are prepared before the migration, as those of a running process are."""
     name, loaded = f"format{number}", []
@@ -42,9 +42,11 @@ def test_old_and_new_members_share_a_migrated_schema(postgres: Postgres, number:
             assert new.cluster_id == 77
             assert new.load(loaded.append) == Position(2, 1, 7)
             assert loaded == [b"state" * 20_000]
-            assert new.append(0, 9, 1, b"new").batches[:2] == [Batch(2, 2, 1, 7, b"before"), Batch(3, 1, 1, 8, b"old")]
+            batches = [batch._replace(chain=0) for batch in new.append(0, 9, 1, b"new").batches]
+            assert batches[:2] == [Batch(2, 2, 1, 7, b"before"), Batch(3, 1, 1, 8, b"old")]
             assert old.execute(append, [10]).fetchone() == (5,)
             assert old.execute(read).fetchall() == [(b"",), (b"old",), (b"new",), (b"old",)]
+            assert all(batch.chain for batch in new.read(0).batches)
             new.attend(2)
             assert set(old.execute(f"SELECT {name}.attend(1, '1 hour')")) == {(1,), (2,)}
             new.wait(2, 0)

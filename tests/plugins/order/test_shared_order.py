@@ -8,6 +8,8 @@ from io import BytesIO
 from random import Random
 from typing import Any
 
+import pytest
+
 from tests.mocks import NoneMock
 from trimaran.hooks.order import AwayError, Position, SharedLogError, TrimmedError
 from trimaran.member.config import MemberConfig
@@ -181,3 +183,107 @@ def test_the_log_is_read_only_now_and_then_while_the_state_store_is_far_behind()
     order.tick()
     reading.settle()
     assert order.end.index == log.last
+
+
+def order_over(log: MemoryLog) -> tuple[SharedOrder, SharedJobs, NoneMock]:
+    """A member that has started from the log's first snapshot, its calls, and its owner."""
+    log.save(START, iter([b"state"]))
+    jobs, owner = SharedJobs(ManualJobs(), ManualJobs(), ManualJobs(), ManualJobs()), NoneMock()
+    order = SharedOrder(1, log, jobs, LoadedSnapshot(START, BytesIO(), 0).progress, MemberConfig(), Random(1))
+    order.begin(owner)
+    jobs.read.settle()
+    return order, jobs, owner
+
+
+@pytest.mark.parametrize("stage", ["loading", "loaded", "offered", "failed", "installing"])
+def test_a_reload_offers_an_unread_snapshot_at_any_stage_of_an_earlier_one(stage: str) -> None:
+    log = MemoryLog(1, lambda: 0.0)
+    append_elsewhere(log)
+    order, jobs, _ = order_over(log)
+    order.reload()
+    if stage != "loading":
+        jobs.snapshot.settle()
+    first = order.ready() if stage in ("offered", "failed", "installing") else None
+    if stage in ("failed", "installing"):
+        order.claim().close()
+    order.reload()
+    jobs.snapshot.settle()
+    if stage == "installing":
+        order.persisted(first.number)
+        jobs.read.settle()
+    assert order.has_ready()
+    ready = order.ready()
+    assert (ready.snapshot.index, ready.committed) == (0, [])
+    with order.claim().file as file:
+        assert file.read() == b"state"
+    order.persisted(ready.number)
+    jobs.read.settle()
+    ready = order.ready()
+    assert (ready.snapshot, [entry.data for entry in ready.committed]) == (None, [b"other"])
+
+
+def write_history(log: MemoryLog, first_mark: int) -> None:
+    """Replace all batches. Only the first depends on `first_mark`: the others are retries and probes."""
+    log._batches.clear()
+    for mark in (first_mark, *range(100, 130)):
+        log.append(0, mark, 2, encode_batch([b"%d" % mark] * 2))
+
+
+def read_all(order: SharedOrder, jobs: SharedJobs) -> None:
+    order.read_index(b"read")
+    jobs.read.settle()
+
+
+@pytest.mark.parametrize("call", ["read", "append"])
+def test_a_lost_history_is_noticed_although_its_last_batches_were_repeated(call: str) -> None:
+    log = MemoryLog(1, lambda: 0.0)
+    order, jobs, owner = order_over(log)
+    write_history(log, 1)
+    read_all(order, jobs)
+    order.ready()
+    write_history(log, 2)
+    if call == "read":
+        read_all(order, jobs)
+    else:
+        order.propose([b"own"])
+        jobs.append.settle()
+    owner.history_lost.assert_called_once()
+    ready = order.ready()
+    assert (ready.reads, ready.committed) == ([], [])
+
+
+def test_a_history_that_is_lost_while_its_snapshot_is_installed_is_noticed() -> None:
+    log = MemoryLog(1, lambda: 0.0)
+    order, jobs, owner = order_over(log)
+    write_history(log, 1)
+    log.save(Position(5, 1, 101), iter([b"lost"]))
+    order.reload()
+    jobs.snapshot.settle()
+    number = order.ready().number
+    order.claim().close()
+    write_history(log, 2)
+    order.persisted(number)
+    jobs.read.settle()
+    owner.history_lost.assert_called_once()
+
+
+@pytest.mark.parametrize("index", [5, 6])
+def test_a_snapshot_of_a_lost_history_is_not_saved(index: int) -> None:
+    log = MemoryLog(1, lambda: 0.0)
+    order, jobs, _ = order_over(log)
+    write_history(log, 1)
+    read_all(order, jobs)
+    order.applied_to(index)
+    write_history(log, 2)
+    with pytest.raises(TrimmedError):
+        log.save(order.applied, iter([b"lost"]))
+
+
+def test_entries_after_a_missing_batch_are_not_delivered() -> None:
+    log = MemoryLog(1, lambda: 0.0)
+    order, jobs, owner = order_over(log)
+    write_history(log, 1)
+    del log._batches[1]
+    read_all(order, jobs)
+    assert "lacks entry 3" in str(owner.order_failed.call_args.args[0])
+    assert [entry.index for entry in order.ready().committed] == [1, 2]

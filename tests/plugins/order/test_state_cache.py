@@ -10,9 +10,9 @@ import pytest
 import trio
 
 from tests.plugins.order.memory import ThreadedLog, plugin_over
-from trimaran.api.errors import Stopped
+from trimaran.api.errors import NoLeader, Stopped
 from trimaran.hooks.order import SharedLogError
-from trimaran.hooks.storage import StorageError, StorageForeignError, StorageLockedError
+from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError, StorageLockedError
 from trimaran.runtime.config import ConfigError
 from trimaran.runtime.node import NodeError
 from trimaran_client import open_node
@@ -27,6 +27,17 @@ from trimaran_testing.recording import KeptLog
 VALUE = b"a value to recognize"
 
 
+class RepairLog(KeptLog):
+    def __init__(self):
+        super().__init__()
+        self.repaired = trio.Event()
+
+    def info(self, event, **values):
+        self.debug(event, **values)
+        if event == "repair_finished":
+            self.repaired.set()
+
+
 class Site:
     """A log, and a cache directory. `events` are those of the last member, `loads` the snapshots that it has loaded."""
 
@@ -37,7 +48,7 @@ class Site:
 
     @asynccontextmanager
     async def member(self, **settings):
-        self.log, self.loads, memory = KeptLog(), 0, self.shared.log
+        self.log, self.loads, memory = RepairLog(), 0, self.shared.log
 
         def load(write):
             self.loads += 1
@@ -139,17 +150,70 @@ def test_a_damaged_cache_is_discarded_and_rebuilt(site, damage):
     assert (site.run(), site.loads) == (content, 0)
 
 
-def test_damage_that_is_found_later_stops_the_member_and_the_next_start_rebuilds_the_cache(site):
+@pytest.mark.parametrize(("damage", "repairs"), [("truncated", 1), ("flipped value", 1), ("newer release", 0)])
+def test_damage_that_a_start_finds_counts_as_a_repair(site, damage, repairs):
+    site.run({"a": VALUE, "b": b"2"})
+    DAMAGE[damage](site.store)
+
+    async def main():
+        async with site.member(value_cache_bytes=0) as node:
+            return node.node.metrics.repairs
+
+    assert (trio.run(main), "state_damaged" in site.events) == (repairs, bool(repairs))
+
+
+@pytest.mark.parametrize("is_encrypted", [False, True])
+def test_damage_that_is_found_later_makes_the_running_member_rebuild_the_cache(site, tmp_path, is_encrypted):
+    site.settings = encrypted(tmp_path, new_key()) if is_encrypted else {}
+    site.run({"a": VALUE})
+
+    async def main():
+        async with site.member() as node:
+            delete_a_record(site.store)
+            with pytest.raises(NoLeader):
+                await node.get("a")
+            await site.log.repaired.wait()
+            await node.put("b", b"after")
+            assert ((await node.get("a")).value, node.node.metrics.repairs) == (VALUE, 1)
+
+    trio.run(main)
+    assert site.run() == {b"a": VALUE, b"b": b"after"}
+    assert "started_from_cache" in site.events
+
+
+def test_member_under_repair_neither_leads_nor_saves_a_snapshot(site):
+    async def main():
+        async with site.member() as node:
+            await node.put("a", VALUE)
+            inner, seen = node.node, []
+            resume = inner.recovery.resume
+
+            def resumed():
+                resume()
+                inner.engine._exchange._take_snapshot()  # as if one had become due just now
+                seen.append(inner.member.order.is_absent())
+
+            inner.recovery.resume = resumed
+            inner.member.fail(StorageCorruptError("damaged"))
+            await site.log.repaired.wait()
+            assert seen == [True]
+
+    trio.run(main)
+    assert ("snapshot_failed" in site.events, "snapshot_saved" in site.events) == (True, False)
+    assert site.run(state_cache_dir=None) == {b"a": VALUE}
+
+
+def test_without_repairs_damage_stops_the_member_and_the_next_start_rebuilds_the_cache(site):
     content = site.run({"a": VALUE})
     flip(site.store / "state.db", VALUE)
 
     async def main():
-        async with site.member() as node:
-            with suppress(Stopped):  # unless the body is cancelled first
+        async with site.member(auto_repair=False) as node:
+            with suppress(NoLeader):  # unless the body is cancelled first
                 await node.get("a")
             await trio.sleep_forever()
 
-    with pytest.raises(NodeError, match="wrong checksum"):
+    with pytest.raises(NodeError, match="does not match its checksum"):
         trio.run(main)
     assert site.run() == content
     assert site.discarded
@@ -206,14 +270,20 @@ def test_a_cache_with_lost_entries_is_discarded(site, writes, reason):
 
 
 @pytest.mark.parametrize("restarts", [0, 1])
-def test_a_cache_with_lost_entries_is_discarded_even_if_its_last_batches_were_retried(site, restarts):
+@pytest.mark.parametrize("chained", [False, True])
+def test_a_cache_with_lost_entries_is_discarded_even_if_its_last_batches_were_retried(site, restarts, chained):
     """A member that got no response repeats its batch with the same mark, and it may get the same index and term."""
+    log = site.shared.log
+    log.chained = chained
     site.run({"kept": b"1", "lost": b"1"})
     for _ in range(restarts):
         site.run()
-    batches = site.shared.log._batches
+    batches = log._batches
     [at] = [at for at, batch in enumerate(batches) if b"lost" in batch.data]
     batches[at] = batches[at]._replace(mark=1, data=encode_batch([b""] * batches[at].count))
+    log._batches = batches[:at]
+    for batch in batches[at:]:
+        log._batches.append(batch._replace(chain=log._next_chain(batch.last, batch.mark)))
     assert site.run() == {b"kept": b"1"}
     assert "has a different entry" in site.discarded
 

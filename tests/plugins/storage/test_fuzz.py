@@ -350,7 +350,7 @@ def test_arbitrary_bytes_are_not_a_snapshot(data: bytes) -> None:
         assert isinstance(read_snapshot(given_bytes), DumpError)
 
 
-# SQLite's files have no checksums: loading raises a documented error, or returns some data
+# SQLite's files: loading raises a documented error, or returns some data
 
 
 @pytest.fixture(scope="module")

@@ -67,6 +67,7 @@ def test_files_are_private(tmp_path: Path) -> None:
     log.load()
     log.append(run_of(1, 1), None)
     modes = {file.name: file.stat().st_mode & 0o777 for file in tmp_path.iterdir()}
+    assert modes.pop("log-writes") == 0o600
     assert modes == {f"{name}.db{part}": 0o600 for name in ("state", "log") for part in ("", "-wal", "-shm")}
     state.close()
     log.close()

@@ -49,3 +49,12 @@ def test_every_query_has_data_and_failures_raise_their_alerts(tmp_path):
 
         cluster.kill("m1")
         prometheus.wait_for_alerts("TrimaranMemberDown", "TrimaranClusterDown")
+
+
+def test_repair_at_a_start_raises_its_alert(tmp_path):
+    with cluster_of(3) as cluster, scraping(cluster, tmp_path) as prometheus:
+        cluster.terminate("m3")
+        (cluster.members["m3"].data_dir / "repairing").touch()
+        cluster.launch("m3")
+        cluster.wait_healthy("m3")
+        prometheus.wait_for_alerts("TrimaranMemberRepaired")

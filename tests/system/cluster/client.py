@@ -47,14 +47,20 @@ class Credentials(NamedTuple):
 class Client:
     """Every method raises grpc.RpcError."""
 
-    def __init__(self, address: str, credentials: Credentials = Credentials()) -> None:  # noqa: B008
+    def __init__(self, address: str, credentials: Credentials = Credentials(), *, retries: bool = True) -> None:  # noqa: B008
+        """Turn `retries` off for streams to a member that may stop.
+
+        grpcio repeats a call that a GOAWAY has refused. In 1.86, a stream hangs if that attempt cannot connect, even
+        after it is cancelled.
+        """
+        options = [*_OPTIONS, ("grpc.enable_retries", int(retries))]
         self.address = address
         self._metadata = [("token", credentials.token)] if credentials.token else []
         if credentials.authority:
             tls = grpc.ssl_channel_credentials(credentials.authority)
-            self._channel = grpc.secure_channel(address, tls, options=_OPTIONS)
+            self._channel = grpc.secure_channel(address, tls, options=options)
         else:
-            self._channel = grpc.insecure_channel(address, options=_OPTIONS)
+            self._channel = grpc.insecure_channel(address, options=options)
 
     def close(self) -> None:
         self._channel.close()

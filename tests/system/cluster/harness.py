@@ -289,9 +289,9 @@ class Cluster:
             self._clients[name] = self.connect(name)
         return self._clients[name]
 
-    def connect(self, name: str) -> Client:
+    def connect(self, name: str, *, retries: bool = True) -> Client:
         """A new client of this member, which the caller closes."""
-        return Client(self.members[name].address, self.credentials)
+        return Client(self.members[name].address, self.credentials, retries=retries)
 
     def disconnect(self) -> None:
         for name in list(self._clients):

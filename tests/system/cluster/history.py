@@ -8,11 +8,14 @@ Nothing else may write while a load runs.
 
 from __future__ import annotations
 
+import faulthandler
 import itertools
+import sys
 import threading
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from random import Random
 from typing import Any, TypeVar
@@ -88,6 +91,10 @@ class Asking:
             self._believed[request.key] = request.value if isinstance(request, Put) else None
 
 
+#: How long a cancelled watch may take to end.
+_CANCEL_S = 20.0
+
+
 class Watcher:
     """Watches the load's keys through one member. When the stream ends, it watches again from the next revision."""
 
@@ -102,7 +109,7 @@ class Watcher:
         self._load = load
         self._member = _number(name)
         self._needs_leader = needs_leader
-        self._client = load.cluster.connect(name)
+        self._client = load.cluster.connect(name, retries=False)
         self._stopping = threading.Event()
         self._stream: Any = None
         self._thread = threading.Thread(target=self._run, daemon=True)
@@ -112,7 +119,10 @@ class Watcher:
         self._stopping.set()
         if self._stream is not None:
             self._stream.cancel()
-        self._thread.join()
+        self._thread.join(_CANCEL_S)
+        if self._thread.is_alive():
+            faulthandler.dump_traceback(sys.__stderr__)
+            raise AssertionError(f"the cancelled watch on member {self._member} has not ended")
         self._client.close()
 
     def _run(self) -> None:
@@ -121,20 +131,23 @@ class Watcher:
             request = WatchFrom(load.prefix + b"/", load.prefix + b"0", self.next, prev_kv=True)
             client = _WATCHERS + self._member
             watch = load.note(load.recorder.watch, client, self._member, request, resumes=watch)
+            ended = threading.Event()  # releases the thread that grpcio uses for the requests
             try:
-                self._listen(watch, request)
+                self._listen(watch, request, ended)
                 reason = "canceled"
             except grpc.RpcError as error:
                 reason = failure(error).text
             except BaseException as error:
                 self.problem = error
                 raise
+            finally:
+                ended.set()
             load.note(load.recorder.closed, watch, reason=reason)
             self._stopping.wait(PAUSE_S)
 
-    def _listen(self, watch: int, request: WatchFrom) -> None:
+    def _listen(self, watch: int, request: WatchFrom, ended: threading.Event) -> None:
         load = self._load
-        requests = open_requests([wire.watch_request(request)], self._stopping)
+        requests = open_requests([wire.watch_request(request)], ended)
         self._stream = self._client.stream("Watch/Watch", requests, pb.WatchResponse, needs_leader=self._needs_leader)
         if self._stopping.is_set():  # `stop` has not seen this stream
             self._stream.cancel()
@@ -203,8 +216,9 @@ class Load:
 
     def __exit__(self, *_: object) -> None:
         self.stop_clients()
-        for watcher in self.watchers.values():
-            watcher.stop()
+        with ExitStack() as stack:
+            for watcher in self.watchers.values():
+                stack.callback(watcher.stop)
 
     # The record.
 

@@ -15,6 +15,7 @@ from tests.plugins.tasks.backup.live import archived
 from tests.servers import REPOSITORY
 from tests.system.cluster.harness import wait_for
 from tests.system.drills.world import HOSTS, World, drills
+from trimaran.state.checksum_summary import BUCKET, INSTALLING, KEY
 
 pytestmark = pytest.mark.long
 
@@ -134,18 +135,18 @@ def _overwrite(world: World, value: bytes, times: int) -> None:
 
 
 def test_diverged_member_is_replaced(world: World) -> None:
-    """One byte of a value is changed on m2's disk. The check at its start is off, as if the change had come later."""
+    """A value on m2 differs but has a valid checksum, as after a bug, and m2 may not repair itself."""
     put(world, b"before it differs", b"right")
     world.shell("ssh m2 systemctl stop trimaran")
     _change_a_value(world.data_dir("m2") / "state.db", b"right", b"wrong")
     settings = world.directory / "m2/etc/trimaran/trimaran.toml"
-    settings.write_text("initial-corrupt-check = false\n" + settings.read_text())
-    world.shell("ssh m2 systemctl start trimaran")
+    settings.write_text("auto-repair = false\n" + settings.read_text())
+    assert "has different data" in world.shell("ssh m2 systemctl start trimaran", fails=True)
     wait_for("the alarm", lambda: any("CORRUPT" in error for error in world.client("m1").status().errors))
     with pytest.raises(grpc.RpcError, match="corrupt cluster"):
         world.client("m1").put(b"k", b"v")
     run(world, "corrupt")
-    settings.write_text(settings.read_text().replace("initial-corrupt-check = false\n", ""))
+    settings.write_text(settings.read_text().replace("auto-repair = false\n", ""))
     _replace(world, "m2")
     put(world, b"after it differed")
     same_everywhere(world)
@@ -154,6 +155,9 @@ def test_diverged_member_is_replaced(world: World) -> None:
 
 def _change_a_value(path: Path, old: bytes, new: bytes) -> None:
     with sqlite3.connect(path) as database:
+        database.execute("DELETE FROM pairs WHERE bucket = ?", (BUCKET,))
+        database.execute("INSERT INTO pairs VALUES (?, ?, ?)", (BUCKET, KEY, INSTALLING))  # they are computed again
+        database.commit()
         database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
     database.close()
     content = path.read_bytes()

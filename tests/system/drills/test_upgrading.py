@@ -21,7 +21,7 @@ pytestmark = pytest.mark.long
 
 PAGE = "docs/upgrading.md"
 THREE = HOSTS[:3]
-NEWER = "3.7.3"
+NEWER = "3.7.4"
 
 
 @pytest.fixture
@@ -53,7 +53,7 @@ def a_lease_expires(world: World) -> None:
         wait_for(f"the expiry at {host}", lambda host=host: not world.client(host).range(b"leased").kvs)
 
 
-@pytest.mark.parametrize(("release", "older"), [("401bb02", "3.7.1"), ("5aff342", "3.7.0")])
+@pytest.mark.parametrize(("release", "older"), [("8697483", "3.7.3"), ("401bb02", "3.7.1"), ("5aff342", "3.7.0")])
 def test_three_members_upgrade_and_downgrade_under_load_without_data_loss(world: World, older: str) -> None:
     world.start()
     wait_for("the older version", lambda: cluster_versions(world) == {older})
@@ -71,7 +71,7 @@ def test_three_members_upgrade_and_downgrade_under_load_without_data_loss(world:
         _the_older_build_is_refused(world, older)
         _the_older_build_does_not_join(world, older)
 
-        world.run(PAGE, "downgrade", lambda block: block.replace("3.7.1", older))
+        world.run(PAGE, "downgrade", lambda block: block.replace("3.7.3", older).replace("0.3.0", "0.2.0"))
         assert cluster_versions(world) == {older}
         assert {told(world, host)["etcdserver"] for host in THREE} == {older}
         wait_for("the end of the downgrade", lambda: not world.client("m1").status().downgradeInfo.enabled)
@@ -82,19 +82,6 @@ def test_three_members_upgrade_and_downgrade_under_load_without_data_loss(world:
     # The log of m1 still has entries of the newer build, but the older build knows that they are already applied.
     world.shell("ssh m1 systemctl stop trimaran; ssh m1 trimaran check /var/lib/trimaran/data")
     assert "Traceback" not in world.journals()
-
-
-@pytest.mark.parametrize("release", ["8697483"])
-def test_release_with_the_same_cluster_version_is_upgraded_and_rolled_back_under_load(world: World) -> None:
-    world.start()
-    with Load(world) as load:
-        for checkout in ("trimaran-0.4.0", "trimaran-0.2.0"):  # the second is the world's name for any older release
-            load.progress()
-            world.run(PAGE, "upgrade", lambda block, checkout=checkout: block.replace("trimaran-0.4.0", checkout))
-            assert cluster_versions(world) == {NEWER}
-        load.progress()
-    verify(world, load.acknowledged)
-    assert re.findall(r'"version": "(0[.\d]+)"', world.journal("m1")) == ["0.3.0", "0.4.0", "0.3.0"]
 
 
 def _one_goes_up_and_back(world: World, load: Load, older: str) -> None:

@@ -171,6 +171,9 @@ def test_progress_reaches_the_end(data_dir: Path) -> None:
 DAMAGE = {
     "DELETE FROM revisions WHERE main = 70": "gap: revision 71.0: the preceding records end at revision 69",
     "UPDATE revisions SET version = 99 WHERE main = 75": "record: revision 75.0: its KeyValue has",
+    "UPDATE pairs SET value = x'00000000000000070000000000000000' WHERE bucket = 'leases'": (
+        "state: state store: the state is damaged: the bucket 'leases' does not match its checksum"
+    ),
     "DELETE FROM pairs WHERE bucket = 'leases'": "lease: revision",
     "DELETE FROM pairs WHERE bucket = 'members'": "membership: meta: members are none",
     "UPDATE pairs SET value = x'00' WHERE key = CAST('applied' AS BLOB)": "meta: membership: cannot be decoded",

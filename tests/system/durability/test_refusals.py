@@ -95,7 +95,7 @@ CASES: dict[str, tuple[Callable[[Path], None], list[str]]] = {
     ),
     "first record": (
         lambda data_dir: flip(segment(data_dir), HEADER_BYTES + 24),
-        [f".seg offset {HEADER_BYTES}: bad record before a valid one at"],
+        [f".seg offset {HEADER_BYTES}: bad record before a valid one at", "replace the member"],
     ),
     "shorter segment": (shorter_segment, [".seg offset 0: segment 1 should have"]),
     "log of another": (

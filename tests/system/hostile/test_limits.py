@@ -25,7 +25,7 @@ from trimaran.api.messages import (
     WatchCreateRequest,
     WatchRequest,
 )
-from trimaran.member import auth_attempts, config, member, peer_rpcs, proposals, reads
+from trimaran.member import applier, auth_attempts, config, member, peer_rpcs, proposals, reads
 from trimaran.member.pipeline import streams
 from trimaran.member.quota import FairQuota, Semaphore
 from trimaran.member.services import auth, lease, maintenance, watch
@@ -87,6 +87,7 @@ ROWS: dict[str, list[float]] = {
     "snapshots being read, and defragmentations": [maintenance.SNAPSHOTS_MAX, maintenance.DEFRAGMENTS_MAX],
     "state: keys and leases": [config.QUOTA_BYTES],
     "messages that wait for one member": [peer.QUEUE_MESSAGES_MAX],
+    "committed entries that wait behind a long one": [applier.BACKLOG_ENTRIES_MAX, applier.BACKLOG_BYTES_MAX],
     "unanswered peer RPCs": [peer_rpcs.CALLS_MAX],
     "peer RPCs and responses for a member that cannot be reached": [peer_rpcs.HELD_MAX],
     "a message between members": [peers.MESSAGE_EXTRA_BYTES],

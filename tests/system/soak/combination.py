@@ -10,6 +10,7 @@ import trustme
 
 from tests.plugins.order.server import one_postgres
 from tests.plugins.transport.certificates import member_files
+from tests.system.cluster import hanging_disk
 from tests.system.cluster.client import Credentials
 from tests.system.cluster.harness import Cluster, cluster_of
 from tests.system.cluster.history import eventually
@@ -27,17 +28,25 @@ admin = true
 allow = [{ prefix = "", access = "readwrite" }]
 """
 STORAGES = ("sqlite+segments", "sqlite+sqlite", "lmdb+lmdb", "lmdb+segments")
+STATE_FAULTS = ("wrong bytes while it runs", "older state", "wrong bytes")
+LOSSES = ("lost disk", "damaged log", "older data")
 
 
 @dataclass(frozen=True)
 class Combination:
-    """`replication` is raft, auto-join or postgresql; `storage` is state+log."""
+    """`replication` is raft, auto-join or postgresql; `storage` is state+log.
+
+    `state_fault` happens to the leader that is killed, after a write error if `write_error`. `loss` is why a member is replaced.
+    """
 
     replication: str
     storage: str
     transport: str
     client_tls: bool
     features: Features
+    state_fault: str = "wrong bytes"
+    write_error: bool = False
+    loss: str = "lost disk"
 
     def __str__(self):
         local = f"{self.storage} {self.transport} "
@@ -52,7 +61,12 @@ def draw(seed):
     settings = plan.settings
     replication = "postgresql" if settings.order == SHARED_LOG else "auto-join" if settings.auto_join else "raft"
     storage, transport = random.choice(STORAGES), random.choice(("tcp", "tls", "nacl"))
-    return Combination(replication, storage, transport, random.random() < 0.4, plan.features)
+    faults = (
+        STATE_FAULTS[seed // 3 % 3],
+        seed % 2 == 1,
+        "lost disk" if replication == "postgresql" else LOSSES[seed // 4 % 3],
+    )
+    return Combination(replication, storage, transport, random.random() < 0.4, plan.features, *faults)
 
 
 class SoakedCluster(Cluster):
@@ -120,6 +134,7 @@ class SoakedCluster(Cluster):
             flags += ["--plugin-option", "observer.audit.on_failure=refuse"]
         if self.combination.features.stream_age:
             flags += ["--auth-stream-max-age", "3s"]
+        hanging_disk.prepare(self, member)
         member.flags = [*flags, "--listen-peer-urls", listen]
         return member
 

@@ -1,4 +1,7 @@
-"""What operators and faults do to a cluster during a round. Each operation leaves all members healthy."""
+"""What operators and faults do to a cluster during a round. Each operation leaves all members healthy.
+
+An operation may return a text for the report.
+"""
 
 import hashlib
 import threading
@@ -9,8 +12,10 @@ from contextlib import contextmanager
 import grpc
 
 from tests.plugins.order.cluster import DATABASE_FAULTS
+from tests.system.cluster.hanging_disk import hanging
 from tests.system.cluster.harness import events, wait_for
 from tests.system.cluster.history import Watcher, eventually
+from tests.system.soak import damage
 from tests.system.soak.rotation import rotate_key
 from trimaran.api import messages as pb
 
@@ -45,6 +50,7 @@ def abandon_lists(load, chance, revision):
                 raise
         return time.monotonic() - began
 
+    eventually("a connection", client.status)
     alone_s = min(timed(SLOW_S) for _ in range(3))
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(timed, [chance.uniform(1, 3) * alone_s for _ in range(80)]))
@@ -86,10 +92,56 @@ def diagnose(load, chance):
 
 
 def kill_leader(load, chance):
+    """It is killed, or stops after a write error. If it has a state on disk, that is damaged or outdated afterwards."""
     cluster = load.cluster
-    cluster.kill(cluster.wait_leader())
+    name = cluster.wait_leader()
+    data_dir = cluster.members[name].data_dir
+    fault = cluster.combination.state_fault if damage.state_files(data_dir) else ""
+    if fault == "older state":
+        copy = damage.copy_data(cluster, name)
+        load.progress(150)  # usually enough for the log to be truncated
+    if fault == "wrong bytes while it runs":
+        damage.overwrite(damage.state_files(data_dir), chance)
+        load.progress(20)
+    elif fault and cluster.combination.write_error:
+        damage.fail_writes(cluster, name)
+    cluster.kill(name)
+    if fault == "wrong bytes":
+        damage.overwrite(damage.state_files(data_dir), chance)
+    elif fault == "older state":
+        damage.put_state_back(copy, data_dir)
     load.progress(20)
-    cluster.heal()
+    cluster.launch(name)
+    damage.wait_until_sound(cluster, name)
+    damage.forget_repairs(data_dir)
+    return fault
+
+
+def stall_leader(load, chance):
+    """Its disk hangs, if it has a log, and then its process pauses. A lease that is renewed elsewhere survives."""
+    cluster = load.cluster
+    name = cluster.wait_leader()
+    client = cluster.client(chance.choice([each for each in load.targets if each != name]))
+    lease, term = eventually("a lease", lambda: client.grant(5)).ID, client.status().raftTerm
+
+    def has_new_leader():
+        assert client.keep_alive(lease) > 0, "a lease that was renewed in time has expired"
+        return client.status().raftTerm > term and client.status().leader
+
+    def renews(times):
+        for _ in range(times):
+            assert eventually("a renewal", lambda: [client.keep_alive(lease)]) != [0]
+
+    if cluster.database is None:
+        with hanging(cluster, name):
+            wait_for("another member leads", has_new_leader, SLOW_S)
+            wait_for(f"{name} is not ready", lambda: renews(1) or events(cluster, name, "disk_stalled"), SLOW_S)
+            eventually("a write", lambda: client.grant(5))  # a put would be a revision that the history lacks
+    cluster.pause(name)
+    renews(3)
+    cluster.resume(name)
+    eventually("a revocation", lambda: client.time_to_live(lease).TTL < 0 or client.revoke(lease))
+    cluster.wait_healthy(name, SLOW_S)
 
 
 def disturb_database(load, chance):
@@ -155,9 +207,10 @@ def _watching_again_and_again(load, name, revision):
 
 
 def replace_member(load, chance):
-    """A member loses its disk. The new one then becomes the leader."""
+    """A member loses its disk, has a damaged log, or is rolled back. The new one then becomes the leader."""
     cluster = load.cluster
-    name = chance.choice(load.targets)
+    cause = {"lost disk": _lose_disk, "damaged log": _damage_log, "older data": _roll_back}[cluster.combination.loss]
+    name = cause(load, chance)
     load.leave(name)
     cluster.kill(name)
     cluster.wipe(name)
@@ -175,6 +228,38 @@ def replace_member(load, chance):
             "it leads",
             lambda: cluster.wait_leader() == name or not cluster.client(cluster.wait_leader()).move_leader(member.id),
         )
+    return cluster.combination.loss
+
+
+def _lose_disk(load, chance):
+    return chance.choice(load.targets)
+
+
+def _damage_log(load, chance):
+    """It refuses to start, unless the damage is in an unused part."""
+    cluster, name = load.cluster, chance.choice(load.targets)
+    cluster.kill(name)
+    damage.overwrite(damage.log_files(cluster.members[name].data_dir), chance)
+    server = cluster.launch(name)
+    wait_for(f"{name} refuses or serves", lambda: server.process.poll() is not None or server.healthy(), SLOW_S)
+    code = server.process.poll()
+    if code is not None and (code >= 0 or not cluster.combination.storage.endswith("lmdb")):  # LMDB may abort
+        assert (code, "Traceback" in server.log_tail()) == (1, False), server.log_tail()
+    return name
+
+
+def _roll_back(load, chance):
+    cluster, name = load.cluster, chance.choice(load.cluster.followers())
+    copy = damage.copy_data(cluster, name)
+    load.progress(50)
+    cluster.wait_applied(eventually("a read", lambda: cluster.client(name).range(b"none")).header.revision)
+    cluster.kill(name)
+    cluster.wipe(name)
+    copy.rename(cluster.members[name].data_dir)
+    cluster.launch(name)
+    assert cluster.wait_exit(name, SLOW_S) == 1
+    assert events(cluster, name, "data_lost")
+    return name
 
 
 def _replace_by_hand(cluster, name, through):
@@ -202,4 +287,5 @@ OPERATIONS = (
     replace_member,
     rotate_key,
     diagnose,
+    stall_leader,
 )

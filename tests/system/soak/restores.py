@@ -60,7 +60,12 @@ def check_restores(cluster, samples, chance):
     client = cluster.client(cluster.names[0])
     last = client.range(b"none").header.revision
     compact_revision, hashed = client.hash_kv(last)
-    assert compact_revision == last or _restores(cluster, Sample(last, compact_revision, hashed), "latest")
+    while compact_revision < last and not _restores(
+        cluster, Sample(last, compact_revision, hashed), f"latest-{compact_revision}"
+    ):
+        before, last = compact_revision, client.range(b"none").header.revision
+        compact_revision, hashed = client.hash_kv(last)
+        assert compact_revision > before, "the archive has a compaction that the cluster lacks"
     matched = 0
     for number, sample in enumerate(chance.sample(covered, len(covered))):
         matched += _restores(cluster, sample, f"point-{number}", "--to-rev", sample.revision)

@@ -5,6 +5,7 @@ from random import Random
 
 from tests.system.cluster.history import Load
 from tests.system.soak.combination import cluster_with, draw
+from tests.system.soak.damage import wait_for_checksums
 from tests.system.soak.operations import BALLAST, BALLAST_END, BALLAST_KEYS, OPERATIONS, abandon_lists, write_ballast
 from tests.system.soak.restores import check_restores, sampled_hashes
 from tests.system.soak.usage import highest_usage, wait_for_baseline
@@ -14,6 +15,8 @@ def run_round(seed, report):
     """Raises AssertionError. `report` gets a line for each step."""
     chance = Random(seed)
     with cluster_with(draw(seed)) as cluster:
+        if cluster.database is None:
+            wait_for_checksums(cluster)
         old = write_ballast(cluster.client("m1"), b"o")
         cluster.wait_applied(write_ballast(cluster.client("m1"), b"n"))
         cluster.disconnect()
@@ -26,9 +29,9 @@ def run_round(seed, report):
             with sampled_hashes(load, Random(seed)) as samples:
                 for operation in chance.sample(OPERATIONS, len(OPERATIONS)):
                     began = time.monotonic()
-                    operation(load, chance)
+                    detail = operation(load, chance)
                     load.progress(50)
-                    report(f"{operation.__name__}: {time.monotonic() - began:.1f} s")
+                    report(f"{operation.__name__}: {time.monotonic() - began:.1f} s {detail or ''}".rstrip())
             load.judge()
         for name in cluster.names:
             kvs = cluster.client(name).range(BALLAST, BALLAST_END, timeout_s=30).kvs

@@ -4,7 +4,7 @@ from dataclasses import asdict
 
 import pytest
 
-from tests.system.soak.combination import draw
+from tests.system.soak.combination import LOSSES, STATE_FAULTS, draw
 from tests.system.soak.rounds import run_round
 
 pytestmark = pytest.mark.long
@@ -20,6 +20,9 @@ def test_seeds_cover_every_kind_of_replication_and_every_feature():
     assert {each.transport for each in local} == {"tls", "nacl"}
     assert {each.storage for each in local} == {"sqlite+segments", "lmdb+lmdb"}
     assert any(each.features.encrypted for each in local), "only Raft has learners, which a key rotation must reach"
+    assert {each.state_fault for each in drawn} == set(STATE_FAULTS)
+    assert {each.loss for each in drawn} == set(LOSSES)
+    assert {each.write_error for each in drawn} == {True, False}
     features = [asdict(each.features) for each in drawn]
     assert all(any(each[name] for each in features) for name in features[0])
 

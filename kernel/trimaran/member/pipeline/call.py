@@ -117,6 +117,11 @@ class ServedCall:
         return not self.shielded and self.outer.cancelled
 
     @property
+    def is_abandoned(self) -> bool:
+        """Whether the caller has gone, even if the call is shielded."""
+        return self.outer.cancelled
+
+    @property
     def wants_leader(self) -> bool:
         """Whether the client requires a member with a leader (`hasleader: true`, as etcd's clients send it)."""
         return self.outer.metadata.get("hasleader") == "true"
@@ -147,8 +152,14 @@ class ServedCall:
         if isinstance(self.outer, InProcess):
             self.who = MEMBER
 
+    def out_of_service(self) -> ApiError:
+        """The error for this call while its member is out of service."""
+        return errors.Repairing() if self.spec.server_streaming and not self.wants_leader else errors.NoLeader()
+
     def confirm(self) -> None:
         """After a wait: check the stored roles again if they allowed the request, and have changed. Raises ApiError."""
+        if self.member.out_of_service is not None:
+            raise self.out_of_service()
         if self._generation != self.access.callers.generation and self.who is not MEMBER:
             self.authorized(self.access.check_roles(self.outer, self.needs, self.spec.checks_token))
 
@@ -216,15 +227,26 @@ class ServedCall:
     # The log.
 
     def propose(
-        self, kind: Kind, body: bytes, added_bytes: int = 0, done: Callable[[ApplyResult], None] | None = None
+        self,
+        kind: Kind,
+        body: bytes,
+        added_bytes: int = 0,
+        done: Callable[[ApplyResult], None] | None = None,
+        keys: int = 0,
     ) -> None:
-        """Put a request in the log on behalf of the caller. By default, its result is the response."""
+        """Put a request in the log on behalf of the caller. By default, its result is the response.
+
+        `keys` estimates how many keys applying it will visit, if that may be many.
+        """
         head = b""
         self._has_proposed = True
         self.timer.wait_for_cluster()
         if self.wrap is not None:
             kind, head = self.wrap(kind)
-        self.member.proposals.add(kind, body, self.respond if done is None else done, added_bytes, self.who, head)
+        respond = self.respond if done is None else done
+        # No client would repeat a service's clean-up, so it is not refused during a stall.
+        source = None if isinstance(self.outer, Internal) else self
+        self.member.proposals.add(kind, body, respond, added_bytes, self.who, head, source, keys)
 
     def respond(self, result: ApplyResult) -> None:
         error = result.error

@@ -333,6 +333,8 @@ def _principal(call: ServedCall, origin: ServedCall | None) -> Principal:
 
 def _require_leader(call: ServedCall) -> None:
     member = call.member
+    if member.out_of_service is not None:
+        raise call.out_of_service()
     if not member.has_leader and call.wants_leader and not member.expects_leader:
         raise errors.NoLeader
 

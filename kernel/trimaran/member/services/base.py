@@ -43,9 +43,12 @@ class Open:
     loses the leader.
     """
 
-    __slots__ = ("_call", "_release")
+    __slots__ = ("_call", "_release", "needs_state")
 
-    def __init__(self, call: ServedCall, release: Callable[[], None], *, streaming: bool = True) -> None:
+    def __init__(
+        self, call: ServedCall, release: Callable[[], None], *, streaming: bool = True, needs_state: bool = True
+    ) -> None:
+        self.needs_state = needs_state
         self._call = call
         self._release: Callable[[], None] | None = release
         call.follow_client(self.end)
@@ -58,7 +61,7 @@ class Open:
     def fail(self, error: ApiError) -> None:
         if not self.ended:
             self.end()
-            self._call.fail(error)
+            self._call.fail(self._call.out_of_service() if error is self._call.member.out_of_service else error)
 
     def finish(self) -> None:
         if not self.ended:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator, Mapping
 from functools import partial
 from typing import Final
 
-from trimaran.api.errors import ApiError, StatusCode, StatusError, Stopped
+from trimaran.api.errors import ApiError, StatusCode, StatusError
 from trimaran.api.long_message import LongMessage
 from trimaran.api.messages import CompactionRequest, DeleteRangeRequest
 from trimaran.api.put import PutFields
@@ -31,6 +31,7 @@ from trimaran.member.services.base import (
 )
 from trimaran.member.steps import Steps
 from trimaran.mvcc.errors import StoreReplaced
+from trimaran.mvcc.pace import KEYS_PER_DELETION
 from trimaran.mvcc.store import SLICE_KEYS, Store
 from trimaran.mvcc.values import ValueRead, is_stub
 from trimaran.state import kv, txn
@@ -74,19 +75,22 @@ class KvService:
     def put(self, call: ServedCall, request: PutFields) -> None:
         call.propose(Kind.PUT, call.data, put_cost(request))
 
-    def delete_range(self, call: ServedCall, _request: DeleteRangeRequest) -> None:
-        call.propose(Kind.DELETE_RANGE, call.data)
+    def delete_range(self, call: ServedCall, request: DeleteRangeRequest) -> None:
+        keys = self._member.store.live_count(request.key, request.range_end) if request.range_end else 0
+        call.propose(Kind.DELETE_RANGE, call.data, 0, None, keys * KEYS_PER_DELETION)
 
     def txn(self, call: ServedCall, request: TxnFields) -> None:
         if not is_readonly(request):
-            call.propose(Kind.TXN, call.data, txn_cost(request))
+            call.propose(Kind.TXN, call.data, txn_cost(request), None, txn.visited_keys(self._member.store, request))
         elif is_serializable(request):
             self._read_txn(call, request)
         else:
             when_current(call, partial(self._read_txn, call, request))
 
     def _read_txn(self, call: ServedCall, request: TxnFields) -> None:
-        long = any(map(self._is_long, txn.ranges(request)))
+        long = txn.compared_keys(self._member.store, request) > SLICE_KEYS or any(
+            map(self._is_long, txn.ranges(request))
+        )
         self._reply_sliced(call, partial(self._txn_slices, request), long=long)
 
     def _txn_slices(self, request: TxnFields) -> Slices:
@@ -133,9 +137,6 @@ class KvService:
                 self._reply(call, kv.get_body(store.finish_read(read, may_evict=True)[0]))
         except ApiError as error:
             call.fail(error)
-        except Exception:  # the store has failed, which stops the member
-            call.fail(Stopped())
-            raise
         if is_resumed:
             call.timer.pause(call)
 

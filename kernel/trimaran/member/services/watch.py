@@ -18,7 +18,7 @@ from trimaran.api.errors import (
     RequestTooManyRequests,
 )
 from trimaran.api.messages import WatchCreateRequest, WatchRequest
-from trimaran.api.wire import split_fields, varint
+from trimaran.api.wire import read_varint, varint
 from trimaran.member.activity import OpenWatch
 from trimaran.member.member import Member
 from trimaran.member.pipeline.call import ServedCall
@@ -227,6 +227,9 @@ class ServedWatch:
         """Respond to a waiting progress request if every watch of the stream is up to date."""
         if not self._progress_asked or self._held:
             return
+        if self._hub.is_publishing:
+            self._hub.when_published(self)
+            return
         revision = self._member.store.revision
         if self._watchers and all(self._is_synced(watcher, revision) for watcher in self._watchers.values()):
             self._progress_asked = False
@@ -260,14 +263,15 @@ class ServedWatch:
 
         Each is below the limit unless a single event exceeds it; all but the last are marked.
         """
-        chunks = [b""]
-        for event in split_fields(fields):
-            if chunks[-1] and len(head) + len(chunks[-1]) + len(event) >= limit:
-                chunks.append(b"")
-            chunks[-1] += event
-        for chunk in chunks[:-1]:
-            self._send(head + _FRAGMENT + chunk)
-        self._send(head + chunks[-1])
+        start = at = 0
+        while at < len(fields):
+            size, end = read_varint(fields, at + 1)
+            end += size
+            if at > start and len(head) + end - start >= limit:
+                self._send(head + _FRAGMENT + fields[start:at])
+                start = at
+            at = end
+        self._send(head + fields[start:])
 
     def _hold(self) -> None:
         if not self._held:
@@ -311,7 +315,7 @@ class ServedWatch:
 
     def _notify(self, watcher: Watcher) -> None:
         revision = self._member.store.revision
-        if not self._held and self._is_synced(watcher, revision):
+        if not self._held and not self._hub.is_publishing and self._is_synced(watcher, revision):
             self._send(self._member.header(revision) + _watch_id(watcher.id))
 
     def _close(self) -> None:

@@ -45,6 +45,7 @@ STALE_TOKEN = (errors.InvalidAuthToken, errors.AuthOldRevision, errors.UserEmpty
 #: Errors caused by the member and not by the request: another member may succeed.
 _MEMBER_AT_FAULT = (
     ConnectionLost,
+    errors.Repairing,
     errors.NoLeader,
     errors.NotRecording,
     errors.NotSupportedForLearner,

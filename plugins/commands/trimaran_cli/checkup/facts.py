@@ -85,6 +85,10 @@ class Reading:
     has_leader: bool | None = None
     is_leader: bool = False
     are_writes_stalled: bool = False
+    is_repairing: bool = False
+    repairs: int = 0
+    #: How long the member's comparisons with the others have been incomplete.
+    uncompared_s: float = 0.0
     committed: int | None = None
     applied: int | None = None
     size_bytes: int | None = None

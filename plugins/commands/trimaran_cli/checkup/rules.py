@@ -19,6 +19,7 @@ _LEADER_CHANGES: Final = 5
 _SLOW_SYNCS_SHARE, _SLOW_SYNCS_MIN = 0.01, 3
 #: The difference at which etcd warns of clock drift.
 _SKEW_S: Final = 1.0
+_UNCOMPARED_S: Final = 900.0
 _QUOTA_SHARE: Final = 0.8
 #: Old revisions that are worth compacting in any store, and in one that has used a quarter of its quota.
 _HISTORY_REVISIONS, _HISTORY_REVISIONS_IF_LARGE = 100_000, 100
@@ -53,6 +54,8 @@ def examine(facts: Facts, skipped: Collection[str] = ()) -> list[tuple[str, Find
 def _leader(facts: Facts) -> Iterator[Finding]:
     """A member that had a leader in one of its readings only saw an election."""
     without = [each for each in facts.members if each.first.has_leader is False and each.last.has_leader is False]
+    if any(each.last.has_leader for each in facts.members):  # the check `repairs` reports the others
+        without = [each for each in without if not each.last.is_repairing]
     if not without:
         return
     evidence = f"no leader is known to {_names(without)}"
@@ -72,10 +75,12 @@ def _alarms(facts: Facts) -> Iterator[Finding]:
     names = {each.id: each.name for each in facts.members} | {each.id: each.name for each in facts.absent}
     steps = {
         "NOSPACE": "see trimaran usage; compact or delete keys, defragment, then trimaran alarm disarm",
-        "CORRUPT": "keep that member's data, and follow docs/disaster-recovery.md#data-corruption",
+        "CORRUPT": "keep every member's data, and follow docs/disaster-recovery.md#data-corruption",
     }
     for kind in sorted({each.kind for each in facts.alarms}):
-        raised = sorted({names.get(id, f"{id:x}") for id, each in facts.alarms if each == kind})
+        raised = sorted(
+            {names.get(id, f"{id:x}" if id else "no particular member") for id, each in facts.alarms if each == kind}
+        )
         summary = f"a {kind} alarm is active, so writes are rejected"
         step = steps.get(kind, "see trimaran alarm list")
         yield Finding(Severity.CRITICAL, summary, f"raised for {', '.join(raised)}", step)
@@ -84,8 +89,31 @@ def _alarms(facts: Facts) -> Iterator[Finding]:
 def _writes(facts: Facts) -> Iterator[Finding]:
     if stalled := [each for each in facts.members if each.last.are_writes_stalled and each.last.has_leader]:
         evidence = f"trimaran_writes_stalled is 1 on {_names(stalled)}"
-        step = "look for writes_stalled in the log; typical causes are a hung disk and a missing synchronous standby"
-        yield Finding(Severity.CRITICAL, "writes do not commit", evidence, step)
+        step = (
+            "look for disk_stalled and writes_stalled in the logs: a disk may hang, or a synchronous standby be missing"
+        )
+        where = "" if len(stalled) == len(facts.members) else f" through {_names(stalled)}"
+        yield Finding(Severity.CRITICAL, f"writes do not commit{where}", evidence, step)
+
+
+def _comparison(facts: Facts) -> Iterator[Finding]:
+    for each in facts.members:
+        if each.last.uncompared_s > _UNCOMPARED_S:
+            evidence = f"member {each.name} has been trying for {_span(each.last.uncompared_s)}"
+            step = "members_not_compared in its log names the members: start or reconnect them"
+            yield Finding(Severity.WARNING, "the members' data could not be compared", evidence, step)
+
+
+def _repairs(facts: Facts) -> Iterator[Finding]:
+    for each in facts.members:
+        if each.last.is_repairing:
+            step = "if this lasts, repair_waiting, peer_unreachable or order_not_reached in its log gives the cause"
+            summary = f"member {each.name} is repairing damaged data, and serves no requests"
+            yield Finding(Severity.WARNING, summary, "trimaran_repairing is 1", step)
+        elif each.last.repairs:
+            evidence = f"trimaran_repairs_total is {each.last.repairs}"
+            step = "check its disk and memory; state_damaged in its log gives the cause"
+            yield Finding(Severity.WARNING, f"member {each.name} has repaired damaged data", evidence, step)
 
 
 def _down(facts: Facts) -> Iterator[Finding]:
@@ -318,6 +346,8 @@ CHECKS: Final[Mapping[str, Callable[[Facts], Iterable[Finding]]]] = {
     "endpoints": _endpoints,
     "quota": _quota,
     "backup": _backup,
+    "comparison": _comparison,
+    "repairs": _repairs,
     "behind": _behind,
     "syncs": _syncs,
     "elections": _elections,

@@ -147,6 +147,8 @@ class HealthPage(Exchange):
         alarm = next((alarm for alarm in condition.alarms if alarm not in excluded), None)
         if condition.stopped:
             self._respond_health(condition.stopped)
+        elif condition.is_repairing:
+            self._respond_health("REPAIRING")
         elif alarm is not None:
             self._respond_health(f"ALARM {alarm}")
         elif not serializable and not condition.has_leader:
@@ -189,6 +191,8 @@ class HealthPage(Exchange):
             self._note(name, "alarm activated: CORRUPT" if "CORRUPT" in condition.alarms else "")
         elif name == "non_learner":
             self._note(name, "not supported for learner" if condition.is_learner else "")
+        elif condition.is_repairing:  # a restart would only begin the repair again
+            self._note(name, "" if self._path.startswith("/livez") else "the member is repairing its state")
         else:
             self._read(name == "serializable_read", lambda problem: self._note(name, problem))
 

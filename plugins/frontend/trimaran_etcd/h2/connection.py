@@ -450,7 +450,7 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
             return
         if stream.held_bytes:
             usage = self.usage
-            if usage.under_pressure and not usage.goes_first(stream):
+            if usage.is_congested or (usage.under_pressure and not usage.goes_first(stream)):
                 self._starved[stream.id] = stream
                 usage.starving[self] = None
                 return

@@ -5,6 +5,9 @@ Pure: the time is an argument. With many connections, limits per connection are 
 clients with more than an equal share are refused. If that is not enough, requests and responses without progress are
 ended, so that slow clients cannot block the large requests and responses of others permanently.
 
+Large writes that the member has not completed yet hold back further large requests: those get no window credit, so that
+excess load waits at its clients.
+
 The size of a response is known only once it exists. If a read's response does not fit, it is dropped, and the read is
 repeated in its turn (`turns.py`); meanwhile it holds only its request. Other responses, such as those of writes and
 watches, cannot be made again, so they may exceed the limit by UNREPEATABLE_FACTOR.
@@ -99,6 +102,7 @@ class SharedUsage:
     __slots__ = (
         "_begun",
         "_clock",
+        "_congested_at",
         "_excess_bytes",
         "_limits",
         "_waiting",
@@ -110,6 +114,7 @@ class SharedUsage:
         "starving",
         "streams",
         "unread",
+        "writing_bytes",
     )
 
     def __init__(self, limits: SharedLimits | None = None, clock: Callable[[], float] | None = None) -> None:
@@ -117,6 +122,8 @@ class SharedUsage:
         self._limits = limits or SharedLimits()
         self.now = 0.0
         self.needs_eviction = False
+        self.writing_bytes = 0
+        self._congested_at = float("-inf")
         self.streams = FairQuota(self._limits.open_streams_max)
         self.held = FairQuota(self._limits.held_bytes_max)
         self.unread = FairQuota(self._limits.unread_bytes_max)
@@ -174,7 +181,22 @@ class SharedUsage:
 
     def completed(self, stream: PartialRequest) -> None:
         self._begun.pop(stream, None)
-        if self.starving:
+        self._feed()
+
+    def writing(self, delta: int) -> None:
+        """Count `delta` more bytes of large writes that have started and not ended."""
+        if self.is_congested:
+            self._congested_at = self._time()
+        self.writing_bytes += delta
+        if delta < 0:
+            self._feed()
+
+    @property
+    def is_congested(self) -> bool:
+        return 2 * self.writing_bytes > self.held.limit
+
+    def _feed(self) -> None:
+        if self.starving and not self.is_congested:
             if self.under_pressure:
                 for oldest in islice(self._begun, PRIORITY_REQUESTS):
                     oldest.connection.feed(oldest)
@@ -206,9 +228,9 @@ class SharedUsage:
         self.needs_eviction = False
         self.now = now
         before = now - self._limits.stalled_after
-        while self._begun and self.under_pressure:
+        while self._begun and self.under_pressure and not self.is_congested:
             stream, since = next(iter(self._begun.items()))
-            if since > before:
+            if max(since, self._congested_at) > before:  # without credit, it could not make progress
                 break
             del self._begun[stream]
             stream.on_starved()

@@ -27,6 +27,7 @@ class AutoJoin:
         views = [set(host.consensus.conf.voters) for host in kept]
         return (
             _has_data(victim)
+            and self._world.damage.allows_loss(victim)
             and all(2 * len(view & ids) > len(view) for view in views)
             and 2 * len(ids.intersection(*views)) > len(hosts)
         )

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
 
 #: A request that starts this long after the last fault has ended must be answered.
 GRACE_US = 10 * SECOND_US
+NOT_LISTENING: Final = "connection refused"
 #: The wait between two attempts of the same request at two members.
 _RETRY_US = (5_000, 200_000)
 #: The share of reads, and of other requests, that their client cancels, and how soon.
@@ -112,11 +113,13 @@ class SimulatedClient:
 
     def _arrive(self, host: Host, operation: int, request: Request, begin: Callable[[bytes], None]) -> None:
         if host.serving:
+            if isinstance(request, KeepAlive) and self._is_open(operation):
+                self.world.stalls.renewal_arrived(host, request.id)
             begin(rpc.encode(request))
             return
         if self._is_open(operation):
             self._open = False
-            self.world.recorder.failed(operation, self.world.loop.now_us, NotSent(host.name, "connection refused"))
+            self.world.recorder.failed(operation, self.world.loop.now_us, NotSent(host.name, NOT_LISTENING))
             self._home = None
             self.world.loop.after(self.random.randint(*_RETRY_US), self._again, request)
 
@@ -136,6 +139,8 @@ class SimulatedClient:
             self._call.abandon()
         world = self.world
         self.revision = response.revision
+        if isinstance(request, Grant | KeepAlive) and isinstance(response.result, LeaseGrant):
+            world.stalls.lease_confirmed(request.id, response.result.ttl_s, self._asked_us)
         world.recorder.ok(operation, world.loop.now_us, response.revision, response.result)
         if world.tracing:
             world.trace("answers", None, f"client {self.number}: {rpc.brief(request)} -> {rpc.brief(response)}")
@@ -290,6 +295,21 @@ def _holder(client: SimulatedClient) -> Script:
                 yield ttl_s * SECOND_US // 4
 
 
+def _last_minute(client: SimulatedClient) -> Script:
+    """Renews a lease just before its end, whether or not the last renewal had a response."""
+    loop = client.world.loop
+    for lease in count(client.number * 1_000_000 + 2):
+        ttl_s, asked_us = client.random.choice((2, 3)), loop.now_us
+        result = yield Grant(ttl_s, lease)
+        held = result is not None
+        while held:
+            yield max(0, asked_us + ttl_s * SECOND_US * client.random.randint(80, 91) // 100 - loop.now_us)
+            asked_us = loop.now_us
+            result = yield KeepAlive(lease)
+            held = not isinstance(result, LeaseGrant) or result.ttl_s > 0
+        yield SECOND_US // 10
+
+
 def _leased_key(client: SimulatedClient, lease: int, ttl_s: int) -> Generator[Request | int, Result, bool]:
     """Returns whether the lease was granted."""
     granted = yield Grant(ttl_s, lease)
@@ -310,6 +330,7 @@ _ROLES: Final = {
     "transactions": _transactions,
     "leases": _leases,
     "holder": _holder,
+    "last minute": _last_minute,
     "watches": _no_requests,
 }
 

@@ -23,7 +23,25 @@ _UNUSED_BYTES: Final = 1024 * 1024
 
 
 class Disk(Protocol):
-    def open(self) -> tuple[LogStore, StateStore]: ...
+    """Opening a store ends the use of the one that was opened before.
+
+    Attributes:
+        has_state_files: whether `discard_state` works.
+    """
+
+    has_state_files: bool
+
+    def open_log(self) -> LogStore: ...
+
+    def open_state(self) -> StateStore: ...
+
+    def discard_state(self) -> None:
+        """The state's files were moved away."""
+        ...
+
+    def copy(self) -> Disk:
+        """Another disk, with what a crash could leave on this one now."""
+        ...
 
     def crash(self, random: Random) -> None:
         """The process that used the disk has died. Data that was not durable may be lost."""
@@ -41,9 +59,12 @@ class Rows:
         self.bytes = 0
 
     def apply(self, batch: WriteBatch) -> None:
+        last = next(reversed(self.records), (0, 0))
         for record in batch.revisions:
             self.records[record.position] = record
             self.bytes += len(record.wire)
+        if batch.revisions and batch.revisions[0].position < last:  # only after damage
+            self.records = {position: self.records[position] for position in sorted(self.records)}
         for position in batch.dropped:
             dropped = self.records.pop(position, None)
             if dropped is not None:
@@ -72,6 +93,7 @@ class SimulatedDisk:
 
     def __init__(self, *, shrinks_in_steps: bool = True) -> None:
         self.shrinks_in_steps = shrinks_in_steps
+        self.has_state_files = True
         self.unused_bytes = 0
         self.hard_state = HardState()
         self.start = (0, 0)
@@ -79,8 +101,26 @@ class SimulatedDisk:
         self.rows = Rows()
         self.batches: list[WriteBatch] = []
 
-    def open(self) -> tuple[LogStore, StateStore]:
-        return SimulatedLog(self), SimulatedState(self)
+    def open_log(self) -> LogStore:
+        return SimulatedLog(self)
+
+    def open_state(self) -> StateStore:
+        return SimulatedState(self)
+
+    def discard_state(self) -> None:
+        self.rows, self.batches, self.unused_bytes = Rows(), [], 0
+
+    def copy(self) -> SimulatedDisk:
+        made = SimulatedDisk(shrinks_in_steps=self.shrinks_in_steps)
+        made.hard_state, made.start, made.entries = self.hard_state, self.start, list(self.entries)
+        made.rows = self.committed_rows()
+        return made
+
+    def committed_rows(self) -> Rows:
+        rows = self.rows.copy()
+        for batch in self.batches:
+            rows.apply(batch)
+        return rows
 
     def crash(self, random: Random) -> None:
         kept = random.randint(0, len(self.batches))
@@ -139,9 +179,8 @@ class SimulatedState:
     """Reads see all committed batches; only the disk's rows certainly survive a crash."""
 
     def __init__(self, disk: SimulatedDisk) -> None:
-        assert not disk.batches, "the disk was not crashed between two openings"
         self._disk = disk
-        self._rows = disk.rows.copy()
+        self._rows = disk.committed_rows()
 
     def commit(self, batch: WriteBatch) -> None:
         self._rows.apply(batch)

@@ -47,8 +47,17 @@ class Faults:
             "slow link": self._slow_link,
             "slow disk": self._slow_disk,
             "slow worker": self._slow_worker,
+            "hung disk": world.stalls.hang_disk,
+            "slow disks": world.stalls.slow_disks,
+            "paused loop": world.stalls.pause_loop,
             "nearly full": self._nearly_full,
             "disk fails": self._disk_fails,
+            "storage error": self._storage_error,
+            "wrong bytes": world.damage.wrong_bytes,
+            "older state": world.damage.wrong_bytes,
+            "older data": world.damage.older_data,
+            "malformed log": world.damage.malformed_log,
+            "divergence": world.damage.diverge,
             "wall clock": self._wall_clock,
             "drift": self._drift,
             "transfer": self._transfer,
@@ -231,6 +240,11 @@ class Faults:
         if host.alive:
             host.guard.failing = fault.detail
 
+    def _storage_error(self, fault: Fault) -> None:
+        faults, (call, _, how_long) = self._host(fault).storage_faults, fault.detail.partition(" ")
+        faults.arm(call, fault.value, lasting=how_long == "lasting")
+        self._at_end(fault, faults.disarm, call)
+
     def _wall_clock(self, fault: Fault) -> None:
         self._host(fault).wall_offset_s += fault.value
 
@@ -262,6 +276,9 @@ class Faults:
                 victim = victims[fault.number % len(victims)]
                 if detail == "remove leader":
                     victim = world.leader() or victim
+                if not world.damage.allows_removal(victim):
+                    return
+                if detail == "remove leader":
                     self._crash_a_follower_soon(victim, fault.value)
                 self._ask(fault, asked, _CLUSTER + "MemberRemove", pb.MemberRemoveRequest(ID=victim.id))
                 if detail == "replace":

@@ -25,6 +25,7 @@ class FeatureSettings:
         self.wrappers = plan.settings.wrappers
         self._options: dict[str, Any] = dict(plan.settings.plugin_options or {})
         self.key_file = folder / "keys"
+        self.removed_keys: list[Key] = []
         if features.encrypted:
             key = Key(bytes(KEY_BYTES))
             write_key_file(self.key_file, KeyFile(key, (key,)))

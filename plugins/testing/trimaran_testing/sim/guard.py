@@ -6,7 +6,7 @@ time. BOUNDARIES lists them. Nothing here knows members, clusters or time.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NoReturn
 
 from trimaran.hooks.storage import (
@@ -25,7 +25,8 @@ from trimaran.mvcc.revision import Revision
 from trimaran.order import Entry, HardState
 from trimaran_testing.sim.violation import Crash
 
-#: The points where a member can die, in the order in which a request passes them.
+#: The points where a member can die, in the order in which a request passes them. There is also "open", before a store is
+#: opened, which is only drawn together with damage.
 BOUNDARIES: Final = (
     "step",  # a message has arrived and was not processed
     "log.before",  # a write of the log was requested, and nothing is written
@@ -179,9 +180,16 @@ class GuardedLog:
 
 
 class GuardedState:
-    """`on_commit` gets every batch before it is saved."""
+    """`on_commit` gets every batch before it is saved, and `on_install` the records of a snapshot once it is installed."""
 
-    def __init__(self, state: StateStore, guard: Guard, on_commit: Callable[[WriteBatch], None]) -> None:
+    def __init__(
+        self,
+        state: StateStore,
+        guard: Guard,
+        on_commit: Callable[[WriteBatch], None],
+        on_install: Callable[[Sequence[Revision]], None],
+    ) -> None:
+        self._on_install = on_install
         self._guard = guard
         self._state = state
         self._on_commit = on_commit
@@ -219,7 +227,9 @@ class GuardedState:
     def install(self, buckets: Mapping[str, Iterable[tuple[bytes, bytes]]], revisions: Iterable[Revision]) -> None:
         self._guard.passing("install.before")
         self._guard.check_write()
-        self._state.install(buckets, revisions)
+        installed: list[Revision] = []
+        self._state.install(buckets, _noted(revisions, installed))
+        self._on_install(installed)
         self._guard.passing("install.state")
 
     def defragment(self) -> None:
@@ -232,6 +242,12 @@ class GuardedState:
 
     def close(self) -> None:
         """Does nothing: the disk's `crash` closes the stores."""
+
+
+def _noted(records: Iterable[Revision], noted: list[Revision]) -> Iterator[Revision]:
+    for record in records:
+        noted.append(record)
+        yield record
 
 
 _FAILED: Final = {

@@ -7,12 +7,14 @@ Invariant: nothing from an earlier life affects a later one.
 
 from __future__ import annotations
 
+import shutil
 import traceback
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Any, Final
+from tempfile import mkdtemp
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import trio
 
@@ -28,13 +30,16 @@ from trimaran.runtime.config import NEW, NodeConfig
 from trimaran.runtime.node import Node, open_node
 from trimaran.runtime.system import SYSTEM
 from trimaran.runtime.worker import Arrivals, Worker
+from trimaran.state import checksum_summary, meta
 from trimaran.state.machine import Machine
 from trimaran.state.membership import MemberInfo
+from trimaran.state.version import VERSIONS
 from trimaran_testing.sim.disk import Disk
 from trimaran_testing.sim.guard import DurableLog, Guard
 from trimaran_testing.sim.links import Control, SimulatedLink, SimulatedTransport, address_of, peer_url
 from trimaran_testing.sim.node_plugins import EventLogger, GuardWrapper, VolumeWrapper, frontend_plugin, storage_plugin
 from trimaran_testing.sim.process import DriftingClock, Process
+from trimaran_testing.sim.storage_faults import OPTIONAL_CALLS, StorageFaults
 from trimaran_testing.sim.system import NoNames, SimulatedJobs, SimulatedSystem
 from trimaran_testing.sim.violation import Violation
 from trimaran_testing.sim.volume import Volume
@@ -47,6 +52,11 @@ if TYPE_CHECKING:
 _POWER_FAILURES: Final = 0.3
 
 
+class SavedVolume(NamedTuple):
+    disk: Disk
+    data_dir: Path
+
+
 class Host:
     """Attributes can be read at any time.
 
@@ -56,7 +66,9 @@ class Host:
         id: that of `member`; before, the one that it is expected to get.
         gone: it was removed, or has lost its data: it does not start again.
         lost_log: what it had on a volume that is lost, until it has joined under a new ID.
+        store: the open state store, below all wrappers and faults. `state` is above them.
         disk_slow, worker_slow: the additional time for every job, and for those of one worker, in microseconds.
+        hung: the workers whose jobs wait in `after_hang`.
     """
 
     def __init__(self, world: World, slot: int, own: MemberInfo, disk: Disk, random: Random) -> None:
@@ -73,6 +85,8 @@ class Host:
         self.initial_cluster_state = NEW
         self.policy = MANUAL
         self.guard = Guard()
+        self.storage_faults = StorageFaults(self._storage_failed)
+        self.store: StateStore | None = None
         self.volume = Volume(self._filled)
         self.durable = DurableLog()
         self.lost_log: DurableLog | None = None
@@ -80,6 +94,8 @@ class Host:
         self.alive = self.running = self.serving = self.has_member = self.gone = False
         self.disk_slow = 0
         self.worker_slow: dict[str, int] = {}
+        self.hung: set[str] = set()
+        self.after_hang: list[Callable[[], None]] = []
         self.wall_offset_s = 0
         self.seen_applied = 0
         self.conf_before = ConfState()
@@ -112,7 +128,7 @@ class Host:
         settings = {
             "name": self.name,
             "data_dir": self.data_dir,
-            "storage": storage_plugin(self.disk),
+            "storage": storage_plugin(self),
             "frontend": frontend_plugin(self),
             "pages": (),
             "transports": {"tcp": TransportPlugin("tcp", "the simulator's network", self._open_transport)},
@@ -146,6 +162,11 @@ class Host:
     def slowness_us(self, purpose: str) -> int:
         return self.disk_slow + self.worker_slow.get(purpose, 0)
 
+    def end_hang(self) -> None:
+        self.hung = set()
+        while self.after_hang:
+            self.world.loop.after(0, self.after_hang.pop(0))
+
     # Its lives.
 
     def start(self) -> None:
@@ -173,6 +194,11 @@ class Host:
         self.node, self.member = node, node.member
         self.running = self.has_member = True
         self.seen_applied, self.machine_before = node.member.machine.applied_index, node.member.machine
+        weather = self.world.weather
+        if weather.slice_keys:
+            node.member.machine.pace.slice_keys = node.member.hub.pace.slice_keys = weather.slice_keys
+        for window in node.member.proposals.windows if weather.window_bytes else ():
+            window.limit = weather.window_bytes
         self.observe(self.world.observer.started)
         node.at_turn_end(partial(self.observe, self.world.observer.turned))
 
@@ -193,6 +219,12 @@ class Host:
     def _filled(self) -> None:
         self.world.loop.fail(Violation("optional work", f"a temporary file has filled the disk of {self}"))
 
+    def _storage_failed(self, call: str) -> None:
+        self.world.trace("gets an error from", self, call)
+        # The write that stores the first checksums takes a snapshot.
+        is_usual = self.in_service and self.has_checksums and not self.node.installing
+        self.guard.failed |= call not in OPTIONAL_CALLS or not is_usual
+
     def _stepped(self) -> None:
         error = self.process.error
         if self.guard.crashed:
@@ -210,7 +242,7 @@ class Host:
         self.alive = self.running = self.serving = False
         self.life += 1
         self.guard.crashed = self.guard.crashed or "now"
-        self.transport = None
+        self.transport = self.store = None
         calls, self.calls = self.calls, {}
         for call in calls:
             call.broken()
@@ -224,6 +256,36 @@ class Host:
         self.disk = disk
         self._volumes += 1
         self.lost_log, self.durable = self.durable, DurableLog()
+        self.storage_faults.is_log_malformed = False
+        self.world.damage.volume_replaced(self)
+
+    def save_volume(self) -> SavedVolume:
+        files = shutil.copytree(self.data_dir, Path(mkdtemp(dir=self.folder)) / "saved")
+        return SavedVolume(self.disk.copy(), files)
+
+    def restore_volume(self, saved: SavedVolume) -> None:
+        assert not self.alive, f"{self} is running"
+        self.disk, self.durable = saved.disk, DurableLog()
+        shutil.rmtree(self.data_dir)
+        saved.data_dir.rename(self.data_dir)
+
+    def discard_state(self) -> None:
+        """The state's files do not exist yet, or were moved away."""
+        self.disk.discard_state()
+        self.storage_faults.is_state_malformed = False
+
+    @property
+    def is_repairing(self) -> bool:
+        return self.running and self.member.out_of_service is not None
+
+    @property
+    def has_checksums(self) -> bool:
+        """They are only required from the newest cluster version on."""
+        return self.running and self.member.saved_version == VERSIONS[-1]
+
+    @property
+    def in_service(self) -> bool:
+        return self.serving and not self.is_repairing
 
     @property
     def paused(self) -> bool:
@@ -244,7 +306,7 @@ class Host:
 
     def lose_patience(self) -> None:
         """Its election timer expires, even if it has just received a message from a leader."""
-        for _ in range(2 * self.member.config.election_ticks):
+        for _ in range(0 if self.is_repairing else 2 * self.member.config.election_ticks):
             self.member.order.tick()
         self.node.wake()
 
@@ -258,10 +320,17 @@ class Host:
     def reads_waiting(self) -> int:
         return self.member.queues()["reads"][0]
 
+    @property
+    def saved_index(self) -> int:
+        """The applied index in its state store."""
+        applied = self.state.get(meta.BUCKET, meta.APPLIED_KEY)
+        return 0 if applied is None else meta.decode_applied(applied)[0]
+
     def content(self) -> dict[str, list[Any]]:
         """The whole content of the state store, by bucket; records have the empty name."""
         snapshot = self.state.snapshot()
         content: dict[str, list[Any]] = {name: list(snapshot.scan(name)) for name in snapshot.buckets()}
         content[""] = list(snapshot.revisions())
         snapshot.close()
+        content.pop(checksum_summary.BUCKET, None)  # it differs between members
         return content

@@ -77,10 +77,6 @@ class InvariantObserver:
         """The node has written a line to its log."""
         if event == "role":
             self.role(host, Role[values["role"].upper()])
-        elif event == "members_differ":
-            raise Violation(
-                "equal hashes", f"{values['corrupt']} differ from the others at revision {values['revision']}"
-            )
         elif event in ("snapshot_begun", "snapshot_sent") and "peer" in values:
             self._snapshot_progress(host, values["peer"], delivered=event == "snapshot_sent")
         elif event in (
@@ -136,8 +132,9 @@ class InvariantObserver:
     def turned(self, host: Host) -> None:
         """Called in each turn, before responses are sent."""
         member, world = host.member, self._world
-        if host.node.failed:
+        if host.node.failed or host.is_repairing:
             return
+        world.stalls.check_leases(host)
         if member.machine is not host.machine_before or member.machine.applied_index != host.seen_applied:
             (self._applied_shared if world.is_shared else self.applied)(host)
         if world.plan.features.compaction and member.store.compact_revision > self._compacted:
@@ -265,9 +262,16 @@ class InvariantObserver:
         return list(self._records.values())
 
     def saved(self, host: Host, batch: WriteBatch) -> None:
+        self._check_records(host, batch.revisions)
+
+    def installed(self, host: Host, records: Sequence[Revision]) -> None:
+        self._check_records(host, records)
+        self._world.damage.state_replaced(host)
+
+    def _check_records(self, host: Host, stored: Sequence[Revision]) -> None:
         """Equal revisions have equal records. The first member that saves a revision defines it."""
         records = self._records
-        for record in batch.revisions:
+        for record in stored:
             known = records.setdefault((record.main, record.sub), record)
             if known is not record and known != record:
                 raise Violation("equal hashes", f"{host} stores {record!r}, and another {known!r}")

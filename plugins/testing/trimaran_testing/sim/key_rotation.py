@@ -5,6 +5,7 @@ If a report is wrong, a member fails at a later restart, which is a violation.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -20,6 +21,16 @@ if TYPE_CHECKING:
     from trimaran_testing.sim.world import World
 
 _STEP_US: Final = 500_000
+
+
+def has_old_keys(file: Path) -> bool:
+    return file.exists() and len(read_key_file(file).keys) > 1
+
+
+def put_keys_back(file: Path, removed: Sequence[Key]) -> None:
+    found = read_key_file(file)
+    keys = {key.id: key for key in (*removed, *found.keys)}
+    write_key_file(file, KeyFile(found.active, tuple(keys.values())))
 
 
 class KeyRotation:
@@ -40,6 +51,7 @@ class KeyRotation:
         behind = [host for host in world.present if host not in self._finished]
         if not behind:
             world.trace("removes the old keys", None)
+            world.features.removed_keys += read_key_file(self._file).keys
             write_key_file(self._file, KeyFile(self._key, (self._key,)))
             return
         for host in behind:

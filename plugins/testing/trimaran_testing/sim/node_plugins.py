@@ -4,31 +4,46 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, BinaryIO
+from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 import trio
 
 from trimaran.hooks.frontend import FrontendOptions, FrontendPlugin, Served
-from trimaran.hooks.storage import LogStore, StateStore, StoragePlugin
+from trimaran.hooks.storage import LogStore, StateStore, StorageOptions, StoragePlugin
 from trimaran.hooks.wrapper import Wrapper
 from trimaran.runtime.node import Node
-from trimaran_testing.sim.disk import Disk
 from trimaran_testing.sim.guard import GuardedLog, GuardedState
+from trimaran_testing.sim.storage_faults import FaultyLog, FaultyState
 
 if TYPE_CHECKING:
     from trimaran_testing.sim.host import Host
 
 
-def storage_plugin(disk: Disk) -> StoragePlugin:
-    """For one start. The kernel opens the state first."""
-    logs: list[LogStore] = []
+#: Stands for the state's files in the data directory, where a repair looks for them.
+_STATE_FILE: Final = "simulated-state"
 
-    def open_state(_options: object) -> StateStore:
-        log, state = disk.open()
-        logs.append(log)
-        return state
 
-    return StoragePlugin("simulated", "the simulator's disk", lambda _options: logs.pop(), open_state)
+def storage_plugin(host: Host) -> StoragePlugin:
+    """For one life. The kernel may open each store several times."""
+    guard, faults = host.guard, host.storage_faults
+
+    def open_log(_options: StorageOptions) -> LogStore:
+        guard.passing("open")
+        faults.check("open_log")
+        return FaultyLog(host.disk.open_log(), faults)
+
+    def open_state(options: StorageOptions) -> StateStore:
+        guard.passing("open")
+        host.store = None
+        if not (options.data_dir / _STATE_FILE).exists():
+            host.discard_state()
+            (options.data_dir / _STATE_FILE).touch()
+        faults.check_state("open_state")
+        host.store = host.disk.open_state()
+        return FaultyState(host.store, faults)
+
+    files = (_STATE_FILE,) if host.disk.has_state_files else ()
+    return StoragePlugin("simulated", "the simulator's disk", open_log, open_state, state_files=files)
 
 
 class GuardWrapper(Wrapper):
@@ -42,8 +57,9 @@ class GuardWrapper(Wrapper):
         return GuardedLog(log, host.guard, host.durable, partial(host.observe, host.world.observer.writes))
 
     def wrap_state(self, state: StateStore) -> StateStore:
-        host = self._host
-        host.state = GuardedState(state, host.guard, partial(host.observe, host.world.observer.saved))
+        host, observer = self._host, self._host.world.observer
+        saved, installed = partial(host.observe, observer.saved), partial(host.observe, observer.installed)
+        host.state = GuardedState(state, host.guard, saved, installed)
         return host.state
 
 

@@ -17,6 +17,8 @@ from trimaran.disk.space import RESERVE_BYTES
 from trimaran.member.config import MemberConfig
 from trimaran_testing.sim.guard import BOUNDARIES, FAILURES
 from trimaran_testing.sim.loop import SECOND_US
+from trimaran_testing.sim.storage_faults import CALLS, STARTING_CALLS
+from trimaran_testing.sim.wrong_bytes import CHANGES
 
 #: The time before the first storm, and between the last client request and the end.
 _CALM_US = 3 * SECOND_US
@@ -29,6 +31,10 @@ SECONDS = 60
 
 #: The order of members that share a log; the simulator has one in memory.
 SHARED_LOG = "shared-log"
+#: The detail of a fault "wrong bytes" after which the store cannot be read or opened.
+MALFORMED = "malformed"
+#: The value of a fault that damages a member while it is stopped.
+STOPPED = 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +86,10 @@ class Weather:
     drift_ppm: int
     """The maximum error of all clocks."""
     client_timeout_us: int
+    slice_keys: int = 0
+    """If not 0, the length of the slices in which entries are applied, so that short entries pause too."""
+    window_bytes: int = 0
+    """If not 0, the limit of proposals in flight, so that few requests have to queue too."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,6 +205,8 @@ class RunPlan:
     faults: tuple[Fault, ...]
     until_us: int
     features: Features = Features()
+    only_stalls: bool = False
+    """No fault makes a member or a message disappear: see stalls.py."""
 
     def only(self, kept: Kept) -> RunPlan:
         return replace(
@@ -217,7 +229,37 @@ def make_plan(seed: int, settings: RunSettings = RunSettings()) -> RunPlan:
     faults = _Faults(random, settings, weather, rounds).make(features)
     features = replace(features, small_cache=random.random() < 0.5)
     features = replace(features, state_cache=random.random() < 0.6 and settings.order == SHARED_LOG)
-    return RunPlan(seed, settings, weather, rounds, clients, faults, settings.seconds * SECOND_US, features)
+    plan = RunPlan(seed, settings, weather, rounds, clients, faults, settings.seconds * SECOND_US, features)
+    return _with_stalls(replace(plan, faults=faults + _StorageFaults(plan).make()))
+
+
+def _with_stalls(plan: RunPlan) -> RunPlan:
+    """Adds stalls to a plan, or replaces its faults by them. A generator of its own leaves the rest as it is."""
+    random, settings = Random(f"stalls {plan.seed} {plan.settings.members}"), plan.settings
+    slice_keys, window_bytes = random.choice((0, 0, 1, 12)), random.choice((0, 0, 1))
+    plan = replace(plan, weather=replace(plan.weather, slice_keys=slice_keys, window_bytes=window_bytes))
+    drawn, faults = random.random(), list(plan.faults)
+    if drawn < 0.2 and settings.order != SHARED_LOG:
+        adds_learner = ("membership", _HEALTHY_US, "add learner")
+        faults = [
+            each for each in faults if (each.kind, each.at_us, each.detail) == adds_learner or each.kind == "compact"
+        ]
+        late = [PlannedClient(len(plan.clients) + n, "last minute", 0) for n in range(3)]
+        plan = replace(plan, only_stalls=True, clients=(*plan.clients, *late))
+    elif drawn > 0.6:
+        return plan
+    for each in plan.rounds:
+        at_us = each.begin_us + random.randrange(SECOND_US, (each.quiet_us - each.begin_us) // 2)
+        victim = () if random.random() < 0.6 else (random.randrange(settings.members),)
+        kind, value, detail = random.choice(
+            (
+                *(("hung disk", 0, "log state snapshot"), ("hung disk", 0, "log"), ("hung disk", 0, "state")),
+                ("slow disks", random.choice((300_000, 1_500_000, 2_500_000)), ""),
+                *(("paused loop", random.randrange(200_000, 700_000), ""), ("paused loop", 7 * SECOND_US, "")),
+            )
+        )
+        faults.append(Fault(0, at_us, each.quiet_us - 1, kind, victim, value, detail))
+    return replace(plan, faults=tuple(replace(fault, number=number) for number, fault in enumerate(faults)))
 
 
 def _with_order(random: Random, settings: RunSettings) -> RunSettings:
@@ -502,6 +544,103 @@ class _Faults:
 
     def _snapshots_break(self, at_us: int, quiet_us: int) -> None:
         self._add(at_us, self._until(at_us, quiet_us), "snapshots break")
+
+
+#: Adds a fault of a member, at a time, in a round.
+_StorageKind = Callable[[int, int, Round], None]
+
+
+class _StorageFaults:
+    """Adds storage errors and damage to a plan. With a generator of its own, it leaves the rest of the plan as it is."""
+
+    def __init__(self, plan: RunPlan) -> None:
+        self._plan = plan
+        self._random = Random(f"storage faults {plan.seed} {plan.settings.members}")
+        self._made: list[Fault] = []
+
+    def make(self) -> tuple[Fault, ...]:
+        plan, random = self._plan, self._random
+        kinds = [kind for kind in self._possible() if random.random() < 0.6]
+        for each in plan.rounds if kinds and random.random() < 0.9 else ():
+            for kind in random.choices(kinds, k=random.randint(1, 4)):
+                kind(random.randrange(plan.settings.members), random.randrange(each.begin_us, each.quiet_us), each)
+        self._made.sort(key=lambda fault: fault.at_us)
+        return tuple(replace(fault, number=number) for number, fault in enumerate(self._made, len(plan.faults)))
+
+    def _possible(self) -> list[_StorageKind]:
+        plan, is_shared = self._plan, self._plan.settings.order == SHARED_LOG
+        if is_shared and not plan.features.state_cache:
+            return []
+        if plan.settings.members < 3:  # no member is a minority
+            return [self._error]
+        kinds: list[_StorageKind] = [self._error, self._error]
+        kinds += [self._wrong_bytes, self._wrong_bytes, self._wrong_bytes, self._older_state]
+        if is_shared:
+            return kinds
+        if plan.weather.config.corrupt_check_s <= 5:  # a comparison must follow within the same quiet
+            kinds.append(self._divergence)
+        # A member that refuses to start is lost, and a cluster that also changes could then lose its quorum.
+        if not any(fault.kind in ("membership", "newcomer leads") for fault in plan.faults):
+            kinds += [self._malformed_log, self._older_data]
+        return kinds
+
+    def _add(self, at_us: int, until_us: int, kind: str, member: int, value: int = 0, detail: str = "") -> None:
+        self._made.append(Fault(0, at_us, until_us, kind, (member,), value, detail))
+
+    def _later(self, at_us: int, storm: Round) -> int:
+        return self._random.randint(at_us, min(at_us + 6 * SECOND_US, storm.quiet_us - 1))
+
+    def _soon_after(self, storm: Round) -> int:
+        return storm.quiet_us + self._random.randint(2 * SECOND_US, 3 * SECOND_US)
+
+    def _error(self, member: int, at_us: int, storm: Round) -> None:
+        """With a reason to make the call, if it is rare."""
+        random = self._random
+        call, is_lasting = random.choice(CALLS), random.random() < 0.4
+        until_us = self._later(at_us, storm) if is_lasting else storm.quiet_us
+        passes = random.choice((1, 1, 2, 8)) if call in ("get", "scan", "snapshot.read", "size", "revision") else 1
+        self._add(at_us, until_us, "storage error", member, passes, f"{call} {'lasting' if is_lasting else 'once'}")
+        if call in STARTING_CALLS:
+            self._add(at_us, at_us, "crash", member, 1, "now")
+        elif call in ("install", "reset"):
+            self._add(at_us, self._later(at_us, storm), "isolate", member)
+        elif care := {"snapshot": "snapshot", "snapshot.read": "snapshot", "defragment": call, "revisions": "hash"}.get(
+            call
+        ):
+            self._add(at_us, at_us, "care", member, 0, care)
+
+    def _wrong_bytes(self, member: int, at_us: int, storm: Round) -> None:
+        random, until_us = self._random, self._later(at_us, storm)
+        change = random.choice((*CHANGES, MALFORMED, MALFORMED))
+        self._add(at_us, until_us, "wrong bytes", member, random.choice((0, STOPPED)), change)
+        self._afterwards(member, until_us, storm)
+
+    def _older_state(self, member: int, at_us: int, storm: Round) -> None:
+        until_us = self._later(at_us, storm)
+        self._add(at_us, until_us, "older state", member, STOPPED)
+        self._afterwards(member, until_us, storm)
+
+    def _afterwards(self, member: int, damaged_us: int, storm: Round) -> None:
+        """Something reads the damage, and the member may die during its repair."""
+        random = self._random
+        at_us = random.randint(damaged_us, min(damaged_us + SECOND_US, storm.quiet_us - 1))
+        if random.random() < 0.3:
+            self._add(at_us, at_us, "transfer", member)
+        elif random.random() < 0.6:
+            self._add(at_us, at_us, "care", member, 0, random.choice(("hash", "snapshot", "defragment")))
+        if random.random() < 0.3:
+            boundary = random.choice(("open", "install.before", "install.state", "install.log", "state.synced"))
+            self._add(at_us, storm.quiet_us, "crash", member, random.choice((1, 1, 2)), boundary)
+
+    def _divergence(self, member: int, _at_us: int, storm: Round) -> None:
+        at_us = self._soon_after(storm)
+        self._add(at_us, at_us, "divergence", member, 0, self._random.choice(("lease", "user", "role")))
+
+    def _malformed_log(self, member: int, at_us: int, _storm: Round) -> None:
+        self._add(at_us, at_us, "malformed log", member)
+
+    def _older_data(self, member: int, at_us: int, storm: Round) -> None:
+        self._add(at_us, self._soon_after(storm), "older data", member)
 
 
 def _ranges(numbers: frozenset[int]) -> str:

@@ -10,16 +10,20 @@ import shutil
 from collections.abc import Mapping
 from pathlib import Path
 from random import Random
+from tempfile import mkdtemp
 from typing import Any
 
 from trimaran.hooks.loader import PluginError, Plugins
-from trimaran.hooks.storage import LogStore, StateStore, StoragePlugin
+from trimaran.hooks.storage import LogStore, StateStore, StorageOptions, StoragePlugin
 from trimaran.runtime.config import NodeConfig
-from trimaran.runtime.stores import OpenDirectory, open_directory
+from trimaran.runtime.stores import storage_options, storage_plugins
 
 
 class PluginDisk:
-    """`folder` belongs to the simulator, which creates it; `options` are the plugin's, by the name of the table."""
+    """`folder` belongs to the simulator, which creates it; `options` are the plugin's, by the name of the table.
+
+    Raises PluginError, also for a plugin that is not persistent.
+    """
 
     def __init__(
         self,
@@ -27,51 +31,70 @@ class PluginDisk:
         folder: Path,
         plugins: Plugins,
         options: Mapping[str, Mapping[str, Any]] | None = None,
-        wrappers: tuple[str, ...] = (),
     ) -> None:
-        self._wrappers = wrappers
-        self._storage = storage
+        self._config = NodeConfig(name="sim", storage=storage, plugin_options=options or {}, listen_client_urls=())
         self._plugins = plugins
-        self._options = options or {}
+        self._state_plugin, self._log_plugin = storage_plugins(self._config, plugins)
+        if not (self._state_plugin.on_disk or self._log_plugin.on_disk):
+            raise PluginError(
+                f"storage plugin {storage!r} is not persistent, so its data cannot be checked after a crash: "
+                "use a persistent one, or omit --storage to use the simulator's own disk"
+            )
+        self.has_state_files = bool(self._state_plugin.state_files)
         self._folder = folder
         self._lives = 0
-        self._opened: OpenDirectory | None = None
+        self._log: LogStore | None = None
+        self._state: StateStore | None = None
+        self._data_dir.mkdir(parents=True)
 
     @property
     def _data_dir(self) -> Path:
         return self._folder / str(self._lives)
 
-    def open(self) -> tuple[LogStore, StateStore]:
-        """Raises StorageError, and PluginError for a plugin that is not persistent."""
-        config = NodeConfig(
-            name="sim",
-            data_dir=self._data_dir,
-            storage=self._storage,
-            plugin_options=self._options,
-            wrappers=self._wrappers,
-            listen_client_urls=(),
-        )
-        opened = open_directory(config, self._plugins)
-        if opened.data_dir is None:
-            opened.close()
-            raise PluginError(
-                f"storage plugin {self._storage!r} is not persistent, so its data cannot be checked after a crash: "
-                "use a persistent one, or omit --storage to use the simulator's own disk"
-            )
-        self._opened = opened
-        return opened.log, opened.state
+    def _options(self, plugin: StoragePlugin) -> StorageOptions:
+        return StorageOptions(self._data_dir, storage_options(self._config, plugin))
+
+    def open_log(self) -> LogStore:
+        assert self._log_plugin.open_log is not None
+        self._close_log()
+        self._log = self._log_plugin.open_log(self._options(self._log_plugin))
+        return self._log
+
+    def open_state(self) -> StateStore:
+        assert self._state_plugin.open_state is not None
+        self._close_state()
+        self._state = self._state_plugin.open_state(self._options(self._state_plugin))
+        return self._state
+
+    def discard_state(self) -> None:
+        self._close_state()
+        for pattern in self._state_plugin.state_files:
+            for path in list(self._data_dir.glob(pattern)):
+                (shutil.rmtree if path.is_dir() else Path.unlink)(path)
+
+    def copy(self) -> PluginDisk:
+        config = self._config
+        made = PluginDisk(config.storage, Path(mkdtemp(dir=self._folder)), self._plugins, config.plugin_options)
+        shutil.copytree(self._data_dir, made._data_dir, dirs_exist_ok=True)
+        return made
 
     def crash(self, random: Random) -> None:  # noqa: ARG002 - the plugin decides what is left
-        opened, self._opened = self._opened, None
-        if opened is None:
-            return
         left = self._data_dir
         self._lives += 1
         shutil.copytree(left, self._data_dir)
-        opened.close()
+        self.close()
         shutil.rmtree(left)
 
     def close(self) -> None:
-        opened, self._opened = self._opened, None
-        if opened is not None:
-            opened.close()
+        self._close_log()
+        self._close_state()
+
+    def _close_log(self) -> None:
+        log, self._log = self._log, None
+        if log is not None:
+            log.close()
+
+    def _close_state(self) -> None:
+        state, self._state = self._state, None
+        if state is not None:
+            state.close()

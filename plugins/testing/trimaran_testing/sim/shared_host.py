@@ -7,12 +7,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from trimaran.hooks.order import OrderPlugin
-from trimaran.hooks.storage import StateStore, StorageOptions, StoragePlugin
 from trimaran.runtime.node import Node
 from trimaran.runtime.worker import Arrivals, Worker
 from trimaran_shared_log.cache import BUCKET
 from trimaran_shared_log.core import SharedOrder, SnapshotPace
-from trimaran_testing.sim.disk import SimulatedDisk
 from trimaran_testing.sim.host import Host
 from trimaran_testing.sim.shared_log import LogCalls
 
@@ -23,25 +21,21 @@ _DELETED: Final = 0.15
 
 
 class SharedHost(Host):
-    #: The directory of the store that `disk` stands for.
-    _store: Path | None = None
-
     def _settings(self) -> dict[str, Any]:
         order = OrderPlugin("simulated", "the simulator's log", open_shared_log=lambda _: self.world.shared_log)
         settings = {**super()._settings(), "order": order}
         if self.world.plan.features.state_cache:
             settings["state_cache_dir"] = self._cache_dir
-            settings["storage"] = StoragePlugin("simulated", "the simulator's disk", None, self._open_state)
         return settings
 
     @property
     def _cache_dir(self) -> Path:
         return self.folder / "cache"
 
-    def _open_state(self, options: StorageOptions) -> StateStore:
-        if options.data_dir != self._store:
-            self._store, self.disk = options.data_dir, SimulatedDisk()
-        return self.disk.open()[1]
+    def discard_state(self) -> None:
+        """A new cache has a new directory. It is filled from the log, which may have no snapshot to install."""
+        super().discard_state()
+        self.world.damage.state_replaced(self)
 
     def start(self) -> None:
         if self._cache_dir.exists() and self.random.random() < _DELETED:

@@ -10,10 +10,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
+from hashlib import sha256
 from typing import Any, Final
 
-from trimaran.hooks.order import AwayError, Batch, Position, TrimmedError, View
+from trimaran.hooks.order import AwayError, Batch, ChainedPosition, Position, TrimmedError, View
 from trimaran.runtime.worker import result_of
+from trimaran_shared_log.progress import differs
 from trimaran_shared_log.snapshot import LoadedSnapshot
 from trimaran_testing.sim.loop import SECOND_US, between
 from trimaran_testing.sim.system import SimulatedJobs
@@ -32,9 +34,10 @@ _LATE_US: Final = (1_000, 5_000_000)
 
 
 class MemoryLog:
-    """Implements trimaran.hooks.order.SharedLog. `now` returns seconds."""
+    """Implements trimaran.hooks.order.SharedLog. `now` returns seconds. The chain is optional, as in the contract."""
 
-    def __init__(self, cluster_id: int, now: Callable[[], float]) -> None:
+    def __init__(self, cluster_id: int, now: Callable[[], float], *, chained: bool = True) -> None:
+        self.chained = chained
         self.cluster_id = cluster_id
         self._now = now
         self._batches: list[Batch] = []
@@ -51,8 +54,14 @@ class MemoryLog:
         if not any(batch.mark == mark for batch in self._batches):
             if self._trimmed > after:
                 raise TrimmedError(f"trimmed up to {self._trimmed}")
-            self._batches.append(Batch(self.last + count, count, self._term, mark, data))
+            last = self.last + count
+            self._batches.append(Batch(last, count, self._term, mark, data, self._next_chain(last, mark)))
         return self.read(after)
+
+    def _next_chain(self, last: int, mark: int) -> int:
+        previous = self._batches[-1].chain if self._batches else 0
+        digest = sha256(b"%d %d %d %d" % (previous, last, self._term, mark)).digest()
+        return int.from_bytes(digest[:8]) | 1 if self.chained else 0
 
     def read(self, after: int) -> View:
         found = [batch for batch in self._batches if batch.last >= after][:_BATCHES_MAX]
@@ -87,13 +96,11 @@ class MemoryLog:
     def save(self, position: Position, parts: Iterator[bytes]) -> bool:
         if self._snapshot is not None and self._snapshot[0].index >= position.index:
             return False
-        if position.index and not any(
-            batch.last - batch.count < position.index <= batch.last
-            and (batch.term, batch.mark) == (position.term, position.mark)
-            for batch in self._batches
-        ):
+        there = next((each for each in self._batches if each.last - each.count < position.index <= each.last), None)
+        if position.index and (there is None or differs(there, position)):
             raise TrimmedError(f"there is no {position}")
-        self._snapshot = position, list(parts)
+        chain = 0 if there is None else there.chain
+        self._snapshot = ChainedPosition(position.index, position.term, position.mark, chain), list(parts)
         return True
 
     def trim(self, index: int) -> None:

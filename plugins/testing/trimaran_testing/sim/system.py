@@ -6,6 +6,7 @@ import socket
 import threading
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
 import trio
@@ -80,7 +81,8 @@ class SimulatedJobs(Worker):
         host = self._host
         if self._guard.crashed:
             return
-        if short and host.world.weather.in_place and not self._waiting and not host.slowness_us(self._purpose):
+        is_fast = not host.slowness_us(self._purpose) and self._purpose not in host.hung
+        if short and host.world.weather.in_place and not self._waiting and is_fast:
             done(result_of(job))
             return
         self._waiting.append((job, done))
@@ -95,6 +97,9 @@ class SimulatedJobs(Worker):
         host.world.loop.after(delay_us, self._process.enter, self._work, job, late_us)
 
     def _work(self, job: Callable[[], Any], late_us: int) -> None:
+        if self._purpose in self._host.hung:
+            self._host.after_hang.append(partial(self._process.enter, self._work, job, late_us))
+            return
         result = result_of(job)
         if self._guard.crashed:
             return

@@ -48,6 +48,7 @@ class VolumeLoss:
         return (
             world.calm_since_us is None
             and lost < (len(hosts) - 1) // 2
+            and world.damage.allows_loss(self._current[0])
             and recorded > 0
             and all(host.durable.commit >= recorded for host in hosts if host.lost_log is None)
             and self._current[0].lost_log is None

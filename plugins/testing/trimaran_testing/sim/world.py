@@ -6,6 +6,7 @@ time of day, so a plan always gives the same run. Raises Violation at the first 
 
 from __future__ import annotations
 
+import re
 import traceback
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -23,13 +24,21 @@ from trimaran_client.requests import Get
 from trimaran_testing.sim import plan as plans
 from trimaran_testing.sim.access import APP, Access
 from trimaran_testing.sim.auto_join import AutoJoin
-from trimaran_testing.sim.clients import Administrator, SimulatedClient, WatchingClient, read_during_install
+from trimaran_testing.sim.clients import (
+    NOT_LISTENING,
+    Administrator,
+    SimulatedClient,
+    WatchingClient,
+    read_during_install,
+)
+from trimaran_testing.sim.damage import Damage
 from trimaran_testing.sim.disk import Disk, SimulatedDisk
 from trimaran_testing.sim.faults import Faults
 from trimaran_testing.sim.features import FeatureSettings
 from trimaran_testing.sim.history import CallOutcome, Recorder
 from trimaran_testing.sim.host import Host
 from trimaran_testing.sim.invariants import InvariantObserver
+from trimaran_testing.sim.key_rotation import has_old_keys, put_keys_back
 from trimaran_testing.sim.links import address_of, peer_url
 from trimaran_testing.sim.loop import SECOND_US, Loop
 from trimaran_testing.sim.network import Network
@@ -37,6 +46,7 @@ from trimaran_testing.sim.plan import LAST_QUIET_US, SHARED_LOG, RunPlan
 from trimaran_testing.sim.process import seeded_scheduling
 from trimaran_testing.sim.shared_host import SharedHost
 from trimaran_testing.sim.shared_log import LogServer, MemoryLog
+from trimaran_testing.sim.stalls import Stalls
 from trimaran_testing.sim.violation import Violation
 from trimaran_testing.sim.volume import PLENTY_BYTES
 
@@ -46,6 +56,8 @@ _HEALED_DOWN_US = (20_000, 500_000)
 _OPERATOR_US = 700_000
 #: At the end of a quiet, all members must have what was committed this long before.
 _CAUGHT_UP_US = 3 * SECOND_US
+#: They have had at least this much time to recover by then.
+_RECOVERY_US = 11 * SECOND_US
 #: The end of the last quiet, in which no client is active.
 _REST_US = 4 * SECOND_US
 #: The numbers of the clients that make the final check, by the member that they call.
@@ -56,6 +68,12 @@ _SPARE_DISKS = 1_000
 _INSTALL_READERS = range(3_000, 3_004)
 #: So many requests in a row may fail for good reasons, such as renewals of a lease at a learner.
 _REFUSALS_MAX = 20
+#: What a member with a damaged or outdated log stops with.
+_REFUSAL = re.compile(r"a record of the log has a wrong checksum|has lost (log )?entries|must not return")
+#: Once a key is removed from the key file, the log's only copy of it is in the state, where damage can destroy it.
+_LOG_KEY_MISSING = re.compile(r"log entry \d+ is encrypted with key")
+#: At the end, the members get up to this many steps to apply and save the entry of a comparison.
+_SETTLE_STEPS, _SETTLE_US = 30, 100_000
 _LEARNER_POLICIES = (MANUAL, LearnerPolicy(LearnerMode.READ_ONLY), LearnerPolicy(LearnerMode.AUTO_PROMOTE, 100, 500))
 
 MakeDisk = Callable[[int], Disk]
@@ -83,6 +101,8 @@ class World:
         self.observer = InvariantObserver(self)
         self.network = Network(self, Random(f"network {plan.seed}"))
         self.access = Access(self)
+        self.damage = Damage(self)
+        self.stalls = Stalls(self)
         self.tracing = trace is not None
         self._trace = trace
         shrinks_in_steps = self.random.random() < 0.5
@@ -135,6 +155,10 @@ class World:
         """The member with the newest term among those that consider themselves the leader."""
         leaders = [host for host in self.present if host.running and host.member.is_leader]
         return max(leaders, key=lambda host: host.member.order.term, default=None)
+
+    @property
+    def is_rotating_keys(self) -> bool:
+        return has_old_keys(self.features.key_file)
 
     def trace(self, what: str, host: Host | None, detail: object = "") -> None:
         if self._trace is not None:
@@ -190,6 +214,9 @@ class World:
         if self.auto_join is not None:
             self.auto_join.check_all_joined()
         hosts = [host for host in self.present if host.running]
+        for _ in range(_SETTLE_STEPS):
+            if len({index for host in hosts for index in (host.seen_applied, host.saved_index)}) > 1:
+                self.loop.run(self.loop.now_us + _SETTLE_US)
         index = max(host.seen_applied for host in hosts)
         for host in hosts:
             if host.seen_applied != index:
@@ -215,7 +242,8 @@ class World:
         """Refusals break no other invariant, so a run in which everything is refused would pass."""
         calm_us, clients = self.calm_since_us or 0, {client.number for client in self.plan.clients}
         recent = [each for each in self.recorder.history().operations if each.invoked.at_us > calm_us]
-        outcomes = [each.outcome for each in recent if each.client in clients]
+        # Members that have just started accept no connection until there is a leader, which other checks require.
+        outcomes = [each.outcome for each in recent if each.client in clients and NOT_LISTENING not in each.error]
         if len(outcomes) > _REFUSALS_MAX and CallOutcome.OK not in outcomes:
             raise Violation("liveness", f"all {len(outcomes)} requests since the last fault have failed: {recent[-1]}")
 
@@ -224,6 +252,13 @@ class World:
     def _storm(self) -> None:
         self.trace("-- storm", None)
         self.calm_since_us = None
+        self.damage.check_compared()
+
+    def disturbed(self) -> None:
+        """Damage takes effect when it is found, which may be in a quiet. The cluster needs time to recover from that."""
+        if self.calm_since_us is not None:
+            self.calm_since_us = self.loop.now_us
+            self.recorder.now_calm(self.loop.now_us)
 
     def _heal(self) -> None:
         """End every fault: repair links, make disks fast, set clocks nearly right, and start stopped members."""
@@ -238,8 +273,10 @@ class World:
         for host in self.present:
             host.disk_slow = 0
             host.worker_slow.clear()
+            host.end_hang()
             host.volume.room_bytes = PLENTY_BYTES
             host.guard.clear()
+            host.storage_faults.clear()
             host.clock.drift(0)
             if host.paused:
                 host.resume()
@@ -249,13 +286,19 @@ class World:
     def _look_ahead(self) -> None:
         """Near the end of a quiet: remember the commit index, which all members must reach by its end."""
         leader = self.leader()
+        if self._is_recovering():
+            return
         if leader is None:
             raise Violation("liveness", "there is no leader after a long time without faults")
         self.loop.after(_CAUGHT_UP_US - 1, self._look_back, leader.member.order.commit)
 
+    def _is_recovering(self) -> bool:
+        """Whether this quiet was disturbed too recently for its checks. Those of the last one are always made."""
+        return not self.draining and self.loop.now_us < (self.calm_since_us or 0) + _RECOVERY_US
+
     def _look_back(self, index: int) -> None:
-        for host in self.present:
-            if not host.serving:
+        for host in () if self._is_recovering() else self.present:
+            if not host.in_service:
                 raise Violation("liveness", f"{host} does not serve after a long time without faults")
             if host.seen_applied < index:
                 raise Violation(
@@ -268,6 +311,7 @@ class World:
     def _drain(self) -> None:
         self.trace("-- clients end", None)
         self.draining = True
+        self.damage.read_everything()
 
     def _rest(self) -> None:
         self.trace("-- rest", None)
@@ -310,6 +354,16 @@ class World:
         if (is_removed or host.lost_log is not None) and self.auto_join is None:
             self.trace("stops:", host, error)
             self.leave(host)
+        elif self.damage.must_be_replaced(host) and not host.guard.failed and _REFUSAL.search(str(error)):
+            self.trace("stops:", host, error)
+            self.lose_volume(host)
+            self.disturbed()
+            if self.auto_join is None:
+                self.leave(host)
+        elif self.damage.is_impaired(host) and self.features.removed_keys and _LOG_KEY_MISSING.search(str(error)):
+            self.trace("puts the old keys back for", host)
+            put_keys_back(self.features.key_file, self.features.removed_keys)
+            self.crashed(host, str(error))
         elif is_removed or may_join_later or host.guard.failed:
             self.crashed(host, str(error))
         return not host.alive
@@ -330,6 +384,7 @@ class World:
             host.crash()
 
     def logged(self, host: Host, event: str, values: Mapping[str, Any]) -> None:
+        self.damage.logged(host, event, values)
         if self.auto_join is not None:
             self.auto_join.logged(host, event, values)
         if event == "snapshot_received" and host.serving and (number := next(self._install_readers, 0)):

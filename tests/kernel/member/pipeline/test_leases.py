@@ -125,7 +125,7 @@ def test_questions_about_a_lease_do_not_grow_with_its_keys(user, allowed):
 
 
 @pytest.mark.parametrize("chain", [["rbac"], [own_prefix]])
-def test_renewals_that_wait_for_their_client_end_with_its_user(chain):
+def test_deleted_user_cannot_renew_by_reading_old_responses_late(chain):
     guarded = Guarded()
     guarded.plain.call(*GRANT)
     guarded.enable()
@@ -136,8 +136,12 @@ def test_renewals_that_wait_for_their_client_end_with_its_user(chain):
         handler.on_message(pb.LeaseKeepAliveRequest(ID=1).SerializeToString())
     guarded.plain.member.propose(Kind.USER_DELETE, pb.AuthUserDeleteRequest(name="idle").SerializeToString(), print)
     guarded.plain.settle()
+    guarded.plain.run(1)
+    expiry = guarded.plain.machine.lessor.get(1).expiry
     call.drain()
-    assert (len(call.sent), call.status) == (1, (16, errors.InvalidAuthToken.text))
+    handler.on_message(pb.LeaseKeepAliveRequest(ID=1).SerializeToString())
+    guarded.plain.run(1)
+    assert (guarded.plain.machine.lessor.get(1).expiry, call.status) == (expiry, (16, errors.InvalidAuthToken.text))
 
 
 @pytest.mark.parametrize(

@@ -117,6 +117,12 @@ def test_hanging_plugin_denies_and_stalls_nothing(opened, log, kind):
         release.set()
 
 
+def test_bug_in_an_observer_is_logged_with_its_traceback(opened, log):
+    with opened(observers=[Observer(lambda events: events[len(events)], reads=False)]) as node:
+        node.put("key", b"v")
+        assert log.wait_for("observer_failed")["error"].startswith("Traceback")
+
+
 def test_required_observer_that_fails_stops_writes_and_loses_nothing(opened, log):
     recorded, working = [], threading.Event()
 
@@ -127,7 +133,7 @@ def test_required_observer_that_fails_stops_writes_and_loses_nothing(opened, log
 
     with opened(observers=[Observer(record, reads=False, required=True)]) as node:
         node.put("first", b"v")
-        assert "No space left" in log.wait_for("observer_failed")["error"]
+        assert log.wait_for("observer_failed")["error"] == "OSError: No space left on device"
         with pytest.raises(errors.ApiError, match="the observer record cannot record requests"):
             node.put("refused", b"v")
         assert node.get("refused") is None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import json
 import re
 from dataclasses import replace
@@ -14,7 +15,7 @@ from tests.build import REPOSITORY
 from trimaran.metrics.family import counter
 from trimaran.runtime.config import NodeConfig
 from trimaran_cli import main
-from trimaran_cli.checkup import report
+from trimaran_cli.checkup import readings, report
 from trimaran_cli.checkup.facts import (
     Absent,
     Alarm,
@@ -30,6 +31,7 @@ from trimaran_cli.checkup.facts import (
 )
 from trimaran_cli.checkup.readings import Metrics, from_description, from_metrics
 from trimaran_cli.checkup.rules import CHECKS, examine
+from trimaran_diagnostics import description
 from trimaran_diagnostics.description import CounterHistory, describe
 
 NOW, DAY = 1_800_000_000, 86400
@@ -69,6 +71,9 @@ CASES = {
     "events long ago": (cluster(), None),
     "an election between the readings": (cluster({"has_leader": True}, has_leader=False), None),
     "a member without a leader": (cluster(has_leader=False), "leader"),
+    "members not compared": (cluster(uncompared_s=1000.0), "comparison"),
+    "a repair in progress": (cluster(is_repairing=True), "repairs"),
+    "a repair": (cluster(repairs=1), "repairs"),
     "stalled writes": (cluster(are_writes_stalled=True), "writes"),
     "a member that is catching up": (cluster({"applied": 10}, applied=5000), None),
     "a member far behind": (cluster({"applied": 10}, applied=4999), "behind"),
@@ -201,3 +206,9 @@ def test_only_recent_failures_of_the_backup_count(failures_before, has_failed) -
     history.remember(activity(failures_before))
     fields = describe(activity(3), history) | {"clock_offset_s": 0, "clock_error_s": 0}
     assert from_description(json.dumps(fields), 0)[0].backup == Backup(None, has_failed, 600)
+
+
+def test_members_describe_every_metric_of_their_own_that_doctor_reads():
+    read = set(re.findall(r'"(trimaran_[a-z_]+)"', inspect.getsource(readings)))
+    assert "trimaran_repairs_total" in read
+    assert {name.removesuffix("_count").removesuffix("_bucket") for name in read} <= description._METRICS

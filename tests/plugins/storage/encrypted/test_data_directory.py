@@ -91,6 +91,8 @@ def test_plain_data_is_refused(tmp_path, key_file):
 def test_tampering_is_detected(data, key_file, file, statement):
     with closing(sqlite3.connect(data / file)) as database, database:
         assert database.execute(statement).rowcount
+        if file == "log.db":  # its own checksums need no key, so they can be removed
+            database.executescript("UPDATE entries SET checksum = NULL; UPDATE promises SET seal = substr(seal, 1, 16)")
     assert_refused(data, StorageCorruptError, "failed authentication", log_storage="sqlite", **encrypted(key_file))
     assert "failed authentication" in cli("check", data, "--log-storage=sqlite", *flags(key_file), exit_code=1).stderr
 

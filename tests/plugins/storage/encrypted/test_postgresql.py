@@ -100,11 +100,12 @@ def test_rotation_in_the_documented_order(database, key_file, tmp_path):
 @pytest.mark.parametrize(
     "statement",
     [
-        "UPDATE {s}.batches SET data = (SELECT data FROM {s}.batches ORDER BY last LIMIT 1) RETURNING 1",
+        "UPDATE {s}.batches SET data = (SELECT data FROM {s}.batches ORDER BY last LIMIT 1), chain = -1, checksum = -1 RETURNING 1",
         "UPDATE {s}.snapshot_parts SET data = set_byte(data, 99, get_byte(data, 99) # 1) RETURNING 1",
     ],
 )
 def test_tampering_is_detected(database, key_file, statement):
+    """The log's own checksums need no key, so they can be removed."""
     with database.open(key_file) as node:
         fill(node)
     assert database.server.sql(statement.format(s=database.schema))

@@ -6,10 +6,9 @@ Wraps the simulator's disk, because Python classes cannot inherit from compiled 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from random import Random
 from typing import Any
 
-from trimaran.hooks.storage import LogStore, StateStore
+from trimaran.hooks.storage import LogStore
 from trimaran.raft import Entry, HardState
 from trimaran_testing.sim.disk import SimulatedDisk, SimulatedLog
 
@@ -30,13 +29,11 @@ class LyingDisk:
     def __init__(self) -> None:
         self._disk = SimulatedDisk()
 
-    def open(self) -> tuple[LogStore, StateStore]:
-        log, state = self._disk.open()
-        assert isinstance(log, SimulatedLog)
-        return LyingLog(log), state
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._disk, name)
 
-    def crash(self, random: Random) -> None:
-        self._disk.crash(random)
+    def open_log(self) -> LogStore:
+        return LyingLog(SimulatedLog(self._disk))
 
 
 def lying(_slot: int) -> LyingDisk:

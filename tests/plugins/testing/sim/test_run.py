@@ -6,7 +6,7 @@ import os
 import subprocess
 import sys
 import threading
-from itertools import count
+from itertools import count, islice
 
 import pytest
 import trio
@@ -15,11 +15,14 @@ from click.testing import CliRunner
 from tests.seeds import seeds
 from trimaran_cli import main
 from trimaran_testing.sim.history import CallOutcome
-from trimaran_testing.sim.plan import SHARED_LOG, Kept, RunSettings, make_plan
+from trimaran_testing.sim.plan import MALFORMED, SHARED_LOG, Kept, RunSettings, make_plan
 from trimaran_testing.sim.run import run
+from trimaran_testing.sim.storage_faults import CALLS
+from trimaran_testing.sim.wrong_bytes import CHANGES
 
 #: For a longer search: `trimaran sim --seeds 1000`.
 SEEDS = int(os.environ.get("TRIMARAN_SIM_SEEDS", "8"))
+DAMAGE = {"wrong bytes", "older state", "older data", "malformed log", "divergence"}
 
 
 @pytest.mark.parametrize("seed", seeds(2, SEEDS))
@@ -28,6 +31,13 @@ def test_cluster_under_faults_has_no_violations(seed: int) -> None:
     report = run(seed, settings)
     assert report.violation is None, f"{report.violation}\ntrimaran sim --seed {seed} --members {settings.members}"
     assert any(operation.outcome is CallOutcome.OK for operation in report.history.operations)
+
+
+@pytest.mark.parametrize("seed", [1247, 1270])
+def test_member_over_a_shared_log_is_repaired_while_it_is_cut_off_or_saves_a_snapshot(seed: int) -> None:
+    report = run(seed, RunSettings(3, 30), trace=True)
+    assert report.violation is None
+    assert any("repair_finished" in line for line in report.trace)
 
 
 def _digests(hash_seed: str) -> str:
@@ -64,6 +74,42 @@ def test_run_with_every_feature_replays_exactly_and_uses_no_thread(order: str, m
 def test_seeds_draw_every_kind_of_replication() -> None:
     drawn = [make_plan(seed).settings for seed in range(50)]
     assert {(each.order, each.auto_join) for each in drawn} == {("raft", False), ("raft", True), (SHARED_LOG, False)}
+
+
+def test_seeds_draw_every_storage_fault() -> None:
+    faults = [fault for seed in range(300) for fault in make_plan(seed, RunSettings(3)).faults]
+    assert {each.detail.split()[0] for each in faults if each.kind == "storage error"} == set(CALLS)
+    assert {each.detail for each in faults if each.kind == "wrong bytes"} == {*CHANGES, MALFORMED}
+    assert {each.kind for each in faults} >= DAMAGE
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("kind", "event"),
+    [
+        ("wrong bytes", "repair_finished"),
+        ("older state", "repair_finished"),
+        ("divergence", "members_differ"),
+        ("older data", "data_lost"),
+        ("malformed log", "loses its volume"),
+    ],
+)
+def test_damage_is_noticed(kind: str, event: str) -> None:
+    """A fault does nothing if the fault model forbids it, so this tries several seeds."""
+    settings = RunSettings(3, 30, order="raft")
+
+    def has_only_this_damage(seed: int) -> bool:
+        plan = make_plan(seed, settings)
+        # An older state needs no repair while the log has all later entries.
+        truncates = kind != "older state" or plan.weather.config.snapshot_count <= 5
+        return truncates and {fault.kind for fault in plan.faults} & DAMAGE == {kind}
+
+    for seed in islice(filter(has_only_this_damage, count()), 10):
+        report = run(seed, settings, trace=True)
+        assert report.violation is None, f"seed {seed}: {report.violation}"
+        if any(event in line for line in report.trace):
+            return
+    pytest.fail(f"no run has the event {event}")
 
 
 def test_replay_filter_round_trips() -> None:

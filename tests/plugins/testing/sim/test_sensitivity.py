@@ -28,13 +28,26 @@ def installs_slowly(plan):
     return snapshots_often(plan) and plan.features.compaction and has(plan, "slow worker")
 
 
+def reads_in_steps(plan):
+    return plan.features.small_cache and plan.weather.slice_keys > 1
+
+
+def damages(*details):
+    """Encryption would notice the damage too."""
+    return lambda plan: not plan.features.encrypted and any(fault.detail in details for fault in plan.faults)
+
+
+def stalls(kind):
+    return lambda plan: plan.only_stalls and has(plan, kind)
+
+
 BUGS = [
     (
         Mutation(
             "the old index reads the new store", "trimaran.mvcc.pending:Pending.detach", "self._view = None", "pass"
         ),
-        installs_slowly,
-        "MissingRecord",
+        lambda plan: installs_slowly(plan) and reads_in_steps(plan),
+        "is indexed but not stored",
     ),
     (
         Mutation("an unknown leader stays unknown", "trimaran.runtime.rosters:Rosters._learn", "self.follow()", "pass"),
@@ -75,6 +88,65 @@ BUGS = [
         ),
         lambda plan: plan.features.audit and plan.clients[0].role == "keys",
         "audit",
+    ),
+    (
+        Mutation(
+            "the checksum of a record is not verified",
+            "trimaran.mvcc.checksums:RecordChecksums._match",
+            "_fields_checksum(record) == fields[number]",
+            "True",
+        ),
+        damages("record key", "record number"),
+        "equal hashes|serializability",
+    ),
+    (
+        Mutation(
+            "the checksum of a bucket is not verified",
+            "trimaran.state.checksum_summary:Summary.check_bucket",
+            "total != self.buckets.get(bucket, 0)",
+            "False",
+        ),
+        damages("extra pair"),
+        "equal hashes",
+    ),
+    (
+        Mutation("the comparison ignores leases", "trimaran.state.mark:take_mark", "list(lessor.all())", "[]"),
+        damages("lease"),
+        "no comparison has repaired it|differ in 'leases'",
+    ),
+    (
+        Mutation(
+            "the majority is blamed", "trimaran.member.verdict:conclude", "member not in group", "member in group"
+        ),
+        lambda plan: has(plan, "divergence"),
+        "only damage is repaired",
+    ),
+    (
+        Mutation(
+            "a failed commit is ignored",
+            "trimaran.runtime.persistence:Persistence._start_save",
+            "except BaseException as error:",
+            "except StorageError: pass\n        except BaseException as error:",
+        ),
+        damages("commit once"),
+        "only damage is repaired|equal hashes",
+    ),
+    (
+        Mutation(
+            "a stalled leader stays", "trimaran.runtime.stalls:StallMonitor._stalled", "self._hand_over()", "pass"
+        ),
+        stalls("hung disk"),
+        "healthy majority.*still leads",
+    ),
+    (
+        Mutation(
+            "a lease expires while its renewal waits",
+            "trimaran.state.leases:Lessor._next_expired",
+            "or ends_at <= until",
+            "or lease.expiry <= until",
+        ),
+        stalls("slow disks"),
+        "lease: renewed in time",
     ),
     (KNOWN["a response is sent before the entries it acknowledges are on disk"], bool, "durable on a quorum"),
     (KNOWN["a member answers reads without asking its leader"], bool, "real time"),

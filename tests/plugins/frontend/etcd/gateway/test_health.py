@@ -209,3 +209,14 @@ def test_a_member_whose_writes_do_not_commit_is_alive_and_not_ready(target: str,
     bench.send(b"GET %s HTTP/1.1\r\nhost: x\r\n\r\n" % target.encode())
     [(answered, body)] = bench.answers()
     assert (answered, body[-len(end) :]) == (status, end)
+
+
+@pytest.mark.parametrize(
+    ("target", "status"), [("/health", 503), ("/health?serializable=true", 503), ("/readyz", 503), ("/livez", 200)]
+)
+def test_repairing_member_is_alive_and_not_ready(target, status):
+    member = Stalled()
+    member.condition = lambda: Condition(is_repairing=True)
+    bench = Bench(member)
+    bench.send(b"GET %s HTTP/1.1\r\nhost: x\r\n\r\n" % target.encode())
+    assert [answered for answered, _ in bench.answers()] == [status]

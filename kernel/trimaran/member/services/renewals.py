@@ -1,0 +1,185 @@
+"""Lease renewals between members: each turn's renewals go to the leader in one batch, which it confirms once.
+
+A renewal moves a deadline that only the leader keeps. The leader responds after confirming that it still leads, because a
+newer leader may have revoked the lease. It does not wait for its disk, or for entries that cannot affect the lease. The few
+renewals that do need the log are asked for again, in a batch of their own, so that they delay no others.
+Invariant: a lease does not expire while a renewal of it waits at the leader, or at a member that the leader can ask.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Sequence
+from functools import partial
+from typing import Any, Final
+
+from trimaran.api import errors
+from trimaran.api.errors import ApiError
+from trimaran.member.lease_expiry import CHECKPOINTS_PER_TICK, LEASE_TICK_S
+from trimaran.member.member import Member
+from trimaran.member.peer_rpc import PeerMethod, decode_numbers, encode_numbers
+from trimaran.member.services.base import ask_any_leader, current, later, serve_peers
+from trimaran.member.steps import Resume, Steps, Wait, run
+from trimaran.order import EntryKind
+from trimaran.state.entry import Kind
+from trimaran.state.leases import Checkpoint, LeaseExpiringError, NotPrimaryError, checkpoint_request, revoked_by
+from trimaran.state.version import Version
+
+#: Leases in one peer RPC.
+BATCH_LEASES_MAX: Final = 10_000
+#: From this cluster version on, every member accepts batches.
+_BATCHES_SINCE: Final = Version(3, 7, 4)
+#: In place of a TTL: the renewal has to wait for the log.
+_NEEDS_LOG: Final = -1
+
+#: Called with the new TTL, 0 if the lease does not exist, or the error.
+Done = Callable[["int | ApiError"], None]
+Batch = dict[int, list[Done]]
+
+
+class Renewals:
+    """The renewals that this member's clients wait for."""
+
+    def __init__(self, member: Member) -> None:
+        self._member = member
+        self._new: Batch = {}
+        self._sent: dict[int, Batch] = {}
+        self._serial = 0
+        serve_peers(member, PeerMethod.WAITING_RENEWALS, self._list)
+
+    def add(self, lease_id: int, done: Done) -> None:
+        if not self._new:
+            self._member.in_this_turn(self._flush)
+        waiting = self._new.get(lease_id)
+        if waiting is None:
+            self._new[lease_id] = [done]
+        else:
+            waiting.append(done)
+
+    def _flush(self) -> None:
+        new, self._new = self._new, {}
+        if self._member.machine.version.current >= _BATCHES_SINCE:
+            method, size = PeerMethod.LEASE_RENEW_PROMPTLY, BATCH_LEASES_MAX
+        else:
+            method, size = PeerMethod.LEASE_RENEW, 1
+        leases = list(new)
+        for first in range(0, len(leases), size):
+            run(self._ask(method, {lease: new[lease] for lease in leases[first : first + size]}))
+
+    def _ask(self, method: PeerMethod, batch: Batch) -> Steps:
+        self._serial += 1
+        serial = self._serial
+        self._sent[serial] = batch
+        results: Sequence[int | ApiError]
+        try:
+            results = decode_numbers((yield from ask_any_leader(self._member, method, encode_numbers(list(batch)))))
+        except ApiError as error:
+            results = [error] * len(batch)
+        del self._sent[serial]
+        again: Batch = {}
+        for number, (lease, waiting) in enumerate(batch.items()):
+            result = results[number]
+            if result == _NEEDS_LOG:
+                again[lease] = waiting
+            else:
+                for done in waiting:
+                    done(result)
+        if again:
+            run(self._ask(PeerMethod.LEASE_RENEW, again))
+
+    def _list(self, _body: bytes) -> Generator[Wait, Any, bytes]:
+        yield self._member.next_turn  # the clients' sockets are read first
+        return encode_numbers([lease for batch in (self._new, *self._sent.values()) for lease in batch])
+
+
+class Primary:
+    """The leader's side of renewals."""
+
+    def __init__(self, member: Member) -> None:
+        self._member = member
+        serve_peers(member, PeerMethod.LEASE_RENEW, partial(self._serve, self._renew_all))
+        serve_peers(member, PeerMethod.LEASE_RENEW_PROMPTLY, partial(self._serve, self._renew_promptly))
+
+    def renew_at_once(self, lease_id: int) -> int | None:
+        """The new TTL, if this member can respond without contacting others or waiting; otherwise None."""
+        member = self._member
+        if not (member.is_current and member.machine.lessor.primary):
+            return None
+        ttl = self._renew(lease_id)
+        return None if ttl == _NEEDS_LOG else ttl
+
+    def _serve(
+        self, renew: Callable[[list[int]], Generator[Wait, Any, list[int]]], body: bytes
+    ) -> Generator[Wait, Any, bytes]:
+        leases, lessor = decode_numbers(body), self._member.machine.lessor
+        held = lessor.hold(leases)
+        try:
+            ttls = yield from renew(leases)
+        finally:
+            lessor.release(held)
+        return encode_numbers(ttls)
+
+    def _renew_promptly(self, leases: list[int]) -> Generator[Wait, Any, list[int]]:
+        member = self._member
+        yield from _confirm(member, member.confirm_leadership)
+        index, lessor = member.leadership.confirmed_index, member.machine.lessor
+        if index <= member.machine.applied_index:
+            return [self._renew(lease) for lease in leases]
+        # Any of these entries may have been acknowledged by another member: a revocation, or the grant of an unknown lease.
+        entries = member.unapplied(index)
+        if entries is None:
+            return [_NEEDS_LOG] * len(leases)
+        revoked = {revoked_by(entry.data) for entry in entries if entry.kind is EntryKind.NORMAL}
+        return [self._renew(lease) if lease in lessor and lease not in revoked else _NEEDS_LOG for lease in leases]
+
+    def _renew_all(self, leases: list[int]) -> Generator[Wait, Any, list[int]]:
+        """Responds as soon as one of the leases has a result. The caller asks again for the others."""
+        member, deadline = self._member, self._member.deadline()
+        while True:
+            yield from lead(member)
+            ttls = [self._renew(lease) for lease in leases]
+            if not ttls or ttls.count(_NEEDS_LOG) < len(ttls):
+                return ttls
+            if member.timers.now >= deadline:
+                raise errors.Timeout
+            lessor = member.machine.lessor
+            saved = [lease for lease in leases if lessor.is_clearing(lease)]
+            if not saved:  # an expiry is on its way, or this leader does not keep the time yet
+                yield later(member, LEASE_TICK_S)
+            for first in range(0, len(saved), CHECKPOINTS_PER_TICK):
+                clear = checkpoint_request(
+                    [Checkpoint(lease, 0) for lease in saved[first : first + CHECKPOINTS_PER_TICK]]
+                )
+                error: ApiError | None = yield partial(member.while_leading, partial(_propose_clearing, member, clear))
+                if error is not None:
+                    raise error
+
+    def _renew(self, lease_id: int) -> int:
+        try:
+            ttl = self._member.machine.lessor.renew(lease_id)
+        except errors.LeaseNotFound:
+            return 0
+        except (NotPrimaryError, LeaseExpiringError):
+            return _NEEDS_LOG
+        if ttl is None:
+            return _NEEDS_LOG
+        self._member.metrics.leases_renewed += 1
+        return ttl
+
+
+def _propose_clearing(member: Member, body: bytes, resume: Resume) -> None:
+    member.leader_requests.propose(Kind.LEASE_CHECKPOINT, body, lambda outcome: resume(outcome.error))
+
+
+def lead(member: Member) -> Generator[Wait, Any, None]:
+    """Confirm that this member leads and has applied every acknowledged write. Raises ApiError."""
+    return _confirm(member, partial(member.while_leading, current(member)))
+
+
+def _confirm(member: Member, confirmation: Wait) -> Generator[Wait, Any, None]:
+    error: ApiError | None = member.stopped or member.out_of_service
+    if error is None and member.is_leader:
+        error = yield confirmation
+    if error is not None:
+        raise error
+    if not member.is_leader:
+        raise errors.LeaderChanged

@@ -1,0 +1,173 @@
+"""The policy for repairs: how often a member may repair itself, whom it asks, and what happens to its damaged files.
+
+trimaran.runtime.repair has the mechanism.
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from trimaran.disk.fsync import fsync_dir, replace_file
+from trimaran.disk.space import RESERVE_BYTES, NoSpaceError
+from trimaran.hooks.transport import LinkError
+from trimaran.runtime.config import AUTO
+from trimaran.runtime.engine import Resources
+from trimaran.runtime.failure import NodeError, NodeRemovedError
+from trimaran.runtime.greeting import DataLostError, OutdatedError, RemovedError
+from trimaran.runtime.identity import REPLACE_ADVICE, mark_removed
+from trimaran.runtime.repair import FetchedState, Repair
+from trimaran.runtime.repair_files import unmark_repairing
+from trimaran.runtime.repair_link import SilentSourceError
+
+#: In the data directory: the files of the last damaged state, and the times of recent repairs.
+KEPT: Final = "damaged"
+HISTORY: Final = "repairs"
+#: The name of KEPT until it has all the files.
+_MOVING: Final = "damaged.new"
+#: This many repairs within _WINDOW_S begin immediately. The next waits a second, and each further one twice as long.
+_PROMPT_REPAIRS: Final = 3
+_WINDOW_S: Final = 3600.0
+_DELAY_MAX_S: Final = 600.0
+#: The pause between two rounds of the sources, and how long one may be silent. Both double while they are not enough.
+_PAUSE_S, _PAUSE_MAX_S = 0.25, 2.0
+_SILENCE_S, _SILENCE_MAX_S = 5.0, 300.0
+_LOG_AGAIN_S: Final = 30.0
+_DISK_ADVICE: Final = "free space on the member's disk, or replace the disk; a restart ends the wait"
+_WAITING_ADVICE: Final = "start a member that has intact data, or see docs/disaster-recovery.md#every-member-is-damaged"
+
+
+def delay_s(recent_repairs: int) -> float:
+    """A failing disk must not keep the other members busy with snapshots."""
+    return (
+        0.0 if recent_repairs < _PROMPT_REPAIRS else min(2.0 ** min(recent_repairs - _PROMPT_REPAIRS, 20), _DELAY_MAX_S)
+    )
+
+
+class Repairs:
+    """Implements trimaran.runtime.repair.RepairPolicy. The kernel finds it by its entry point."""
+
+    def __init__(self, resources: Resources) -> None:
+        self._resources = resources
+        self._log = resources.host.log
+        self._path = resources.config.data_dir
+        self._times: list[int] = []
+        self._logged_at: dict[str, float] = {}
+
+    async def admit(self, reason: str) -> None:
+        await self._wait(reason)
+        await self._resources.stores.state_worker.run(self._record)
+
+    async def _wait(self, reason: str) -> None:
+        recent = len(await self._resources.stores.state_worker.run(self._recent))
+        if seconds := delay_s(recent):
+            why = f"{recent} repairs within an hour; the last because {reason}"
+            self._log.warning("repair_waiting", reason=why, seconds=seconds, next_step="replace the member's disk")
+            await trio.sleep(seconds)
+
+    def _recent(self) -> list[int]:
+        """The times of recent repairs. With a data directory, they survive a restart."""
+        now, file = self._resources.host.unix_time_s(), self._path / HISTORY
+        if self._resources.stores.data_dir is not None:
+            lines = file.read_bytes().split() if file.exists() else []
+            self._times = [int(line) for line in lines if line.isdigit() and len(line) < 20]
+        return [at for at in self._times if abs(now - at) < _WINDOW_S]  # the clock may have gone back
+
+    def _record(self) -> None:
+        self._times = [*self._recent(), self._resources.host.unix_time_s()]
+        if self._resources.stores.data_dir is not None:
+            replace_file(self._path / HISTORY, b"".join(b"%d\n" % at for at in self._times))
+
+    async def replace_state(self, repair: Repair, reason: str) -> None:
+        await repair.begin(reason, self._delete_kept)
+        await self._wait(reason)
+        try:
+            fetched = await self._fetch(repair)
+        except OutdatedError as error:
+            raise NodeError(f"this member cannot be repaired: {error}") from error
+        except DataLostError as error:
+            raise NodeError(f"this member cannot be repaired ({error}): {REPLACE_ADVICE}") from error
+        except RemovedError as error:
+            raise NodeRemovedError(f"{error}, so it is not repaired: {await self._leave(repair)}") from error
+        await self._resources.stores.state_worker.run(self._record)  # each snapshot counts, even if it is not installed
+        await repair.replace(fetched, partial(self._set_aside, fetched.file.size))
+
+    async def _leave(self, repair: Repair) -> str:
+        """Returns the next step."""
+        if self._resources.config.initial_cluster_state != AUTO or self._resources.stores.data_dir is None:
+            return f"move {self._path} aside; to rejoin, it must be added again with `member add`"
+        mark_removed(self._path)
+        await repair.replace(None, partial(self._set_aside, 0))
+        unmark_repairing(self._path)
+        return "at its next start it joins as a new member"
+
+    async def _fetch(self, repair: Repair) -> FetchedState:
+        """Asks the other members in turn, until one of them delivers."""
+        pause_s, silence_s, disk_failures = _PAUSE_S, _SILENCE_S, 0
+        while True:
+            sources, is_slow = await repair.sources(), False
+            if not sources:
+                self._report("no other member responds")
+            first = self._resources.random.randrange(len(sources) or 1)
+            for source in sources[first:] + sources[:first]:
+                try:
+                    fetched = await repair.fetch(source, silence_s)
+                except DataLostError:
+                    raise
+                except (NoSpaceError, OSError) as error:  # its own disk, so another source would not help
+                    seconds = delay_s(_PROMPT_REPAIRS + disk_failures)
+                    disk_failures += 1
+                    self._log.warning("repair_waiting", reason=str(error), seconds=seconds, next_step=_DISK_ADVICE)
+                    await trio.sleep(seconds)
+                    break
+                except LinkError as error:
+                    self._report(f"member {source:x}: {error}")
+                    is_slow |= isinstance(error, SilentSourceError)
+                else:
+                    self._log.info(
+                        "repair_fetched", peer=f"{source:x}", index=fetched.meta.index, bytes=fetched.file.size
+                    )
+                    return fetched
+            await trio.sleep(pause_s)
+            pause_s = min(2 * pause_s, _PAUSE_MAX_S)
+            silence_s = min(2 * silence_s, _SILENCE_MAX_S) if is_slow else silence_s
+
+    def _report(self, reason: str) -> None:
+        now = trio.current_time()
+        self._logged_at = {known: at for known, at in self._logged_at.items() if now - at < _LOG_AGAIN_S}
+        if reason not in self._logged_at:
+            self._logged_at[reason] = now
+            self._log.warning("repair_waiting", reason=reason, next_step=_WAITING_ADVICE)
+
+    def _delete_kept(self) -> None:
+        for folder in (self._path / KEPT, self._path / _MOVING):
+            if folder.exists():
+                shutil.rmtree(folder)
+
+    def _set_aside(self, needed_bytes: int, files: Sequence[Path]) -> None:
+        """Keep the files if the new state has space to be installed and to grow."""
+        kept = self._path / KEPT
+        if kept.exists():  # this repair was interrupted later, so these are not the damaged files
+            for file in files:
+                file.unlink()
+            fsync_dir(self._path)
+            return
+        moving = self._path / _MOVING
+        moving.mkdir(mode=0o700, exist_ok=True)
+        for file in files:
+            if (moving / file.name).exists():  # the store has made a new one since an interruption
+                file.unlink()
+            else:
+                file.rename(moving / file.name)
+        moving.rename(kept)
+        if self._resources.host.system.free_bytes(self._path) < 2 * needed_bytes + RESERVE_BYTES:
+            shutil.rmtree(kept)
+            self._log.warning("damaged_files_deleted", reason="the disk has no space for them")
+        else:
+            self._log.info("damaged_files_kept", path=str(kept), next_step="delete them when they are no longer needed")
+        fsync_dir(self._path)

@@ -1,0 +1,76 @@
+"""Real members whose disks hang."""
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+
+import grpc
+import pytest
+
+from tests.system.cluster import hanging_disk
+from tests.system.cluster.harness import cluster_of, events, wait_for
+from tests.system.cluster.history import eventually
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture
+def cluster():
+    with cluster_of(3, start=False) as made:
+        for member in made.members.values():
+            hanging_disk.prepare(made, member)
+        made.start()
+        yield made
+
+
+@contextmanager
+def renewed_through(cluster, name):
+    """A lease of 3 s, which must survive the block."""
+    client, done = cluster.client(name), threading.Event()
+    lease = client.grant(3).ID
+
+    def renew():
+        while not done.wait(0.3):
+            with suppress(grpc.RpcError):
+                client.keep_alive(lease)
+
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(renew)
+        try:
+            yield
+            assert eventually("a renewal", lambda: [client.keep_alive(lease)]) == [3]
+        finally:
+            done.set()
+
+
+def refuses_reads(client):
+    try:
+        client.range(b"k", timeout_s=1.0)
+    except grpc.RpcError as error:
+        return error.details() == "etcdserver: no leader"
+    return False
+
+
+def test_leader_with_a_hung_disk_hands_over_and_still_passes_renewals_on(cluster):
+    name = cluster.wait_leader()
+    other = cluster.client(cluster.followers()[0])
+    with renewed_through(cluster, name), hanging_disk.hanging(cluster, name):
+        other.put(b"k", b"1")
+        wait_for("it hands over", lambda: events(cluster, name, "leadership_handed_over"))
+        assert not cluster.members[name].server.healthy()
+        wait_for("it sends clients away", lambda: refuses_reads(cluster.client(name)))
+        eventually("a write", lambda: other.put(b"k", b"2"))
+    cluster.wait_healthy(name)
+    assert cluster.client(name).range(b"k").kvs[0].value == b"2"
+
+
+def test_disks_that_all_hang_cause_no_election_and_cost_no_lease(cluster):
+    client = cluster.client(cluster.wait_leader())
+    term = client.status().raftTerm
+    with renewed_through(cluster, cluster.followers()[0]), ExitStack() as stack:
+        for name in cluster.names:
+            stack.enter_context(hanging_disk.hanging(cluster, name))
+        with pytest.raises(grpc.RpcError, match="request timed out"):
+            client.put(b"k", b"", timeout_s=30.0)
+    eventually("a write", lambda: client.put(b"k", b""))
+    assert client.status().raftTerm == term

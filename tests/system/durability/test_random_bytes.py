@@ -1,0 +1,64 @@
+"""Random bytes in a state file give the right content, or the error that starts a repair."""
+
+import os
+import sqlite3
+from contextlib import closing
+from random import Random
+
+import pytest
+
+from tests.kernel.runtime.contents import by_reads, by_snapshot, commit, record
+from tests.seeds import fault_seed
+from trimaran.hooks.loader import Plugins
+from trimaran.hooks.storage import StorageCorruptError, StorageForeignError, StorageOptions
+from trimaran.runtime.checked_state import CheckedState
+from trimaran.state.checksum_summary import STORED_SINCE
+
+SEED = fault_seed()
+ROUNDS = int(os.environ.get("TRIMARAN_FAULT_ROUNDS", "60"))
+
+
+def use(plugin, folder):
+    """What a member does with its state."""
+    with closing(CheckedState(plugin.open_state(StorageOptions(folder)))) as state:
+        keys = [each.fields()[:-1] for each in by_reads(state, has_values=False)[1]]
+        state.sync()
+        wires = list(state.read_revisions([(main, 0) for main in range(2, 300, 7)]))
+        commit(state, [record(400)], [(5, 0)], leases={b"new": b"lease"})
+        state.size()
+        return keys, wires, by_reads(state), by_snapshot(state)
+
+
+def test_overwritten_bytes_are_harmless_or_reported_as_damage(tmp_path):
+    """Not for LMDB, whose library aborts the process on some damage."""
+    plugin, chance, damaged = Plugins().storage("sqlite"), Random(SEED), 0
+    with closing(CheckedState(plugin.open_state(StorageOptions(tmp_path)))) as state:
+        commit(state, map(record, range(2, 300)), version=STORED_SINCE, users={b"%d" % n: b"hash" for n in range(50)})
+    path = tmp_path / "state.db"
+    original = path.read_bytes()
+    used, expected = [at for at, byte in enumerate(original) if byte], use(plugin, tmp_path)
+    for _ in range(ROUNDS):
+        data, size = bytearray(original), chance.choice((1, 1, 16, 512))
+        at = chance.choice(used if chance.random() < 0.8 else range(200))
+        data[at : at + size] = chance.randbytes(size)
+        for file in tmp_path.iterdir():
+            file.unlink()
+        path.write_bytes(data[: len(original)])
+        try:
+            assert use(plugin, tmp_path) == expected, (at, size)
+        except StorageCorruptError:
+            damaged += 1
+        except StorageForeignError as error:  # a version number may have become a plausible one
+            if "newer release" not in str(error):
+                raise
+    assert damaged
+
+
+def test_number_that_has_become_invalid_text_is_damage(tmp_path):
+    plugin = Plugins().storage("sqlite")
+    with closing(plugin.open_state(StorageOptions(tmp_path))) as state:
+        commit(state, [record(2)])
+    with closing(sqlite3.connect(tmp_path / "state.db")) as database, database:
+        database.execute("UPDATE revisions SET lease = CAST(x'ff41' AS TEXT)")
+    with pytest.raises(StorageCorruptError, match="UTF-8"):
+        use(plugin, tmp_path)

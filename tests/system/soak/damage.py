@@ -1,0 +1,83 @@
+"""Faults of a real member's disk: write errors, wrong bytes, and older copies of its files."""
+
+import resource
+import shutil
+
+from tests.system.cluster.harness import events, wait_for
+from tests.system.cluster.history import eventually
+from trimaran.state.version import VERSIONS
+
+REPAIR_S = 60.0
+#: Room for the last lines of a member's own log, which the limit on file sizes covers too.
+_LAST_LINES_BYTES = 16_384
+
+
+def state_files(data_dir):
+    """Of the built-in backends, also in a state cache."""
+    found = (path for path in data_dir.rglob("state*") if path.is_file())
+    return sorted(path for path in found if "damaged" not in path.relative_to(data_dir).parts)
+
+
+def log_files(data_dir):
+    return sorted(path for pattern in ("log/*.seg", "log.db*", "log-*.mdb") for path in data_dir.glob(pattern))
+
+
+def wait_for_checksums(cluster):
+    """They are only required from the newest cluster version on."""
+    for name in cluster.names:
+        wait_for(
+            f"{name} has the newest cluster version",
+            lambda name=name: (
+                str(VERSIONS[-1]) in [each["version"] for each in events(cluster, name, "cluster_version")]
+            ),
+        )
+
+
+def overwrite(files, chance):
+    """Random bytes at random places, except in a file's unwritten end. Returns a description."""
+    sizes = [len(path.read_bytes().rstrip(b"\0")) for path in files]
+    places, length = chance.choice((1, 3, 20)), chance.choice((1, 1, 16, 4_096))
+    for path, size in chance.choices(list(zip(files, sizes, strict=True)), sizes, k=places):
+        at = chance.randrange(size)
+        with path.open("r+b") as file:
+            file.seek(at)
+            file.write(chance.randbytes(min(length, size - at)))
+    return f"{places} x {length} bytes"
+
+
+def fail_writes(cluster, name):
+    """Its writes to files fail, except near their start. Returns once it has stopped."""
+    server = cluster.members[name].server
+    limit = server.log_path.stat().st_size + _LAST_LINES_BYTES
+    resource.prlimit(server.process.pid, resource.RLIMIT_FSIZE, (limit, limit))
+    assert cluster.wait_exit(name, REPAIR_S) == 1
+
+
+def copy_data(cluster, name):
+    """A copy of a running member's data directory, as a snapshot of its volume would have it."""
+    copy = cluster.members[name].directory / "older"
+    cluster.pause(name)
+    shutil.copytree(cluster.members[name].data_dir, copy)
+    cluster.resume(name)
+    return copy
+
+
+def put_state_back(copy, data_dir):
+    for path in state_files(data_dir):
+        path.unlink()
+    for path in state_files(copy):
+        path.rename(data_dir / path.relative_to(copy))
+    shutil.rmtree(copy)
+
+
+def wait_until_sound(cluster, name):
+    """After a start, which has read everything but the values. The hash reads those, so no damage stays unnoticed."""
+    cluster.wait_healthy(name, REPAIR_S)
+    eventually(f"{name} has read its history", lambda: cluster.client(name).hash_kv(0), REPAIR_S)
+    cluster.wait_healthy(name, REPAIR_S)
+
+
+def forget_repairs(data_dir):
+    """Delete the damaged files that were kept, and the record that limits the rate of repairs."""
+    shutil.rmtree(data_dir / "damaged", ignore_errors=True)
+    (data_dir / "repairs").unlink(missing_ok=True)
