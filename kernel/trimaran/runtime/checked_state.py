@@ -346,7 +346,13 @@ class _CheckedSnapshot:
 
     def buckets(self) -> Sequence[str]:
         with self._reading() as summary:
-            return sorted({*self._inner.buckets(), *(summary.buckets if summary else ())} - {BUCKET})
+            listed = {*self._inner.buckets()} - {BUCKET}
+            if summary is None:
+                return sorted(listed)
+            # The store's list is not verified: it may have empty buckets, and names from a damaged index.
+            for bucket in sorted(listed - summary.buckets.keys()):
+                summary.check_bucket(bucket, BucketChecksums(self._inner.scan(bucket)).total)
+            return sorted(summary.buckets)
 
     def scan(self, bucket: str) -> Iterator[tuple[bytes, bytes]]:
         with self._reading() as summary:

@@ -4,6 +4,7 @@ import struct
 import threading
 from contextlib import suppress
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
@@ -102,6 +103,20 @@ def test_damage_is_never_read_or_copied(seed):
     for each in expected[1][:: len(expected[1]) // 20 + 1]:
         with suppress(StorageCorruptError):
             assert running.revision(*each.position) in (each.wire, None)  # the kernel's index notices a missing one
+
+
+class WithInventedBucket(ForwardingState):
+    def snapshot(self):
+        snapshot = self.inner.snapshot()
+        return Mock(wraps=snapshot, buckets=lambda: [*snapshot.buckets(), "u\x16ers"])
+
+
+def test_snapshot_has_only_the_buckets_that_were_written():
+    inner, _, plain = churned(Random(1))
+    assert by_snapshot(CheckedState(WithInventedBucket(inner))) == by_reads(plain)
+    commit(inner, invented={b"key": b"value"})
+    with pytest.raises(StorageCorruptError, match="invented"):
+        by_snapshot(CheckedState(inner))
 
 
 class WithoutValues(ForwardingState):
