@@ -121,3 +121,5 @@ class CoreStatus:
     conf: ConfState
     transferee: int
     progress: tuple[ProgressStatus, ...]
+    #: If above `commit`: a quorum has the entries up to here, but `commit` waits for a write to this member's disk.
+    pending_commit: int = 0

@@ -218,6 +218,7 @@ class Raft:
             conf=self.conf,
             transferee=leadership.transferee if leadership else 0,
             progress=leadership.status() if leadership else (),
+            pending_commit=self._log.owed,
         )
 
     # Inputs: time and requests.

@@ -50,7 +50,7 @@ class StallMonitor:
     def tick(self) -> None:
         member = self._member
         index = member.applier.last_index
-        if index != self._index or member.order.commit <= index or not self._persistence.is_writing:
+        if index != self._index or not self._persistence.is_writing or self._committed() <= index:
             self._index, self._waited_ticks = index, 0
         else:
             self._waited_ticks += 1
@@ -59,6 +59,11 @@ class StallMonitor:
         elif self.problem:
             self.problem, self._stalled_ticks, member.is_stalled = "", 0, False
             member.host.warn("disk_resumed")
+
+    def _committed(self) -> int:
+        """What a quorum has. The commit index itself passes a membership change only after a write to this disk."""
+        status = self._member.order.status()
+        return max(status.commit, status.pending_commit)
 
     def _limit_s(self) -> float:
         """One earlier stall does not make a disk count as slow, once a fast write has followed."""
@@ -79,7 +84,7 @@ class StallMonitor:
         elif not ticks:
             self._probe_index = member.order.status().last_index + 1
             propose_nothing(member)
-        elif 0 < self._probe_index <= member.order.commit:
+        elif 0 < self._probe_index <= self._committed():
             self._probe_index = 0
             self._hand_over()
         if rounds:

@@ -100,7 +100,7 @@ def test_leader_that_cannot_apply_stops_writing_and_hands_over(tmp_path: Path, m
             old.member.applier._paused = itertools.repeat(None)  # an entry without end
             for n in range(10):
                 assert await put(other, b"k", b"%d" % n)
-            await cluster.until(lambda: cluster.leader not in (None, old))
+            await cluster.until(lambda: old.member.has_leader and not old.member.is_leader)
             assert len(old.member.applier.backlog) < 10
             assert old.health() == (False, "it applies entries more slowly than the other members")
             old.member.applier._paused = None
