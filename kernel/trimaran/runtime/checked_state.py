@@ -45,7 +45,8 @@ _PART_RECORDS: Final = 1_000
 _PASSING_RECORDS: Final = 128
 _PASSING_BYTES: Final = 1024 * 1024
 #: A damaged store may return values of any type and size.
-_INVALID: Final = (ChecksumError, TypeError, OverflowError, struct.error)
+_INVALID: Final = (ChecksumError, TypeError, OverflowError, UnicodeDecodeError, struct.error)
+_BUCKET_NAME_BYTES_MAX: Final = 255
 
 
 class CheckedState:
@@ -194,7 +195,7 @@ class CheckedState:
         buckets = list(batch.pairs)
         if self._needs_checksums and not self._has_checksums:
             with closing(self.inner.snapshot()) as snapshot:
-                buckets += snapshot.buckets()
+                buckets += _bucket_names(snapshot)
         for bucket in buckets:
             if bucket not in self._buckets and bucket != BUCKET:
                 self._scan(bucket)
@@ -282,6 +283,15 @@ def _validating() -> Iterator[None]:
         raise ChecksumError(f"the store returned invalid data ({error})") from error
 
 
+def _bucket_names(snapshot: StateSnapshot) -> Sequence[str]:
+    """A damaged store may list a name that it would reject as an argument."""
+    names = snapshot.buckets()
+    for name in names:
+        if not 0 < len(bytes(name, "utf-8")) <= _BUCKET_NAME_BYTES_MAX:
+            raise ChecksumError(f"invalid bucket name {name!r}")
+    return names
+
+
 def _after(records: list[Revision], start: tuple[int, int]) -> tuple[int, int]:
     return (records[-1].main, records[-1].sub + 1) if records else start
 
@@ -346,7 +356,7 @@ class _CheckedSnapshot:
 
     def buckets(self) -> Sequence[str]:
         with self._reading() as summary:
-            listed = {*self._inner.buckets()} - {BUCKET}
+            listed = {*_bucket_names(self._inner)} - {BUCKET}
             if summary is None:
                 return sorted(listed)
             # The store's list is not verified: it may have empty buckets, and names from a damaged index.

@@ -1,6 +1,7 @@
 """Random bytes in a state file give the right content, or the error that starts a repair."""
 
 import os
+import re
 import sqlite3
 from contextlib import closing
 from random import Random
@@ -62,3 +63,18 @@ def test_number_that_has_become_invalid_text_is_damage(tmp_path):
         database.execute("UPDATE revisions SET lease = CAST(x'ff41' AS TEXT)")
     with pytest.raises(StorageCorruptError, match="UTF-8"):
         use(plugin, tmp_path)
+
+
+@pytest.mark.parametrize("name", [b"al\xffrms", b"al\0rms", b"\0larms"])
+@pytest.mark.parametrize("storage", ["sqlite", "lmdb"])
+def test_snapshot_reports_an_invalid_bucket_name_as_damage(tmp_path, storage, name):
+    plugin = Plugins().storage(storage)
+    with closing(CheckedState(plugin.open_state(StorageOptions(tmp_path)))) as state:
+        commit(state, version=STORED_SINCE, alarms={b"full": b"1"})
+    [path] = [*tmp_path.glob("state.db"), *tmp_path.glob("state-*.mdb")]
+    path.write_bytes(re.sub(b"alarms(?=\0?full)", name, path.read_bytes()))
+    with (
+        pytest.raises(StorageCorruptError),
+        closing(CheckedState(plugin.open_state(StorageOptions(tmp_path)))) as state,
+    ):
+        by_snapshot(state)
