@@ -97,13 +97,16 @@ def test_leader_that_cannot_apply_stops_writing_and_hands_over(tmp_path: Path, m
         async with open_cluster(3, tmp_path, storage="memory", **QUICK) as cluster:
             old = cluster.leader
             other = cluster.nodes[others(cluster, old)[0]]
-            old.member.applier._paused = itertools.repeat(None)  # an entry without end
+            stuck = old.member.applier
+            stuck._paused = itertools.repeat(None)  # an entry without end
             for n in range(10):
                 assert await put(other, b"k", b"%d" % n)
+                # The others commit without it, so one late write of its log could otherwise take all ten entries.
+                await cluster.until(lambda: stuck.is_backlogged or stuck.last_index >= other.status().applied_index)
             await cluster.until(lambda: old.member.has_leader and not old.member.is_leader)
-            assert len(old.member.applier.backlog) < 10
+            assert len(stuck.backlog) < 10
             assert old.health() == (False, "it applies entries more slowly than the other members")
-            old.member.applier._paused = None
+            stuck._paused = None
             await cluster.until(lambda: old.health()[0])
             assert await value(old, b"k") == b"9"
 

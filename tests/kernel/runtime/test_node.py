@@ -305,10 +305,12 @@ def test_remaining_lease_ttl_survives_a_restart(orderly: bool, tmp_path: Path) -
             with trio.fail_after(30):
                 while granted.expiry == before:  # the TTL counts from the first tick after the grant
                     await trio.sleep(0.01)
-            for _ in range(600):  # one long jump would be a pause, which does not count
+            until = trio.current_time() + 60
+            while trio.current_time() < until:  # one long jump would be a pause, which does not count
                 ticked_at = node.member.timers.now
                 clock.jump(0.1)
-                while node.member.timers.now == ticked_at:
+                # Jumps during a write would make the checkpoint time out.
+                while node.member.timers.now == ticked_at or node.member.proposals.pending:
                     await trio.lowlevel.checkpoint()
             with trio.fail_after(30):
                 while not (found := node.member.machine.lessor.get(lease)) or not found.remaining:

@@ -16,6 +16,7 @@ from tests.plugins.frontend.etcd.gateway.postgres import postgres_programs
 from tests.plugins.order.server import Postgres, opened, pgbouncer
 from tests.servers import child_environment
 from tests.system.cluster.harness import cluster_of, events, wait_for
+from tests.system.cluster.history import eventually
 from trimaran.hooks.order import AwayError, ChainedPosition, SharedLogError, TrimmedError, chain_of
 from trimaran_encrypted.cipher import new_key
 from trimaran_encrypted.key_file import KeyFile, write_key_file
@@ -41,6 +42,12 @@ def chains(postgres: Postgres, name: str) -> list[int]:
         return [batch.chain for batch in log.read(0).batches]
 
 
+def owner_at(cluster, member: str) -> bytes:
+    with cluster.connect(member) as client:
+        eventually("a connection", client.status)
+        return client.range(b"owner", timeout_s=30).kvs[0].value
+
+
 @pytest.mark.parametrize("encrypted", [False, True])
 def test_members_notice_a_lost_write_although_all_later_batches_were_repeated(postgres: Postgres, encrypted) -> None:
     """m1 has written it, m2 has read it, and m3 has it in its state cache."""
@@ -60,12 +67,13 @@ def test_members_notice_a_lost_write_although_all_later_batches_were_repeated(po
         cluster.members["m3"].flags += ["--state-cache-dir", str(cluster.directory / "cache")]
         cluster.start()
         with cluster.connect("m1") as client:
+            eventually("a connection", client.status)
             client.put(b"owner", b"kept" * 500)
             client.put(b"owner", b"lost" * 1000)
             for _ in range(20):
                 client.put(b"other", b"")
-        with cluster.connect("m3") as client:
-            assert client.range(b"owner").kvs[0].value.startswith(b"lost")
+        for member in ("m2", "m3"):
+            assert owner_at(cluster, member).startswith(b"lost")
         assert cluster.terminate("m3") == 0
         # The lost batch changes places with the one that it has overwritten. The trigger chains them all again.
         postgres.sql(f"""
@@ -80,8 +88,7 @@ def test_members_notice_a_lost_write_although_all_later_batches_were_repeated(po
         for member in ("m1", "m2"):
             wait_for("the loss is noticed", partial(events, cluster, member, "entries_lost"))
         for member in cluster.members:
-            with cluster.connect(member) as client:
-                assert client.range(b"owner", timeout_s=30).kvs[0].value == b"kept" * 500
+            assert owner_at(cluster, member) == b"kept" * 500
 
 
 def test_a_snapshot_of_a_lost_history_is_refused_behind_a_pooler(postgres: Postgres) -> None:

@@ -7,9 +7,11 @@ from contextlib import ExitStack, contextmanager, suppress
 import grpc
 import pytest
 
+from tests.plugins.frontend.metrics.scraping import scrape
 from tests.system.cluster import hanging_disk
 from tests.system.cluster.harness import cluster_of, events, wait_for
 from tests.system.cluster.history import eventually
+from tests.system.soak.damage import wait_for_checksums
 
 pytestmark = pytest.mark.long
 
@@ -20,6 +22,7 @@ def cluster():
         for member in made.members.values():
             hanging_disk.prepare(made, member)
         made.start()
+        wait_for_checksums(made)  # a new cluster writes its version, and no disk may hang during that
         yield made
 
 
@@ -27,7 +30,7 @@ def cluster():
 def renewed_through(cluster, name):
     """A lease of 3 s, which must survive the block."""
     client, done = cluster.client(name), threading.Event()
-    lease = client.grant(3).ID
+    lease = eventually("a lease", lambda: client.grant(3)).ID
 
     def renew():
         while not done.wait(0.3):
@@ -37,6 +40,8 @@ def renewed_through(cluster, name):
     with ThreadPoolExecutor(1) as pool:
         pool.submit(renew)
         try:
+            for each in cluster.names:  # a member whose disk hangs before it has written the grant would stall
+                eventually("a read", lambda each=each: cluster.client(each).range(b"k"))
             yield
             assert eventually("a renewal", lambda: [client.keep_alive(lease)]) == [3]
         finally:
@@ -51,6 +56,10 @@ def refuses_reads(client):
     return False
 
 
+def stalled_gauge(cluster, name):
+    return scrape(cluster.members[name].server.url)["trimaran_writes_stalled"].value()
+
+
 def test_leader_with_a_hung_disk_hands_over_and_still_passes_renewals_on(cluster):
     name = cluster.wait_leader()
     other = cluster.client(cluster.followers()[0])
@@ -58,9 +67,11 @@ def test_leader_with_a_hung_disk_hands_over_and_still_passes_renewals_on(cluster
         other.put(b"k", b"1")
         wait_for("it hands over", lambda: events(cluster, name, "leadership_handed_over"))
         assert not cluster.members[name].server.healthy()
+        assert stalled_gauge(cluster, name) == 1
         wait_for("it sends clients away", lambda: refuses_reads(cluster.client(name)))
         eventually("a write", lambda: other.put(b"k", b"2"))
     cluster.wait_healthy(name)
+    assert stalled_gauge(cluster, name) == 0
     assert cluster.client(name).range(b"k").kvs[0].value == b"2"
 
 

@@ -1,7 +1,9 @@
 """Faults of a real member's disk: write errors, wrong bytes, and older copies of its files."""
 
+import os
 import resource
 import shutil
+from contextlib import contextmanager
 
 from tests.system.cluster.harness import events, wait_for
 from tests.system.cluster.history import eventually
@@ -53,12 +55,22 @@ def fail_writes(cluster, name):
     assert cluster.wait_exit(name, REPAIR_S) == 1
 
 
+@contextmanager
+def frozen(cluster, name):
+    """The member changes no file during the block. Its threads stop only some time after the signal."""
+    cluster.pause(name)
+    try:
+        os.waitid(os.P_PID, cluster.members[name].server.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+        yield
+    finally:
+        cluster.resume(name)
+
+
 def copy_data(cluster, name):
     """A copy of a running member's data directory, as a snapshot of its volume would have it."""
     copy = cluster.members[name].directory / "older"
-    cluster.pause(name)
-    shutil.copytree(cluster.members[name].data_dir, copy)
-    cluster.resume(name)
+    with frozen(cluster, name):
+        shutil.copytree(cluster.members[name].data_dir, copy)
     return copy
 
 

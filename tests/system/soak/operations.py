@@ -101,7 +101,8 @@ def kill_leader(load, chance):
         copy = damage.copy_data(cluster, name)
         load.progress(150)  # usually enough for the log to be truncated
     if fault == "wrong bytes while it runs":
-        damage.overwrite(damage.state_files(data_dir), chance)
+        with damage.frozen(cluster, name):  # a repair would move the files away
+            damage.overwrite(damage.state_files(data_dir), chance)
         load.progress(20)
     elif fault and cluster.combination.write_error:
         damage.fail_writes(cluster, name)
@@ -136,7 +137,8 @@ def stall_leader(load, chance):
         with hanging(cluster, name):
             wait_for("another member leads", has_new_leader, SLOW_S)
             wait_for(f"{name} is not ready", lambda: renews(1) or events(cluster, name, "disk_stalled"), SLOW_S)
-            eventually("a write", lambda: client.grant(5))  # a put would be a revision that the history lacks
+            # A put would be a revision that the history lacks.
+            eventually("a write", lambda: renews(1) or client.grant(5))
     cluster.pause(name)
     renews(3)
     cluster.resume(name)

@@ -126,6 +126,14 @@ def test_check_reports_only_beyond_its_threshold(facts: Facts, check: str | None
     assert [name for name, _ in examine(facts)] == ([check] if check else [])
 
 
+@pytest.mark.parametrize(
+    ("make", "summary"), [(cluster, "writes do not commit through m3"), (alone, "writes do not commit")]
+)
+def test_stalled_members_are_named_unless_all_are_stalled(make, summary) -> None:
+    ((_, finding),) = examine(make(are_writes_stalled=True))
+    assert (finding.summary, finding.evidence) == (summary, "trimaran_writes_stalled is 1 on m3")
+
+
 def test_backup_is_not_running_if_only_a_follower_has_it() -> None:
     facts = cluster()
     follower = replace(facts.members[0], last=replace(HEALTHY, backup=Backup()))
