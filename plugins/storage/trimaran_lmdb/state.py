@@ -246,7 +246,10 @@ class LmdbSnapshot:
             with self._file.errors(self._opened.path, "reading a snapshot"):
                 cursor = self._txn.cursor(self._opened.tables[table])
                 found = cursor.set_range(start) if start else cursor.first()
-                return _take(rows_of(cursor), limit) if found else []
+                rows = _take(rows_of(cursor), limit) if found else []
+        if rows and rows[-1][0] < start:  # the next page would begin before this one, without end
+            raise StorageCorruptError(f"{self._opened.path}: the keys of its {table} are out of order")
+        return rows
 
     def end_if_grown(self) -> None:
         """Called by the writer after a commit.

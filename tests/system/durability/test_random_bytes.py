@@ -78,3 +78,20 @@ def test_snapshot_reports_an_invalid_bucket_name_as_damage(tmp_path, storage, na
         closing(CheckedState(plugin.open_state(StorageOptions(tmp_path)))) as state,
     ):
         by_snapshot(state)
+
+
+def test_snapshot_of_lmdb_does_not_loop_at_a_key_that_is_out_of_order(tmp_path):
+    """The cursor returns to such a key if it is the first of its page. A large file is not verified when it opens."""
+    plugin, names = Plugins().storage("lmdb"), [f"bucket{number:02}" for number in range(30)]
+    options = StorageOptions(tmp_path, options=plugin.options_type(verify_bytes_max=0))
+    with closing(CheckedState(plugin.open_state(options))) as state:
+        commit(state, version=STORED_SINCE, **{name: {b"key": b"v" * 900} for name in names})
+    [path] = tmp_path.glob("state-*.mdb")
+    original = path.read_bytes()
+    for name in names:
+        path.write_bytes(re.sub(name.encode() + b"(?=\0key.{0,8}v{900})", b"aaaaaaaa", original, flags=re.DOTALL))
+        with (
+            pytest.raises(StorageCorruptError),
+            closing(CheckedState(plugin.open_state(options))) as state,
+        ):
+            by_snapshot(state)
