@@ -69,6 +69,8 @@ class AsTask:
 
     __slots__ = ()
     user: str
+    #: The stored roles do not apply to this call. Other authorizers do.
+    needs_no_role: bool = False
 
 
 class OnBehalf:

@@ -67,7 +67,9 @@ class CallerResolver:
         field = _token_field(call)
         if field is not None:
             return self._verify(field, call.peer).who
-        user = call.user if isinstance(call, AsTask) else self.port.identify(call)
+        if isinstance(call, AsTask):
+            return MEMBER if call.needs_no_role else Who(_short(call.user), auth.revision)
+        user = self.port.identify(call)
         return NOBODY if not user else Who(_short(user), auth.revision)
 
     def principal(self, call: Call) -> Principal:

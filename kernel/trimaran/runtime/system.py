@@ -40,6 +40,10 @@ class System:
         """If the wait is cancelled, the job continues, and keeps its place in the limiter."""
         return await trio.to_thread.run_sync(job, abandon_on_cancel=True, limiter=limiter)
 
+    def watchdog(self, purpose: str, watch: Callable[[], None]) -> None:
+        """Start a thread that only reports a blocked loop."""
+        threading.Thread(target=watch, name=f"trimaran-{purpose}", daemon=True).start()
+
     def pause(self, seconds: float, until: threading.Event) -> None:
         """Block the calling worker."""
         until.wait(seconds)

@@ -172,7 +172,7 @@ class Machine:
             self._view.get(meta.BUCKET, cluster_version.VERSION_KEY),
             self._view.get(meta.BUCKET, cluster_version.TARGET_KEY),
         )
-        self.times.load(self._view.scan(times.BUCKET))
+        self.times.load(self._view.scan(times.BUCKET), self._view.get(meta.BUCKET, times.SETBACKS_KEY))
         self._load_place()
         interrupted = resume(self.store)
         if interrupted is not None:
@@ -267,11 +267,17 @@ class Machine:
         result = ApplyResult(self.store.revision, body, None, request.request_id)
         if len(self._changes) > unchanged:
             result.written = self._changes[-1]
-            if request.second > self.times.last and self.version.is_timed:  # a downgrade may have overtaken it
-                self.times.record(self._changes[unchanged].main, request.second, self.store.batch)
+            if request.second != self.times.last and self.version.is_timed:  # a downgrade may have overtaken it
+                self._record_time(self._changes[unchanged].main, request.second)
         if self._expired:
             result.expired, self._expired = self._expired, []
         return result
+
+    def _record_time(self, revision: int, second: int) -> None:
+        if second > self.times.last:
+            self.times.record(revision, second, self.store.batch)
+        elif 0 < second < self.times.last - times.TOLERANCE_S and self.version.current >= times.SETBACKS_SINCE:
+            self.times.record_setback(revision, second, self.store.batch)
 
     def _check_understood(self, request: LoggedRequest, entry_term: int) -> None:
         """Called before the entry has any effect: a step to a version that this build does not support stops the
@@ -575,6 +581,8 @@ class Machine:
         # After a downgrade, the state must have nothing that older builds do not know.
         if not self.version.allows(Kind.INCARNATION):
             self.members.forget_incarnations(self.store.batch)
+        if self.version.current < times.SETBACKS_SINCE:
+            self.times.forget_setbacks(self.store.batch)
         if not self.version.is_timed:
             self.times.clear(self.store.batch)
         if not self.version.allows(Kind.LEADER_ONLY):

@@ -1,6 +1,7 @@
 """The times of revisions: for each second with a change, a mark with its first revision.
 
 Owns the bucket "times", which has the marks in pages. Knows no clock: each entry carries the second of its proposal.
+While those seconds are behind the last mark, the times stand still; one key in the bucket "meta" lists these setbacks.
 Invariants: marks ascend in revision and in time, whatever the proposers' clocks do; the pages are equal on all members.
 """
 
@@ -10,19 +11,36 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from struct import Struct
-from typing import Final
+from typing import Final, NamedTuple
 
 from trimaran.mvcc.batch import WriteBatch
+from trimaran.state import meta
+from trimaran.state.version import Version
 
 BUCKET: Final = "times"
 #: A clock that is further behind the last mark than this is not just skewed: it, or an earlier one, is wrong.
 SKEW_MAX_S: Final = 60
+#: A smaller step backwards is no setback: with the default timeouts, a proposal may take 7 s to reach the log.
+TOLERANCE_S: Final = 10
+SETBACKS_KEY: Final = b"trimaranClockSetbacks"
+SETBACKS_SINCE: Final = Version(3, 7, 4)
 
 #: The last page is rewritten with each mark, and a compaction deletes whole pages.
 _PAGE_MARKS: Final = 64
 _PAGE_KEY: Final = Struct(">Q")  # the page's first revision
 #: The first revision, and twice the second. One more means that the times from this revision on are unknown.
 _MARK: Final = Struct(">qq")
+_SETBACK: Final = Struct(">qqq")
+#: Beyond this, the two oldest are merged.
+_SETBACKS_MAX: Final = 32
+
+
+class Setback(NamedTuple):
+    """From `revision` on, clocks showed as little as `lowest`, until a revision had a time after `highest`."""
+
+    revision: int
+    lowest: int
+    highest: int
 
 
 class RevisionTimes:
@@ -32,8 +50,10 @@ class RevisionTimes:
         self.last = 0
         self._revisions = array("q")
         self._stamps = array("q")
+        self._setbacks: list[Setback] = []
 
-    def load(self, pages: Iterable[tuple[bytes, bytes]]) -> None:
+    def load(self, pages: Iterable[tuple[bytes, bytes]], setbacks: bytes | None = None) -> None:
+        self._setbacks = [Setback(each[0], each[1], each[2]) for each in _SETBACK.iter_unpack(setbacks or b"")]
         for _, page in pages:
             for revision, stamp in _MARK.iter_unpack(page):
                 self._revisions.append(revision)
@@ -46,6 +66,23 @@ class RevisionTimes:
         """A revision was made in a second after `last`."""
         self._mark(revision, second << 1, batch)
         self.last = second
+
+    def record_setback(self, revision: int, second: int, batch: WriteBatch) -> None:
+        """A revision was made by a clock that is more than the tolerance behind `last`."""
+        setbacks, new = self._setbacks, Setback(revision, second, self.last)
+        if setbacks and setbacks[-1].highest == self.last and setbacks[-1].lowest <= second:
+            return
+        while setbacks and setbacks[-1].highest >= new.lowest:
+            new = _merged(setbacks.pop(), new)
+        setbacks.append(new)
+        if len(setbacks) > _SETBACKS_MAX:
+            setbacks[:2] = [_merged(setbacks[0], setbacks[1])]
+        batch.put(meta.BUCKET, SETBACKS_KEY, b"".join([_SETBACK.pack(*each) for each in setbacks]))
+
+    def forget_setbacks(self, batch: WriteBatch) -> None:
+        if self._setbacks:
+            self._setbacks = []
+            batch.delete(meta.BUCKET, SETBACKS_KEY)
 
     def interrupt(self, revision: int, batch: WriteBatch) -> None:
         """Revisions from this one up to the next mark have no time, because they were not made from stamped entries."""
@@ -76,6 +113,7 @@ class RevisionTimes:
 
     def clear(self, batch: WriteBatch) -> None:
         self._drop(len(self._revisions), batch)
+        self.forget_setbacks(batch)
         self.last = 0
 
     def _drop(self, count: int, batch: WriteBatch) -> None:
@@ -99,10 +137,31 @@ class RevisionTimes:
         """The last revision that was made before this second began; None if that is unknown."""
         after = bisect_left(self._stamps, second << 1)
         is_last = after == len(self._stamps)
-        revision: int = current if is_last else self._revisions[after] - 1
+        revision = self._revision_before(after, current)
         if revision == 1 or (not is_last and self._second(after) == second) or self.second_of(revision) is not None:
             return revision
         return None
+
+    def candidates(self, second: int, current: int, now: int) -> tuple[int, int] | None:
+        """The first and the last revision that this second may mean, if a wrong clock makes it ambiguous.
+
+        Either the clock was ahead before a setback, or it was behind during it. So the doubt extends from the last mark
+        before both readings to the first one after both. `now` is one more reading.
+        """
+        present = [Setback(current + 1, now, self.last)] if now < self.last - TOLERANCE_S else []
+        after, found = self._marks_until(second - 1), []
+        for each in self._setbacks + present:
+            end = self._marks_until(each.highest)
+            if self._marks_until(each.lowest) <= after <= end:
+                found += [each.revision - 1, self._revision_before(after, current), self._revision_before(end, current)]
+        return (min(found), max(found)) if found and min(found) < max(found) else None
+
+    def _marks_until(self, second: int) -> int:
+        return bisect_right(self._stamps, second << 1 | 1)
+
+    def _revision_before(self, mark: int, current: int) -> int:
+        revision: int = current if mark == len(self._revisions) else self._revisions[mark] - 1
+        return revision
 
     def oldest_second(self, compact_revision: int) -> int | None:
         """The first second at which the state can still be read; None if no time is known."""
@@ -111,6 +170,10 @@ class RevisionTimes:
             return second + 1
         later = range(bisect_right(self._revisions, compact_revision), len(self._revisions))
         return next((found for found in map(self._second, later) if found is not None), None)
+
+
+def _merged(older: Setback, newer: Setback) -> Setback:
+    return Setback(older.revision, min(older.lowest, newer.lowest), newer.highest)
 
 
 def interrupted(pages: Sequence[tuple[bytes, bytes]], revision: int) -> list[tuple[bytes, bytes]]:
@@ -126,3 +189,9 @@ def check_page(key: bytes, page: bytes) -> None:
     """Raises ValueError."""
     if not 0 < len(page) <= _PAGE_MARKS * _MARK.size or len(page) % _MARK.size or page[: _PAGE_KEY.size] != key:
         raise ValueError(f"an invalid page of revision times, with {len(page)} bytes")
+
+
+def check_setbacks(stored: bytes) -> None:
+    """Raises ValueError."""
+    if len(stored) % _SETBACK.size:
+        raise ValueError(f"an invalid list of clock setbacks, with {len(stored)} bytes")

@@ -10,15 +10,17 @@ from typing import Any
 import click
 
 from trimaran.hooks.storage import StorageError
-from trimaran_backup.catalog import Catalog, Target, catalogs, is_archive
-from trimaran_backup.destination import open_destination
-from trimaran_backup.errors import ArchiveError
-from trimaran_backup.files import open_file
+from trimaran_backup.catalog import Catalog, Finding, Target, catalogs, is_archive
+from trimaran_backup.destination import listing
+from trimaran_backup.errors import ArchiveError, MixedHistoriesError
+from trimaran_backup.inspection import Inspector
 from trimaran_backup.names import ArchiveFile
+from trimaran_backup.urls import open_destination
 from trimaran_cli.ctl.grammar import CtlGroup
 from trimaran_cli.ctl.progress import counting
 from trimaran_cli.offline import OfflineCommand
 from trimaran_cli.snapshot_save import key_file_flag
+from trimaran_encrypted import Keyring
 from trimaran_support.journal import Point
 from trimaran_support.s3_url import BACKUP_NAME, S3Url
 from trimaran_support.times import format_time
@@ -33,7 +35,7 @@ def backup() -> None:
 @backup.command(cls=OfflineCommand, context_settings={"show_default": True})
 @click.argument("url")
 @click.option("-w", "--write-out", type=click.Choice(["simple", "json"]), default="simple", help="Output format.")
-@click.option("--verify", is_flag=True, help="Also read every file, and verify its checksum.")
+@click.option("--verify", is_flag=True, help="Read every file, and show what the intact ones restore.")
 @key_file_flag
 def status(url: str, write_out: str, verify: bool, encryption_key_file: Path | None) -> None:
     """Show the revisions and times that the archive at URL can restore. URL is the cluster's --backup-url.
@@ -42,13 +44,14 @@ def status(url: str, write_out: str, verify: bool, encryption_key_file: Path | N
     file is damaged.
     """
     try:
-        found = catalogs(open_destination(url))
+        listed = catalogs(open_destination(url), time.time)
+        found, problems = _verified(listed, keyring_of(encryption_key_file)) if verify else (listed, [])
         if write_out == "json":
             click.echo(json.dumps([_fields(catalog) for catalog in found]))
         else:
             click.echo("\n".join(line for catalog in found for line in _lines(catalog)))
-        if verify:
-            _verify(found, encryption_key_file)
+        if problems:
+            raise ArchiveError("\n".join(problems))
         found[-1].plan(Target())
     except (ArchiveError, StorageError) as error:
         raise click.ClickException(str(error)) from error
@@ -65,7 +68,9 @@ def _lines(catalog: Catalog) -> list[str]:
             lines.append("  gap")
         lines.append(f"  restores {each}; full snapshots: {len(each.snapshots)}")
     if not catalog.ranges:
-        lines.append("  no full snapshot")
+        lines.append("  no usable full snapshot")
+    lines += [f"  a wrong clock makes these times ambiguous: {doubt}" for doubt in catalog.doubts]
+    lines += [f"  {problem}" for problem in catalog.listed_problems()]
     if catalog.tip is not None:
         age_s = int(time.time()) - catalog.tip.second
         lines.append(f"  last updated {format_time(catalog.tip.second)}, {age_s} s ago")
@@ -76,37 +81,33 @@ def _lines(catalog: Catalog) -> list[str]:
 
 def _fields(catalog: Catalog) -> dict[str, Any]:
     def point(end: Point) -> dict[str, int]:
-        return {"revision": end.revision, "time": end.second}
+        return {"revision": end.revision, "time": end.second, "index": end.index}
 
     return {
         "url": str(catalog.folder),
         "ranges": [{"oldest": point(each.start), "newest": point(each.end)} for each in catalog.ranges],
         "complete": catalog.is_complete and catalog.head is not None,
+        "ambiguous": [{"from": each.after_s + 1, "to": each.until_s} for each in catalog.doubts],
+        "unusable": [str(file) for file in catalog.problems],
         "keys": _key_ids(catalog),
     }
 
 
-def _verify(found: list[Catalog], key_file: Path | None) -> None:
-    keys, problems = keyring_of(key_file), []
-    files = [(catalog.folder, file) for catalog in found for file in catalog.files]
-    if keys is None and any(file.key_id for _, file in files):
+def _verified(found: list[Catalog], keys: Keyring | None) -> tuple[list[Catalog], list[str]]:
+    """The catalogs after all their files have been read, and the problems."""
+    if keys is None and any(map(_key_ids, found)):
         raise ArchiveError("the archive is encrypted: --verify needs --encryption-key-file")
-    if keys is not None:
-        missing = {file.key_id for _, file in files} - {"", *keys.file_status()[0]}
-        problems += [
-            f"files with key {each} were not verified, because {key_file} lacks it" for each in sorted(missing)
-        ]
-        files = [(folder, file) for folder, file in files if file.key_id not in missing]
-    with counting("verifying files", len(files)) as progress:
-        for done, (folder, file) in enumerate(files, 1):
+    verified = []
+    for catalog in found:
+        with counting("verifying files", len(catalog.files)) as progress:
             try:
-                with open_file(folder, file, keys if file.key_id else None):
-                    progress(done)
-            except ArchiveError as error:
-                problems.append(str(error))
-    if problems:
-        raise ArchiveError("\n".join(problems))
-    click.echo(f"verified {len(files)} files", err=True)
+                verified.append(Inspector(catalog, keys, accepts_plain=True).verify_all(progress))
+            except MixedHistoriesError as error:
+                verified.append(catalog.with_findings(dict.fromkeys(catalog.files, Finding(str(error)))))
+    problems = list(dict.fromkeys(problem for each in verified for problem in each.problems.values()))
+    if not problems:
+        click.echo(f"verified {sum(len(catalog.files) for catalog in found)} files", err=True)
+    return verified, problems
 
 
 def names_archive(source: Path | S3Url, target: Target) -> bool:
@@ -116,12 +117,14 @@ def names_archive(source: Path | S3Url, target: Target) -> bool:
         raise ArchiveError(f"{source} is part of a continuous backup: pass its folder, with --to or --to-rev")
     if isinstance(source, Path):
         if not is_latest and not source.is_dir():
-            raise ArchiveError(f"{source} is a single snapshot: --to and --to-rev need the --backup-url of a cluster")
+            raise ArchiveError(
+                f"{source} is a single snapshot: --to, --to-rev and --to-index need the --backup-url of a cluster"
+            )
         return source.is_dir()
     if not is_latest:
         return True
     try:
-        names = open_destination(str(source)).names()
+        names = listing(open_destination(str(source)))
     except ArchiveError:
         if source.is_prefix:
             raise

@@ -75,6 +75,11 @@ def status(file: Path | S3Url, write_out: str, encryption_key_file: Path | None)
 @click.argument("file", type=SnapshotSource(dir_okay=True))
 @click.option("--to", type=TimeType(), help="With a continuous backup: restore the state just before this time.")
 @click.option("--to-rev", type=click.IntRange(min=1), help="With a continuous backup: restore this revision.")
+@click.option(
+    "--to-index",
+    type=click.IntRange(min=1),
+    help="With a continuous backup: restore up to this log entry, as printed by the restore of another member.",
+)
 @click.option("--name", default=DEFAULT_NAME, help="Name of the member.")
 @click.option(
     "--data-dir",
@@ -106,6 +111,7 @@ def restore(
     file: Path | S3Url,
     to: float | None,
     to_rev: int | None,
+    to_index: int | None,
     skip_hash_check: bool,
     bump_revision: int,
     mark_compacted: bool,
@@ -120,11 +126,11 @@ def restore(
     FILE may be - for standard input, or an s3:// URL; one that ends in / means the newest backup there.
 
     FILE may also be the --backup-url of a continuous backup. Its latest point is restored, unless --to or --to-rev names
-    another. Restore the same point on every member.
+    another. The command prints the exact point to pass on the other members.
     """
-    if to is not None and to_rev is not None:
-        raise click.UsageError("--to and --to-rev cannot be combined")
-    target = Target(to_rev, None if to is None else int(to))
+    target, point = Target(to_rev, None if to is None else int(to), to_index), None
+    if sum(each is not None for each in target) > 1:
+        raise click.UsageError("--to, --to-rev and --to-index cannot be combined")
     if bump_revision and not mark_compacted:
         raise click.UsageError(f"--bump-revision {bump_revision} requires --mark-compacted")
     if mark_compacted and not bump_revision:
@@ -150,7 +156,11 @@ def restore(
             check_target(config.data_dir)  # before a long download
             if names_archive(file, target):
                 with counting("replaying files") as progress:
-                    restored = restore_archive(str(file), target, config, keys, bump_revision, progress)
+                    restored, point, problems = restore_archive(
+                        str(file), target, config, keys, bump_revision, progress
+                    )
+                for problem in problems:
+                    click.echo(f"Warning: {problem}", err=True)
             else:
                 with local_file(file) as path:
                     restored = run_restore(
@@ -169,3 +179,6 @@ def restore(
         f"restored {config.data_dir}: revision {restored.revision}, {restored.records} records, "
         f"member {config.name} ({restored.member_id:x}) of cluster {restored.cluster_id:x}"
     )
+    if point is not None:
+        flag = f"--to-rev {point.revision}" if point.log_index is None else f"--to-index {point.log_index}"
+        click.echo(f"restore the other members with: {flag}")

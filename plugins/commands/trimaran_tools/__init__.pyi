@@ -6,6 +6,7 @@ from trimaran_tools.restore import restore_state as restore_state
 from trimaran_tools.snapshot_file import Pairs as Pairs
 from trimaran_tools.snapshot_file import RestoreError as RestoreError
 from trimaran_tools.stored_state import CLOCK_SKEW_MAX_S as CLOCK_SKEW_MAX_S
+from trimaran_tools.stored_state import CLOCK_TOLERANCE_S as CLOCK_TOLERANCE_S
 from trimaran_tools.stored_state import Replay as Replay
 from trimaran_tools.stored_state import ReplayError as ReplayError
 from trimaran_tools.stored_state import StoredKeys as StoredKeys

@@ -193,7 +193,8 @@ def _buckets(pairs: Pairs, initial: Sequence[membership.MemberInfo], cluster: in
     batch.put(meta.BUCKET, meta.CONF_STATE_KEY, meta.encode_conf_state(conf))
     batch.put(meta.BUCKET, meta.APPLIED_KEY, meta.encode_applied(RESTORED_INDEX, _ENTRY_TERM))
     if kept.get(times.BUCKET):  # older releases must refuse this state
-        batch.put(meta.BUCKET, cluster_version.VERSION_KEY, cluster_version.encode_version(SINCE[Kind.TIMED]))
+        version = times.SETBACKS_SINCE if times.SETBACKS_KEY in dict(kept[meta.BUCKET]) else SINCE[Kind.TIMED]
+        batch.put(meta.BUCKET, cluster_version.VERSION_KEY, cluster_version.encode_version(version))
     for bucket, changed in batch.pairs.items():
         kept.setdefault(bucket, []).extend((key, value) for key, value in changed.items() if value is not None)
     return {bucket: sorted(held) for bucket, held in kept.items()}

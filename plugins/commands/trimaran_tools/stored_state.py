@@ -23,6 +23,8 @@ from trimaran_tools.value_cache import VALUE_CACHE_BYTES
 
 #: How far the time of an entry may be ahead of another clock before one of the clocks counts as wrong, in seconds.
 CLOCK_SKEW_MAX_S: Final = times.SKEW_MAX_S
+#: A clock that goes back by more than this makes times ambiguous, in seconds.
+CLOCK_TOLERANCE_S: Final = times.TOLERANCE_S
 _EXPIRIES: Final = (Kind.LEADER_ONLY, Kind.LEASE_EXPIRE)
 
 

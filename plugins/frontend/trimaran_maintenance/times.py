@@ -33,7 +33,17 @@ def _reply(call: ServedCall, request: TimesRequest) -> None:
     response.seconds.extend([(recorded.second_of(each) or 0) if each in known else 0 for each in request.revisions])
     if response.recording:
         found = (recorded.revision_at(request.second, store.revision) or 0) if request.second > 0 else 0
+        candidates = recorded.candidates(request.second, store.revision, response.now) if request.second > 0 else None
+        if candidates is not None and candidates[1] in known:
+            raise _ambiguous(*candidates, found)
         response.revision = found if found in known else 0
         response.oldest_second = recorded.oldest_second(store.compact_revision) or 0
         response.newest_second = recorded.last
     reply_now(call, response)
+
+
+def _ambiguous(first: int, last: int, recorded: int) -> StatusError:
+    """An error rather than a field, which older clients would ignore."""
+    text = f"that time is ambiguous, because a member's clock was wrong: the candidates are revisions {first} to {last}"
+    hint = f", and the recorded times give {recorded}" if recorded else ""
+    return StatusError(StatusCode.FAILED_PRECONDITION, text + hint, retry_safe=True)

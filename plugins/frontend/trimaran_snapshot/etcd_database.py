@@ -124,9 +124,12 @@ def _record(key: bytes, value: bytes) -> Revision:
 
 
 def _meta(key: bytes, value: bytes) -> _Pair | None:
-    if key not in _COMPACTIONS:
+    if key == times.SETBACKS_KEY:
+        times.check_setbacks(value)
+    elif key in _COMPACTIONS:
+        revision_of(value)
+    else:
         return None
-    revision_of(value)
     return key, value
 
 

@@ -93,7 +93,7 @@ def _meta(source: DumpSource, last_revision: int) -> Iterator[_Pair]:
 
 
 def _meta_pairs(key: bytes, value: bytes) -> Iterator[_Pair]:
-    if key in (store.SCHEDULED_COMPACT_KEY, store.FINISHED_COMPACT_KEY):
+    if key in (store.SCHEDULED_COMPACT_KEY, store.FINISHED_COMPACT_KEY, times.SETBACKS_KEY):
         yield key, value
     elif key == meta.APPLIED_KEY:
         index, term = meta.decode_applied(value)

@@ -45,6 +45,7 @@ _METRICS: Final = _COUNTERS | {
     "etcd_server_quota_backend_bytes",
     "etcd_server_version",
     "trimaran_backup_active",
+    "trimaran_backup_lag_seconds",
     "trimaran_backup_newest_timestamp_seconds",
     "trimaran_build_info",
     "trimaran_comparison_incomplete_seconds",

@@ -1,7 +1,8 @@
 """The task `backup`: archives full snapshots and the log entries between them. See docs/backup.md.
 
-archiver.py is the task, with changes.py and snapshots.py as its two halves. names.py and files.py define the archive's
-format, and destination.py where it is kept. catalog.py plans a restore, which replay.py and recovery.py carry out.
+archiver.py is the task, with changes.py and reviews.py as its two halves; a review adds snapshots (snapshots.py) and
+deletes files (expiry.py). names.py, files.py and ages.py define the archive's format, and destination.py where it is kept.
+catalog.py decides what can be restored, inspection.py reads the files, and replay.py and recovery.py carry out a restore.
 """
 
 from __future__ import annotations

@@ -2,70 +2,107 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
 import trio
 
-from trimaran.api.errors import ApiError
+from trimaran.api.errors import ApiError, PermissionDenied
 from trimaran.client import Client
 from trimaran.failures import failures_of
+from trimaran.hooks.storage import StorageError
 from trimaran.hooks.tasks import Family, TaskOptions, counter, gauge
 from trimaran_backup.changes import Changes
-from trimaran_backup.destination import open_destination
+from trimaran_backup.errors import ArchiveError
 from trimaran_backup.options import BackupOptions
-from trimaran_backup.run import Counters, Run
-from trimaran_backup.snapshots import Snapshots
+from trimaran_backup.reviews import Reviews, record_ages
+from trimaran_backup.run import Environment, Memory, Run
 from trimaran_encrypted import Keyring
-from trimaran_encrypted.cipher import Key
 from trimaran_support.journal import Point
 
-#: Each half uses one. The others are for abandoned ones, which a hanging destination would accumulate.
-_THREADS_MAX: Final = 8
+#: How long the end of a run waits for its last upload, and how long the member's stop does.
+FLUSH_S = 2.0
+STOP_S = 10.0
 _NO_POINT: Final = Point(0, 0, 0, 0)
 
 
 class Archiver:
     """Raises ArchiveError for an invalid URL, and StorageError for an invalid key file."""
 
-    def __init__(self, given: TaskOptions) -> None:
+    def __init__(self, given: TaskOptions, environment: Environment | None = None) -> None:
         self._options: BackupOptions = given.options
         self._log = given.log
-        self._destination = open_destination(self._options.url)
+        self._environment = environment or Environment()
+        self._destination = self._environment.destination(self._options.url)
         self._keys = Keyring(Path(self._options.key_file), given.log) if self._options.key_file else None
         store = {name.replace("-", "_"): value for name, value in given.wrappers.get("encrypted", {}).items()}
         self._store_key_file = Path(store["key_file"]).absolute() if "key_file" in store else None
-        self._counters = Counters()
-        self._threads = trio.CapacityLimiter(_THREADS_MAX)
+        self._memory = Memory()
         self._run: Run | None = None
 
-    def _active_key(self) -> Key | None:
+    def _keyring(self) -> Keyring | None:
         if self._keys is None and self._store_key_file is not None:  # the store has checked this file at startup
             self._keys = Keyring(self._store_key_file, self._log)
-        return None if self._keys is None else self._keys.active()
+        return self._keys
+
+    def _new_run(self, client: Client) -> Run:
+        return Run(client, self._environment, self._destination, self._options, self._keyring, self._log, self._memory)
 
     async def __call__(self, client: Client) -> None:
-        run = Run(client, self._destination, self._options, self._active_key, self._log, self._counters, self._threads)
-        self._run = run
+        run = self._run = self._new_run(client)
+        changes, is_denied = Changes(run), False
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(Changes(run).archive)
-                nursery.start_soon(Snapshots(run).archive)
+                nursery.start_soon(changes.repeat)
+                nursery.start_soon(Reviews(run).repeat)
         except* ApiError as failed:
-            self._counters.failures += 1
+            self._memory.failures += 1
+            is_denied = failed.subgroup(PermissionDenied) is not None
             raise failures_of(failed)[0] from None
         finally:
             self._run = None
+            self._memory.complete_id = run.position.timeline_id if run.position and run.is_complete else ""
+            if not is_denied:  # if the quorum is lost, no other member takes over
+                with self._last_attempt(FLUSH_S):
+                    await changes.flush()
+
+    async def at_stop(self, client: Client, is_leader: bool) -> None:
+        """Every member archives the writes that it has acknowledged. Only the leader begins a timeline or a snapshot."""
+        run = self._new_run(client)
+        changes = Changes(run)
+        with self._last_attempt(STOP_S):
+            position = await changes.flush()
+            if is_leader:
+                if position is None or position.timeline_id != self._memory.complete_id:
+                    position = await changes.resume()
+                    await Reviews(run).complete(position)
+                await record_ages(run, position.folder)
+
+    @contextmanager
+    def _last_attempt(self, limit_s: float) -> Iterator[None]:
+        problem = f"it took more than {limit_s:g} s"
+        with trio.move_on_after(limit_s) as scope:
+            scope.shield = True
+            try:
+                yield
+            except (ArchiveError, StorageError, ApiError) as error:
+                problem = str(error)
+            else:
+                return
+        self._log.warning("backup_not_flushed", error=problem, next_step="the next leader archives the rest")
 
     def metrics(self) -> Sequence[Family]:
-        run, counters = self._run, self._counters
+        run, memory = self._run, self._memory
         families = [
             gauge("trimaran_backup_active", "Whether this member is archiving.", int(run is not None)),
-            counter("trimaran_backup_failures_total", "Failed attempts to update the archive.", counters.failures),
-            counter("trimaran_backup_gaps_total", "Times that changes were missed by the archive.", counters.gaps),
+            counter("trimaran_backup_failures_total", "Failed attempts to update the archive.", memory.failures),
+            counter("trimaran_backup_gaps_total", "Times that changes were missed by the archive.", memory.gaps),
         ]
         if run is not None:
+            text = "Time since this member last extended what the archive can restore, or began to archive."
+            families.append(gauge("trimaran_backup_lag_seconds", text, trio.current_time() - run.current_at))
             for end, point in (("oldest", run.oldest or _NO_POINT), ("newest", run.newest or _NO_POINT)):
                 text = f"of the {end} point that the archive can restore; 0 if there is none."
                 families.append(gauge(f"trimaran_backup_{end}_timestamp_seconds", f"Unix time {text}", point.second))

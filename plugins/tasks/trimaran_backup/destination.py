@@ -1,19 +1,23 @@
-"""Where an archive is kept: a directory or an S3 prefix. Knows nothing of the files' contents.
+"""Where an archive is kept: the interface of a directory and of an S3 prefix. Knows nothing of the files' contents.
 
-All methods block, and raise ArchiveError. Invariant: a file appears under its name complete and durable, or not at all.
+All methods block, and raise ArchiveError. Each does a bounded amount of work, so that it can have a deadline.
+Invariant: a file appears under its name complete and durable, or not at all.
 """
 
 from __future__ import annotations
 
-import re
-from typing import BinaryIO, Final, Protocol
+from collections.abc import Iterator
+from typing import Protocol
 
-from trimaran_backup.directory import Directory
-from trimaran_backup.errors import ArchiveError
-from trimaran_support.s3_url import SCHEME
 
-#: Also a mistyped URL, such as s3:/bucket, which must not become a local directory.
-_HAS_SCHEME: Final = re.compile(r"\s*([a-z][a-z0-9+]*:/|s3:|s3//)", re.IGNORECASE)
+class Download(Protocol):
+    def read(self, size: int, /) -> bytes: ...
+
+    def seekable(self) -> bool: ...
+
+    def seek(self, offset: int, whence: int, /) -> int: ...
+
+    def close(self) -> None: ...
 
 
 class Upload(Protocol):
@@ -31,8 +35,11 @@ class Upload(Protocol):
 class Destination(Protocol):
     """Its `str` is its URL, with a trailing slash."""
 
-    def names(self) -> list[str]:
-        """The files, and the folders with a trailing slash. A missing folder is empty."""
+    def pages(self) -> Iterator[dict[str, str]]:
+        """The files, and the folders with a trailing slash. A missing folder is empty.
+
+        The value is empty, unless the listing shows why the file probably cannot be read.
+        """
         ...
 
     def folder(self, name: str) -> Destination: ...
@@ -47,8 +54,8 @@ class Destination(Protocol):
 
     def create(self, name: str) -> Upload: ...
 
-    def open(self, name: str) -> BinaryIO:
-        """A seekable local file, which the caller must close."""
+    def open(self, name: str) -> Download:
+        """The caller must close it. Raises UnusableError if the file is missing."""
         ...
 
     def delete(self, name: str) -> None:
@@ -56,12 +63,5 @@ class Destination(Protocol):
         ...
 
 
-def open_destination(url: str) -> Destination:
-    """Only checks the URL, without any I/O."""
-    if url.startswith(SCHEME):
-        from trimaran_backup.s3 import S3Prefix
-
-        return S3Prefix.parse(url)
-    if not url or _HAS_SCHEME.match(url):
-        raise ArchiveError("the backup URL must be the path of a directory, or s3://BUCKET/PREFIX/")
-    return Directory.parse(url)
+def listing(folder: Destination) -> dict[str, str]:
+    return {name: problem for page in folder.pages() for name, problem in page.items()}

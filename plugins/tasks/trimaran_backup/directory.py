@@ -1,23 +1,33 @@
-"""A directory as the destination of an archive. Only its owner may read what is created in it."""
+"""A directory as the destination of an archive.
+
+What is created in it is private, unless the directory is shared: its group may write to it. Members can then run as
+different users of that group.
+"""
 
 from __future__ import annotations
 
+import errno
 import os
+import stat
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
+from itertools import islice
 from pathlib import Path
 from tempfile import mkstemp
-from typing import BinaryIO, Final
+from typing import Final
 
 from trimaran.disk.fsync import fsync_data, fsync_dir, fsync_file
 from trimaran.disk.paced import SYNC_BYTES
 from trimaran.disk.space import RESERVE_BYTES
-from trimaran_backup.errors import ArchiveError
+from trimaran_backup.errors import ArchiveError, ForbiddenError, UnusableError
 
 _PART_PREFIX: Final = ".part-"
 #: A partial file that has not changed for this long was left by a crash.
 _ABANDONED_S: Final = 3600
+_PAGE_NAMES: Final = 1000
+_SHARING_ADVICE: Final = "if members run as different users, give the directory and its contents to their common group"
 
 
 class Directory:
@@ -33,12 +43,12 @@ class Directory:
     def __str__(self) -> str:
         return os.path.join(self._path, "")
 
-    def names(self) -> list[str]:
+    def pages(self) -> Iterator[dict[str, str]]:
         if os.path.isfile(self._path):
             raise ArchiveError(f"{self._path} is a file, but a continuous backup is a directory")
         with _reported(f"list {self}"), suppress(FileNotFoundError), os.scandir(self._path) as found:
-            return [each.name + "/" * each.is_dir() for each in found]
-        return []
+            while page := {each.name + "/" * each.is_dir(): "" for each in islice(found, _PAGE_NAMES)}:
+                yield page
 
     def folder(self, name: str) -> Directory:
         return Directory(self._path / name)
@@ -46,7 +56,11 @@ class Directory:
     def make(self) -> None:
         with _reported(f"create {self}"):
             for path in reversed([each for each in (self._path, *self._path.parents) if not each.exists()]):
-                path.mkdir(0o700, exist_ok=True)
+                with suppress(FileExistsError):  # another member was faster
+                    path.mkdir(0o700)
+                    # A folder above the archive may be writable by a group for other reasons.
+                    if path == self._path or path.parent.stat().st_mode & stat.S_ISGID:
+                        _share(path, 0o2770)
                 fsync_dir(path.parent)
 
     def tidy(self) -> None:
@@ -59,13 +73,47 @@ class Directory:
     def create(self, name: str) -> _Upload:
         return _Upload(self._path / name)
 
-    def open(self, name: str) -> BinaryIO:
-        with _reported(f"read {self}{name}"):
-            return (self._path / name).open("rb")
+    def open(self, name: str) -> _Download:
+        return _Download(self._path / name)
 
     def delete(self, name: str) -> None:
         with _reported(f"delete {self}{name}"):
             (self._path / name).unlink(missing_ok=True)
+
+
+def _share(path: Path, mode: int) -> None:
+    """Give the group of a shared folder access to a new entry. That stays private if its owner is not in the group."""
+    parent = path.parent.stat()
+    if parent.st_mode & stat.S_IWGRP and not parent.st_mode & stat.S_ISVTX:
+        try:
+            if path.stat().st_gid != parent.st_gid:
+                os.chown(path, -1, parent.st_gid)
+            path.chmod(mode)
+        except OSError as error:  # some network file systems have fixed permissions
+            if error.errno not in (errno.EPERM, errno.EACCES, errno.EINVAL, errno.ENOTSUP, errno.ENOSYS):
+                raise
+
+
+class _Download:
+    def __init__(self, path: Path) -> None:
+        self._reading = partial(_reported, f"read {path}", (errno.ENOENT, errno.EIO, errno.EBADMSG))
+        with self._reading():
+            self._file = path.open("rb", buffering=0)
+
+    def read(self, size: int) -> bytes:
+        with self._reading():
+            return self._file.read(size)
+
+    def seekable(self) -> bool:
+        return True
+
+    def seek(self, offset: int, whence: int) -> int:
+        with self._reading():
+            return self._file.seek(offset, whence)
+
+    def close(self) -> None:
+        with self._reading():
+            self._file.close()
 
 
 class _Upload:
@@ -91,6 +139,7 @@ class _Upload:
     def commit(self) -> None:
         with _reported(f"write {self._target}"):
             self._file.flush()
+            _share(Path(self._part), 0o660)
             fsync_file(self._file.fileno())
             self._file.close()
             os.replace(self._part, self._target)
@@ -104,8 +153,11 @@ class _Upload:
 
 
 @contextmanager
-def _reported(action: str) -> Iterator[None]:
+def _reported(action: str, unusable_errnos: tuple[int, ...] = ()) -> Iterator[None]:
     try:
         yield
+    except PermissionError as error:
+        raise ForbiddenError(f"cannot {action}: {error.strerror}; {_SHARING_ADVICE}") from error
     except OSError as error:
-        raise ArchiveError(f"cannot {action}: {error.strerror or error}") from error
+        kind = UnusableError if error.errno in unusable_errnos else ArchiveError
+        raise kind(f"cannot {action}: {error.strerror or error}") from error

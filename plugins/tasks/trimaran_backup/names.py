@@ -14,6 +14,8 @@ from trimaran_support.journal import Point
 
 #: A small file that is replaced at every interval. It has the name that a file with the newest point would have.
 HEAD: Final = "head"
+#: A small file with the ages of the snapshots (ages.py).
+AGES: Final = "ages"
 
 _FOLDER: Final = re.compile(r"(\d{3,9})-([0-9a-f]{1,16})-([0-9a-f]{8})/", re.ASCII)
 _FILE: Final = re.compile(

@@ -6,10 +6,13 @@ member with this state, and memory for its index.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import time
+from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import NamedTuple
 
 import trio
 
@@ -17,26 +20,32 @@ from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StateSnapshot, StateStore, StorageOptions
 from trimaran.mvcc.revision import Revision
 from trimaran.node import NodeConfig
-from trimaran_backup.catalog import Catalog, Plan, only_catalog
-from trimaran_backup.catalog import Target as Target
-from trimaran_backup.destination import open_destination
-from trimaran_backup.replay import replay
+from trimaran_backup.catalog import only_catalog
+from trimaran_backup.inspection import Inspector, Progress, no_progress
+from trimaran_backup.ranges import Target as Target
+from trimaran_backup.replay import Rebuilt, rebuilt
+from trimaran_backup.urls import open_destination
 from trimaran_encrypted import Encryption, Keyring
 from trimaran_tools import Pairs, ReadState, Restored, StateSource, StoredKeys, restore_state
 
-Progress = Callable[[int], None]
+
+class RestoredPoint(NamedTuple):
+    """See replay.Rebuilt for `point` and `problems`."""
+
+    restored: Restored
+    point: Target
+    problems: list[str]
 
 
-def _no_progress(_files: int) -> None:
-    return
+def _inspector(url: str, keys: Keyring | None) -> Inspector:
+    return Inspector(only_catalog(open_destination(url), time.time), keys)
 
 
 @contextmanager
 def recover(url: str, target: Target, keys: Keyring | None = None) -> Iterator[StoredKeys]:
     """Raises ArchiveError, StorageError."""
-    catalog = only_catalog(open_destination(url))
-    with _rebuilt(catalog, catalog.plan(target), target, keys, None, _no_progress) as state:
-        yield StoredKeys(state)
+    with rebuilt(_inspector(url, keys), target, partial(_scratch_state, keys, None), no_progress) as found:
+        yield StoredKeys(found.state)
 
 
 def restore_archive(
@@ -45,18 +54,20 @@ def restore_archive(
     config: NodeConfig,
     keys: Keyring | None = None,
     bump_revision: int = 0,
-    progress: Progress = _no_progress,
-) -> Restored:
+    progress: Progress = no_progress,
+) -> RestoredPoint:
     """Like trimaran_tools.restore_snapshot, and also raises ArchiveError."""
-    catalog = only_catalog(open_destination(url))
-    plan = catalog.plan(target)
+    results: list[Rebuilt] = []
 
     @contextmanager
     def opened(scratch: Path) -> Iterator[ReadState]:
-        with _rebuilt(catalog, plan, target, keys, scratch, progress) as state, ExitStack() as snapshots:
-            yield lambda: _parts(snapshots.enter_context(closing(state.snapshot())))
+        empty_state = partial(_scratch_state, keys, scratch)
+        with rebuilt(_inspector(url, keys), target, empty_state, progress) as found, ExitStack() as snapshots:
+            results.append(found)
+            yield lambda: _parts(snapshots.enter_context(closing(found.state.snapshot())))
 
-    return trio.run(restore_state, StateSource(url, opened), config, bump_revision)
+    restored = trio.run(restore_state, StateSource(url, opened), config, bump_revision)
+    return RestoredPoint(restored, results[0].point, results[0].problems)
 
 
 def _parts(snapshot: StateSnapshot) -> tuple[Pairs, Iterator[Revision]]:
@@ -64,13 +75,10 @@ def _parts(snapshot: StateSnapshot) -> tuple[Pairs, Iterator[Revision]]:
 
 
 @contextmanager
-def _rebuilt(
-    catalog: Catalog, plan: Plan, target: Target, keys: Keyring | None, scratch: Path | None, progress: Progress
-) -> Iterator[StateStore]:
-    with TemporaryDirectory(prefix="trimaran-", dir=scratch) as folder:
+def _scratch_state(keys: Keyring | None, parent: Path | None) -> Iterator[StateStore]:
+    with TemporaryDirectory(prefix="trimaran-", dir=parent) as folder:
         open_state = Plugins().storage("sqlite").open_state
         assert open_state is not None
         plain = open_state(StorageOptions(Path(folder)))
         with closing(plain if keys is None else Encryption(keys).wrap_state(plain)) as state:
-            replay(catalog, plan, target, keys, state, progress)
             yield state

@@ -5,68 +5,67 @@ Invariant: the result is a state that the cluster had, or ArchiveError is raised
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Generator
-from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import closing
-from typing import Final
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, closing, contextmanager
+from typing import Final, NamedTuple
 
 from trimaran.hooks.storage import StateStore
 from trimaran.order import Entry, EntryKind
-from trimaran_backup.catalog import Catalog, Plan, Target, diverged
-from trimaran_backup.errors import ArchiveError
-from trimaran_backup.files import LINK_BYTES, open_file
+from trimaran_backup.catalog import Catalog, diverged
+from trimaran_backup.errors import ArchiveError, UnusableError
+from trimaran_backup.files import LINK_BYTES
+from trimaran_backup.inspection import Inspector, Progress
 from trimaran_backup.names import ArchiveFile
-from trimaran_encrypted import Keyring
-from trimaran_support.journal import decode_entries, fingerprint
-from trimaran_support.times import format_time
-from trimaran_tools import CLOCK_SKEW_MAX_S, Replay, ReplayError, install_snapshot, proposed_second
+from trimaran_backup.ranges import Plan, Target
+from trimaran_support.journal import decode_entries
+from trimaran_tools import Replay, ReplayError, install_snapshot, proposed_second
 
-#: Files that are downloaded ahead: most are small, so the time goes to round trips.
-_AHEAD: Final = 8
 _COMMIT_ENTRIES: Final = 10_000
 
 
-def replay(
-    catalog: Catalog,
-    plan: Plan,
-    target: Target,
-    keys: Keyring | None,
-    state: StateStore,
-    progress: Callable[[int], None],
-) -> int:
-    """Fill the empty `state`, and return its revision. `progress` gets the number of files done. Blocks.
+class Rebuilt(NamedTuple):
+    """`point` names exactly this state, also later and on other machines. `problems` are those of the files avoided."""
 
-    Raises ArchiveError, StorageError.
-    """
+    state: StateStore
+    point: Target
+    problems: list[str]
+
+
+@contextmanager
+def rebuilt(
+    inspector: Inspector,
+    target: Target,
+    empty_state: Callable[[], AbstractContextManager[StateStore]],
+    progress: Progress,
+) -> Iterator[Rebuilt]:
+    """If a file turns out to be unusable, this starts again with the others. Blocks. Raises ArchiveError, StorageError."""
+    while True:
+        plan = inspector.updated().plan(target)
+        with empty_state() as state:
+            try:
+                point = _replay(inspector, plan, target, state, progress)
+            except UnusableError:
+                continue  # the inspector has noted it, so the next plan differs
+            catalog = inspector.updated()
+            catalog.plan(target)  # the entries may have shown that the time is ambiguous
+            yield Rebuilt(state, point, catalog.listed_problems())
+            return
+
+
+def _replay(inspector: Inspector, plan: Plan, target: Target, state: StateStore, progress: Progress) -> Target:
     try:
-        with open_file(catalog.folder, plan.snapshot, keys) as (snapshot, _):
+        with inspector.open(plan.snapshot) as (snapshot, _):
             install_snapshot(snapshot, state)
-        run = _ArchiveReplay(catalog, target, state)
-        run.check(plan.snapshot)
-        with closing(_bodies(catalog, plan.changes, keys)) as bodies:
+        run = _ArchiveReplay(inspector.catalog, target, state)
+        run.end_file(plan.snapshot)
+        with closing(inspector.map(inspector.changes, plan.changes)) as bodies:
             for done, file in enumerate(plan.changes, 1):
                 progress(done)
                 if not run.apply_file(file, next(bodies)):
-                    break
+                    return run.finish(is_passed=True)
+        return run.finish(is_passed=False)
     except ReplayError as error:
-        raise ArchiveError(f"cannot replay {catalog.folder}: {error}") from error
-    return run.finish()
-
-
-def _bodies(catalog: Catalog, files: list[ArchiveFile], keys: Keyring | None) -> Generator[bytes, None, None]:
-    def read(file: ArchiveFile) -> bytes:
-        with open_file(catalog.folder, file, keys) as (opened, size):
-            return opened.read(size)
-
-    with ThreadPoolExecutor(_AHEAD) as pool:
-        pending: deque[Future[bytes]] = deque()
-        for file in files:
-            pending.append(pool.submit(read, file))
-            if len(pending) == _AHEAD:
-                yield pending.popleft().result()
-        while pending:
-            yield pending.popleft().result()
+        raise ArchiveError(f"cannot replay {inspector.catalog.folder}: {error}") from error
 
 
 class _ArchiveReplay:
@@ -79,41 +78,29 @@ class _ArchiveReplay:
         self._folder = catalog.folder
         self._target = target
         self._replay = Replay(state)
-        #: By index, the files that end there. This also checks those that overlap, and are not read.
-        self._ends = {file.end.index: file for file in catalog.files if file.end.fingerprint}
-        self._fingerprint = 0
+        self._committed_index = 0
         #: An entry from the target's second or later was applied. It counts only if an earlier revision follows it.
         self._is_held = False
 
-    def check(self, file: ArchiveFile) -> None:
-        """The state must be at the end of this file."""
+    def end_file(self, file: ArchiveFile) -> None:
         if (self._replay.applied_index, self._replay.revision) != (file.end.index, file.end.revision):
             raise diverged(self._folder, file)
-        self._fingerprint = file.end.fingerprint
+        self._commit()
 
     def apply_file(self, file: ArchiveFile, body: bytes) -> bool:
-        """False once the target is reached."""
-        link = int.from_bytes(body[:LINK_BYTES])
+        """False once the target is passed."""
         applied = self._replay.applied_index
-        if file.end.index <= applied:
-            return True
         for entry in decode_entries(body[LINK_BYTES:], file.first_index):
-            if entry.index <= applied:
-                link = fingerprint(entry)
-                continue
-            if entry.index == applied + 1 and link and self._fingerprint not in (0, link):
-                raise diverged(self._folder, file)
-            ending = self._ends.get(entry.index)
-            if ending is not None and ending.end.fingerprint != fingerprint(entry):
-                raise diverged(self._folder, ending)
-            if not self._apply(entry, file):
+            if entry.index > applied and not self._apply(entry, file):
                 return False
-        self.check(file)
-        self._commit()
+        self.end_file(file)
         return True
 
     def _apply(self, entry: Entry, file: ArchiveFile) -> bool:
-        revision, second = self._target
+        revision, second, index = self._target
+        if index is not None and entry.index > index:
+            self._commit()
+            return False
         if entry.index % _COMMIT_ENTRIES == 0:
             self._commit()
         if second is not None and entry.data and entry.kind is not EntryKind.CONFIG:
@@ -130,18 +117,16 @@ class _ArchiveReplay:
         self._replay.apply(entry)
         if self._replay.revision == before:
             return True
-        if proposed >= second > file.end.second and proposed > file.end.second + CLOCK_SKEW_MAX_S:
-            raise ArchiveError(
-                f"cannot tell what happened before {format_time(second)}, because a member's clock was wrong: revision "
-                f"{before + 1} has the time {format_time(proposed)}, but was archived at {format_time(file.end.second)}. "
-                "Use --to-rev"
-            )
         self._is_held = proposed >= second
         return not self._is_held
 
     def _commit(self) -> None:
         if not self._is_held:
             self._replay.commit()
+            self._committed_index = self._replay.applied_index
 
-    def finish(self) -> int:
-        return self._replay.finish()
+    def finish(self, *, is_passed: bool) -> Target:
+        """A revision is exact once the next one exists, and may be in the middle of an entry."""
+        self._replay.finish()
+        is_exact = is_passed and self._target.revision is not None
+        return self._target if is_exact else Target(log_index=self._committed_index)

@@ -1,28 +1,70 @@
-"""What the two halves of the task share while this member is archiving."""
+"""What the parts of the task share while this member is archiving."""
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 import trio
 from google.protobuf.wrappers_pb2 import BytesValue
 
 from trimaran.client import Client
 from trimaran.hooks.log import Logger
+from trimaran_backup.ages import Ages
+from trimaran_backup.catalog import Catalog, Finding
 from trimaran_backup.destination import Destination
+from trimaran_backup.inspection import Inspector
+from trimaran_backup.names import ArchiveFile, Timeline
 from trimaran_backup.options import BackupOptions
+from trimaran_backup.urls import open_destination
+from trimaran_encrypted import Keyring
 from trimaran_encrypted.cipher import Key
 from trimaran_support.journal import Point, Query
 
 T = TypeVar("T")
 
+#: Each half uses one. The others are for abandoned ones, which end at the destination's deadline.
+_THREADS_MAX: Final = 8
+
+
+class Environment:
+    """What the task needs besides its client and trio's clock. The simulator replaces it."""
+
+    def __init__(self) -> None:
+        self._threads = trio.CapacityLimiter(_THREADS_MAX)
+
+    def destination(self, url: str) -> Destination:
+        return open_destination(url)
+
+    async def in_thread(self, work: Callable[[], T]) -> T:
+        """A destination that hangs must not delay a cancellation, so the thread is abandoned then."""
+        return await trio.to_thread.run_sync(work, abandon_on_cancel=True, limiter=self._threads)
+
+    def in_background(self, work: Callable[[], None]) -> None:
+        trio.lowlevel.start_thread_soon(work, lambda outcome: outcome.unwrap())
+
+    def new_timeline_id(self) -> str:
+        return secrets.token_hex(4)
+
 
 @dataclass(slots=True)
-class Counters:
+class Memory:
+    """What a member keeps from one run to the next.
+
+    Attributes:
+        begun: a new timeline until it is written to. A failed upload may still arrive, so a retry must use the same one.
+        abandoned: the IDs of timelines to which another history has written.
+        complete_id: the ID of the timeline whose tip could be restored when the last run ended.
+    """
+
     failures: int = 0
     gaps: int = 0
+    ages: Ages = field(default_factory=Ages)
+    begun: Timeline | None = None
+    abandoned: set[str] = field(default_factory=set)
+    complete_id: str = ""
 
 
 class Position(NamedTuple):
@@ -36,33 +78,50 @@ class Position(NamedTuple):
 @dataclass(slots=True)
 class Run:
     """Attributes:
-    active_key: blocks, and raises StorageError. It returns None if the archive is not encrypted.
-    position: None until the destination has been written to.
+    keys: blocks, and raises StorageError. It returns None if the archive is not encrypted.
+    position: None until a timeline is known to belong to this cluster's history.
     oldest, newest: the ends of what can be restored.
+    current_at: the monotonic time when `newest` last advanced, or the run began.
     is_complete: the tip can be restored, as far as is known.
+    findings: the files that this run has found unusable.
     review: set if the archive may need a full snapshot.
     """
 
     client: Client
+    environment: Environment
     destination: Destination
     options: BackupOptions
-    active_key: Callable[[], Key | None]
+    keys: Callable[[], Keyring | None]
     log: Logger
-    counters: Counters
-    threads: trio.CapacityLimiter
+    memory: Memory
     position: Position | None = None
     oldest: Point | None = None
     newest: Point | None = None
+    current_at: float = field(default_factory=trio.current_time)
     is_complete: bool = False
+    findings: dict[ArchiveFile, Finding] = field(default_factory=dict)
     review: trio.Event = field(default_factory=trio.Event)
 
     async def in_thread(self, work: Callable[[], T]) -> T:
-        """A destination that hangs must not delay a cancellation, so the thread is abandoned then."""
-        return await trio.to_thread.run_sync(work, abandon_on_cancel=True, limiter=self.threads)
+        return await self.environment.in_thread(work)
+
+    def active_key(self) -> Key | None:
+        """Blocks."""
+        keys = self.keys()
+        return None if keys is None else keys.active()
+
+    def inspector(self, catalog: Catalog) -> Inspector:
+        """Blocks."""
+        return Inspector(catalog, self.keys(), accepts_plain=True)
 
     def needs_review(self) -> None:
         self.is_complete = False
         self.review.set()
+
+    def found_unusable(self, file: ArchiveFile, problem: str) -> None:
+        self.findings[file] = Finding(problem)
+        self.memory.failures += 1
+        self.log.error("backup_damaged", error=problem, next_step="run `trimaran backup status --verify`")
 
 
 class Failures:
@@ -74,7 +133,7 @@ class Failures:
         self.count = 0
 
     def failed(self, error: Exception) -> None:
-        self._run.counters.failures += 1
+        self._run.memory.failures += 1
         self.count += 1
         if self.count.bit_count() == 1:  # at the first, second, fourth, ... attempt
             self._run.log.error("backup_failed", activity=self._activity, error=str(error), attempts=self.count)

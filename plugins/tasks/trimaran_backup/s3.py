@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import shutil
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager
-from functools import cache, partial
+import io
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from http import HTTPStatus
 from importlib.util import find_spec
-from tempfile import TemporaryFile
-from typing import Any, BinaryIO, Final
+from typing import Any, Final
 
-from trimaran_backup.errors import ArchiveError
+from trimaran_backup.errors import ArchiveError, UnusableError
 from trimaran_support.s3 import new_client, reported
 from trimaran_support.s3_url import S3Error, S3Url
 
@@ -18,14 +17,48 @@ from trimaran_support.s3_url import S3Error, S3Url
 PART_BYTES = 16 * 1024 * 1024
 #: An attempt at a request fails if the server is silent for this long. boto3 makes five by default.
 _SILENCE_S: Final = 10.0
+#: GetObject fails for these, until the object is retrieved with RestoreObject.
+_COLD_CLASSES: Final = ("GLACIER", "DEEP_ARCHIVE")
+_COLD_ADVICE: Final = "retrieve it first, and exclude the archive from the bucket's transition rules"
+
+
+class _Session:
+    """boto3 reads a credentials file only once for each client, so a client is replaced when the server refuses it."""
+
+    def __init__(self) -> None:
+        self._client: Any = None
+
+    @contextmanager
+    def client(self, action: str) -> Iterator[Any]:
+        from botocore.exceptions import ClientError, NoCredentialsError
+
+        try:
+            with reported(action):
+                client = self._client = self._client or new_client(_SILENCE_S)
+                try:
+                    yield client
+                except (ClientError, NoCredentialsError) as error:
+                    self._refused(action, getattr(error, "response", {}))
+                    raise
+        except S3Error as error:
+            raise ArchiveError(str(error)) from None
+
+    def _refused(self, action: str, response: dict[str, Any]) -> None:
+        code = response.get("Error", {}).get("Code")
+        if code in ("NoSuchKey", "404"):
+            raise UnusableError(f"cannot {action}: it does not exist")
+        if code == "InvalidObjectState":
+            raise UnusableError(f"cannot {action}: it is in a cold storage class; {_COLD_ADVICE}")
+        if response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0) < HTTPStatus.INTERNAL_SERVER_ERROR:
+            self._client = None
 
 
 class S3Prefix:
     """Implements destination.Destination."""
 
-    def __init__(self, url: S3Url, client: Callable[[], Any]) -> None:
+    def __init__(self, url: S3Url, session: _Session) -> None:
         self._url = url
-        self._client = client
+        self._session = session
 
     @staticmethod
     def parse(text: str) -> S3Prefix:
@@ -35,9 +68,7 @@ class S3Prefix:
             url = S3Url.parse(text)
         except S3Error as error:
             raise ArchiveError(str(error)) from error
-        return S3Prefix(
-            url if url.is_prefix else url._replace(key=url.key + "/"), cache(partial(new_client, _SILENCE_S))
-        )
+        return S3Prefix(url if url.is_prefix else url._replace(key=url.key + "/"), _Session())
 
     def __str__(self) -> str:
         return str(self._url)
@@ -45,17 +76,21 @@ class S3Prefix:
     def _object(self, name: str) -> dict[str, str]:
         return {"Bucket": self._url.bucket, "Key": self._url.key + name}
 
-    def names(self) -> list[str]:
-        keys: list[str] = []
-        with _reported(f"list {self}"):
-            paginator = self._client().get_paginator("list_objects_v2")
+    def pages(self) -> Iterator[dict[str, str]]:
+        with self._session.client(f"list {self}") as client:
+            paginator = client.get_paginator("list_objects_v2")
             for page in paginator.paginate(Bucket=self._url.bucket, Prefix=self._url.key, Delimiter="/"):
-                keys += [item["Key"] for item in page.get("Contents", ())]
-                keys += [item["Prefix"] for item in page.get("CommonPrefixes", ())]
-        return [key.removeprefix(self._url.key) for key in keys]
+                keys = {item["Key"]: self._problem(item) for item in page.get("Contents", ())}
+                keys |= {item["Prefix"]: "" for item in page.get("CommonPrefixes", ())}
+                yield {key.removeprefix(self._url.key): problem for key, problem in keys.items()}
+
+    def _problem(self, item: dict[str, Any]) -> str:
+        if item.get("StorageClass") not in _COLD_CLASSES:
+            return ""
+        return f"{self._url._replace(key=item['Key'])} is in the storage class {item['StorageClass']}: {_COLD_ADVICE}"
 
     def folder(self, name: str) -> S3Prefix:
-        return S3Prefix(self._url._replace(key=self._url.key + name.rstrip("/") + "/"), self._client)
+        return S3Prefix(self._url._replace(key=self._url.key + name.rstrip("/") + "/"), self._session)
 
     def make(self) -> None:
         """A prefix exists through its objects."""
@@ -64,28 +99,43 @@ class S3Prefix:
         """Incomplete multipart uploads are left to a lifecycle rule of the bucket."""
 
     def create(self, name: str) -> _Upload:
-        with _reported(f"upload {self}{name}"):
-            return _Upload(self._client(), self._object(name), f"upload {self}{name}")
+        return _Upload(self._session, self._object(name), f"upload {self}{name}")
 
-    def open(self, name: str) -> BinaryIO:
-        with _reported(f"download {self}{name}"), ExitStack() as on_failure:
-            file = on_failure.enter_context(TemporaryFile())
-            with closing(self._client().get_object(**self._object(name))["Body"]) as body:
-                shutil.copyfileobj(body, file)
-            file.seek(0)
-            on_failure.pop_all()
-            return file
+    def open(self, name: str) -> _Download:
+        action = f"download {self}{name}"
+        with self._session.client(action) as client:
+            return _Download(self._session, client.get_object(**self._object(name))["Body"], action)
 
     def delete(self, name: str) -> None:
-        with _reported(f"delete {self}{name}"):
-            self._client().delete_object(**self._object(name))
+        with suppress(UnusableError), self._session.client(f"delete {self}{name}") as client:
+            client.delete_object(**self._object(name))
+
+
+class _Download:
+    def __init__(self, session: _Session, body: Any, action: str) -> None:
+        self._session = session
+        self._body = body
+        self._action = action
+
+    def read(self, size: int) -> bytes:
+        with self._session.client(self._action):
+            return bytes(self._body.read(size))
+
+    def seekable(self) -> bool:
+        return False
+
+    def seek(self, _offset: int, _whence: int) -> int:
+        raise io.UnsupportedOperation
+
+    def close(self) -> None:
+        self._body.close()
 
 
 class _Upload:
     """One request for a small file, a multipart upload for a large one."""
 
-    def __init__(self, client: Any, target: dict[str, str], action: str) -> None:
-        self._client = client
+    def __init__(self, session: _Session, target: dict[str, str], action: str) -> None:
+        self._session = session
         self._target = target
         self._action = action
         self._pending = bytearray()
@@ -101,34 +151,25 @@ class _Upload:
         number = len(self._parts) + 1
         # Some servers require all parts but the last to have the same size.
         body = bytes(self._pending[:PART_BYTES])
-        with _reported(self._action):
-            self._upload_id = self._upload_id or self._client.create_multipart_upload(**self._target)["UploadId"]
-            sent = self._client.upload_part(**self._target, UploadId=self._upload_id, PartNumber=number, Body=body)
+        with self._session.client(self._action) as client:
+            self._upload_id = self._upload_id or client.create_multipart_upload(**self._target)["UploadId"]
+            sent = client.upload_part(**self._target, UploadId=self._upload_id, PartNumber=number, Body=body)
         self._parts.append({"PartNumber": number, "ETag": sent["ETag"]})
         del self._pending[:PART_BYTES]
 
     def commit(self) -> None:
         if not self._upload_id:
-            with _reported(self._action):
-                self._client.put_object(**self._target, Body=bytes(self._pending))
+            with self._session.client(self._action) as client:
+                client.put_object(**self._target, Body=bytes(self._pending))
             return
         while self._pending:
             self._send_part()
-        with _reported(self._action):
+        with self._session.client(self._action) as client:
             parts = {"Parts": self._parts}
-            self._client.complete_multipart_upload(**self._target, UploadId=self._upload_id, MultipartUpload=parts)
+            client.complete_multipart_upload(**self._target, UploadId=self._upload_id, MultipartUpload=parts)
         self._upload_id = ""
 
     def close(self) -> None:
         if self._upload_id:
-            with _reported(f"abort the {self._action}"):
-                self._client.abort_multipart_upload(**self._target, UploadId=self._upload_id)
-
-
-@contextmanager
-def _reported(action: str) -> Iterator[None]:
-    try:
-        with reported(action):
-            yield
-    except S3Error as error:
-        raise ArchiveError(str(error)) from None
+            with self._session.client(f"abort the {self._action}") as client:
+                client.abort_multipart_upload(**self._target, UploadId=self._upload_id)

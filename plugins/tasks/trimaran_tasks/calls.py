@@ -17,6 +17,7 @@ from trimaran.api.errors import ApiError
 from trimaran.member.member import Member
 from trimaran.runtime.node import Node
 from trimaran_client.embedded.calls import EmbeddedCalls
+from trimaran_support.journal import READ_PATH, SNAPSHOT_PATH
 
 #: How often a request is repeated because users or roles changed while it was in progress.
 _REPEATS_MAX: Final = 10
@@ -29,10 +30,11 @@ class _Caller(NamedTuple):
     user: str
     on_error: OnError
     member: Member
+    reads_log: bool
 
 
-def open_calls(node: Node, user: str, on_error: OnError) -> EmbeddedCalls:
-    caller = _Caller(user, on_error, node.member)
+def open_calls(node: Node, user: str, on_error: OnError, *, reads_log: bool) -> EmbeddedCalls:
+    caller = _Caller(user, on_error, node.member, reads_log)
     methods = {
         path: replace(method, start=partial(_start, method, caller), deny=None) for path, method in node.methods.items()
     }
@@ -63,6 +65,8 @@ class _TaskCall(AsTask):
 
     def __init__(self, inner: Call, caller: _Caller) -> None:
         self.user = caller.user
+        # The operator has configured it to copy this member's data, and enabling auth must not end that.
+        self.needs_no_role = caller.reads_log and inner.path in (READ_PATH, SNAPSHOT_PATH)
         self.path = inner.path
         self.metadata = inner.metadata
         self.reply, self.send, self.finish = inner.reply, inner.send, inner.finish

@@ -6,11 +6,13 @@ KeyboardInterrupt. When a run has ended, its client is closed.
 
 from __future__ import annotations
 
+import math
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 import trio
 
-from trimaran.hooks.tasks import RunsOn
+from trimaran.hooks.tasks import RunsOn, Task
 from trimaran.runtime.node import Node
 from trimaran_client.client import Client
 from trimaran_client.embedded.backend import EmbeddedBackend
@@ -26,6 +28,7 @@ LONGEST_DELAY_S: Final = 30.0
 STEADY_S: Final = 30.0
 #: How long a cancelled task can still use its client. With the member's own stop, it fits into Kubernetes's 30 s.
 GRACE_S: Final = 5.0
+_AT_STOP_S: Final = 10.0
 _STUCK_ADVICE: Final = (
     "a cancelled task must end within 5 s: give its shielded scopes a deadline, and never catch Cancelled"
 )
@@ -50,6 +53,7 @@ class Runner:
         self.is_running = False
         self.done = trio.Event()
         self._leader_only = opened.plugin.runs_on is RunsOn.ONE_MEMBER
+        self._reads_log = opened.plugin.reads_log
         self._node = node
         self._stalls = stalls
         self._is_stopping = False
@@ -81,8 +85,17 @@ class Runner:
                     await self._serve_one_term()
             else:
                 await self._keep_running()
+            if self._reads_log and hasattr(self.task, "at_stop") and not self.done.is_set():
+                await self._at_stop(self.task.at_stop)
         finally:
             self.done.set()
+
+    async def _at_stop(self, finish: Callable[[Client, bool], Awaitable[None]]) -> None:
+        """Also if the task has never run here: the other members may be stopping too."""
+        self._is_dismissed = False
+        is_leader = self._node.member.is_leader
+        if (error := await self._run_once(lambda client: finish(client, is_leader), _AT_STOP_S)) is not None:
+            self.reports.failed(error)
 
     async def _serve_one_term(self) -> None:
         member, self._is_dismissed = self._node.member, False
@@ -108,7 +121,7 @@ class Runner:
         while not self._is_dismissed:
             began = trio.current_time()
             log.info("task_started", task=self.name)
-            error = await self._run_once()
+            error = await self._run_once(self.task)
             if error is None:
                 log.info("task_stopped" if self._is_dismissed else "task_finished", task=self.name)
                 return
@@ -122,13 +135,13 @@ class Runner:
                 await trio.sleep(delay_s)
             delay_s = min(2 * delay_s, LONGEST_DELAY_S)
 
-    async def _run_once(self) -> BaseException | None:
-        run = _Run(open_calls(self._node, self.reports.user, self.reports.call_failed))
+    async def _run_once(self, task: Task, limit_s: float = math.inf) -> BaseException | None:
+        run = _Run(open_calls(self._node, self.reports.user, self.reports.call_failed, reads_log=self._reads_log))
         with self._stalls.watching():
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._call, run, name=self.reports.user)
+                nursery.start_soon(self._call, task, run, name=self.reports.user)
                 try:
-                    with self._until_dismissed():
+                    with self._until_dismissed(), trio.move_on_after(limit_s):
                         await run.ended.wait()
                     run.scope.cancel()
                     await self._wait_for_grace(run)
@@ -139,12 +152,12 @@ class Runner:
                         await self._wait_for_end(run)
         return run.error
 
-    async def _call(self, run: _Run) -> None:
+    async def _call(self, task: Task, run: _Run) -> None:
         self.is_running = True
         self._stalls.adopt(self.name)
         try:
             with run.scope:
-                await self.task(Client(EmbeddedBackend(run.calls)))
+                await task(Client(EmbeddedBackend(run.calls)))
         except BaseException as error:
             if BaseExceptionGroup("", [error]).subgroup(KeyboardInterrupt) is not None:
                 raise

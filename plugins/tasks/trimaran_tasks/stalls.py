@@ -8,16 +8,17 @@ from __future__ import annotations
 
 import sys
 import threading
-import time
 import traceback
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Final
 
 import trio
 
 from trimaran.hooks.log import Logger
+from trimaran.runtime.system import SYSTEM
 
 _FRAMES_SHOWN: Final = 8
 _ADVICE: Final = "the member serves nothing meanwhile: move blocking work to a thread, with trio.to_thread.run_sync"
@@ -26,9 +27,9 @@ _ADVICE: Final = "the member serves nothing meanwhile: move blocking work to a t
 class _Step:
     __slots__ = ("began", "first_report", "name")
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, began: float) -> None:
         self.name = name
-        self.began = time.monotonic()
+        self.began = began
         #: Taken by whichever thread counts the step as a stall.
         self.first_report = threading.Lock()
 
@@ -40,6 +41,7 @@ class Stalls(trio.abc.Instrument):
         self.busy_s: defaultdict[str, float] = defaultdict(float)
         self.counts: defaultdict[str, int] = defaultdict(int)
         self._log = log
+        self._now = SYSTEM.get().monotonic
         self._limit_s = limit_s
         self._names: dict[trio.lowlevel.Task, str] = {}
         self._step: _Step | None = None
@@ -51,8 +53,7 @@ class Stalls(trio.abc.Instrument):
         """Enter this before a run's trio task is started, and exit after it has ended."""
         if not self._runs:
             self._idle = threading.Event()
-            arguments = (threading.get_ident(), self._idle)
-            threading.Thread(target=self._watch, args=arguments, name="trimaran-task-stalls", daemon=True).start()
+            SYSTEM.get().watchdog("task-stalls", partial(self._watch, threading.get_ident(), self._idle))
             trio.lowlevel.add_instrument(self)
         self._runs += 1
         try:
@@ -66,7 +67,7 @@ class Stalls(trio.abc.Instrument):
     def adopt(self, name: str) -> None:
         """From now on, the current trio task and its descendants belong to the task `name`."""
         self._names[trio.lowlevel.current_task()] = name
-        self._step = _Step(name)
+        self._step = _Step(name, self._now())
 
     # Called by trio, for all of its tasks.
 
@@ -80,13 +81,13 @@ class Stalls(trio.abc.Instrument):
 
     def before_task_step(self, task: trio.lowlevel.Task) -> None:
         if task in self._names:
-            self._step = _Step(self._names[task])
+            self._step = _Step(self._names[task], self._now())
 
     def after_task_step(self, task: trio.lowlevel.Task) -> None:  # noqa: ARG002 - trio's signature
         step = self._step
         if step is not None:
             self._step = None
-            took_s = time.monotonic() - step.began
+            took_s = self._now() - step.began
             self.busy_s[step.name] += took_s
             if took_s >= self._limit_s:
                 self._count(step)
@@ -102,7 +103,7 @@ class Stalls(trio.abc.Instrument):
     def _watch(self, loop_thread: int, idle: threading.Event) -> None:
         while not idle.wait(self._limit_s):
             step = self._step
-            if step is not None and time.monotonic() - step.began >= self._limit_s:
+            if step is not None and self._now() - step.began >= self._limit_s:
                 stack = "".join(traceback.format_stack(sys._current_frames()[loop_thread], _FRAMES_SHOWN))
                 if step is self._step and self._count(step):
                     self._log.error("task_blocking", task=step.name, stack=stack.rstrip(), next_step=_ADVICE)

@@ -9,6 +9,7 @@ from tests.kernel.member.plain import PlainMember
 from tests.kernel.member.plain_cluster import PlainCluster
 from trimaran import errors
 from trimaran.api import messages as pb
+from trimaran.api.errors import from_status
 from trimaran.api.learner_policy import LearnerMode, LearnerPolicy
 from trimaran.state.cluster_version import Step
 from trimaran.state.entry import Kind
@@ -22,7 +23,11 @@ class PlainBackend:
         self.plain = plain
 
     async def call(self, path, request):
-        return self.plain.call(path, pb.TimesRequest.FromString(request)).SerializeToString()
+        call = self.plain.start(path, pb.TimesRequest.FromString(request))
+        self.plain.settle()
+        if call.status[0]:
+            raise from_status(*call.status)
+        return call.answer.SerializeToString()
 
 
 def put_at(plain, second):
@@ -72,15 +77,18 @@ def test_ages_count_from_the_clock_of_the_member():
     assert [revision_at(plain, age) for age in ("1000s", "999s")] == revisions[:2]
 
 
-def test_the_client_warns_after_a_clock_was_ahead(caplog):
+def test_time_is_refused_after_a_clock_was_ahead(caplog):
     plain = PlainMember()
-    before = put_at(plain, 1000)
+    before = put_at(plain, 900)
+    put_at(plain, 1000)
     revision_at(plain, "1s")
     assert not caplog.text
     put_at(plain, 90_000)
     put_at(plain, 2000)
-    assert revision_at(plain, datetime.fromtimestamp(90_000, UTC)) == before
+    assert revision_at(plain, datetime.fromtimestamp(950, UTC)) == before
     assert "a clock is or was wrong" in caplog.text
+    with pytest.raises(errors.TimesUnavailable, match="the candidates are revisions 3 to 5"):
+        revision_at(plain, "1s")
 
 
 def test_times_before_the_upgrade_are_unavailable_but_not_compacted():

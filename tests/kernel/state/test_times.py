@@ -163,3 +163,37 @@ def test_members_with_different_clocks_agree_and_write_nothing_while_idle():
         assert [peer.member.machine.times.second_of(each) for each in (2, 3, 5)] == [NOON, NOON + 3600, NOON + 3600]
         assert peer.member.machine.applied_index == applied
     assert warnings == ["clock_behind_revisions"]
+
+
+@given(
+    st.lists(st.integers(0, 9), min_size=12, max_size=40),
+    st.sampled_from([-YEAR, -3600, -30, 30, 3600]),
+    st.sets(st.integers(2, 10), min_size=1),
+)
+def test_time_is_right_or_has_the_right_revision_among_its_candidates(steps, error_s, wrong):
+    world, clock, true_seconds = timed_world(), NOON, {1: 0}
+    for number, step in enumerate(steps):
+        clock += min(step, 2) if number in wrong else step  # a longer idle time would hide the error
+        true_seconds[send(world, clock + error_s * (number in wrong))] = clock
+    world.restart()
+    kept = world.machine.times
+    for second in range(NOON, clock + 1):
+        found = kept.revision_at(second, world.revision)
+        first, last = kept.candidates(second, world.revision, clock) or (found, found)
+        assert first <= max(each for each, at in true_seconds.items() if at < second) <= last
+
+
+def test_setbacks_are_bounded_and_survive_a_snapshot_but_not_a_downgrade():
+    world = timed_world(MemoryState())
+    for hour in range(50):
+        for second in (0, 100, 50, 110):
+            send(world, NOON + 3600 * hour + second)
+    kept, later = restored(world).machine.times, NOON + YEAR
+    assert all(kept.candidates(NOON + 3600 * hour + 105, world.revision, later) for hour in range(50))
+    assert kept.candidates(NOON + 3600 * 48 + 200, world.revision, later) is None
+    assert len(world.view.get("meta", times.SETBACKS_KEY)) < 1000
+    world.log(Kind.DOWNGRADE, encode_version(Version(3, 7, 3)))
+    world.log(Kind.CLUSTER_VERSION, Step(VERSIONS[-1], Version(3, 7, 3)).encode())
+    send(world, NOON)
+    world.flush()
+    assert world.view.get("meta", times.SETBACKS_KEY) is None

@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Final, TypeAlias
 
 from trimaran.api import messages as pb
-from trimaran.api.errors import ApiError, Compacted, FutureRev, PermissionDenied, StatusCode
+from trimaran.api.errors import ApiError, Compacted, FutureRev, PermissionDenied, StatusCode, StatusError
 from trimaran_client.backend import Backend
 from trimaran_client.requests import Get, WatchFrom
 from trimaran_client.values import WatchCompacted
@@ -29,7 +29,7 @@ _LOG: Final = logging.getLogger("trimaran.client")
 
 
 class TimesUnavailable(ApiError):
-    """The server does not record the times of revisions, or did not at that time. Use a revision instead."""
+    """The server has no times for those revisions, or a wrong clock makes the time ambiguous. Use a revision instead."""
 
     code = StatusCode.FAILED_PRECONDITION
     text = "the server does not record the times of revisions: that needs trimaran with cluster version 3.7.3 or later"
@@ -70,6 +70,8 @@ async def _call(backend: Backend, second: int, revisions: Sequence[int]) -> pb.T
     except ApiError as error:
         if error.code is StatusCode.UNIMPLEMENTED:
             return None
+        if isinstance(error, StatusError) and error.code is StatusCode.FAILED_PRECONDITION:
+            raise TimesUnavailable(error.text) from None
         raise
 
 

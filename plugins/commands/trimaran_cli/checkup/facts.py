@@ -68,6 +68,8 @@ class Backup(NamedTuple):
     age_s: float | None = None
     has_failed: bool = False
     interval_s: float = 0.0
+    #: How long this member has not extended the archive. Unlike `age_s`, it does not depend on the time of day.
+    lag_s: float = 0.0
 
 
 class Alarm(NamedTuple):

@@ -89,7 +89,8 @@ def _backup(metrics: Metrics, member_time: float) -> Backup | None:
     if not metrics.samples("trimaran_backup_active"):
         return None
     newest = metrics.number("trimaran_backup_newest_timestamp_seconds")
-    return Backup(member_time - newest if newest else None, _backup_failures(metrics) > 0)
+    lag_s = metrics.number("trimaran_backup_lag_seconds") or 0.0
+    return Backup(member_time - newest if newest else None, _backup_failures(metrics) > 0, lag_s=lag_s)
 
 
 def _backup_failures(metrics: Metrics) -> float:

@@ -260,6 +260,9 @@ def _backup(facts: Facts) -> Iterator[Finding]:
         elif (backup.age_s or 0) > max(_BACKUP_AGE_S, _BACKUP_INTERVALS * backup.interval_s):
             evidence = f"the leader, {leader.name}, last updated the archive {_span(backup.age_s or 0)} ago"
             yield Finding(Severity.CRITICAL, "the backup is stale", evidence, step)
+        elif backup.lag_s > max(_BACKUP_AGE_S, _BACKUP_INTERVALS * backup.interval_s):
+            evidence = f"the leader, {leader.name}, has archived nothing that can be restored for {_span(backup.lag_s)}"
+            yield Finding(Severity.CRITICAL, "the backup is stale", evidence, step)
 
 
 # -- configuration

@@ -100,6 +100,8 @@ CASES = {
     "a backup that is starting": (cluster(backup=Backup()), None),
     "a backup that has recovered": (cluster(backup=Backup(20, has_failed=True)), None),
     "a backup that never worked": (cluster(backup=Backup(has_failed=True)), "backup"),
+    "a backup that hangs before its first upload": (cluster(backup=Backup(lag_s=301)), "backup"),
+    "a stale backup that is dated in the future": (cluster(backup=Backup(-3600, lag_s=301)), "backup"),
     "a stale backup": (cluster(backup=Backup(301)), "backup"),
     "an hourly backup": (cluster(backup=Backup(4000, interval_s=3600)), None),
     "31 days of a year left": (cluster(certificates=certificate(365, 31)), None),

@@ -1,5 +1,7 @@
 """An archive that is written without a member, from entries with chosen times, and every state that they led to."""
 
+from contextlib import nullcontext
+
 from trimaran.api import messages as pb
 from trimaran.mvcc.hash import hash_kv
 from trimaran.order import Entry, EntryKind
@@ -10,10 +12,11 @@ from trimaran.state.entry import Kind, encode_entry, encode_expiry, encode_leade
 from trimaran.state.machine import Machine
 from trimaran.state.version import VERSIONS
 from trimaran_backup.catalog import only_catalog
-from trimaran_backup.destination import open_destination
+from trimaran_backup.directory import Directory
 from trimaran_backup.files import LINK_BYTES, write_file, write_head
+from trimaran_backup.inspection import Inspector, no_progress
 from trimaran_backup.names import ArchiveFile, FileKind, Timeline
-from trimaran_backup.replay import replay
+from trimaran_backup.replay import rebuilt
 from trimaran_memory.state import MemoryState
 from trimaran_support.journal import Point, encode_entries, fingerprint
 
@@ -34,23 +37,30 @@ def contents(state):
     return store.revision, hash_kv(store), store.range(b"\0", b"\0").kvs, buckets
 
 
+def inspector(path, keys=None, clock=None):
+    return Inspector(only_catalog(Directory(path), clock), keys, ahead=0)
+
+
+def rebuilt_from(path, target, keys=None, clock=None):
+    with rebuilt(inspector(path, keys, clock), target, lambda: nullcontext(MemoryState()), no_progress) as found:
+        return found
+
+
 def replayed(path, target, keys=None):
-    catalog, state = only_catalog(open_destination(str(path))), MemoryState()
-    replay(catalog, catalog.plan(target), target, keys, state, lambda _: None)
-    return state
+    return rebuilt_from(path, target, keys).state
 
 
 class Made:
-    """`by_revision` has the last state at each revision, and `by_second` the state before each second."""
+    """`by_revision` has the last state at each revision, `by_second` that before each second, `by_index` every one."""
 
     def __init__(self, path, *, timeline_id="0000000a", key=None, request_id=1):
         self.timeline_id, self.key, self.request_id = timeline_id, key, request_id
         name = str(Timeline(1, 0xC1, timeline_id))
-        self.path, self.folder = path / name, open_destination(str(path)).folder(name)
+        self.path, self.folder = path / name, Directory(path).folder(name)
         self.folder.make()
         self.state = MemoryState()
         self.machine = loaded(self.state)
-        self.entries, self.by_revision, self.by_second = [], {}, {}
+        self.entries, self.by_revision, self.by_second, self.by_index = [], {}, {}, {}
         self.second, self.archived, self.archiver_offset_s = NOON, 0, 0
         self.log(Kind.CLUSTER_VERSION, Step(VERSIONS[0], VERSIONS[-1]).encode())
         self.skip()
@@ -68,7 +78,7 @@ class Made:
         batch = machine.take_batch()
         self.state.commit(batch)
         machine.store.committed(batch)
-        self.by_revision[machine.store.revision] = contents(self.state)
+        self.by_revision[machine.store.revision] = self.by_index[entry.index] = contents(self.state)
         return machine.store.revision
 
     def put(self, key=b"k", lease=0, second=None):

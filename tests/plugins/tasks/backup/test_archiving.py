@@ -7,6 +7,7 @@ import time
 
 import grpc
 import pytest
+import trio
 
 from tests.plugins.tasks.backup.live import (
     archived,
@@ -20,8 +21,9 @@ from tests.plugins.tasks.backup.live import (
     snapshots,
 )
 from tests.system.cluster.harness import wait_for
-from trimaran import StartupError, errors
+from trimaran import StartupError, connect, errors
 from trimaran.api import messages as pb
+from trimaran.hooks.tasks import TaskPlugin
 from trimaran_backup import directory
 from trimaran_backup.changes import Changes
 from trimaran_backup.errors import ArchiveError
@@ -123,8 +125,8 @@ def test_destination_that_hangs_or_fails_delays_no_write_and_loses_no_change(tmp
 
 
 def test_snapshot_after_an_outage_does_not_wait_for_the_backoff(tmp_path, url, caplog, monkeypatch):
-    monkeypatch.setattr("trimaran_backup.snapshots._REVIEW_INTERVALS", 1)
-    monkeypatch.setattr("trimaran_backup.snapshots._retry_delay_s", lambda *_: 3600)  # as after a long outage
+    monkeypatch.setattr("trimaran_backup.reviews._REVIEW_INTERVALS", 1)
+    monkeypatch.setattr("trimaran_backup.reviews._retry_delay_s", lambda *_: 3600)  # as after a long outage
     monkeypatch.setattr(recent_entries, "BYTES_MAX", 500_000)
 
     def fail(*_):
@@ -136,9 +138,9 @@ def test_snapshot_after_an_outage_does_not_wait_for_the_backoff(tmp_path, url, c
     with archiving(tmp_path / "data", url) as node:
         wait_for("the first snapshot", lambda: metrics(node).get("newest_revision"))
         with monkeypatch.context() as patch:
-            patch.setattr(directory.Directory, "names", fail)
+            patch.setattr(directory.Directory, "pages", fail)
             patch.setattr(directory.Directory, "create", fail)
-            wait_for("both failures", lambda: has_failed("snapshot") and has_failed("changes"))
+            wait_for("both failures", lambda: has_failed("review") and has_failed("changes"))
             for _ in range(10):
                 node.put("k", bytes(100_000))
         wait_for("a snapshot after the gap", lambda: metrics(node)["newest_revision"] == 11)
@@ -146,7 +148,7 @@ def test_snapshot_after_an_outage_does_not_wait_for_the_backoff(tmp_path, url, c
 
 
 def test_failed_snapshot_is_not_repeated_whenever_the_changes_resume(tmp_path, url, caplog, monkeypatch):
-    monkeypatch.setattr("trimaran_backup.snapshots._retry_delay_s", lambda *_: 3600)
+    monkeypatch.setattr("trimaran_backup.reviews._retry_delay_s", lambda *_: 3600)
     caplog.set_level("INFO", "trimaran")
     attempts = []
 
@@ -154,7 +156,7 @@ def test_failed_snapshot_is_not_repeated_whenever_the_changes_resume(tmp_path, u
         attempts.append(1)
         raise ArchiveError("the disk is full")
 
-    monkeypatch.setattr("trimaran_backup.snapshots.Snapshots._save", fail_to_save)
+    monkeypatch.setattr("trimaran_backup.reviews.save_snapshot", fail_to_save)
     with archiving(tmp_path / "data", url) as node:
         wait_for("an attempt", lambda: attempts)
         with monkeypatch.context() as patch:
@@ -163,7 +165,7 @@ def test_failed_snapshot_is_not_repeated_whenever_the_changes_resume(tmp_path, u
         wait_for("the changes to resume", lambda: logged(caplog, "backup_resumed"))
         revision = node.put("k", b"v").revision
         wait_for("the next upload", lambda: newest_catalog(url).tip.revision == revision)
-    assert len(attempts) == 1
+        assert len(attempts) == 1
 
 
 def test_by_default_changes_are_uploaded_in_time_to_be_at_most_ten_seconds_behind(tmp_path, url, monkeypatch):
@@ -176,7 +178,8 @@ def test_by_default_changes_are_uploaded_in_time_to_be_at_most_ten_seconds_behin
 
 def test_member_stops_while_the_destination_hangs(tmp_path, url, monkeypatch):
     hanging, released = threading.Event(), threading.Event()
-    monkeypatch.setattr(directory.Directory, "names", lambda _: hanging.set() or released.wait())
+    monkeypatch.setattr(directory.Directory, "pages", lambda _: hanging.set() or (released.wait() and iter(())))
+    monkeypatch.setattr("trimaran_backup.archiver.STOP_S", 0.1)
     try:
         with archiving(tmp_path / "data", url) as node:
             assert hanging.wait(30)
@@ -282,19 +285,48 @@ def test_archive_of_an_encrypted_store_is_encrypted_and_follows_a_rotation(tmp_p
     assert restored(url, tmp_path / "restored", "--encryption-key-file", backup_key) == state
 
 
-def test_with_auth_the_archive_waits_for_its_user_and_then_has_no_gap(tmp_path, url, caplog):
-    with archiving(tmp_path / "data", url) as node:
+def test_archive_continues_when_auth_is_enabled(tmp_path, url):
+    with archiving(tmp_path / "data", url, backup_snapshot_interval="1s") as node:
         archived(url)
         node.auth.role_add("root")
-        for user in ("root", "task:backup"):
-            node.auth.user_add(user, no_password=True)
+        node.auth.user_add("root", no_password=True)
         node.auth.user_grant_role("root", "root")
         node.auth.enable()
-        wait_for("a denial", lambda: metrics(node)["failures_total"])
         node.put("k", b"v")
-        assert newest_catalog(url).tip.revision == 1
-        node.auth.user_grant_role("task:backup", "root")
+        wait_for("a snapshot", lambda: snapshots(newest_catalog(url))[-1].end.revision == 2)
         assert [(each.start.revision, each.end.revision) for each in archived(url).ranges] == [(1, 2)]
+        assert metrics(node)["failures_total"] == 0
+
+
+def test_other_tasks_and_a_client_with_the_name_of_the_task_cannot_read_the_log(tmp_path, url):
+    query, outcomes = request(Query(Point(0, 0, 0, 0))), []
+
+    async def curious(client):
+        outcomes.extend(await attempts(client, READ_PATH))
+
+    async def reader(client):
+        outcomes.extend(await attempts(client, "/etcdserverpb.Auth/UserList"))
+
+    async def attempts(client, path):
+        with pytest.raises((errors.PermissionDenied, errors.UserNotFound)):
+            await client.backend.call(path, query if path == READ_PATH else b"")
+        return [path]
+
+    with open_node_blocking(data_dir=tmp_path / "data") as node:
+        node.auth.role_add("root")
+        for user in ("root", "task:backup"):
+            node.auth.user_add(user, "secret")
+        node.auth.user_grant_role("root", "root")
+        node.auth.enable()
+    tasks = [curious, TaskPlugin("reader", "", lambda _: reader, reads_log=True)]
+    with archiving(tmp_path / "data", url, tasks=tasks) as node:
+        wait_for("both denials", lambda: len(outcomes) == 2)
+
+        async def impersonate():
+            async with connect(node.client_urls[0], user="task:backup", password="secret") as client:
+                await attempts(client, READ_PATH)
+
+        trio.run(impersonate)
 
 
 def test_only_an_administrator_can_read_the_log_over_the_network(tmp_path, url):

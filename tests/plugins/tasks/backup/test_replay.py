@@ -1,15 +1,17 @@
 """Restoring points from an archive's files, whole or not: the right state, or an error that names the cause."""
 
 import shutil
+from functools import partial
 from random import Random
 
 import pytest
 
-from tests.plugins.tasks.backup.made import NOON, Made, contents, loaded, replayed
+from tests.plugins.tasks.backup.made import NOON, Made, contents, inspector, loaded, rebuilt_from, replayed
 from trimaran.api import messages as pb
 from trimaran.state.entry import Kind
 from trimaran_backup.catalog import Catalog, Target
 from trimaran_backup.errors import ArchiveError
+from trimaran_backup.names import FileKind
 from trimaran_encrypted import Keyring
 from trimaran_encrypted.cipher import new_key
 from trimaran_encrypted.key_file import KeyFile, write_key_file
@@ -58,27 +60,69 @@ def test_every_revision_and_every_second_is_restored_exactly(tmp_path, seed):
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_lost_or_damaged_file_never_gives_a_wrong_state(tmp_path, seed):
+def test_verify_offers_exactly_the_points_that_the_intact_files_determine_and_each_restores(tmp_path, seed):
     chance = Random(seed)
-    made, refused = random_archive(tmp_path, chance), 0
-    expected = {Target(revision=each): state for each, state in made.by_revision.items()}
-    expected |= {Target(second=each): state for each, state in made.by_second.items()}
-    for path in sorted(made.path.iterdir()):
+    made = random_archive(tmp_path, chance)
+    intact = spoil(made, chance)
+    determined = {file.end.index for file in intact if file.kind is FileKind.SNAPSHOT}
+    changes = [file for file in intact if file.kind is FileKind.CHANGES]
+    for index in made.by_index:
+        if index - 1 in determined and any(file.first_index <= index <= file.end.index for file in changes):
+            determined.add(index)
+    catalog = inspector(tmp_path).verify_all()
+    assert {index for each in catalog.ranges for index in range(each.start.index, each.end.index + 1)} == determined
+
+    expected = {
+        Target(log_index=index): state if index in determined else None for index, state in made.by_index.items()
+    }
+    expected |= {Target(revision=revision): None for revision in made.by_revision}
+    expected |= {Target(revision=made.by_index[index][0]): made.by_index[index] for index in sorted(determined)}
+    expected[Target()] = contents(made.state) if len(made.entries) in determined and catalog.head else None
+    for second, state in made.by_second.items():
+        is_offered = any(each.start.second <= second <= each.end.second for each in catalog.ranges)
+        expected[Target(second=second)] = state if is_offered else None
+    for target, state in expected.items():
+        if state is None:
+            for attempt in (catalog.plan, partial(replayed, tmp_path)):
+                with pytest.raises(ArchiveError, match=r"cannot restore|head is missing"):
+                    attempt(target)
+        else:
+            catalog.plan(target)
+            assert contents(replayed(tmp_path, target)) == state, target
+
+
+def spoil(made, chance):
+    """Delete, truncate or change some files. Returns the others."""
+    for path in chance.sample(sorted(made.path.iterdir()), chance.randint(1, 5)):
         whole = path.read_bytes()
         at = chance.randrange(len(whole))
-        path.unlink()
+        path.rename(made.path.parent / f"{path.name}.spoiled")
         if damaged := chance.choice([None, whole[:at], whole[:at] + bytes([whole[at] ^ 1]) + whole[at + 1 :]]):
             path.write_bytes(damaged)
-        for target, state in [(Target(), contents(made.state)), *chance.sample(list(expected.items()), 6)]:
-            try:
-                found = contents(replayed(tmp_path, target))
-            except ArchiveError:
-                refused += 1
-            else:
-                # Without the next file, a revision may lack what came later without a revision, such as a new role.
-                assert found == state or (target.revision and not damaged and found[0:3:2] == state[0:3:2]), target
-        path.write_bytes(whole)
-    assert refused > 10
+    return [file for file in Catalog.read(made.folder).files if not (made.path.parent / f"{file}.spoiled").exists()]
+
+
+@pytest.mark.parametrize("is_encrypted", [False, True])
+def test_damaged_snapshot_is_replaced_by_the_one_before_it(tmp_path, is_encrypted):
+    key = new_key() if is_encrypted else None
+    made = Made(tmp_path / "archive", key=key)
+    made.rounds(2)
+    newest = made.snapshot()
+    made.rounds(1)
+    newest.write_bytes(newest.read_bytes()[:-1])
+    found = rebuilt_from(made.path, Target(), key and keyring(tmp_path / "key", key))
+    assert contents(found.state) == contents(made.state)
+    assert f"{newest} is damaged" in found.problems[0]
+
+
+def test_reported_point_gives_the_same_state_after_the_archive_has_grown(tmp_path):
+    made = random_archive(tmp_path, Random(1))
+    targets = [Target(), *map(Target, made.by_revision), *(Target(second=each) for each in made.by_second)]
+    first = [rebuilt_from(tmp_path, target) for target in targets]
+    made.grant(77)
+    made.rounds(1)
+    for found in first:
+        assert contents(replayed(tmp_path, found.point)) == contents(found.state)
 
 
 def test_revision_inside_an_expiry_keeps_the_leases_that_expired_after_it(tmp_path):
@@ -95,15 +139,15 @@ def test_revision_inside_an_expiry_keeps_the_leases_that_expired_after_it(tmp_pa
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_time_gives_the_same_revision_as_the_cluster_whatever_the_clocks_do(tmp_path, seed):
+def test_time_gives_the_same_revision_as_the_cluster_if_the_clocks_differ_a_little(tmp_path, seed):
     made, chance = Made(tmp_path), Random(seed)
     for step in range(60):
-        proposed = made.second + chance.choice([0, 0, 1, -1, 5, -3600])
+        proposed = made.second + chance.choice([0, 0, 1, -1, 4, -4])
         if chance.random() < 0.7:
             made.put(second=proposed)
         else:
             made.log(Kind.ROLE_ADD, pb.AuthRoleAddRequest(name=f"{step}").SerializeToString(), proposed)
-        made.archiver_offset_s = chance.choice([0, 0, -1, -30, 3600])
+        made.archiver_offset_s = chance.choice([0, 0, -1, -4, 4])
         chance.choice([made.tick, made.tick, made.changes, made.changes, made.snapshot])()
     made.archiver_offset_s = 0
     made.rounds(8)
@@ -112,26 +156,53 @@ def test_time_gives_the_same_revision_as_the_cluster_whatever_the_clocks_do(tmp_
         assert contents(replayed(tmp_path, Target(second=second)))[0] == expected, second
 
 
-def test_time_is_refused_while_a_clock_that_was_far_ahead_has_stopped_the_times(tmp_path):
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("offset_s", [40, -40, 3600, -365 * 86400])
+@pytest.mark.parametrize("wrong", ["proposer", "archiver", "both"])
+def test_time_is_right_or_refused_with_its_candidates_after_a_clock_was_wrong(tmp_path, wrong, offset_s, seed):
+    made, chance, refused = Made(tmp_path), Random(seed), 0
+    for step in range(36):
+        error_s = offset_s * (12 <= step < 18)
+        made.archiver_offset_s = error_s * (wrong != "proposer")
+        if chance.random() < 0.5 or step == 15:
+            made.put(second=made.second + error_s * (wrong != "archiver"))
+        made.tick()
+        if chance.random() < 0.4 or step in (16, 35):
+            made.changes()
+        if chance.random() < 0.1:
+            made.snapshot()
+    verified = inspector(tmp_path).verify_all()
+    for second, state in made.by_second.items():
+        doubt = next((each for each in verified.doubts if each.after_s < second <= each.until_s), None)
+        if doubt is None:
+            assert contents(replayed(tmp_path, Target(second=second))) == state, second
+        else:
+            refused += 1
+            assert doubt.first_revision <= state[0] <= doubt.last_revision
+            with pytest.raises(ArchiveError, match=r"clock.* the candidates are revisions"):
+                replayed(tmp_path, Target(second=second))
+    assert 0 < refused < len(made.by_second)
+
+
+def test_time_is_refused_if_the_archive_ends_in_the_future(tmp_path):
     made = Made(tmp_path)
-    made.rounds(1)
-    made.put(second=NOON + 9999)
-    made.changes()
     made.rounds(3)
-    assert contents(replayed(tmp_path, Target(second=NOON + 1))) == made.by_second[NOON + 1]
-    with pytest.raises(ArchiveError, match="clock was wrong: revision 3 has the time"):
-        replayed(tmp_path, Target(second=NOON + 3))
+    made.second += 3600
+    made.rounds(1)
+    assert contents(rebuilt_from(tmp_path, Target(second=NOON + 1), clock=lambda: NOON + 60).state)[0] == 2
+    with pytest.raises(ArchiveError, match="the candidates are revisions 4 to 5"):
+        rebuilt_from(tmp_path, Target(second=NOON + 30), clock=lambda: NOON + 60)
 
 
 def test_clock_that_was_ahead_does_not_hide_a_gap(tmp_path):
     made = Made(tmp_path)
-    made.archiver_offset_s = 3600
+    made.archiver_offset_s = 9
     made.rounds(1)
     made.put()
     made.skip()
     made.snapshot()
     with pytest.raises(ArchiveError, match="cannot restore"):
-        replayed(tmp_path, Target(second=NOON + 10))
+        replayed(tmp_path, Target(second=NOON + 8))
 
 
 def test_idle_time_is_restored_up_to_the_last_update_and_no_further(tmp_path):
@@ -216,6 +287,8 @@ def test_files_of_a_cloned_cluster_in_the_same_folder_are_refused(tmp_path, clon
         made.changes()
     with pytest.raises(ArchiveError, match="two clusters"):
         replayed(tmp_path, Target())
+    with pytest.raises(ArchiveError, match="two clusters"):
+        inspector(tmp_path).verify_all()
 
 
 def keyring(path, key):
@@ -244,25 +317,16 @@ def test_encrypted_archive_needs_its_key_and_accepts_no_unencrypted_file(tmp_pat
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_retention_keeps_every_later_second_at_each_step_of_its_deletions(tmp_path, seed):
+def test_expiry_keeps_every_later_point_at_each_step_of_its_deletions(tmp_path, seed):
     made, deleted = random_archive(tmp_path, Random(seed)), 0
+    made.rounds(1)
     made.snapshot()
     made.rounds(2)
-    for second, state in made.by_second.items():
-        for file in Catalog.read(made.folder).expired(made.second, made.second - second, 1):
+    for base in Catalog.read(made.folder).snapshots:
+        for file in Catalog.read(made.folder).replaced_by(base):
             made.folder.delete(str(file))
             deleted += 1
-            assert len(Catalog.read(made.folder).ranges) == 1
-        assert contents(replayed(tmp_path, Target(second=second))) == state
+            [left] = Catalog.read(made.folder).ranges
+            assert left.start.index <= base.end.index < left.end.index == len(made.entries)
     assert deleted > 10
     assert len(list(made.path.iterdir())) == 4  # the last snapshot, two files of changes, and the head
-
-
-def test_clock_that_jumps_ahead_does_not_expire_the_archive(tmp_path):
-    made, day = Made(tmp_path), 86400
-    for days in (1, 1, 1, 1, 1, 30):
-        made.rounds(1)
-        made.second += days * day
-        made.snapshot()
-    assert not Catalog.read(made.folder).expired(made.second, 7 * day, day)
-    assert Catalog.read(made.folder).expired(made.second + day, 7 * day, day), "the new time has lasted"

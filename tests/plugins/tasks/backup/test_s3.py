@@ -19,7 +19,8 @@ from tests.plugins.tasks.backup.live import (
 )
 from tests.system.cluster.harness import wait_for
 from trimaran_backup import s3 as s3_destination
-from trimaran_backup.destination import open_destination
+from trimaran_backup.destination import listing
+from trimaran_backup.urls import open_destination
 from trimaran_client import open_node_blocking
 
 pytestmark = pytest.mark.long
@@ -92,7 +93,7 @@ def test_retention_deletes_only_its_own_objects(s3, tmp_path, url):
         with closing(catalog.folder.create("notes.txt")) as upload:
             upload.commit()
         wait_for("an expiry", lambda: node.put("k", b"v") and catalog.files[0] not in newest_catalog(url).files)
-    assert "notes.txt" in catalog.folder.names()
+    assert "notes.txt" in listing(catalog.folder)
 
 
 def test_abandoned_upload_leaves_no_parts(s3, url):
@@ -103,4 +104,4 @@ def test_abandoned_upload_leaves_no_parts(s3, url):
                 upload.write(bytes(PART_BYTES))
             assert client.list_multipart_uploads(Bucket=BUCKET).get("Uploads")
         assert not client.list_multipart_uploads(Bucket=BUCKET).get("Uploads")
-    assert folder.names() == []
+    assert listing(folder) == {}

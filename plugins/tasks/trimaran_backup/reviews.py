@@ -1,0 +1,183 @@
+"""Reviews the archive now and then: lists it, deletes expired files, and adds a full snapshot if one is needed.
+
+Each decision is made from a listing of the destination, so it does not matter which member made the last one. Neither a
+failed expiry nor a failed snapshot holds up the other, and the changes are archived meanwhile.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from functools import partial
+from typing import Final
+
+import trio
+
+from trimaran.api.errors import ApiError
+from trimaran.hooks.storage import StorageError
+from trimaran_backup.catalog import Catalog, Finding
+from trimaran_backup.destination import Destination
+from trimaran_backup.errors import ArchiveError, MixedHistoriesError
+from trimaran_backup.expiry import expire
+from trimaran_backup.files import read_note, write_note
+from trimaran_backup.names import AGES, ArchiveFile, FileKind
+from trimaran_backup.ranges import Target
+from trimaran_backup.run import Failures, Position, Run
+from trimaran_backup.snapshots import save_snapshot
+from trimaran_encrypted.cipher import Key
+
+#: A listing finds files that someone has deleted. There is one after this many intervals, and at least one per hour.
+_REVIEW_INTERVALS: Final = 60
+_REVIEW_S: Final = 3600.0
+#: Each attempt may write the whole state to the member's disk, so the delay doubles up to this.
+_RETRY_MAX_S: Final = 600.0
+
+
+class Reviews:
+    def __init__(self, run: Run) -> None:
+        self._run = run
+        self._failures = Failures(run, "review")
+        self._expiry_failures = Failures(run, "expiry")
+        self._snapshot_failures = Failures(run, "snapshot")
+        #: After a failure. A snapshot may have filled the destination, which also causes reviews.
+        self._no_snapshot_until = trio.current_time()
+        #: The overlapping files that agree with the others.
+        self._compared: set[ArchiveFile] = set()
+
+    async def repeat(self) -> None:
+        """Until cancelled."""
+        run = self._run
+        await run.review.wait()
+        while True:
+            run.review = trio.Event()
+            assert run.position is not None
+            try:
+                wait_s = await self._review(run.position)
+            except (ArchiveError, StorageError) as error:
+                self._failures.failed(error)
+                wait_s = _retry_delay_s(run.options.interval_s, self._failures.count)
+            else:
+                self._failures.succeeded()
+            with trio.move_on_after(wait_s):  # the end of an outage sets the event
+                await run.review.wait()
+
+    async def complete(self, position: Position) -> None:
+        """Add a snapshot if the tip cannot be restored without one. Raises ArchiveError, StorageError, ApiError."""
+        if not (await self._list(position)).is_complete:
+            await save_snapshot(self._run, position, await self._run.in_thread(self._run.active_key))
+
+    async def _review(self, position: Position) -> float:
+        """Returns the time until the next review."""
+        run, options = self._run, self._run.options
+        catalog = await self._list(position)
+        if await self._expire(catalog):
+            self._no_snapshot_until = trio.current_time()  # there may be space for it now
+            catalog = await self._list(position)
+        key = await run.in_thread(run.active_key)
+        if not self._needs_snapshot(catalog, position, key):
+            self._snapshot_failures.succeeded()
+        elif trio.current_time() >= self._no_snapshot_until:
+            catalog = await self._add_snapshot(position, key) or catalog
+        if self._snapshot_failures.count:
+            due_in_s = self._no_snapshot_until - trio.current_time()
+        else:
+            due_in_s = options.snapshot_interval_s - self._snapshot_age_s(catalog, position)
+        longest_s = min(options.snapshot_interval_s, _REVIEW_INTERVALS * options.interval_s, _REVIEW_S)
+        return max(min(options.interval_s, 1.0), due_in_s if 0 < due_in_s < longest_s else longest_s)
+
+    async def _expire(self, catalog: Catalog) -> bool:
+        run, is_outdated = self._run, False
+        try:
+            try:
+                await run.in_thread(catalog.folder.tidy)
+                is_outdated = await expire(run, catalog)
+            finally:
+                if catalog.snapshots:
+                    await record_ages(run, catalog.folder)
+        except (ArchiveError, StorageError) as error:
+            self._expiry_failures.failed(error)
+        else:
+            self._expiry_failures.succeeded()
+        return is_outdated
+
+    async def _add_snapshot(self, position: Position, key: Key | None) -> Catalog | None:
+        """The catalog after it; None if it has failed."""
+        run, failures = self._run, self._snapshot_failures
+        try:
+            await save_snapshot(run, position, key)
+            await record_ages(run, position.folder)
+            catalog = await self._list(position)
+            if not run.review.is_set():
+                await run.in_thread(partial(catalog.plan, Target()))
+        except (ArchiveError, StorageError, ApiError) as error:
+            failures.failed(error)
+            self._no_snapshot_until = trio.current_time() + _retry_delay_s(run.options.interval_s, failures.count)
+            return None
+        failures.succeeded()
+        return catalog
+
+    async def _list(self, position: Position) -> Catalog:
+        run = self._run
+        try:
+            catalog = await run.in_thread(partial(Catalog.read, position.folder))
+            for file, found in (await run.in_thread(partial(self._check_history, catalog))).items():
+                if found.problem:
+                    run.found_unusable(file, found.problem)
+        except MixedHistoriesError:
+            run.memory.abandoned.add(position.timeline_id)
+            run.is_complete = False
+            raise
+        catalog = await run.in_thread(partial(catalog.with_findings, catalog.findings | run.findings))
+        record = await run.in_thread(partial(read_note, position.folder, AGES))
+        run.memory.ages.update(catalog.snapshots, record, trio.current_time())
+        if not run.review.is_set():  # otherwise the listing is outdated
+            self._publish(catalog)
+        return catalog
+
+    def _check_history(self, catalog: Catalog) -> dict[ArchiveFile, Finding]:
+        """Blocks. If a copy of this cluster has written here, its files end inside this cluster's, or the reverse."""
+        catalog.check_origin()
+        inspector = self._run.inspector(catalog)
+        ends = sorted(file.end.index for file in catalog.files if file.kind is FileKind.CHANGES)
+        for file in catalog.ranges[-1].plan(Target()).changes if catalog.ranges else ():
+            overlaps = ends[bisect_left(ends, file.first_index)] < file.end.index
+            if overlaps and file not in self._compared and inspector.can_read(file):
+                inspector.verify(file)
+                self._compared.add(file)
+        return inspector.findings
+
+    def _publish(self, catalog: Catalog) -> None:
+        run = self._run
+        if run.is_complete and not catalog.is_complete:
+            run.memory.gaps += 1
+            causes = catalog.listed_problems(1) or [f"files in {catalog.folder} are missing"]
+            run.log.warning("backup_gap", reason=f"{'; '.join(causes)}; a full snapshot follows")
+        run.is_complete = catalog.is_complete
+        run.oldest = catalog.ranges[0].start if catalog.ranges else None
+        run.newest = catalog.ranges[-1].end if catalog.ranges else None
+
+    def _needs_snapshot(self, catalog: Catalog, position: Position, key: Key | None) -> bool:
+        """Also after a change of the key, so that the latest point needs only the active one."""
+        if not catalog.is_complete:
+            return True
+        snapshots = catalog.ranges[-1].snapshots
+        newest = [each for each in snapshots if each.end.index == snapshots[-1].end.index]
+        is_old = self._snapshot_age_s(catalog, position) >= self._run.options.snapshot_interval_s
+        is_due = is_old and newest[0].end.index < position.tip.index
+        return is_due or all(each.key_id != ("" if key is None else key.id) for each in newest)
+
+    def _snapshot_age_s(self, catalog: Catalog, position: Position) -> float:
+        """By whichever clock says more: an early snapshot does no harm."""
+        if not catalog.ranges:
+            return 0.0
+        newest = catalog.ranges[-1].snapshots[-1]
+        return max(
+            abs(position.tip.second - newest.end.second), self._run.memory.ages.age_s(newest, trio.current_time())
+        )
+
+
+async def record_ages(run: Run, folder: Destination) -> None:
+    await run.in_thread(partial(write_note, folder, AGES, run.memory.ages.record(trio.current_time())))
+
+
+def _retry_delay_s(interval_s: float, failures: int) -> float:
+    return min(min(interval_s, 1.0) * 2.0 ** min(failures, 20), _RETRY_MAX_S)

@@ -1,0 +1,197 @@
+"""The task in a running member, when its destination, its clock or its operator is wrong."""
+
+import json
+import stat
+import threading
+import time
+
+import pytest
+
+from tests.plugins.tasks.backup.live import (
+    archived,
+    archiving,
+    cli,
+    logged,
+    metrics,
+    newest_catalog,
+    observed,
+    restored,
+    snapshots,
+)
+from tests.system.cluster.harness import wait_for
+from trimaran.runtime.host import TrioHost
+from trimaran_backup import directory, urls
+from trimaran_backup.ages import Ages
+from trimaran_backup.catalog import Catalog
+from trimaran_backup.errors import ArchiveError, ForbiddenError
+from trimaran_backup.files import read_head, read_note, write_file, write_note
+from trimaran_backup.names import AGES, FileKind
+from trimaran_client import open_node_blocking
+
+DAY_S = 86400
+
+
+@pytest.fixture
+def url(tmp_path):
+    return tmp_path / "archive"
+
+
+def add_snapshot(node, url):
+    revision = node.put("k", b"v").revision
+    wait_for("a snapshot", lambda: snapshots(newest_catalog(url))[-1].end.revision == revision)
+
+
+def with_old_snapshots(tmp_path, url, *, has_digests=True, **settings):
+    """An archive with revisions 1 to 3, whose snapshots are all a month old. Returns those."""
+    with archiving(tmp_path / "data", url, backup_snapshot_interval="0.3s", **settings) as node:
+        archived(url)
+        for _ in range(2):
+            add_snapshot(node, url)
+        catalog = archived(url)
+        wait_for("its digest", lambda: str(catalog.snapshots[-1]).encode() in read_note(catalog.folder, AGES))
+    ages = json.loads(read_note(catalog.folder, AGES))
+    aged = {name: (30 * DAY_S, digest * has_digests) for name, (_, digest) in ages.items()}
+    write_note(catalog.folder, AGES, json.dumps(aged).encode())
+    return catalog.snapshots
+
+
+def test_ages_add_up_across_members_and_exclude_downtime():
+    first, second = Ages(), Ages()
+    first.add("a", "digest", now=100)
+    outdated, record = first.record(110), first.record(150)
+    second.update(["a", "b"], record, now=9000)
+    second.update(["a", "b"], outdated, now=9005)
+    assert [(second.age_s(name, 9010), second.digest(name)) for name in "ab"] == [(60, "digest"), (10, "")]
+
+
+def test_no_series_of_clock_jumps_expires_a_file(tmp_path, url, monkeypatch):
+    for days in (0, -365, 0, 30, 60, 90):
+        monkeypatch.setattr(TrioHost, "unix_time_s", lambda _, days=days: int(time.time()) + days * DAY_S)
+        with archiving(tmp_path / "data", url, backup_snapshot_interval="0.3s") as node:
+            wait_for("the backup", lambda: metrics(node).get("newest_revision"))
+            add_snapshot(node, url)
+    assert [(each.start.revision, each.end.revision) for each in newest_catalog(url).ranges] == [(1, 7)]
+
+
+@pytest.mark.parametrize("has_digests", [True, False])
+def test_expiry_does_not_rely_on_a_damaged_snapshot(tmp_path, url, caplog, has_digests):
+    *_, intact, damaged = with_old_snapshots(tmp_path, url, has_digests=has_digests)
+    [path] = url.glob(f"*/{damaged}")
+    path.write_bytes(path.read_bytes()[:-1])
+    with archiving(tmp_path / "data", url) as node:
+        wait_for("the expiry", lambda: newest_catalog(url).snapshots[0] == intact)
+        state = observed(node)
+    assert f"{path} is damaged" in logged(caplog, "backup_damaged")[0]
+    assert restored(url, tmp_path / "restored", "--to-rev", 3) == state
+    assert newest_catalog(url).snapshots[0] == intact
+
+
+def test_files_expire_after_their_key_was_removed(tmp_path, url):
+    for name in ("old.key", "new.key"):
+        cli("encryption", "add-key", tmp_path / name)
+    base = with_old_snapshots(tmp_path, url, backup_key_file=str(tmp_path / "old.key"))[-1]
+    with archiving(tmp_path / "data", url, backup_key_file=str(tmp_path / "new.key")):
+        wait_for("the expiry", lambda: newest_catalog(url).snapshots[0] == base)
+
+
+def test_files_expire_while_every_upload_fails(tmp_path, url, monkeypatch):
+    base = with_old_snapshots(tmp_path, url)[-1]
+    monkeypatch.setattr(directory, "RESERVE_BYTES", 2**60)
+    with archiving(tmp_path / "data", url):
+        wait_for("the expiry", lambda: newest_catalog(url).snapshots[0] == base)
+
+
+@pytest.mark.parametrize("before", ["nothing", "an archive", "a gap"])
+def test_node_that_is_closed_immediately_archives_its_write(tmp_path, url, before):
+    if before != "nothing":
+        with archiving(tmp_path / "data", url):
+            archived(url)
+    for path in url.glob("*/*-snapshot-*") if before == "a gap" else ():
+        path.unlink()
+    with open_node_blocking(data_dir=tmp_path / "data", backup_url=str(url)) as node:
+        node.put("k", b"v")
+    assert restored(url, tmp_path / "restored")[0] == 2
+
+
+def test_uploads_do_not_wait_for_a_listing_of_the_files(tmp_path, url, monkeypatch):
+    with archiving(tmp_path / "data", url):
+        folder = archived(url).folder
+    released, read = threading.Event(), Catalog.read
+    monkeypatch.setattr(Catalog, "read", lambda folder: released.wait() and read(folder))
+    with archiving(tmp_path / "data", url) as node:
+        try:
+            node.put("k", b"v")
+            wait_for("the upload", lambda: read_head(folder).end.revision == 2)
+        finally:
+            released.set()
+
+
+@pytest.mark.parametrize(
+    ("owner", "method"),
+    [
+        *((directory.Directory, name) for name in ("pages", "make", "tidy", "create", "open", "delete")),
+        *((directory._Upload, name) for name in ("write", "commit")),
+        (directory._Download, "read"),
+    ],
+)
+def test_call_that_hangs_fails_at_its_deadline(url, monkeypatch, owner, method):
+    def use(folder):
+        folder.make()
+        write_note(folder, "note", b"body")
+        read_note(folder, "note")
+        list(folder.pages())
+        folder.tidy()
+        folder.delete("note")
+
+    released = threading.Event()
+    monkeypatch.setattr(urls, "DIRECTORY_DEADLINE_S", 0.5)
+    monkeypatch.setattr(owner, method, lambda *_: released.wait())
+    try:
+        with pytest.raises(ArchiveError, match=r"no response for 0\.5 s"):
+            use(urls.open_destination(str(url)))
+    finally:
+        released.set()
+
+
+@pytest.mark.parametrize(("mode", "expected"), [(0o2770, 0o770), (0o770, 0o770), (0o755, 0o700), (0o1777, 0o700)])
+def test_only_a_directory_that_its_group_may_write_is_shared(tmp_path, url, mode, expected):
+    url.mkdir()
+    url.chmod(mode)
+    with archiving(tmp_path / "data", url):
+        archived(url)
+    [folder] = url.iterdir()
+    assert folder.stat().st_mode & 0o777 == expected
+    assert {stat.S_IMODE(path.stat().st_mode) for path in folder.glob("[!.]*")} == {expected & 0o666}
+
+
+def test_archive_continues_in_a_new_folder_if_the_last_belongs_to_another_user(tmp_path, url, monkeypatch, caplog):
+    with archiving(tmp_path / "data", url):
+        theirs = str(archived(url).folder)
+    open_file = directory.Directory.open
+
+    def open_own(folder, name):
+        if str(folder) == theirs:
+            raise ForbiddenError
+        return open_file(folder, name)
+
+    monkeypatch.setattr(directory.Directory, "open", open_own)
+    with archiving(tmp_path / "data", url) as node:
+        node.put("k", b"v")
+    assert logged(caplog, "backup_new_history")
+    assert restored(max(url.iterdir()), tmp_path / "restored")[0] == 2
+
+
+def test_archive_moves_to_a_new_folder_after_a_copy_of_the_cluster_has_written_to_it(tmp_path, url):
+    with archiving(tmp_path / "data", url, backup_interval="1h") as node:
+        wait_for("the first snapshot", lambda: metrics(node).get("newest_revision"))
+        for _ in range(3):
+            node.put("k", b"v")
+    catalog = newest_catalog(url)
+    own = next(file for file in catalog.files if file.kind is FileKind.CHANGES and file.end.revision == 4)
+    write_file(catalog.folder, own._replace(end=own.end._replace(index=own.end.index - 1)), bytes(4), None)
+    assert "two clusters" in cli("backup", "status", url, "--verify", exit_code=1).output
+    with archiving(tmp_path / "data", url) as node:
+        wait_for("a new folder", lambda: len(list(url.iterdir())) == 2)
+        archived(url)
+        state = observed(node)
+    assert restored(max(url.iterdir()), tmp_path / "restored") == state
