@@ -63,7 +63,9 @@ LIBRARIES = {
     "trimaran_client": {"trimaran_h2", "trimaran_settings", "trimaran_tools"},
     "trimaran_maintenance": {"trimaran_snapshot"},
     "trimaran_tasks": {"trimaran_client", "trimaran_maintenance"},
-    "trimaran_testing": {"trimaran_client", "trimaran_encrypted", "trimaran_settings", "trimaran_shared_log", "trimaran_tools"},
+    "trimaran_testing": {
+        "trimaran_backup", "trimaran_client", "trimaran_encrypted", "trimaran_settings", "trimaran_shared_log", "trimaran_tools",
+    },
     "trimaran_tools": {"trimaran_encrypted", "trimaran_shared_log", "trimaran_snapshot"},
 }  # fmt: skip
 WORLD = {

@@ -62,6 +62,7 @@ class Result(NamedTuple):
 @click.option(
     "--auto-join", is_flag=True, help="Start members with --initial-cluster-state auto, and wipe their volumes."
 )
+@click.option("--backup/--no-backup", default=None, show_default="drawn by each seed", help="Run a continuous backup.")
 @click.option("--jobs", default=1, type=click.IntRange(1), help="Number of processes to run in parallel.")
 @click.option(
     "--replay",
@@ -94,6 +95,7 @@ def sim(
     wrappers: tuple[str, ...],
     plugin_options: PluginOptions,
     auto_join: bool,
+    backup: bool | None,
     jobs: int,
     kept: str,
     trace: Path | None,
@@ -106,7 +108,7 @@ def sim(
     invariant, the shortest trace found, and the command to replay the run. The exit code is then 1.
     """
     try:
-        settings = RunSettings(members, seconds, storage, order, wrappers, plugin_options, auto_join)
+        settings = RunSettings(members, seconds, storage, order, wrappers, plugin_options, auto_join, backup)
         if seed is not None:
             broken = _report(seed, settings, Kept.parse(kept), trace, digest)
         else:
@@ -273,6 +275,7 @@ def _show(report: RunReport, settings: RunSettings) -> None:
     storage += f" --wrappers {','.join(settings.wrappers)}" if settings.wrappers else ""
     order = f" --order {settings.order}" if settings.order else ""
     order += " --auto-join" if settings.auto_join else ""
+    order += {None: "", True: " --backup", False: " --no-backup"}[settings.backup]
     options = "\nwith the same --config-file and --plugin-option" if settings.plugin_options else ""
     click.echo(
         f"digest {report.digest}\nto replay it: trimaran sim --seed {report.plan.seed} --members {settings.members} "

@@ -131,12 +131,14 @@ class Catalog:
             )
 
     def _check_clocks(self, target: Target, second: int) -> None:
-        for doubt in self.doubts:
-            if doubt.after_s < second <= doubt.until_s:
-                raise ArchiveError(
-                    f"{target} is ambiguous, because the clock of a member or of this machine was wrong: "
-                    f"{candidates(doubt, second, self._points)}. Choose one with --to-rev"
-                )
+        if doubt := self.doubt_about(second):
+            raise ArchiveError(
+                f"{target} is ambiguous, because the clock of a member or of this machine was wrong: "
+                f"{candidates(doubt, second, self._points)}. Choose one with --to-rev"
+            )
+
+    def doubt_about(self, second: int) -> Doubt | None:
+        return next((each for each in self.doubts if each.after_s < second <= each.until_s), None)
 
     def _offer(self) -> str:
         offer = f"with --to or --to-rev, it restores {', and '.join(map(str, self.ranges))}"

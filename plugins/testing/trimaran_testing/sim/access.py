@@ -39,7 +39,7 @@ anonymous = true
 deny = [{ prefix = "x", access = "write" }]
 
 [roles.setup]
-users = ["root"]
+users = ["root", "task:backup"]
 anonymous = true
 admin = true
 """

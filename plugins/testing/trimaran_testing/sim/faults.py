@@ -58,6 +58,7 @@ class Faults:
             "older data": world.damage.older_data,
             "malformed log": world.damage.malformed_log,
             "divergence": world.damage.diverge,
+            "destination": self._destination,
             "wall clock": self._wall_clock,
             "drift": self._drift,
             "transfer": self._transfer,
@@ -244,6 +245,10 @@ class Faults:
         faults, (call, _, how_long) = self._host(fault).storage_faults, fault.detail.partition(" ")
         faults.arm(call, fault.value, lasting=how_long == "lasting")
         self._at_end(fault, faults.disarm, call)
+
+    def _destination(self, fault: Fault) -> None:
+        assert self._world.backup is not None
+        self._world.backup.disturb(fault)
 
     def _wall_clock(self, fault: Fault) -> None:
         self._host(fault).wall_offset_s += fault.value

@@ -150,6 +150,8 @@ class Host:
             "strict_reconfig_check": config.strict_reconfig_check,
             **world.features.settings(self),
         }
+        if world.backup is not None:
+            settings = world.backup.added_to(settings, self)
         return {**settings, "wrappers": (guard, *world.features.wrappers, volume)}
 
     def _open_transport(self, options: TransportOptions) -> Transport:

@@ -79,7 +79,7 @@ class InvariantObserver:
             self.role(host, Role[values["role"].upper()])
         elif event in ("snapshot_begun", "snapshot_sent") and "peer" in values:
             self._snapshot_progress(host, values["peer"], delivered=event == "snapshot_sent")
-        elif event in (
+        elif (event == "task_failed" and "traceback" in values) or event in (
             "policy_plugin_failed",
             "observer_failed",
             "auth_plugin_failed",
@@ -137,6 +137,8 @@ class InvariantObserver:
         world.stalls.check_leases(host)
         if member.machine is not host.machine_before or member.machine.applied_index != host.seen_applied:
             (self._applied_shared if world.is_shared else self.applied)(host)
+            if world.backup is not None:
+                world.backup.applied(host)
         if world.plan.features.compaction and member.store.compact_revision > self._compacted:
             self._compacted = member.store.compact_revision
             world.recorder.invoke(_COMPACTOR, host.slot, Compact(self._compacted), world.loop.now_us)

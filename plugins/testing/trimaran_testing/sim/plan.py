@@ -35,6 +35,8 @@ SHARED_LOG = "shared-log"
 MALFORMED = "malformed"
 #: The value of a fault that damages a member while it is stopped.
 STOPPED = 1
+#: The details of a fault "destination". The last two may hit a file of changes only if its value is 1.
+DESTINATION_FAULTS = ("fails", "hangs", "is full", "loses a file", "damages a file")
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +44,8 @@ class RunSettings:
     """With an empty `storage`, the simulator's own disk is used. `order` is a consensus plugin, or SHARED_LOG.
 
     `seconds` is the simulated length of a run. With `auto_join`, members start with `--initial-cluster-state auto`.
-    With an empty `order`, each seed draws Raft, Raft with automatic join, or the shared log.
+    With an empty `order`, each seed draws Raft, Raft with automatic join, or the shared log. If `backup` is None, it
+    draws whether there is a continuous backup.
     """
 
     members: int = 5
@@ -52,6 +55,7 @@ class RunSettings:
     wrappers: tuple[str, ...] = ()
     plugin_options: Mapping[str, Mapping[str, Any]] | None = None
     auto_join: bool = False
+    backup: bool | None = None
 
     def __post_init__(self) -> None:
         if not 1 <= self.members <= 9:
@@ -64,7 +68,7 @@ class RunSettings:
     def __reduce__(self) -> tuple[type[RunSettings], tuple[Any, ...]]:
         """For sending it to another process: frozen and compiled classes cannot be unpickled field by field."""
         plugins = (self.storage, self.order, self.wrappers, self.plugin_options)
-        return RunSettings, (self.members, self.seconds, *plugins, self.auto_join)
+        return RunSettings, (self.members, self.seconds, *plugins, self.auto_join, self.backup)
 
 
 @dataclass(frozen=True, slots=True)
@@ -230,7 +234,30 @@ def make_plan(seed: int, settings: RunSettings = RunSettings()) -> RunPlan:
     features = replace(features, small_cache=random.random() < 0.5)
     features = replace(features, state_cache=random.random() < 0.6 and settings.order == SHARED_LOG)
     plan = RunPlan(seed, settings, weather, rounds, clients, faults, settings.seconds * SECOND_US, features)
-    return _with_stalls(replace(plan, faults=faults + _StorageFaults(plan).make()))
+    return _with_backup(_with_stalls(replace(plan, faults=faults + _StorageFaults(plan).make())))
+
+
+def _with_backup(plan: RunPlan) -> RunPlan:
+    """Adds the faults of its destination, and clocks that jump, and often jump back."""
+    random, settings, faults = Random(f"backup plan {plan.seed}"), plan.settings, list(plan.faults)
+    drawn = random.random() < 0.25
+    settings = replace(settings, backup=drawn if settings.backup is None else settings.backup)
+    details = [each for each in DESTINATION_FAULTS if random.random() < 0.6]
+    for each in plan.rounds if settings.backup else ():
+        for _ in range(random.randint(2, 7)):
+            at_us, until_us = sorted([random.randrange(each.begin_us, each.quiet_us) for _ in range(2)])
+            if details and random.random() < 0.7:
+                detail = random.choice(details)
+                faults.append(Fault(len(faults), at_us, until_us, "destination", (), random.randrange(2), detail))
+                continue
+            who, jump_s = (
+                (random.randrange(settings.members),),
+                random.choice((-30_000_000, -3600, -20, 20, 3600, 10**6)),
+            )
+            faults.append(Fault(len(faults), at_us, at_us, "wall clock", who, jump_s))
+            if random.random() < 0.6:
+                faults.append(Fault(len(faults), until_us, until_us, "wall clock", who, -jump_s))
+    return replace(plan, settings=settings, faults=tuple(faults))
 
 
 def _with_stalls(plan: RunPlan) -> RunPlan:

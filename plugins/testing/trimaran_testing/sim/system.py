@@ -43,6 +43,9 @@ class SimulatedSystem(System):
             await trio.sleep(between(self.random, _THREAD_US) / SECOND_US)
         return job()
 
+    def watchdog(self, purpose: str, watch: Callable[[], None]) -> None:
+        """Does nothing: no virtual time passes while a task runs."""
+
     def pause(self, seconds: float, until: threading.Event) -> None:
         """Does nothing: every simulated job has waited before it runs."""
 

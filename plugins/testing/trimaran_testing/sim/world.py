@@ -24,6 +24,7 @@ from trimaran_client.requests import Get
 from trimaran_testing.sim import plan as plans
 from trimaran_testing.sim.access import APP, Access
 from trimaran_testing.sim.auto_join import AutoJoin
+from trimaran_testing.sim.backup import Backup
 from trimaran_testing.sim.clients import (
     NOT_LISTENING,
     Administrator,
@@ -124,6 +125,7 @@ class World:
         #: For the files of the nodes, while the run lasts.
         self.folder: Path
         self.features: FeatureSettings
+        self.backup: Backup | None = None
 
     def _make_host(self, own: MemberInfo, state: str, members: Sequence[MemberInfo]) -> Host:
         slot = len(self.network.machines)
@@ -172,6 +174,7 @@ class World:
         with TemporaryDirectory(prefix="trimaran-sim-") as folder, seeded_scheduling(self.plan.seed):
             self.folder = Path(folder)
             self.features = FeatureSettings(self.plan, self.folder)
+            self.backup = Backup(self) if self.plan.settings.backup else None
             try:
                 self._run()
             finally:
@@ -181,9 +184,8 @@ class World:
 
     def _run(self) -> None:
         plan, loop = self.plan, self.loop
-        self.trace(
-            "-- features:", None, f"{plan.settings.order} {'auto-join ' * plan.settings.auto_join}{plan.features}"
-        )
+        modes = "auto-join " * plan.settings.auto_join + "backup " * bool(plan.settings.backup)
+        self.trace("-- features:", None, f"{plan.settings.order} {modes}{plan.features}")
         for own in self.initial:
             self.hosts.append(self._make_host(own, NEW if self.auto_join is None else AUTO, self.initial))
             loop.after(self.random.randrange(300_000), self._start, self.hosts[-1], 0)
@@ -195,6 +197,8 @@ class World:
         for each in plan.rounds:
             loop.at(each.begin_us, self._storm)
             loop.at(each.quiet_us, self._heal)
+            if self.backup is not None:
+                loop.at(each.quiet_us, self.backup.check_points)
             loop.at(each.end_us - _CAUGHT_UP_US, self._look_ahead)
         end_us = plan.settings.seconds * SECOND_US
         loop.at(end_us - LAST_QUIET_US, self._drain)
@@ -224,6 +228,9 @@ class World:
                     "liveness", f"{host} has applied {host.seen_applied} of {index} entries after a long idle period"
                 )
         self.observer.final(hosts)
+        if self.backup is not None:
+            self.backup.check_points()
+            self.backup.check_current()
         self.access.check_setup()
         self._check_clients_served()
         for host in hosts:

@@ -173,7 +173,7 @@ def test_time_is_right_or_refused_with_its_candidates_after_a_clock_was_wrong(tm
             made.snapshot()
     verified = inspector(tmp_path).verify_all()
     for second, state in made.by_second.items():
-        doubt = next((each for each in verified.doubts if each.after_s < second <= each.until_s), None)
+        doubt = verified.doubt_about(second)
         if doubt is None:
             assert contents(replayed(tmp_path, Target(second=second))) == state, second
         else:

@@ -91,6 +91,6 @@ MISTAKES = [
 @pytest.mark.source
 @pytest.mark.parametrize(("mutation", "fault"), MISTAKES, ids=[mutation.name for mutation, _ in MISTAKES])
 def test_simulator_detects_mistake(mutation, fault):
-    settings = RunSettings(3, auto_join=True)
+    settings = RunSettings(3, auto_join=True, backup=False)
     with mutated(mutation):
         assert any(run(seed, settings).violation for seed in itertools.islice(seeds_with(settings, fault), 10))

@@ -15,7 +15,7 @@ from click.testing import CliRunner
 from tests.seeds import seeds
 from trimaran_cli import main
 from trimaran_testing.sim.history import CallOutcome
-from trimaran_testing.sim.plan import MALFORMED, SHARED_LOG, Kept, RunSettings, make_plan
+from trimaran_testing.sim.plan import DESTINATION_FAULTS, MALFORMED, SHARED_LOG, Kept, RunSettings, make_plan
 from trimaran_testing.sim.run import run
 from trimaran_testing.sim.storage_faults import CALLS
 from trimaran_testing.sim.wrong_bytes import CHANGES
@@ -35,13 +35,13 @@ def test_cluster_under_faults_has_no_violations(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", [1247, 1270])
 def test_member_over_a_shared_log_is_repaired_while_it_is_cut_off_or_saves_a_snapshot(seed: int) -> None:
-    report = run(seed, RunSettings(3, 30), trace=True)
+    report = run(seed, RunSettings(3, 30, backup=False), trace=True)
     assert report.violation is None
     assert any("repair_finished" in line for line in report.trace)
 
 
 def test_leader_whose_disk_hangs_during_a_membership_change_hands_over() -> None:
-    settings = RunSettings(3)
+    settings = RunSettings(3, backup=False)
     plan = make_plan(622, settings)
     change, hang = plan.faults[:2]
     assert (plan.only_stalls, change.kind, hang.kind) == (True, "membership", "hung disk")
@@ -73,10 +73,10 @@ def test_run_with_every_feature_replays_exactly_and_uses_no_thread(order: str, m
     monkeypatch.delattr(threading.Thread, "start")
     monkeypatch.delattr(trio.to_thread, "run_sync")
     seed = seed_with_every_feature(order)
-    first, second = (run(seed, RunSettings(3, 30, order=order), trace=traced) for traced in (True, False))
+    first, second = (run(seed, RunSettings(3, 30, order=order, backup=True), trace=traced) for traced in (True, False))
     assert first.violation is None
     assert first.digest == second.digest
-    for event in ("policy_loaded", "AuthEnable"):
+    for event in ("policy_loaded", "AuthEnable", "backup_expired"):
         assert any(event in line for line in first.trace), event
 
 
@@ -90,6 +90,7 @@ def test_seeds_draw_every_storage_fault() -> None:
     assert {each.detail.split()[0] for each in faults if each.kind == "storage error"} == set(CALLS)
     assert {each.detail for each in faults if each.kind == "wrong bytes"} == {*CHANGES, MALFORMED}
     assert {each.kind for each in faults} >= DAMAGE
+    assert {each.detail for each in faults if each.kind == "destination"} == set(DESTINATION_FAULTS)
 
 
 @pytest.mark.long
@@ -105,7 +106,7 @@ def test_seeds_draw_every_storage_fault() -> None:
 )
 def test_damage_is_noticed(kind: str, event: str) -> None:
     """A fault does nothing if the fault model forbids it, so this tries several seeds."""
-    settings = RunSettings(3, 30, order="raft")
+    settings = RunSettings(3, 30, order="raft", backup=False)
 
     def has_only_this_damage(seed: int) -> bool:
         plan = make_plan(seed, settings)

@@ -1,6 +1,7 @@
 """The simulator finds bugs where features meet. No seed is pinned: each bug names the plans that can show it."""
 
 import re
+from dataclasses import replace
 from itertools import count, islice
 
 import pytest
@@ -152,11 +153,52 @@ BUGS = [
     (KNOWN["a member answers reads without asking its leader"], bool, "real time"),
     (KNOWN["a watch resumes one revision late"], bool, "watch: "),
 ]
+BACKUP_BUGS = [
+    (
+        Mutation(
+            "the time of day expires files",
+            "trimaran_backup.expiry:expire",
+            "run.memory.ages.age_s(base, now)",
+            "run.position.tip.second - base.end.second",
+        ),
+        lambda plan: sum(fault.kind == "wall clock" for fault in plan.faults) > 4,
+        "backup: retained",
+    ),
+    (
+        Mutation(
+            "expiry trusts a snapshot", "trimaran_backup.expiry:expire", "partial(_verify, run, catalog, base)", "bool"
+        ),
+        lambda plan: sum((fault.detail, fault.value) == ("damages a file", 0) for fault in plan.faults) > 1,
+        "backup: retained",
+    ),
+    (
+        Mutation(
+            "a restore drops its last entries",
+            "trimaran_backup.replay:_ArchiveReplay._apply",
+            "entry.index > index",
+            "entry.index >= index",
+        ),
+        bool,
+        "backup: exact",
+    ),
+    (
+        Mutation(
+            "the backup ends at its first failure",
+            "trimaran_backup.changes:Changes.repeat",
+            "min(run.options.interval_s, _RETRY_MAX_S)",
+            "1000",
+        ),
+        lambda plan: plan.only_stalls and {"state", "is full"} <= {fault.detail for fault in plan.faults},
+        "backup: current",
+    ),
+]
 
 
-@pytest.mark.parametrize(("mutation", "can_show", "invariant"), BUGS, ids=[bug[0].name for bug in BUGS])
-def test_bug_is_found(mutation, can_show, invariant):
-    seeds = islice((seed for seed in count() if can_show(make_plan(seed, SETTINGS))), SEEDS_MAX)
+@pytest.mark.parametrize("bug", BUGS + BACKUP_BUGS, ids=lambda bug: bug[0].name)
+def test_bug_is_found(bug):
+    mutation, can_show, invariant = bug
+    settings = replace(SETTINGS, backup=bug in BACKUP_BUGS)
+    seeds = islice((seed for seed in count() if can_show(make_plan(seed, settings))), SEEDS_MAX)
     with mutated(mutation):
-        violation = next(filter(None, (run(seed, SETTINGS).violation for seed in seeds)), None)
+        violation = next(filter(None, (run(seed, settings).violation for seed in seeds)), None)
     assert re.search(invariant, str(violation))

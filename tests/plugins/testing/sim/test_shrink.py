@@ -15,7 +15,7 @@ from trimaran_testing.sim.plan import RunSettings, make_plan
 from trimaran_testing.sim.run import run
 from trimaran_testing.sim.shrink import Shrinker
 
-THREE = RunSettings(members=3, order="raft")
+THREE = RunSettings(members=3, order="raft", backup=False)
 
 
 def seed_with_a_crash() -> int:
