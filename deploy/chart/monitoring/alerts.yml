@@ -89,12 +89,15 @@ groups:
     rules:
       - alert: TrimaranBackupBehind
         # Raise the threshold if --backup-interval is longer than a few minutes.
-        expr: time() - max by (job) (trimaran_backup_newest_timestamp_seconds{job=~".*trimaran.*"}) > 300
+        # The second part also works if the leader's clock is ahead.
+        expr: >-
+          time() - max by (job) (trimaran_backup_newest_timestamp_seconds{job=~".*trimaran.*"}) > 300
+          or min by (job) (trimaran_backup_lag_seconds{job=~".*trimaran.*"}) > 300
         for: 10m
         labels: {severity: critical}
         annotations:
           summary: The backup of {{ $labels.job }} lacks the changes of the last 5 minutes or more.
-          description: The leader's log gives the cause. Check the destination, its credentials, and the role of the user task:backup.
+          description: The leader's log gives the cause. Check the destination, its credentials, and that a policy allows the user task:backup.
       - alert: TrimaranBackupNotRunning
         expr: max by (job) (trimaran_backup_active{job=~".*trimaran.*"}) == 0
         for: 10m

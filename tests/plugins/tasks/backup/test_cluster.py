@@ -30,16 +30,19 @@ def test_new_leader_continues_the_archive_of_a_killed_one_without_a_gap(tmp_path
         assert restored(url, tmp_path / "restored")[0:3:2] == (revision, hashed)
 
 
-@pytest.mark.parametrize("order", ["together", "followers first"])
+@pytest.mark.parametrize("order", ["together", "followers first", "one follower, after a crash of the others"])
 def test_clean_stop_of_all_members_archives_the_last_changes(tmp_path, order):
     url = tmp_path / "archive"
     with cluster_of(3, "--backup-url", str(url), "--backup-interval", "1h") as cluster:
         wait_for("the first snapshot", lambda: (catalog := newest_catalog(url)) and catalog.is_complete)
         leader = cluster.wait_leader()
-        revision = cluster.client(leader).put(b"k", b"v").header.revision
+        names = sorted(cluster.names, key=lambda each: each == leader)
+        revision = cluster.client(names[0]).put(b"k", b"v").header.revision
         if order == "together":
             for member in cluster.members.values():
                 member.server.process.terminate()
-        for name in sorted(cluster.names, key=lambda each: each == leader):
+        while "crash" in order and len(names) > 1:
+            cluster.kill(names.pop())
+        for name in names:
             (cluster.wait_exit if order == "together" else cluster.terminate)(name)
     assert restored(url, tmp_path / "restored")[0] == revision

@@ -20,6 +20,7 @@ from tests.plugins.tasks.backup.live import (
 from tests.system.cluster.harness import wait_for
 from trimaran_backup import s3 as s3_destination
 from trimaran_backup.destination import listing
+from trimaran_backup.errors import ArchiveError
 from trimaran_backup.urls import open_destination
 from trimaran_client import open_node_blocking
 
@@ -105,3 +106,30 @@ def test_abandoned_upload_leaves_no_parts(s3, url):
             assert client.list_multipart_uploads(Bucket=BUCKET).get("Uploads")
         assert not client.list_multipart_uploads(Bucket=BUCKET).get("Uploads")
     assert listing(folder) == {}
+
+
+def test_renewed_credentials_file_is_used_after_the_server_refuses_the_old_ones(tmp_path, url, monkeypatch):
+    file, valid = tmp_path / "credentials", os.environ["AWS_ACCESS_KEY_ID"]
+    text = f"[default]\naws_access_key_id = %s\naws_secret_access_key = {os.environ['AWS_SECRET_ACCESS_KEY']}\n"
+    monkeypatch.delenv("AWS_ACCESS_KEY_ID")
+    monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
+    monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(file))
+    file.write_text(text % "expired")
+    folder = open_destination(url)
+    with pytest.raises(ArchiveError, match="InvalidAccessKeyId"):
+        listing(folder)
+    file.write_text(text % valid)
+    assert listing(folder) == {}
+
+
+def test_snapshot_in_cold_storage_fails_the_status_but_is_restored_once_it_can_be_read(s3, tmp_path, url):
+    """This server only records the class, so the object behaves as one that has been retrieved."""
+    with archiving(tmp_path / "data", url) as node:
+        catalog, state = archived(url), observed(node)
+    with s3.client() as client:
+        for file in catalog.snapshots:
+            stored = {"Bucket": BUCKET, "Key": f"{catalog.folder}{file}".removeprefix(f"s3://{BUCKET}/")}
+            client.put_object(**stored, Body=client.get_object(**stored)["Body"].read(), StorageClass="GLACIER")
+    assert "storage class GLACIER" in cli("backup", "status", url, exit_code=1).stderr
+    cli("backup", "status", url, "--verify")
+    assert restored(url, tmp_path / "restored") == state
