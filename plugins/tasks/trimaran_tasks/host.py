@@ -34,11 +34,9 @@ class TaskHost:
 
     async def stop(self) -> None:
         """Cancel the tasks, and wait until they have ended, or their grace period has. Cannot be cancelled."""
-        for runner in self._runners:
-            runner.stop()
         with trio.CancelScope(shield=True):
-            for runner in self._runners:
-                await runner.done.wait()
+            await _stop([each for each in self._runners if not each.reads_log])
+            await _stop([each for each in self._runners if each.reads_log])  # after the others' last writes
 
     def metrics(self) -> Iterator[Family]:
         yield _per_task(
@@ -77,6 +75,13 @@ class TaskHost:
                 self._metrics_errors[runner.name] = repr(error)
                 self._log.error("task_metrics_failed", task=runner.name, error=repr(error))
             return []
+
+
+async def _stop(runners: Sequence[Runner]) -> None:
+    for runner in runners:
+        runner.stop()
+    for runner in runners:
+        await runner.done.wait()
 
 
 def _per_task(kind: FamilyKind, name: str, text: str, values: dict[str, float]) -> Family:

@@ -53,7 +53,7 @@ class Runner:
         self.is_running = False
         self.done = trio.Event()
         self._leader_only = opened.plugin.runs_on is RunsOn.ONE_MEMBER
-        self._reads_log = opened.plugin.reads_log
+        self.reads_log = opened.plugin.reads_log
         self._node = node
         self._stalls = stalls
         self._is_stopping = False
@@ -85,7 +85,7 @@ class Runner:
                     await self._serve_one_term()
             else:
                 await self._keep_running()
-            if self._reads_log and hasattr(self.task, "at_stop") and not self.done.is_set():
+            if self.reads_log and hasattr(self.task, "at_stop") and not self.done.is_set():
                 await self._at_stop(self.task.at_stop)
         finally:
             self.done.set()
@@ -136,7 +136,7 @@ class Runner:
             delay_s = min(2 * delay_s, LONGEST_DELAY_S)
 
     async def _run_once(self, task: Task, limit_s: float = math.inf) -> BaseException | None:
-        run = _Run(open_calls(self._node, self.reports.user, self.reports.call_failed, reads_log=self._reads_log))
+        run = _Run(open_calls(self._node, self.reports.user, self.reports.call_failed, reads_log=self.reads_log))
         with self._stalls.watching():
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._call, task, run, name=self.reports.user)

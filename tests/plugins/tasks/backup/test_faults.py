@@ -4,8 +4,12 @@ import json
 import stat
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
+import grpc
 import pytest
+import trio
 
 from tests.plugins.tasks.backup.live import (
     archived,
@@ -19,6 +23,7 @@ from tests.plugins.tasks.backup.live import (
     snapshots,
 )
 from tests.system.cluster.harness import wait_for
+from trimaran.api.messages import PutRequest
 from trimaran.runtime.host import TrioHost
 from trimaran_backup import directory, urls
 from trimaran_backup.ages import Ages
@@ -111,6 +116,40 @@ def test_node_that_is_closed_immediately_archives_its_write(tmp_path, url, befor
     with open_node_blocking(data_dir=tmp_path / "data", backup_url=str(url)) as node:
         node.put("k", b"v")
     assert restored(url, tmp_path / "restored")[0] == 2
+
+
+def test_close_archives_the_last_writes_of_other_tasks(tmp_path, url):
+    started = threading.Event()
+
+    async def farewell(client):
+        try:
+            started.set()
+            await trio.sleep_forever()
+        finally:
+            with trio.CancelScope(shield=True):
+                for _ in range(50):
+                    await client.put("k", b"v")
+
+    with archiving(tmp_path / "data", url, tasks=[farewell]):
+        archived(url)
+        assert started.wait(30)
+    assert newest_catalog(url).tip.revision == 51
+
+
+def test_close_archives_the_last_writes_of_remote_clients(tmp_path, url):
+    acknowledged = []
+
+    def write(address):
+        with grpc.insecure_channel(address) as channel, suppress(grpc.RpcError):
+            put = channel.unary_unary("/etcdserverpb.KV/Put")
+            while True:
+                acknowledged.append(put(PutRequest(key=b"k").SerializeToString(), timeout=30))
+
+    with ThreadPoolExecutor(1) as pool, archiving(tmp_path / "data", url) as node:
+        archived(url)
+        pool.submit(write, node.client_urls[0].removeprefix("http://"))
+        wait_for("a write", lambda: acknowledged)
+    assert newest_catalog(url).tip.revision > len(acknowledged)
 
 
 def test_uploads_do_not_wait_for_a_listing_of_the_files(tmp_path, url, monkeypatch):
