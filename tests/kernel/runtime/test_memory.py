@@ -1,12 +1,14 @@
 """The default size of the value cache follows the memory that the process may use."""
 
+from unittest.mock import Mock
+
 import pytest
 import trio
 
 from trimaran.hooks.log import QuietLog
 from trimaran.mvcc.values import UNLIMITED
 from trimaran.runtime.config import NodeConfig
-from trimaran.runtime.memory import memory_bytes
+from trimaran.runtime.memory import ASSUMED_BYTES, memory_bytes
 from trimaran.runtime.node import open_node
 
 MIB = 1024 * 1024
@@ -19,6 +21,13 @@ CASES = {
     "version 1, mounted at the group": (
         "5:cpu,cpuacct:/x\n4:memory:/docker/abc\n",
         {"memory/memory.limit_in_bytes": f"{300 * MIB}\n"},
+    ),
+    "version 1, below a limited group that is not visible": (
+        "4:memory:/task/container\n",
+        {
+            "memory/memory.limit_in_bytes": "9223372036854771712\n",
+            "memory/memory.stat": f"rss 5\nhierarchical_memory_limit {300 * MIB}\nhierarchical_memsw_limit 7\n",
+        },
     ),
 }
 
@@ -39,6 +48,17 @@ def test_without_a_limit_the_machine_counts(tmp_path):
     physical = memory_bytes(tmp_path)
     write(tmp_path, "4:memory:/\n", {"memory/memory.limit_in_bytes": "9223372036854771712\n"})
     assert memory_bytes(tmp_path) == physical > 300 * MIB
+
+
+@pytest.mark.parametrize("outcome", [ValueError, OSError, lambda name: -1])
+def test_memory_is_found_or_assumed_without_sysconf(tmp_path, monkeypatch, outcome):
+    with monkeypatch.context() as patch:
+        patch.setattr("os.sysconf", Mock(side_effect=outcome))
+        assert memory_bytes(tmp_path) == ASSUMED_BYTES
+        write(tmp_path, *CASES["a container"])
+        assert memory_bytes(tmp_path) == 300 * MIB
+        (tmp_path / "proc/meminfo").write_text("MemTotal:       204800 kB\nMemFree: 1 kB\n")
+        assert memory_bytes(tmp_path) == 200 * MIB
 
 
 def test_node_takes_its_limits_from_the_memory(tmp_path):
