@@ -1,7 +1,8 @@
 """Validates the values of a plugin's options against the types of its dataclass.
 
 Flags and environment variables are strings, so a string is converted if a number or a boolean is expected. A timedelta
-for a float becomes seconds. The plugin itself validates types other than strings, numbers, booleans, lists and tables.
+for a float becomes seconds, and so does a duration if the name ends in `_s`.
+The plugin itself validates types other than strings, numbers, booleans, lists and tables.
 
 Neither library tried loads existing options unchanged (22 type and value pairs, each converted by all three). msgspec
 0.23 (`convert(strict=False)`) rejects "yes", "off", ".5" and a string for a `Path`, and base64-decodes a string for
@@ -10,12 +11,16 @@ Neither library tried loads existing options unchanged (22 type and value pairs,
 
 from __future__ import annotations
 
+import math
 import os
 import typing
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from datetime import timedelta
 from types import NoneType, UnionType
 from typing import Any, Final, Literal
+
+from trimaran.api.quantities import parse_duration, parse_integer
 
 _NAMES: Final[Mapping[object, str]] = {
     bool: "true or false",
@@ -65,6 +70,9 @@ def _fitting(name: str, hint: Any, value: Any) -> Any:
         return os.fspath(value)
     if isinstance(value, timedelta) and float in kinds and not name.endswith(_OTHER_UNITS):
         return value.total_seconds()
+    if isinstance(value, str) and float in kinds and name.endswith("_s") and not name.endswith(_OTHER_UNITS):
+        with suppress(ValueError):
+            return parse_duration(value)
     if isinstance(value, (str, int, float)):
         for kind in kinds:
             converted = _converted(kind, str(value))
@@ -95,12 +103,9 @@ def _converted(kind: Any, text: str) -> Any:
     """None if the string is not a valid value of this kind."""
     if kind is bool:
         return _SWITCHES.get(text.lower())
-    if kind in (int, float):
-        try:
-            number = float(text)
-        except ValueError:
-            return None
-        if kind is float:
-            return number
-        return int(text) if text.lstrip("+-").isdecimal() else int(number) if number.is_integer() else None
+    with suppress(ValueError):
+        if kind is int:
+            return parse_integer(text)
+        if kind is float and not math.isnan(float(text)):
+            return float(text)
     return None

@@ -5,10 +5,11 @@ Source: etcd server/auth/options.go (names, the default time to live).
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
+
+from trimaran.api.quantities import parse_duration
 
 METHODS: Final = (
     "EdDSA",
@@ -17,9 +18,6 @@ METHODS: Final = (
 #: A token without a key name is checked with each key.
 PUB_KEYS_MAX: Final = 16
 _LEEWAY_S_MAX: Final = 300.0
-
-_UNITS_S: Final = {"ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
-_PART = re.compile(r"([0-9]{1,9}(?:\.[0-9]{1,9})?)(ms|s|m|h)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +84,10 @@ def _is_number(value: object) -> bool:
 
 
 def seconds(option: str, text: object) -> float:
-    """Reads a Go duration. Raises ValueError."""
-    if not isinstance(text, str) or not re.fullmatch(f"(?:{_PART.pattern})+", text):
-        raise ValueError(f"{option} is {text!r}; expected a duration such as 90s, 10m or 1h30m")
-    return sum(float(number) * _UNITS_S[unit] for number, unit in _PART.findall(text))
+    """Reads a duration. Raises ValueError."""
+    try:
+        return parse_duration(str(text))
+    except ValueError:
+        raise ValueError(
+            f"{option} is {text!r}; expected a duration such as 90s, 10m or 1h30m, with its unit"
+        ) from None

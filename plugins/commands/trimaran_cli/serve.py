@@ -21,7 +21,7 @@ from trimaran.hooks.loader import PluginError, Plugins
 from trimaran.hooks.log import Logger
 from trimaran.node import DEFAULT_CLIENT_URL, ConfigError, Node, NodeConfig, NodeRemovedError, open_node
 from trimaran_cli.memory import keep_freed_memory
-from trimaran_cli.settings import SettingsCommand, not_followed, refuse_variables, serve_flags, with_places
+from trimaran_cli.settings import SettingsCommand, doubtful, not_followed, refuse_variables, serve_flags, with_places
 from trimaran_cli.supervisor import Supervisor
 from trimaran_client.embedded.discovery import Discovery
 from trimaran_settings.build import node_config as node_config
@@ -90,7 +90,7 @@ def checked_settings(
     try:
         config = node_config(plugin_options or {}, flags)
         discovery, report = Discovery.of(flags), check_options(config, Plugins())
-        return config, discovery, report._replace(unused=[*not_followed(ctx), *report.unused])
+        return config, discovery, report._replace(unused=[*not_followed(ctx), *report.unused], doubtful=doubtful(ctx))
     except ConfigError as error:
         raise click.UsageError(with_places(ctx, str(error))) from error
     except PluginError as error:

@@ -25,6 +25,7 @@ from trimaran_cli.health_check import SOCKET_VARIABLE
 from trimaran_cli.protections import WEAKENS
 from trimaran_cli.values import FALSE, TRUE, Parsed
 from trimaran_settings.config_file import ConfigFile, ConfigFileError, read_config_file
+from trimaran_settings.doubts import doubts
 from trimaran_settings.etcd_settings import ALIASES, OFF, SWITCHES, UNSUPPORTED, own_name, refusal
 from trimaran_settings.model import SETTINGS
 from trimaran_settings.plugin_options import with_option
@@ -319,6 +320,11 @@ def refuse_variables(ctx: click.Context) -> None:
             setting = own_name(name.removeprefix(ETCD_PREFIX).lower().replace("_", "-"))
             if reason := refusal(name, setting, value):
                 raise click.UsageError(reason, ctx)
+
+
+def doubtful(ctx: click.Context) -> tuple[str, ...]:
+    """Settings that are followed, but may be mistakes, one line each."""
+    return tuple(doubts(ctx.params, ctx.meta.get(_FILE), {}))
 
 
 def not_followed(ctx: click.Context) -> list[str]:

@@ -31,6 +31,7 @@ from trimaran_client.remote.connecting import RemoteClient
 from trimaran_encrypted import Keyring
 from trimaran_encrypted.files import StreamEncoder
 from trimaran_encrypted.key_file import KeyFileError
+from trimaran_support.locations import path_mistake
 from trimaran_support.s3 import S3Store
 from trimaran_support.s3_url import SCHEME, S3Error, S3Url
 
@@ -72,6 +73,8 @@ def save(settings: Settings, words: tuple[str, ...], encryption_key_file: Path |
         url = S3Url.parse(words[0]) if words[0].startswith(SCHEME) else None
     except S3Error as error:
         bad_args(str(error))
+    if url is None and (mistake := path_mistake(words[0])):
+        bad_args(f"FILE must be a path or an s3:// URL, but {mistake}")
     if keep is not None and (url is None or not url.is_prefix):
         bad_args("--keep requires a URL that ends in a slash: s3://BUCKET/PREFIX/")
     try:

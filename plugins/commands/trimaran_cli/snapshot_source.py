@@ -15,6 +15,7 @@ import click
 
 from trimaran.hooks.storage import StorageError
 from trimaran_cli.ctl.progress import counting
+from trimaran_support.locations import path_mistake
 from trimaran_support.s3 import S3Store
 from trimaran_support.s3_url import SCHEME, S3Error, S3Url
 from trimaran_tools.snapshot_file import RestoreError
@@ -32,8 +33,10 @@ class SnapshotSource(click.Path):
                 self.fail("standard input is a terminal: redirect it, or name a file", param, ctx)
             return STDIN
         if not str(value).startswith(SCHEME):
+            if (mistake := path_mistake(str(value))) and not os.path.isfile(value):
+                self.fail(f"expected a path or an s3:// URL, but {mistake}", param, ctx)
             path = Path(os.fsdecode(super().convert(value, param, ctx)))
-            return path.absolute() if path == STDIN else path  # ./- is a file
+            return path.absolute() if path == STDIN or path_mistake(str(path)) else path  # Path drops a leading ./
         try:
             return S3Url.parse(str(value))
         except S3Error as error:

@@ -48,6 +48,11 @@ class Duration(Parsed):
         super().__init__(syntax.DURATION)
 
 
+class Integer(Parsed):
+    def __init__(self) -> None:
+        super().__init__(syntax.INTEGER)
+
+
 class Seconds(Parsed):
     def __init__(self) -> None:
         super().__init__(syntax.SECONDS)

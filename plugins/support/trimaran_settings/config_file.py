@@ -71,9 +71,12 @@ class ConfigFile:
                 raise ConfigFileError(f"Invalid value for {self.place(key)} (--{key}): {error}") from error
         return parsed
 
+    def is_nanoseconds(self, syntax: Syntax, value: Any) -> bool:
+        return self.is_etcds and syntax is DURATION and type(value) is int
+
     def _parsed(self, syntax: Syntax, value: Any) -> Any:
-        if self.is_etcds and syntax is DURATION and type(value) is int:
-            return value / 1e9  # nanoseconds
+        if self.is_nanoseconds(syntax, value):
+            return value / 1e9
         if syntax is URLS:
             value = TEXT.parse(value)  # an item of a list may have several
         return syntax.parse(str(value) if syntax is RETENTION else value)

@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 from trimaran.node import ConfigError, NodeConfig
 from trimaran_settings.build import LEARNER_SETTINGS, complete, node_config
 from trimaran_settings.config_file import ConfigFile, ConfigFileError, read_config_file
+from trimaran_settings.doubts import doubts
 from trimaran_settings.model import PYTHON_ONLY, SETTINGS
 from trimaran_settings.plugin_options import checked_tables, overlaid
 from trimaran_settings.syntax import suggestion
@@ -25,6 +26,7 @@ class Resolved(NamedTuple):
     config: NodeConfig
     values: Mapping[str, Any]
     ignored: list[str]
+    doubtful: tuple[str, ...]
 
 
 def resolve(keywords: Mapping[str, Any]) -> Resolved:
@@ -49,7 +51,8 @@ def resolve(keywords: Mapping[str, Any]) -> Resolved:
             raise ConfigError(f"{field} and {both[0]} set the same thing: use only {both[0]}")
     values = complete({"listen_client_urls": (), **given})
     options = overlaid(file.plugin_options, checked_tables(given.get("plugin_options", {})))
-    return Resolved(node_config(options, values, overrides, default_peer_urls=()), values, file.ignored())
+    config = node_config(options, values, overrides, default_peer_urls=())
+    return Resolved(config, values, file.ignored(), tuple(doubts(values, file, keywords)))
 
 
 def _field_value(field: str, value: Any) -> Any:

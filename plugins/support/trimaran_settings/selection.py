@@ -36,14 +36,18 @@ class OptionsReport(NamedTuple):
 
     `unused`: settings without effect. `invalid`: errors that `config show` refuses. A member only logs them, because
     it may never need the plugin, and configurations that have always started must keep starting.
+    `doubtful`: values that are followed, but may be mistakes.
     """
 
     unused: list[str]
     invalid: list[str]
+    doubtful: tuple[str, ...] = ()
 
     def log_to(self, log: Logger) -> None:
         for line in self.unused:
             log.warning("not followed", setting=line)
+        for line in self.doubtful:
+            log.warning("doubtful_setting", reason=line)
         for line in self.invalid:
             log.warning("invalid_plugin_options", reason=line, next_step="correct or remove them, then restart")
 

@@ -5,19 +5,21 @@ A parser raises ValueError, and accepts its own results.
 
 from __future__ import annotations
 
+import math
 import os
 import re
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
 from datetime import timedelta
 from difflib import get_close_matches
 from enum import Enum
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-_UNITS_S: Final = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
-_PART: Final = re.compile(r"(\d+(?:\.\d+)?)(ns|us|µs|ms|s|m|h)")
-_DAYS: Final = re.compile(r"(\d+(?:\.\d+)?)d(\d.*)?")
+from trimaran.api.quantities import parse_duration as parse_duration
+from trimaran.api.quantities import parse_integer
+from trimaran_support.locations import stray_characters
+
+_UNITS_S: Final = {"s": 1.0, "m": 60.0, "h": 3600.0}
 _BOOLEANS: Final = {
     **dict.fromkeys(("1", "true", "t", "yes", "y", "on"), True),
     **dict.fromkeys(("0", "false", "f", "no", "n", "off"), False),
@@ -39,15 +41,6 @@ class Syntax(NamedTuple):
 def suggestion(word: str, known: Iterable[str]) -> str:
     near = get_close_matches(word, list(known), 1)
     return f" Did you mean {near[0]}?" if near else ""
-
-
-def parse_duration(text: str) -> float:
-    """Seconds of a Go duration such as 90s, 1h30m or 100ms."""
-    if text == "0":
-        return 0.0
-    if not text or _PART.sub("", text):
-        raise ValueError(f"{text!r} is not a valid duration; use a value such as 90s, 10m or 1h30m")
-    return sum(float(number) * _UNITS_S[unit] for number, unit in _PART.findall(text))
 
 
 def _format_duration(seconds: float) -> str:
@@ -79,13 +72,11 @@ def _text(value: Any) -> str:
 
 
 def _integer(value: Any) -> int:
-    if not isinstance(value, bool):
-        with suppress(ValueError, TypeError):
-            if isinstance(value, int) or not re.search("[.eE]", str(value)):
-                return int(value)
-            if float(value).is_integer():  # 8e9
-                return int(float(value))
-    raise ValueError(f"{value!r} is not a valid integer.")
+    if not isinstance(value, (int, float)):
+        return parse_integer(str(value))
+    if isinstance(value, bool) or value % 1:
+        raise ValueError(f"{value!r} is not a valid integer.")
+    return int(value)
 
 
 def _boolean(value: Any) -> bool:
@@ -98,13 +89,12 @@ def _boolean(value: Any) -> bool:
 def _duration(value: Any) -> float:
     if isinstance(value, timedelta):
         return value.total_seconds()
-    return float(value) if _is_number(value) else parse_duration(str(value))
+    return float(value) if _is_number(value) and not math.isnan(value) else parse_duration(str(value))
 
 
 def _long_duration(value: Any) -> float:
-    """A duration that may begin with days, as in 7d or 1d12h."""
-    days = _DAYS.fullmatch(value) if isinstance(value, str) else None
-    return _duration(value) if days is None else float(days[1]) * 86_400 + parse_duration(days[2] or "0")
+    """A separate syntax only because a number is seconds in etcd's files too, rather than nanoseconds."""
+    return _duration(value)
 
 
 def _seconds(value: Any) -> float:
@@ -113,7 +103,7 @@ def _seconds(value: Any) -> float:
 
 def _milliseconds(value: Any) -> float:
     """A number of milliseconds, as in etcd, or a duration."""
-    if isinstance(value, timedelta) or (isinstance(value, str) and _PART.match(value)):
+    if isinstance(value, timedelta) or (isinstance(value, str) and re.match(r"[\d.]+ ?[nuµmshdw]", value)):
         value = _duration(value) * 1000
     return value if isinstance(value, float) and not value.is_integer() else _integer(value)
 
@@ -158,6 +148,8 @@ def _urls(value: Any) -> tuple[str, ...]:
     is_list = isinstance(value, Iterable) and not isinstance(value, str)
     urls = tuple(url.strip() for url in map(_text, value) if url.strip()) if is_list else _plugins(_text(value))
     for url in urls:
+        if mistake := stray_characters(url):
+            raise ValueError(f"{url!r} is not a valid URL; {mistake}")
         if "://" not in url:
             raise ValueError(f"{url!r} is not a valid URL; use one such as http://127.0.0.1:2379")
     return urls

@@ -6,6 +6,8 @@ import re
 from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
 
+from trimaran_support.locations import stray_characters
+
 SCHEME = "s3://"
 #: These names sort by time. Retention never deletes an object with any other name.
 BACKUP_NAME = re.compile(r"snapshot-\d{8}T\d{6}\.\d{6}Z\.db")
@@ -24,6 +26,8 @@ class S3Url(NamedTuple):
     @staticmethod
     def parse(text: str) -> S3Url:
         """As in the AWS CLI, the key is taken literally. Raises S3Error."""
+        if mistake := stray_characters(text):
+            raise S3Error(f"invalid s3:// URL: {mistake}")
         bucket, _, key = text.removeprefix(SCHEME).partition("/")
         if not re.fullmatch(r"[A-Za-z0-9._-]+", bucket):
             raise S3Error(

@@ -11,12 +11,22 @@ import re
 from datetime import UTC, datetime, time
 from typing import Final
 
-_UNITS_S: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800}
-_PART: Final = re.compile(r"(\d+(?:\.\d+)?) ?([smhdw]) ?", re.ASCII)
+from trimaran.api.quantities import parse_duration
+
 _UNIX: Final = re.compile(r"@\d+(\.\d+)?", re.ASCII)
 _TIME_OF_DAY: Final = re.compile(r"\d\d?:\d\d", re.ASCII)
 #: What `date`, Go and PostgreSQL print after a time: " UTC", " +0100", " +0100 CET".
 _ZONE: Final = re.compile(r" ?(?:(?:Z|UTC|GMT)|(?<= )([+-]\d\d(?::?\d\d)?)(?: [A-Z]+)?)$", re.ASCII)
+_DATE: Final = r"\d{4}-?(?:\d\d-?\d\d|W\d\d(?:-?\d)?)"
+_OFFSET: Final = r"(?:Z|[+-]\d\d(?::?[0-5]\d){0,2})"
+#: Only seconds have a fraction, and 10-15 is not an hour with an offset.
+_CLOCK: Final = rf"(?!\d\d-\d\d$)\d\d?(?::?\d\d(?::?\d\d(?:[.,]\d+)?)?)? ?{_OFFSET}?"
+#: `fromisoformat` alone reads 10.26 as 10:00:00.26, and the offset after a date as its time of day.
+_ISO: Final = re.compile(rf"{_DATE}(?:[^\d+-]{_CLOCK})?|(?=\d\d?:){_CLOCK}", re.ASCII)
+_MISTAKES: Final = {
+    rf"{_DATE}{_OFFSET}$": "a zone needs a time of day before it, as in 2026-03-14 00:00 +0900",
+    rf"({_DATE}[T ])?\d\d?(:\d\d)?([.,H-]\d\d?)+($|[Z+])": "write a time with colons, as in 10:26, and a date as 2026-03-14",
+}
 #: 9999-01-01, which a datetime can hold in every zone.
 _SECOND_MAX: Final = 253370764800
 
@@ -47,9 +57,10 @@ def format_time(second: float) -> str:
 
 def _age_s(text: str) -> float | None:
     duration = text.removesuffix(" ago").removeprefix("-")
-    if not duration or _PART.sub("", duration):
+    try:
+        return None if duration == "0" else parse_duration(duration)
+    except ValueError:
         return None
-    return sum(float(number) * _UNITS_S[unit] for number, unit in _PART.findall(duration))
 
 
 def _absolute(text: str, now: float) -> float:
@@ -57,13 +68,14 @@ def _absolute(text: str, now: float) -> float:
         raise ValueError(
             f"{text!r} is not a valid time; add a unit, as in {text}m, write @{text} for Unix seconds, or a date as 2026-03-14"
         )
+    iso = _ZONE.sub(lambda zone: zone[1] or "Z", text.upper())
     try:
-        moment = _moment(_ZONE.sub(lambda zone: zone[1] or "Z", text.upper()), now)
+        moment = _moment(iso, now)
         first, last = moment.timestamp(), moment.replace(fold=1).timestamp()
     except (ValueError, OverflowError):
-        raise ValueError(
-            f"{text!r} is not a valid time; use ISO 8601, such as {format_time(now)}, or an age, such as 10m, 1h30m or 2d"
-        ) from None
+        general = f"use ISO 8601, such as {format_time(now)}, or an age, such as 10m, 1h30m or 2d"
+        advice = next((advice for form, advice in _MISTAKES.items() if re.match(form, iso)), general)
+        raise ValueError(f"{text!r} is not a valid time; {advice}") from None
     if first != last:
         raise ValueError(
             f"{text!r} is ambiguous, because the local clocks changed then; write {format_time(first)} or {format_time(last)}"
@@ -72,6 +84,8 @@ def _absolute(text: str, now: float) -> float:
 
 
 def _moment(text: str, now: float) -> datetime:
+    if not _ISO.fullmatch(text):
+        raise ValueError(text)
     if not _TIME_OF_DAY.match(text):
         return datetime.fromisoformat(text)
     of_day = time.fromisoformat(text if text[2] == ":" else "0" + text)

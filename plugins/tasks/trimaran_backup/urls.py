@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-import re
-from typing import Final
-
 from trimaran_backup.deadlines import Deadline, TimedDestination
 from trimaran_backup.destination import Destination
 from trimaran_backup.directory import Directory
 from trimaran_backup.errors import ArchiveError
+from trimaran_support.locations import path_mistake
 from trimaran_support.s3_url import SCHEME
 
 #: For one call, which transfers a few megabytes at most.
 DIRECTORY_DEADLINE_S = 30.0
 #: One call may upload two parts of 16 MiB. boto3 notices a silent server much earlier, but not one that trickles.
 S3_DEADLINE_S = 300.0
-#: Also a mistyped URL, such as s3:/bucket, which must not become a local directory.
-_HAS_SCHEME: Final = re.compile(r"\s*([a-z][a-z0-9+]*:/|s3:|s3//)", re.IGNORECASE)
 
 
 def open_destination(url: str) -> Destination:
@@ -25,6 +21,6 @@ def open_destination(url: str) -> Destination:
         from trimaran_backup.s3 import S3Prefix
 
         return TimedDestination(S3Prefix.parse(url), Deadline(S3_DEADLINE_S))
-    if not url or _HAS_SCHEME.match(url):
-        raise ArchiveError("the backup URL must be the path of a directory, or s3://BUCKET/PREFIX/")
+    if mistake := path_mistake(url):
+        raise ArchiveError(f"the backup URL must be the path of a directory, or s3://BUCKET/PREFIX/, but {mistake}")
     return TimedDestination(Directory.parse(url), Deadline(DIRECTORY_DEADLINE_S))

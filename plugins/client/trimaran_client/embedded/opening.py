@@ -107,11 +107,11 @@ def open_node(
 async def _run_node(plugins: Plugins | None, log: Logger | None, settings: NodeSettings) -> AsyncIterator[EmbeddedNode]:
     if not trio.lowlevel.in_trio_run():
         raise RuntimeError("open_node requires trio: under asyncio, use open_node_asyncio")
-    config, values, ignored = resolve(settings)
+    config, values, ignored, doubtful = resolve(settings)
     discovery, plugins = Discovery.of(values), plugins or Plugins()
     report = check_options(config, plugins)
     logger = log if log is not None else _logger(values)
-    report._replace(unused=[*ignored, *report.unused]).log_to(logger)
+    report._replace(unused=[*ignored, *report.unused], doubtful=doubtful).log_to(logger)
     if advice := unitless_retention(values):
         logger.warning("retention_without_unit", next_step=advice)
     config = replace(config, data_dir=config.data_dir.absolute())  # the program may change its working directory
@@ -122,6 +122,9 @@ async def _run_node(plugins: Plugins | None, log: Logger | None, settings: NodeS
     async with assemble(config, plugins=plugins, log=logger) as node:
         with client_of(node) as client:
             yield client
+        # No write may be acknowledged after the backup's last upload.
+        for frontend in node.frontends if "backup" in config.tasks else ():
+            await frontend.drain()
 
 
 @contextmanager

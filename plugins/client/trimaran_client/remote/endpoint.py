@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from typing import Final
 from urllib.parse import urlsplit
 
+from trimaran_support.locations import stray_characters
+
 PORT_DEFAULT: Final = 2379
 
 
@@ -33,6 +35,8 @@ def parse_endpoint(text: str) -> ServerEndpoint:
     """Raises ValueError that names the URL and the problem."""
     if any(char.isspace() or not char.isprintable() for char in text):
         raise ValueError(f"endpoint {text!r} contains a space or control character")
+    if mistake := stray_characters(text):
+        raise ValueError(f"endpoint {text!r}: {mistake}")
     scheme, colon, rest = text.partition(":")
     if colon and scheme in ("unix", "unixs"):
         return _unix(text, scheme, rest)

@@ -17,7 +17,7 @@ import click
 from trimaran_cli.ctl.exits import EXIT_BAD_FEATURE, Failed
 from trimaran_cli.ctl.grammar import CtlCommand
 from trimaran_cli.ctl.values import GoBool
-from trimaran_cli.values import Duration
+from trimaran_cli.values import Duration, Integer
 
 FORMATS = ("simple", "json", "fields", "table", "protobuf")
 #: Starts click's names for the global flags, so that a command can have a parameter called `key` or `user`.
@@ -132,13 +132,17 @@ def global_options() -> list[click.Option]:
         _option("--keepalive-timeout", type=Duration(), default="6s", help="Timeout for a keepalive ping."),
         _option(
             "--max-request-bytes",
-            type=int,
+            type=Integer(),
             default=0,
             show_default="2 MiB",
             help="Maximum size of a request, in bytes.",
         ),
         _option(
-            "--max-recv-bytes", type=int, default=0, show_default="2 GiB", help="Maximum size of a response, in bytes."
+            "--max-recv-bytes",
+            type=Integer(),
+            default=0,
+            show_default="2 GiB",
+            help="Maximum size of a response, in bytes.",
         ),
         _flag("--insecure-transport", default=True, help="Disable TLS for endpoints without a scheme."),
         _flag("--insecure-skip-tls-verify", help="Skip server certificate verification. For tests only."),

@@ -1,0 +1,38 @@
+"""Warnings about values that are accepted, because configurations rely on them, but may not mean what was intended."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from trimaran_settings.config_file import ConfigFile
+from trimaran_settings.model import SETTINGS
+from trimaran_settings.syntax import DIRECTORY, DURATION, LONG_DURATION
+from trimaran_support.locations import path_mistake
+
+#: etcd's files have durations in nanoseconds. Less than a millisecond was probably meant in another unit.
+_PLAUSIBLE_NS: Final = 1_000_000
+
+
+def doubts(values: Mapping[str, Any], file: ConfigFile | None, keywords: Mapping[str, Any]) -> Iterator[str]:
+    """`values` are the parsed settings, and `keywords` those that a program has passed, as it passed them."""
+    for name, setting in SETTINGS.items():
+        if setting.syntax in (DURATION, LONG_DURATION):
+            if _lacks_unit(keywords.get(name)):
+                yield _unit_advice(name, keywords[name], "seconds")
+            elif file is not None and _lacks_unit(number := file.values.get(setting.key)):
+                in_ns = file.is_nanoseconds(setting.syntax, number)
+                if not in_ns or file.values[setting.key] < _PLAUSIBLE_NS:
+                    place = f"{file.place(setting.key)}: {setting.key}"
+                    yield _unit_advice(place, number, "nanoseconds" if in_ns else "seconds")
+        is_created = setting.syntax is DIRECTORY or name == "audit_log"
+        if is_created and values.get(name) and path_mistake(str(values[name])):
+            yield f"{setting.key} is used as a local path, but looks like a URL, or has quotes or spaces around it"
+
+
+def _lacks_unit(value: object) -> bool:
+    return isinstance(value, (int, float)) and 0 < value < float("inf")
+
+
+def _unit_advice(place: str, number: object, unit: str) -> str:
+    return f'{place} has no unit, so it means {number} {unit}: give one, as in "{number}s" or "{number}d"'

@@ -1,0 +1,34 @@
+"""Finds typing errors in URLs and paths, so that a mistyped URL does not become a local directory.
+
+The messages do not repeat the text, because a URL may contain a password.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+_QUOTES: Final = "\"'`\u2018\u2019\u201c\u201d\u201e\u00ab\u00bb"
+_SCHEME: Final = re.compile(r"([a-z][a-z0-9+.-]*)://", re.IGNORECASE)
+#: Such as s3:/bucket, s3//bucket, s3;//bucket, url=s3://bucket and user@host:/path.
+_LIKE_A_URL: Final = re.compile(r"[^/]*:[/\\]|s3:|arn:aws|(s3|https?);?//", re.IGNORECASE)
+
+
+def stray_characters(text: str) -> str | None:
+    """What is wrong with the ends of a URL or path, if anything. An env file may pass on quotes and line endings."""
+    ends = text[:1] + text[-1:]
+    if any(char in _QUOTES for char in ends):
+        return "it begins or ends with a quote, which is taken literally: remove the quotes"
+    if any(char.isspace() or char in "\ufeff\u200b" for char in ends):
+        return "it begins or ends with a space or an invisible character: remove that"
+    return None
+
+
+def path_mistake(text: str) -> str | None:
+    """Why the text is probably not meant as a local path. For a directory with such a name, write ./NAME/."""
+    if not text:
+        return "it is empty"
+    if scheme := _SCHEME.match(text):
+        return f"the scheme {scheme[1]!r} is not supported here"
+    like_a_url = "it looks like a mistyped URL; begin it with ./ if it is a local path"
+    return stray_characters(text) or (like_a_url if _LIKE_A_URL.match(text) else None)
