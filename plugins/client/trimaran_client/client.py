@@ -271,6 +271,7 @@ class Client:
         source: Iterable[KeyValue] | None = None,
         deleted_only: bool = False,
         without_lease: bool = False,
+        seen_revision: int = 0,
         on_progress: Callable[[int], None] | None = None,
     ) -> Revert:
         """Undo changes of a key or prefix: `async with client.revert("k", to="10m") as revert: await revert.apply()`.
@@ -278,9 +279,12 @@ class Client:
         The keys become what they were at the time `to` or at `to_revision`, or what `source` has, in key order.
         `deleted_only` only restores missing keys. A key whose lease has ended is skipped, or with `without_lease` is
         put without one; all leases of `source` count as ended. `on_progress` gets the number of keys compared for the
-        preview. Raises HistoryCompacted.
+        preview. To finish an interrupted revert, pass its `seen_revision`: keys that have changed after that are
+        skipped. Raises HistoryCompacted.
         """
-        request = RevertRequest(_key_or_prefix(key, prefix), to, to_revision, source, deleted_only, without_lease)
+        request = RevertRequest(
+            _key_or_prefix(key, prefix), to, to_revision, source, deleted_only, without_lease, seen_revision
+        )
         return Revert(self.backend, request, on_progress)
 
     # -- watches

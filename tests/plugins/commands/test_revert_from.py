@@ -82,3 +82,12 @@ def test_a_full_store_may_be_compacted_because_the_keys_are_in_the_backup(backup
     assert (done.code, "database space exceeded" in done.err) == (1, True)
     assert "do not compact beyond" not in done.err
     assert f"to finish, run the command again with --to-rev {backup.good}" in done.err
+
+
+def test_finishing_keeps_newer_writes(backup, server):
+    words = ("revert", "/app/a", "--yes", *backup.flags)
+    flags = f"--to-rev {backup.good} --seen-rev 1"
+    assert flags in trimaran(server, *words, "--to", backup.before_mistake).err
+    trimaran(server, "put", "/app/a", "theirs")
+    assert "Skipped /app/a: it changed" in trimaran(server, *words, *flags.split()).out
+    assert trimaran(server, "get", "/app/a").out == "/app/a\ntheirs\n"

@@ -18,10 +18,13 @@ import pytest
 from tests.build import PYTHONPATH
 from tests.doc_examples import shown
 from tests.plugins.commands.ctl import lines, process, trimaran
+from tests.plugins.support.wrong_clock import member_with_setback
 from tests.servers import ETCD, REPOSITORY, etcd, running
 from tests.servers import trimaran as trimaran_server
 from tests.system.cluster.harness import wait_for
 from trimaran import Put, connect_blocking
+from trimaran_client.remote.backend import RemoteBackend
+from trimaran_client.remote.failures import ConnectionLost
 from trimaran_client.undo.spool import Spool
 from trimaran_client.undo.writer import Writer
 
@@ -159,10 +162,45 @@ def test_an_interrupted_revert_names_the_revision_that_finishes_it(member, monke
         done = trimaran(member, "revert", "/app/", "--prefix", "--to-rev", good, "--yes")
     assert done.code == 5
     assert re.search(r"Reverted [\d,]+ of 3,000 keys", done.out)
-    assert f"to finish, run the command again with --to-rev {good}" in done.err
+    assert f"to finish, run the command again with --to-rev {good} --seen-rev {int(good) + 1}" in done.err
     assert 0 < count(member) < 3000
     ok(member, "revert", "/app/", "--prefix", "--to-rev", good, "--yes")
     assert count(member) == 3000
+
+
+@pytest.mark.parametrize(
+    "ending", [SystemExit(137), ConnectionLost("member", "lost")], ids=["no error message", "lost response"]
+)
+def test_the_flags_printed_before_the_writes_finish_a_revert_and_keep_newer_writes(member, monkeypatch, ending):
+    words, txn = ("revert", "/app/", "--prefix", "--yes"), RemoteBackend.txn
+    done = trimaran(member, *words, "--to-rev", delete_many(member, 300), "--dry-run")
+    flags = "--to-rev 4 --seen-rev 5"
+    assert flags in done.err
+
+    async def write_then_end(self, request):
+        await txn(self, request)
+        raise ending
+
+    for n, given in enumerate(["--to-rev 4", flags]):
+        with monkeypatch.context() as patch:
+            patch.setattr(RemoteBackend, "txn", write_then_end)
+            assert flags in trimaran(member, *words, *given.split()).err.splitlines()[0]
+        ok(member, "put", f"/app/000{n}", "theirs")
+        ok(member, "put", f"/app/new{n}", "theirs")
+        ok(member, "del", f"/app/001{n}")
+    done = trimaran(member, *words, *flags.split())
+    assert (done.code, "skipped 6 keys" in done.err, "Reverted 44 keys." in done.out) == (1, True, True)
+    assert (count(member), ok(member, "get", "/app/", "--prefix").count("theirs")) == (300, 4)
+
+
+def test_an_ambiguous_time_is_refused_with_the_candidates():
+    with member_with_setback() as member:
+        for words in (("get", "k", "--at"), ("history", "k", "--since"), ("revert", "k", "--to")):
+            done = trimaran(member, *words, "90m")
+            assert (done.code, done.out) == (1, "")
+            assert re.search("Error: that time is ambiguous.* revisions 2 to 4.*\nNext: use a revision", done.err), (
+                done.err
+            )
 
 
 def test_ended_leases_are_reported(member):
@@ -222,7 +260,11 @@ def test_a_revert_has_the_permissions_of_its_caller(server):
     assert "permission denied" in trimaran(server, "history", "/", "--prefix", "--user", "reader:secret").err
     denied = trimaran(server, *words, "reader:secret")
     assert (denied.code, "permission denied" in denied.err, "Reverted 0 of 3 keys." in denied.out) == (1, True, True)
-    assert "Reverted 3 keys." in ok(server, *words, "writer:secret")
+    ok(server, "role", "grant-permission", "reader", "write", "/app/0001", "--user", "root:secret")
+    partly = trimaran(server, *words, "reader:secret")
+    assert partly.code == 1
+    assert "Skipped /app/0002: etcdserver: permission denied\nReverted 1 of 3 keys." in partly.out
+    assert "Reverted 2 keys." in ok(server, *words, "writer:secret")
 
 
 def test_a_policy_decides_and_the_audit_log_records_the_writes(tmp_path):
@@ -245,6 +287,7 @@ def test_invalid_arguments_are_reported(member):
         "revert k --to 5": "add a unit",
         "revert k --to-rev 0": "not in the range",
         "revert k --to-rev 9": "future revision",
+        "revert k --to-rev 1 --seen-rev 9": "future revision",
         "revert k --to 2999-01-01": "is in the future",
         "revert '' --to-rev 1": "the key is empty",
         "revert a b --to-rev 1": "needs one argument",

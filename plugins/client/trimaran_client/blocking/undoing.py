@@ -39,6 +39,10 @@ class BlockingRevert(Adapter[Revert]):
     def result(self) -> RevertResult:
         return self.inner.result
 
+    @property
+    def seen_revision(self) -> int:
+        return self.inner.seen_revision
+
     def steps(self) -> Iterator[RevertStep]:
         """The preview key by key, in key order."""
         return self.inner.steps()

@@ -26,7 +26,10 @@ _LEASES_CACHED_MAX: Final = 10_000
 
 
 class RevertAction(Enum):
-    """RESTORE puts a missing key, and OVERWRITE an existing one. SKIP leaves a key alone because its lease has ended."""
+    """RESTORE puts a missing key, and OVERWRITE an existing one.
+
+    SKIP leaves a key alone, because its lease has ended or it may have changed after `seen_revision`.
+    """
 
     RESTORE = "restore"
     OVERWRITE = "overwrite"

@@ -1,6 +1,7 @@
 """The writes of a revert: transactions that compare each key with the preview, as large as the server allows.
 
-The API does not reveal the server's limits, so a transaction that exceeds one is split.
+The API does not reveal the server's limits, so a transaction that exceeds one is split. So is one that is rejected,
+until the key that is the cause is alone.
 Invariant: a key is written only by a transaction that has compared its mod revision.
 """
 
@@ -11,9 +12,12 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Final
 
+from trimaran.api import errors
+from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, LeaseNotFound, RequestTooLarge, StatusCode, TooManyOps
 from trimaran_client.backend import Backend
 from trimaran_client.requests import Compare, Delete, Get, Put, Relation, Target, Txn
+from trimaran_client.undo.deletions import Deletions
 from trimaran_client.undo.steps import RevertAction, RevertStep
 from trimaran_client.values import RangePage
 
@@ -21,6 +25,26 @@ from trimaran_client.values import RangePage
 _TXN_STEPS: Final = 128
 _TXN_BYTES: Final = 1024 * 1024
 _SKIPPED_LISTED_MAX: Final = 100
+#: With these codes, the server has refused the request's content, and has written nothing.
+_REJECTIONS: Final = (
+    StatusCode.INVALID_ARGUMENT,
+    StatusCode.NOT_FOUND,
+    StatusCode.ALREADY_EXISTS,
+    StatusCode.PERMISSION_DENIED,
+    StatusCode.FAILED_PRECONDITION,
+    StatusCode.OUT_OF_RANGE,
+)
+#: These have such a code, but concern the caller or the member.
+_NOT_OF_A_KEY: Final = (
+    errors.UserEmpty,
+    errors.UserNotFound,
+    errors.AuthFailed,
+    errors.AuthOldRevision,
+    errors.NotLeader,
+    errors.NotCapable,
+    errors.NotSupportedForLearner,
+    errors.ClusterIDMismatch,
+)
 
 
 class SkipReason(Enum):
@@ -29,6 +53,8 @@ class SkipReason(Enum):
     CHANGED = "it changed after the preview"
     LEASE_ENDED = "its lease ended after the preview"
     TOO_LARGE = "it exceeds the server's size limit"
+    REJECTED = "the server rejected it"
+    HISTORY_COMPACTED = "it may have been deleted after the preview, in history that is compacted"
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,20 +63,32 @@ class RevertResult:
 
     Attributes:
         written: the number of keys that were put or deleted.
-        skipped: the number of the preview's writes that were not made. `skipped_keys` has the first 100.
+        skipped: the number of the preview's writes that were not made, plus its `changed` keys. `skipped_keys` has
+            the first 100.
         undo_revision: the revision before the first write, to which a second revert can return; 0 without writes.
+        rejections: the first 100 keys that the server rejected, each with its message.
     """
 
     written: int = 0
     skipped: int = 0
     skipped_keys: tuple[tuple[bytes, SkipReason], ...] = ()
     undo_revision: int = 0
+    rejections: tuple[tuple[bytes, str], ...] = ()
 
 
 class Writer:
-    """Reports the result after each change of it."""
+    """Reports the result after each change of it. `deletions` is None if no missing key is to be restored."""
 
-    def __init__(self, backend: Backend, report: Callable[[RevertResult], None], *, without_lease: bool) -> None:
+    def __init__(
+        self,
+        backend: Backend,
+        report: Callable[[RevertResult], None],
+        deletions: Deletions | None,
+        *,
+        without_lease: bool,
+    ) -> None:
+        self.first_rejection: ApiError | None = None
+        self._deletions = deletions
         self._backend = backend
         self._report = report
         self._without_lease = without_lease
@@ -83,14 +121,32 @@ class Writer:
             yield batch
 
     async def _write_batch(self, batch: list[RevertStep]) -> None:
-        batch = self._without_ended_lease(batch)
+        batch = self._without_ended_lease(self._without_deleted(batch))
+        while batch:
+            try:
+                outcome = await self._backend.txn(_transaction(batch))
+            except ApiError as error:
+                if not await self._is_refusal(error):
+                    raise
+                await self._refused(batch, error)
+                return
+            if outcome.succeeded:
+                await self._written(batch, outcome.revision)
+                return
+            batch = self._unchanged(batch, outcome.results)
+
+    async def _is_refusal(self, error: ApiError) -> bool:
+        """Whether a part of the transaction may still succeed."""
+        if isinstance(error, errors.NoSpace):  # also the error for the quota of one prefix
+            return not await self._is_store_full()
+        return _is_too_large(error) or (error.code in _REJECTIONS and not isinstance(error, _NOT_OF_A_KEY))
+
+    async def _is_store_full(self) -> bool:
         try:
-            while batch:
-                batch = await self._commit(batch)
-        except ApiError as error:
-            if not isinstance(error, TooManyOps | LeaseNotFound) and not _is_too_large(error):
-                raise
-            await self._refused(batch, error)
+            response = await self._backend.call("/etcdserverpb.Maintenance/Alarm", b"")
+        except errors.PermissionDenied:
+            return False  # then each key is tried
+        return bool(pb.AlarmResponse.FromString(response).alarms)
 
     async def _refused(self, batch: list[RevertStep], error: ApiError) -> None:
         half = (len(batch) + 1) // 2
@@ -105,7 +161,17 @@ class Writer:
         elif _is_too_large(error):
             self.skip(batch[0], SkipReason.TOO_LARGE)
         else:
-            raise error
+            self.first_rejection = self.first_rejection or error
+            rejections = (*self._result.rejections, (batch[0].key, error.text))
+            self._result = replace(self._result, rejections=rejections[:_SKIPPED_LISTED_MAX])
+            self.skip(batch[0], SkipReason.REJECTED)
+
+    def _without_deleted(self, batch: list[RevertStep]) -> list[RevertStep]:
+        deleted = set() if self._deletions is None else self._deletions.keys
+        for step in batch:
+            if step.key in deleted:
+                self.skip(step, SkipReason.CHANGED)
+        return [step for step in batch if step.key not in deleted]
 
     def _without_ended_lease(self, batch: list[RevertStep]) -> list[RevertStep]:
         kept = []
@@ -118,19 +184,29 @@ class Writer:
                 self.skip(step, SkipReason.LEASE_ENDED)
         return kept
 
-    async def _commit(self, batch: list[RevertStep]) -> list[RevertStep]:
-        """Returns the steps to try again: if some keys have changed, the others."""
-        outcome = await self._backend.txn(_transaction(batch))
-        if outcome.succeeded:
-            written, undo = self._result.written + len(batch), self._result.undo_revision or outcome.revision - 1
-            self._result = replace(self._result, written=written, undo_revision=undo)
-            self._report(self._result)
-            return []
+    async def _written(self, batch: list[RevertStep], revision: int) -> None:
+        written, undo = self._result.written + len(batch), self._result.undo_revision or revision - 1
+        self._result = replace(self._result, written=written, undo_revision=undo)
+        self._report(self._result)
+        if self._deletions is not None:
+            await self._deletions.follow_to(revision)
+            for step in batch:
+                if step.key in self._deletions.keys:
+                    await self._take_back(step, revision)
+
+    async def _take_back(self, step: RevertStep, revision: int) -> None:
+        """Another client created and deleted the key just before it was restored, and that delete has to stand."""
+        await self._backend.txn(_transaction([step._replace(action=RevertAction.DELETE, mod_revision=revision)]))
+        self._result = replace(self._result, written=self._result.written - 1)
+        self.skip(step, SkipReason.CHANGED)
+
+    def _unchanged(self, batch: list[RevertStep], results: Sequence[object]) -> list[RevertStep]:
+        """The steps to try again after a comparison has failed."""
         if len(batch) == 1:
             self.skip(batch[0], SkipReason.CHANGED)
             return []
         unchanged = []
-        for step, found in zip(batch, outcome.results, strict=True):
+        for step, found in zip(batch, results, strict=True):
             assert isinstance(found, RangePage)
             if step.mod_revision == (found.kvs[0].mod_revision if found.kvs else 0):
                 unchanged.append(step)

@@ -49,6 +49,7 @@ class Job:
     prefix: bool
     to: str | None
     to_rev: int | None
+    seen_rev: int | None
     deleted_only: bool
     without_lease: bool
     yes: bool
@@ -61,9 +62,21 @@ class Job:
                 revision = plan.preview.revision if backup is None else backup.revision
                 emit([await _heading(client, revision, backup)])
                 self._show(plan, is_foreign=backup is not None)
-                if plan.preview.writes and not self.dry_run:
+                again = self._again(plan, revision)
+                if self.dry_run:
+                    if plan.preview.writes:
+                        click.echo(f"To apply only these changes, {again}, and without --dry-run.", err=True)
+                    return
+                if plan.preview.writes:
                     await self._confirm()
+                    # Before the first write, because a process that is killed prints nothing.
+                    click.echo(f"If this is interrupted, {again} to finish it.", err=True)
+                if plan.preview.writes or plan.preview.changed:
                     await self._apply(plan, revision, is_foreign=backup is not None)
+
+    def _again(self, plan: Revert, revision: int) -> str:
+        instead = " instead of --to" if self.to else ""
+        return f"run the command again with --to-rev {revision} --seen-rev {plan.seen_revision}{instead}"
 
     def _plan(self, client: Client, backup: Backup | None, progress: Callable[[int], None]) -> Revert:
         return client.revert(
@@ -74,6 +87,7 @@ class Job:
             source=backup.keys if backup else None,
             deleted_only=self.deleted_only,
             without_lease=self.without_lease,
+            seen_revision=self.seen_rev or 0,
             on_progress=progress,
         )
 
@@ -100,6 +114,8 @@ class Job:
             yield "Nothing to change."
             if not self.prefix:
                 click.echo("Only this exact key was compared: --prefix includes the keys that begin with it.", err=True)
+        if preview.changed:
+            yield f"{counted(preview.changed)} may have newer writes, and will be skipped."
         if preview.lease_ended:
             had = f"{counted(preview.lease_ended)} had a lease{'' if is_foreign else ' that has ended'}"
             if self.without_lease:
@@ -118,11 +134,11 @@ class Job:
             raise Failed("nothing was changed: the revert was not confirmed")
 
     async def _apply(self, plan: Revert, revision: int, *, is_foreign: bool) -> None:
-        again = f"run the command again with --to-rev {revision}{' instead of --to' if self.to else ''}"
+        again = self._again(plan, revision)
 
         async def write() -> None:
             try:
-                with counting("keys written", plan.preview.writes) as progress:
+                with counting("keys written", plan.preview.writes + plan.preview.changed) as progress:
                     await plan.apply(lambda result: progress(result.written + result.skipped))
             except ApiError as error:
                 needs_history = isinstance(error, NoSpace) and not is_foreign
@@ -137,11 +153,20 @@ class Job:
                 "interrupted; the last transaction may have been applied", EXIT_INTERRUPTED, f"to finish, {again}"
             )
         if plan.result.skipped:
-            raise Failed(f"skipped {counted(plan.result.skipped)}", EXIT_ERROR, f"for a new preview, {again}")
+            retry = f"after fixing the cause of the rejections, {again}"
+            review = f"to review what still differs, use --to-rev {revision} --dry-run"
+            review += ", without --seen-rev" if self.seen_rev else ""
+            raise Failed(
+                f"skipped {counted(plan.result.skipped)}", EXIT_ERROR, retry if plan.result.rejections else review
+            )
 
     def _outcome(self, result: RevertResult, preview: RevertPreview, *, is_foreign: bool) -> Iterator[str]:
+        rejections = dict(result.rejections)
         for key, reason in result.skipped_keys:
-            yield f"Skipped {key_text(self.settings, key)}: {reason.value}."
+            if key not in rejections:
+                yield f"Skipped {key_text(self.settings, key)}: {reason.value}."
+        for key, text in rejections.items():  # the text may quote a value
+            yield f"Skipped {key_text(self.settings, key)}: {text if text.isprintable() else repr(text)}"
         # With --from, the revision would be taken for one of the backup.
         omitted = " and ".join(["--from"] * is_foreign + ["--deleted-only"] * self.deleted_only)
         without = f", without {omitted}" if omitted else ""
@@ -163,6 +188,12 @@ async def _heading(client: Client, revision: int, backup: Backup | None) -> str:
 @flag("--prefix", help="Match all keys that begin with KEY.")
 @click.option("--to", type=TimeType(as_text=True), help=f"Undo the changes from this time on: {TIME_HELP}")
 @click.option("--to-rev", type=click.IntRange(1, 2**63 - 1), metavar="N", help="Undo the changes after this revision.")
+@click.option(
+    "--seen-rev",
+    type=click.IntRange(1, 2**63 - 1),
+    metavar="N",
+    help="Skip keys that have changed after this revision of the cluster. A revert prints it, for finishing it later.",
+)
 @flag("--deleted-only", help="Only restore missing keys; leave all existing keys as they are.")
 @flag("--without-lease", help="Put keys whose lease has ended without a lease, instead of skipping them.")
 @flag("-y", "--yes", help="Do not ask for confirmation.")
@@ -183,7 +214,8 @@ def revert(settings: Settings, words: tuple[str, ...], url: str | None, key_file
     """Undo the changes of KEY since a time or revision.
 
     It restores deleted keys, overwrites changed ones and deletes newer ones, after showing a preview. These are ordinary
-    writes, in several transactions. A key that changes after the preview is skipped, and the exit code is then 1.
+    writes, in several transactions. A key that changes after the preview, or that the server rejects, is skipped, and the
+    exit code is then 1.
     """
     job = Job(settings, one_key("revert", words, prefix=flags["prefix"]), **flags)
     if job.to is not None and job.to_rev is not None:

@@ -33,6 +33,7 @@ export class TooLarge extends Error {}
 
 const ADVICE = [
   ["required revision has been compacted", "That revision has been compacted: choose a newer revision. Older keys are in the backups: see docs/backup.md."],
+  ["that time is ambiguous", "Choose one of those revisions instead: a key's history shows what each one changed."],
   ["future revision", "This member has not reached that revision: choose an older one, or see its lag in Members."],
   ["permission denied", "Log in as a user whose roles allow it; see Users for the roles."],
   ["authentication failed", "Check the user name and password. After several failures the member delays all logins."],

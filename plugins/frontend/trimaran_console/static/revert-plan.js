@@ -3,7 +3,7 @@
 // A step is {action, key, value, lease, seen}, with key and value in base64. It is written only if the key's mod revision
 // is still `seen`, which is "0" for a missing key.
 
-import { call } from "./api.js";
+import { ApiError, call } from "./api.js";
 import { toBase64 } from "./bytes.js";
 import { deletedSince } from "./history.js";
 import { bounds } from "./listing.js";
@@ -17,10 +17,13 @@ const LIMIT_MIB = 64;
 const TXN_STEPS = 128;
 const TXN_LENGTH = 2 ** 20;
 const TOO_LARGE = /too large|larger than max/;
+/** With these gRPC codes, the server has refused the request's content, unless the text is about the caller or the member. */
+const REJECTIONS = [3, 5, 6, 7, 9, 11];
+const NOT_OF_A_KEY = /^etcdserver: (user name|authentication failed|revision of auth store|not leader|not capable|rpc not supported)/;
 
 /**
- * Resolves to {steps, previewed}. `keys` is {key, isPrefix}; `options` is {deletedOnly, withoutLease}.
- * `previewed` is the store's revision when it began.
+ * Resolves to {steps, previewed}. `keys` is {key, isPrefix}; `options` is {deletedOnly, withoutLease, seenRevision}.
+ * `previewed` is the store's revision when it began. To finish a revert, pass that as `seenRevision`: newer keys are skipped.
  */
 export async function plan(keys, revision, options, signal) {
   const { header } = await call("kv/range", { key: range(keys).key, count_only: true }, { signal });
@@ -29,17 +32,20 @@ export async function plan(keys, revision, options, signal) {
     if (!leases.has(ID)) leases.set(ID, (await call("lease/timetolive", { ID }, { signal })).TTL !== "-1");
     return leases.get(ID);
   };
+  const previewed = BigInt(options.seenRevision ?? header.revision);
+  const { deleted } = previewed < BigInt(header.revision) ? await deletedSince(range(keys), previewed, signal) : { deleted: new Set() };
   const steps = [];
   let length = 0;
   for await (const [wanted, current] of pairs(read(keys, revision, signal), read(keys, header.revision, signal))) {
     const step = await stepFor(wanted, current, options, exists);
     if (!step) continue;
+    if (BigInt(step.seen) > previewed || deleted.has(step.key)) Object.assign(step, { action: "skip", leaseEnded: false, isNewer: true });
     length += step.key.length + step.value.length;
     if (steps.push(step) > STEPS_MAX || length * 0.75 > LIMIT_MIB * 2 ** 20) {
       throw refusal("this revert is too large for the console", "Choose a longer prefix, or use `trimaran revert`.");
     }
   }
-  return { steps, previewed: header.revision };
+  return { steps, previewed };
 }
 
 function range({ key, isPrefix }) {
@@ -80,34 +86,59 @@ async function stepFor(wanted, current, { deletedOnly, withoutLease }, exists) {
   return { ...step, action: withoutLease ? step.action : "skip", leaseEnded: true };
 }
 
-/** Makes the writes of a plan. `result` is {written, skipped: [{key, reason}], undo}, and is kept up to date. */
+/** Makes the writes of a plan. `result` is {written, skipped: [{key, reason}], undo, hasGap}, and is kept up to date. */
 export async function apply(keys, { steps, previewed }, { withoutLease }, result, progress, signal) {
   const skip = ({ key }, reason) => result.skipped.push({ key, reason });
 
+  // Only the history shows that a missing key was created and deleted again; a comparison cannot.
+  const deleted = new Set();
+  let checked = previewed;
+  async function readDeletes(end) {
+    const found = await deletedSince(range(keys), checked, signal, end);
+    for (const key of found.deleted) deleted.add(key);
+    result.hasGap ||= found.hasGap;
+  }
+
+  /** A key that another client deleted just before it was restored is deleted again. */
+  async function written(batch, revision) {
+    result.written += batch.length;
+    result.undo ??= revision - 1n;
+    if (revision > checked + 1n) await readDeletes(revision);
+    checked = revision;
+    for (const step of batch.filter(({ key }) => deleted.has(key))) {
+      const { reason } = await commit([{ ...step, action: "delete", seen: String(revision) }], signal);
+      if (reason && reason !== CHANGED) throw refusal(reason, "A key that another client had just deleted was restored, and remains.");
+      result.written -= 1;
+      skip(step, CHANGED);
+    }
+  }
+
   /** A transaction that fails is split, until the step that is the cause is alone. */
-  async function write(batch) {
-    const reason = await commit(batch, result, signal);
-    if (reason && batch.length > 1) {
+  async function write(wanted) {
+    for (const step of wanted.filter(({ key }) => deleted.has(key))) skip(step, CHANGED);
+    const batch = wanted.filter(({ key }) => !deleted.has(key));
+    if (!batch.length) return;
+    const { reason, revision } = await commit(batch, signal);
+    if (!reason) {
+      await written(batch, revision);
+    } else if (batch.length > 1) {
       await write(batch.slice(0, batch.length >> 1));
       await write(batch.slice(batch.length >> 1));
     } else if (reason === LEASE_ENDED && withoutLease) {
       await write([{ ...batch[0], lease: undefined }]);
-    } else if (reason) {
+    } else {
       skip(batch[0], reason);
     }
   }
 
-  // Only the history shows that a missing key was created and deleted again; a comparison cannot.
-  const deleted = await deletedSince(range(keys), BigInt(previewed), signal);
-  const writes = steps.filter(({ action }) => action !== "skip");
-  for (const step of writes.filter(({ key }) => deleted.has(key))) skip(step, CHANGED);
-  for (const batch of batches(writes.filter(({ key }) => !deleted.has(key)))) {
+  await readDeletes();
+  for (const batch of batches(steps.filter(({ action }) => action !== "skip"))) {
     await write(batch);
     progress();
   }
 }
 
-const CHANGED = "it changed after the preview";
+export const CHANGED = "it changed after the preview";
 const LEASE_ENDED = "its lease ended after the preview";
 
 function* batches(steps) {
@@ -124,8 +155,8 @@ function* batches(steps) {
   if (batch.length) yield batch;
 }
 
-/** Resolves to the reason why nothing was written, or to "". */
-async function commit(batch, result, signal) {
+/** Resolves to {revision}, or to {reason} if nothing was written. */
+async function commit(batch, signal) {
   const request = {
     compare: batch.map(({ key, seen }) => ({ key, target: "MOD", result: "EQUAL", mod_revision: seen })),
     success: batch.map(({ action, key, value, lease }) =>
@@ -133,13 +164,18 @@ async function commit(batch, result, signal) {
   };
   try {
     const { succeeded, header } = await call("kv/txn", request, { signal });
-    if (!succeeded) return CHANGED;
-    result.written += batch.length;
-    result.undo ??= BigInt(header.revision) - 1n;
-    return "";
+    return succeeded ? { revision: BigInt(header.revision) } : { reason: CHANGED };
   } catch (error) {
-    if (error.message.includes("lease not found")) return LEASE_ENDED;
-    if (TOO_LARGE.test(error.message) || error.message.includes("too many operations")) return "it exceeds the server's size limit";
+    if (error.message === "etcdserver: requested lease not found") return { reason: LEASE_ENDED };
+    if (TOO_LARGE.test(error.message) || await isRejection(error, signal)) return { reason: error.message };
     throw error;
   }
+}
+
+async function isRejection(error, signal) {
+  if (!(error instanceof ApiError)) return false;
+  if (!error.message.includes("database space exceeded")) return REJECTIONS.includes(error.code) && !NOT_OF_A_KEY.test(error.message);
+  // Without an alarm, it is the quota of one prefix.
+  const { alarms } = await call("maintenance/alarm", {}, { signal }).catch(() => ({}));
+  return !alarms?.length;
 }

@@ -1,9 +1,9 @@
 // The panel of a revert: its options, its preview, the confirmation and the outcome.
 
-import { fromBase64, shown } from "./bytes.js";
+import { fromBase64, shown, toBase64 } from "./bytes.js";
 import { button, count, counted, h, row, table } from "./dom.js";
 import { guarded } from "./problem.js";
-import { apply, plan } from "./revert-plan.js";
+import { apply, CHANGED, plan } from "./revert-plan.js";
 
 const ROWS = 100;
 
@@ -15,11 +15,20 @@ export function revertPanel(place, keys, revision, { signal, write }, changed) {
   let previewing = new AbortController();
   signal.addEventListener("abort", () => previewing.abort());
 
+  // The revision of an unfinished revert's preview outlives the panel and a reload.
+  const unfinished = `revert ${revision} ${keys.isPrefix} ${toBase64(keys.key)}`;
+
+  function startAgain() {
+    sessionStorage.removeItem(unfinished);
+    preview();
+  }
+
   async function preview() {
     previewing.abort();
     previewing = new AbortController();
     const stop = previewing.signal;
-    const options = { deletedOnly: deletedOnly.checked, withoutLease: withoutLease.checked };
+    const seenRevision = sessionStorage.getItem(unfinished);
+    const options = { deletedOnly: deletedOnly.checked, withoutLease: withoutLease.checked, seenRevision };
     body.replaceChildren(h("p", { class: "quiet" }, "Comparing…"));
     await guarded(body, "Preview", async () => {
       const planned = await plan(keys, revision, options, stop);
@@ -27,7 +36,8 @@ export function revertPanel(place, keys, revision, { signal, write }, changed) {
       const confirmation = write
         ? button(`Apply ${counted(writes, "change")}`, () => run(planned, options, writes), { class: "danger" })
         : h("span", { class: "quiet" }, "This console is read-only: use `trimaran revert` to apply these changes.");
-      body.replaceChildren(...summary(planned.steps, writes, options), writes ? h("div", { class: "bar" }, confirmation) : "",
+      body.replaceChildren(...summary(planned.steps, writes, options),
+        h("div", { class: "bar" }, writes ? confirmation : "", seenRevision ? button("New preview", startAgain) : ""),
         planned.steps.length ? stepTable(planned.steps) : "");
     });
   }
@@ -41,10 +51,16 @@ export function revertPanel(place, keys, revision, { signal, write }, changed) {
     deletedOnly.disabled = withoutLease.disabled = true;
     body.replaceChildren(failure, status);
     progress();
-    await guarded(failure, "Revert", () => apply(keys, planned, options, result, progress, signal));
+    await guarded(failure, "Revert", async () => {
+      sessionStorage.setItem(unfinished, planned.previewed);
+      await apply(keys, planned, options, result, progress, signal);
+      if (!result.skipped.some(({ reason }) => reason !== CHANGED)) sessionStorage.removeItem(unfinished);
+    });
     if (signal.aborted) return;
     status.replaceChildren(`Reverted ${done()}.`, result.undo === null ? "" : ` To undo this, revert to revision ${result.undo}.`);
-    body.append(result.skipped.length ? skippedTable(result.skipped) : "", h("div", { class: "bar" }, button("New preview", preview)));
+    body.append(result.skipped.length ? skippedTable(result.skipped) : "",
+      result.hasGap ? h("p", { class: "warn" }, "The history after the preview was compacted: a key that was created and deleted meanwhile has been restored.") : "",
+      h("div", { class: "bar" }, button(sessionStorage.getItem(unfinished) ? "Finish this revert" : "New preview", preview)));
     deletedOnly.disabled = withoutLease.disabled = false;
     changed();
   }
@@ -57,11 +73,13 @@ export function revertPanel(place, keys, revision, { signal, write }, changed) {
   preview();
 }
 
-function summary(steps, writes, { withoutLease }) {
+function summary(steps, writes, { withoutLease, seenRevision }) {
   const number = (wanted) => count(steps.filter(({ action }) => action === wanted).length);
   const ended = steps.filter(({ leaseEnded }) => leaseEnded).length;
   const fate = withoutLease ? "put without one: such keys never expire" : "skipped";
+  const newer = counted(steps.filter(({ isNewer }) => isNewer).length, "key");
   return [
+    seenRevision ? h("p", {}, `This finishes the revert that was previewed at revision ${seenRevision}: ${newer} changed since, and will be skipped.`) : "",
     h("p", {}, writes ? `${number("restore")} to restore, ${number("overwrite")} to overwrite, ${number("delete")} to delete.` : "Nothing to change."),
     ended ? h("p", { class: "warn" }, `${counted(ended, "key")} had a lease that has ended, and will be ${fate}.`) : ""];
 }

@@ -10,6 +10,7 @@ from tests import servers
 from trimaran import Put, connect, errors
 from trimaran_client import KeyValue, RevertAction, RevertPreview, SkipReason
 from trimaran_client.undo import spool
+from trimaran_client.undo.writer import Writer
 
 pytestmark = pytest.mark.anyio
 
@@ -150,6 +151,67 @@ async def test_a_cancelled_revert_is_finished_by_another(end, monkeypatch):
             await second.apply()
         assert compared == [1000, 2000, 2500]
         assert await contents(client) == expected
+
+
+@pytest.mark.parametrize("from_source", [False, True])
+async def test_finishing_keeps_the_writes_made_after_each_interruption(end, from_source):
+    def interrupt(result):
+        if result.written:
+            raise InterruptedError
+
+    async with end.connect() as whole:
+        client = whole.namespace(end.key())
+        good = await fill(client, 400)
+        target = {"source": list(await client.get_prefix(""))} if from_source else {"to_revision": good}
+        expected, seen = await contents(client), 0
+        await client.delete_prefix("")
+        for n in range(2):
+            async with client.revert("", prefix=True, seen_revision=seen, **target) as revert:
+                seen = revert.seen_revision
+                with pytest.raises(InterruptedError):
+                    await revert.apply(interrupt)
+            for key in (b"k0000%d" % n, b"k0039%d" % n, b"k0038%d" % n, b"new%d" % n):
+                await client.put(key, b"theirs")
+                expected[key] = b"theirs"
+            for key in (b"k0001%d" % n, b"k0038%d" % n):
+                await client.delete(key)
+                del expected[key]
+        async with client.revert("", prefix=True, seen_revision=seen, **target) as revert:
+            result = await revert.apply()
+        assert (revert.preview.changed, result.skipped, result.written) == (10, 10, 140)
+        assert await contents(client) == expected
+
+
+async def test_finishing_restores_no_key_whose_history_is_compacted(own_end):
+    async with own_end.open() as client:
+        seen = (await client.put("a", b"bad")).revision
+        await client.put("b", b"good")
+        await client.delete("b")
+        await client.compact((await client.put("c", b"good")).revision, physical=True)
+        source = [KeyValue(key, b"good") for key in (b"a", b"b", b"c")]
+        async with client.revert("", prefix=True, source=source, seen_revision=seen) as revert:
+            assert (await revert.apply()).skipped_keys == ((b"b", SkipReason.HISTORY_COMPACTED),)
+        assert await contents(client) == {b"a": b"good", b"c": b"good"}
+
+
+async def test_a_key_created_and_deleted_during_the_writes_stays_deleted(end, monkeypatch):
+    write_batch, rounds = Writer._write_batch, [[b"k00001", b"k00200"], [], [b"k00299"]]
+
+    async def interfere(self, batch):
+        for key in rounds.pop(0):
+            await client.put(key, b"short-lived")
+            await client.delete(key)
+        await write_batch(self, batch)
+
+    monkeypatch.setattr(Writer, "_write_batch", interfere)
+    async with end.connect() as whole:
+        client = whole.namespace(end.key())
+        good = await fill(client, 300)
+        await client.delete_prefix("")
+        async with client.revert("", prefix=True, to_revision=good) as revert:
+            result = await revert.apply()
+        assert (result.written, result.skipped) == (297, 3)
+        assert await contents(client) == {b"k%05d" % n: b"v" for n in range(300) if n not in (1, 200, 299)}
 
 
 @pytest.mark.parametrize("without_lease", [False, True])

@@ -1,18 +1,29 @@
 """Keys: times, and reverting."""
 
+import json
 import re
 import time
 
 import pytest
 
 from tests.plugins.frontend.console.gateway import Gateway, b64
+from tests.plugins.support.typed_times import INVALID, NOW, VALID
+from tests.plugins.support.wrong_clock import member_with_setback
 from tests.servers import running, trimaran
 from tests.system.cluster.harness import wait_for
+from trimaran import errors, open_node_blocking
 
 pytestmark = pytest.mark.long
 
 MARKUP = b"<img src=x onerror=alert(1)>"
 ROWS = "[...document.querySelectorAll('#revert tbody tr')].map((row) => [...row.cells].map((cell) => cell.innerText))"
+HOLD_TRANSACTIONS = """{
+  const [send, released] = [window.fetch, new Promise((resolve) => { window.release = resolve; })];
+  window.fetch = async (url, options) => {
+    if (String(url).endsWith("kv/txn")) { window.isHeld = true; await released; }
+    return send(url, options);
+  };
+}"""
 
 
 @pytest.fixture(scope="module")
@@ -130,3 +141,59 @@ def test_a_read_only_console_shows_times_and_the_preview(tmp_path, open_page):
             [["restore", "k", "good"]],
             None,
         )
+
+
+def test_times_have_the_syntax_of_the_command_line(member, open_page):
+    page = open_page(member.url, "keys")
+    page.ask("Emulation.setTimezoneOverride", timezoneId="Europe/Berlin")
+
+    def parsed(text):
+        return page.run(
+            "import(new URL('times.js', document.querySelector('script[src]').src))"
+            f".then((times) => times.parseTime({json.dumps(text)}, {NOW})).catch((e) => e.message + e.advice)"
+        )
+
+    assert {text: parsed(text) for text, _ in VALID} == {text: int(NOW - age_s) for text, age_s in VALID}
+    assert not [text for text, message in INVALID if not re.search(message, str(parsed(text)), re.IGNORECASE)]
+
+
+def test_an_ambiguous_time_is_refused_with_the_candidates(open_page):
+    with member_with_setback() as server:
+        page = open_page(server.url, "keys")
+        go_to(page, "90m")
+        page.until_text("the candidates are revisions 2 to 4", "#time-notice")
+        assert "Choose one of those revisions" in page.text("#time-notice")
+
+
+def test_rejected_keys_are_reported_and_finishing_keeps_newer_writes(open_page):
+    refusals = {}
+
+    def admit(request):
+        return next((refusals[put.key] for put in request.puts if put.key in refusals), None)
+
+    settings = {"listen_client_urls": "http://127.0.0.1:0", "plugin_options": {"pages.console": {"write": True}}}
+    with open_node_blocking(storage="memory", admission=[admit], **settings) as node:
+        for key in "abcdef":
+            good = node.put(key, b"good").revision
+        node.delete_prefix("")
+        refusals |= {b"a": "not a boolean", b"b": errors.NoSpace(), b"f": errors.NoLeader()}
+        page = open_page(node.client_urls[0], f"keys?revision={good}")
+        page.click("Revert this prefix")
+        page.click("Apply 6 changes")
+        page.until_text("Reverted 1 of 6 keys.", "#revert")
+        assert all(text in page.text("#revert") for text in ("not a boolean", "space exceeded", "no leader"))
+        refusals.clear()
+        node.delete("c")
+        node.put("d", b"theirs")
+        node.put("new", b"theirs")
+        page.click("Finish this revert")
+        page.until_text("3 keys changed since", "#revert")
+        page.run(HOLD_TRANSACTIONS)
+        page.click("Apply 4 changes")
+        page.until("window.isHeld")
+        node.put("e", b"short-lived")
+        node.delete("e")
+        page.run("window.release()")
+        page.until_text("Reverted 3 of 4 keys.", "#revert")
+        expected = dict.fromkeys([b"a", b"b", b"f"], b"good") | dict.fromkeys([b"d", b"new"], b"theirs")
+        assert {kv.key: kv.value for kv in node.get_prefix("")} == expected
