@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
+from trimaran.api.quantities import parse_integer
 from trimaran_support.tables import table
 
 #: Keys may be this long even where values must be shorter. It is PATH_MAX, so it fits any key that is a name.
@@ -138,12 +140,12 @@ def _prefix_limits(prefix: str, values: Mapping[str, Any]) -> PrefixLimits:
 def _count(values: Mapping[str, Any], name: str, where: str, *, minimum: int) -> int | None:
     """None if it is missing or inf."""
     given = values.get(name)
-    number = _number(given)
-    if given is None or number == math.inf:
+    if given is None or _number(given) == math.inf:
         return None
-    if number is None or not number.is_integer() or number < minimum:
-        raise ValueError(f"{name} of {where} is {given!r}; expected a whole number of at least {minimum}")
-    return int(number)
+    with suppress(ValueError):
+        if (number := parse_integer(str(given))) >= minimum:
+            return number
+    raise ValueError(f"{name} of {where} is {given!r}; expected a whole number of at least {minimum}")
 
 
 def _number(value: object) -> float | None:

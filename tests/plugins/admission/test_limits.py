@@ -295,6 +295,7 @@ def test_reads_count_towards_the_rate():
         ({"prefixes": {"a/": {"max_key": 5}}}, 'did you mean "max_keys"?'),
         ({"prefixes": {"a/": {"max_value_bytes": "1KB"}}}, "is '1KB'; expected a whole number"),
         ({"prefixes": {"a/": {"max_keys": "1.5"}}}, "is '1.5'; expected a whole number"),
+        ({"prefixes": {"a/": {"max_keys": "10.000"}}}, "is '10.000'; expected a whole number"),
         ({"prefixes": {"a/": {"max_keys": "nan"}}}, "is 'nan'; expected a whole number"),
         ({"prefixes": {"a/": {"max_key_bytes": 1}}}, "at least 2"),
         ({"users": {"a": {"requests_per_second": 1, "burst": "inf"}}}, "must be finite"),
