@@ -8,7 +8,7 @@ import pytest
 
 from tests.compatibility.released import samples
 from tests.compatibility.released.released_build import RELEASES
-from tests.plugins.tasks.backup.live import cli
+from tests.plugins.tasks.backup.live import archived, cli
 from tests.servers import running
 from trimaran.errors import PermissionDenied
 
@@ -82,3 +82,18 @@ def test_archive_restores_an_earlier_point(folder, sample, flag, expected):
     revision = expected["first"]["revision"]
     point = revision if flag == "--to-rev" else expected["last"]["history"][str(revision + 1)]["time"]
     assert_restores(folder / "archive", folder, sample, expected["first"], flag, point)
+
+
+@pytest.mark.parametrize("sample", samples.BACKED_UP)
+def test_upgraded_member_continues_the_archive_without_a_gap(folder, sample):
+    archive = folder / "archive"
+    with (
+        running(samples.member(folder, sample, "--backup-url", str(archive), "--backup-interval", "1s")) as server,
+        samples.connect(server) as client,
+    ):
+        client.put("app/new", b"value")
+        written = samples.contents(client)
+        archived(archive)
+    for newer in sorted(archive.glob("*/*-snapshot-*"))[1:]:
+        newer.unlink()
+    assert_restores(archive, folder, sample, written)
