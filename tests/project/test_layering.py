@@ -47,6 +47,7 @@ INSIDERS = {
     "trimaran_tools.restore": _FORMATS,
     "trimaran_tools.revision_bump": _FORMATS,
     "trimaran_tools.snapshot_file": _FORMATS,
+    "trimaran_tools.state_digest": _FORMATS,
     "trimaran_tools.stored_state": _FORMATS,
     "trimaran_client.embedded.legacy": _RELEASED,
     "trimaran_tools.legacy": _RELEASED,

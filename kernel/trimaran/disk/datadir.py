@@ -43,11 +43,13 @@ _DATA_NAME = re.compile(r"member|log|log-dir|(log|state)(\.db|-\d+\.mdb).*")
 LOG_LINK = "log-dir"
 #: What an interrupted `replace_file` leaves.
 _FORMAT_NEW = "format.new"
+#: An empty file, from the beginning of a restore until one succeeds.
+_INCOMPLETE = ".incomplete-restore"
 #: Names allowed in an unused directory: files written here before `format`; those that mkfs, a file server or a desktop
 #: leave in the root of a volume; placeholders that keep an empty directory in a repository or an image; and a directory
 #: for --wal-dir.
 _IGNORED = frozenset(
-    {LOCK, _FORMAT_NEW, "lost+found", ".snapshot", ".DS_Store", "wal"}
+    {LOCK, _FORMAT_NEW, _INCOMPLETE, "lost+found", ".snapshot", ".DS_Store", "wal"}
     | {".keep", ".gitkeep", ".gitignore", ".keepdir", ".placeholder", ".empty"}
 )
 #: Prefix of a folder in which the directory's contents are being prepared (trimaran_tools/new_directory.py).
@@ -199,6 +201,7 @@ def open_data_dir(path: Path, *, tighten: bool = True) -> DataDir:
     """
     path = Path(path)
     try:
+        _check_no_failed_restore(path)
         make_dirs(path)
     except OSError as error:
         raise StorageError(f"data directory {path} cannot be used: {error.strerror or error}") from error
@@ -255,6 +258,21 @@ def check_finished(path: Path) -> None:
             f"{path} is the target of a running or interrupted restore or migration (it contains {left[0]!r}): if "
             "none is running, empty the directory and try again"
         )
+
+
+def restore_markers(path: Path) -> tuple[Path, Path]:
+    """The file that marks an incomplete restore: in the directory, or next to it if the directory did not exist."""
+    real = Path(os.path.realpath(path))
+    return real / _INCOMPLETE, real.parent / f".{real.name}{_INCOMPLETE}"
+
+
+def _check_no_failed_restore(path: Path) -> None:
+    for marker in restore_markers(path):
+        if os.path.lexists(marker) and not is_used(path):
+            raise StorageForeignError(
+                f"a restore or migration into {path} has failed, was interrupted or is still running: complete one "
+                f"first. To start without its data, delete {marker}"
+            )
 
 
 def _mark_ours(path: Path) -> None:

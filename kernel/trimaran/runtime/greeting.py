@@ -130,10 +130,14 @@ def check_greeting(
     if greeting.purpose is Purpose.MEMBERS:
         return GreetingResult.WELCOME, ""
     if greeting.cluster != members.cluster_id:
-        return (
-            GreetingResult.REFUSED,
-            f"cluster ID mismatch: sender has {greeting.cluster:x}, receiver has {members.cluster_id:x}",
-        )
+        reason = f"cluster ID mismatch: sender has {greeting.cluster:x}, receiver has {members.cluster_id:x}"
+        if greeting.to == own:  # so the tokens are equal
+            reason += (
+                ". They were probably restored from different states, or only one was restored, or their --initial-cluster "
+                "differs: restore the same snapshot or --to-index on every member, with the same flags and release "
+                "(docs/disaster-recovery.md)"
+            )
+        return GreetingResult.REFUSED, reason
     if members.is_removed(greeting.sender):
         return GreetingResult.REMOVED, f"member {greeting.sender:x} has been permanently removed from the cluster"
     if greeting.to != own:

@@ -284,7 +284,8 @@ async def _check_not_here_before(
     urls = [url for each in initial if each.id != own.id for url in each.peer_urls]
     for roster in await ask_each_member(peers, urls, _ASK_S, log):
         found = next((member for member in roster.members if member.id == own.id), None)
-        if roster.cluster != cluster:
+        unrestored = cluster_id(member.id for member in roster.members)  # a restore derives another ID
+        if roster.cluster != cluster and (found is None or roster.cluster == unrestored):
             continue
         if found is None:
             raise ConfigError(
@@ -294,6 +295,11 @@ async def _check_not_here_before(
         if found.published:
             raise ConfigError(
                 f"member {own.id:x} ({own.name}) was started before, but its data is missing: {REPLACE_ADVICE}"
+            )
+        if roster.cluster != cluster and unrestored == cluster:
+            raise ConfigError(
+                f"cluster {roster.cluster:x} was restored from a backup, but its member {own.name} has no data: empty "
+                "its data directory, and restore the same snapshot or --to-index as on the others (docs/disaster-recovery.md)"
             )
 
 

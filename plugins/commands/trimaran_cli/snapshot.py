@@ -27,7 +27,7 @@ from trimaran_cli.snapshot_save import key_file_flag, save
 from trimaran_cli.snapshot_source import SnapshotSource, local_file
 from trimaran_cli.values import TimeType
 from trimaran_support.s3_url import S3Url
-from trimaran_tools.new_directory import check_target
+from trimaran_tools.new_directory import check_target, mark_incomplete
 from trimaran_tools.restore import run_restore
 from trimaran_tools.snapshot_file import RestoreError, keyring_of, snapshot_status, snapshot_version
 
@@ -119,9 +119,10 @@ def restore(
 ) -> None:
     """Create a data directory from FILE, for a member of a new cluster with the same keys.
 
-    FILE is a trimaran or etcd snapshot. Revisions, leases, users and history are those of the snapshot. Cluster and
-    member IDs come from the flags, so use the same flags for `trimaran serve`. Do not reuse the --initial-cluster-token
-    of the old cluster, unless that cluster no longer exists.
+    FILE is a trimaran or etcd snapshot. Revisions, leases, users and history are those of the snapshot. Member IDs
+    come from the flags, so use the same flags for `trimaran serve`. The cluster ID also depends on the restored state, so
+    restore the same on every member. Do not reuse the --initial-cluster-token of the old cluster, unless that cluster no
+    longer exists. After a failed restore, `trimaran serve` refuses the directory until a restore succeeds.
 
     FILE may be - for standard input, or an s3:// URL; one that ends in / means the newest backup there.
 
@@ -152,8 +153,9 @@ def restore(
                 initial_cluster=flags["initial_cluster"],
                 initial_cluster_token=flags["initial_cluster_token"],
             )
-            keys = keyring_of(flags["encryption_key_file"])
             check_target(config.data_dir)  # before a long download
+            mark_incomplete(config.data_dir)  # stays after a failure, which a script may ignore
+            keys = keyring_of(flags["encryption_key_file"])
             if names_archive(file, target):
                 with counting("replaying files") as progress:
                     restored, point, problems = restore_archive(

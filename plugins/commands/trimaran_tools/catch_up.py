@@ -12,6 +12,7 @@ Source: etcd server/storage/mvcc/kvstore_txn.go (behaviour); hooks/storage.py.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from contextlib import closing
 from struct import Struct
 from typing import NamedTuple
 
@@ -22,8 +23,11 @@ from trimaran.mvcc.hash import hash_kv
 from trimaran.mvcc.store import SLICE_RECORDS, KeyValueHash, Store
 from trimaran.mvcc.txn import WriteTxn
 from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.identity import Identity, write_identity
 from trimaran.runtime.stores import open_directory
 from trimaran.state import leases
+from trimaran.state.membership import initial_members
+from trimaran_tools.state_digest import StateDigest, store_cluster_id
 from trimaran_tools.value_cache import VALUE_CACHE_BYTES
 
 _LEASE_KEY = Struct(">Q")
@@ -54,6 +58,7 @@ class CatchUpDirectory:
 
     def __init__(self, config: NodeConfig, plugins: Plugins) -> None:
         self._closed = False
+        self._config = config
         self._opened = open_directory(config, plugins)
         try:
             self._store = Store(self._opened.state, WriteBatch(), VALUE_CACHE_BYTES, load_values=False)
@@ -135,6 +140,25 @@ class CatchUpDirectory:
         self._commit()
         self._opened.state.sync()
         return hash_kv(self._store)
+
+    def bind_identity(self) -> None:
+        """After the last `settle`: derive the cluster ID from the final state, durably. Raises StorageError, OSError."""
+        config, state = self._config, self._opened.state
+        initial = initial_members(dict(config.initial_peer_urls()), config.initial_cluster_token)
+        ids = {member.name: member.id for member in initial}
+        # A single founder has no other to differ from, so the source's writers need not wait for this pass.
+        if len(ids) == 1:
+            return
+        with closing(state.snapshot()) as snapshot:
+            pairs = {bucket: list(snapshot.scan(bucket)) for bucket in snapshot.buckets()}
+            # Only the granted TTLs: the remaining ones keep falling while the source has no writes.
+            pairs[leases.BUCKET] = [(key, value[:8]) for key, value in pairs.get(leases.BUCKET, ())]
+            digest = StateDigest(pairs)
+            for record in snapshot.revisions():
+                digest.add(record)
+        cluster = digest.cluster_id(ids.values())
+        store_cluster_id(state, cluster)
+        write_identity(config.data_dir, Identity(ids[config.name], cluster), restored=True)
 
     def _set_leases(self, granted: Mapping[int, tuple[int, int]]) -> None:
         batch = self._store.batch

@@ -18,7 +18,7 @@ from trimaran.runtime.wrappers import open_wrappers
 from trimaran.state import meta
 from trimaran.state.dump import dump
 from trimaran_shared_log.initial_state import FirstState
-from trimaran_tools.restore import LEFT_BEHIND, OWN_META
+from trimaran_tools.state_digest import LEFT_BEHIND, OWN_META
 
 _TAKEN = "a cluster already exists there: choose another location for the new one, such as another schema"
 

@@ -4,19 +4,27 @@ If the target does not exist, the folder is created next to it and then renamed.
 or a shell's current directory, so it is kept: the folder is made inside it, and its files are moved up at the end.
 Knows nothing of the directory's contents. Methods block.
 Invariants: after a crash at any moment the target is unchanged, or complete, or rejected when it is opened; no member
-can start in an existing target while it is being filled.
+can start in the target while it is being filled, or after a crash meanwhile.
 """
 
 from __future__ import annotations
 
 import os
 import shutil
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from tempfile import mkdtemp
 from types import TracebackType
 
-from trimaran.disk.datadir import UNFINISHED_PREFIX, DataDir, check_finished, hold_unused, in_use, make_dirs
+from trimaran.disk.datadir import (
+    UNFINISHED_PREFIX,
+    DataDir,
+    check_finished,
+    hold_unused,
+    in_use,
+    make_dirs,
+    restore_markers,
+)
 from trimaran.disk.fsync import fsync_dir
 from trimaran.hooks.storage import StorageError
 from trimaran_tools.ownership import keeping_owner
@@ -43,7 +51,8 @@ class NewDirectory:
                 parent, prefix = self._place, f"{UNFINISHED_PREFIX}{purpose}-"
             else:
                 parent, prefix = self._place.parent, f".{self._place.name}.{purpose}-"
-                make_dirs(parent, mode=0o777)
+                if marker := mark_incomplete(target):
+                    stack.callback(_unmark, marker)
             self.folder = Path(mkdtemp(prefix=prefix, dir=parent))
             self._release = stack.pop_all().close
 
@@ -54,6 +63,8 @@ class NewDirectory:
         else:
             os.rename(made, self._place)
             fsync_dir(self._place.parent)
+        for marker in restore_markers(self._place):
+            _unmark(marker)
 
     def close(self) -> None:
         """Remove the folder and release the target. May be called twice."""
@@ -67,6 +78,30 @@ class NewDirectory:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
+
+
+def mark_incomplete(target: Path) -> Path | None:
+    """Keep members from starting empty in `target`, until a NewDirectory is put in its place.
+
+    Returns the file that does so, unless it existed already. Raises RestoreError.
+    """
+    inside, beside = restore_markers(target)
+    try:
+        marker = inside if target.exists() else beside
+        if os.path.lexists(marker):
+            return None
+        make_dirs(marker.parent, mode=0o777)
+        marker.touch(0o600, exist_ok=False)
+        fsync_dir(marker.parent)
+    except OSError as error:
+        raise RestoreError(f"cannot restore into {target}: {error}") from error
+    return marker
+
+
+def _unmark(marker: Path) -> None:
+    with suppress(OSError):  # a marker has no effect on a directory with data
+        marker.unlink()
+        fsync_dir(marker.parent)
 
 
 def check_target(target: Path) -> None:

@@ -1,8 +1,8 @@
 """Restores a trimaran or etcd snapshot file to a data directory, from which a new cluster starts.
 
-A restored member has a new identity: its ids come from the given flags, and the snapshot's membership is dropped. Its
-log begins after an entry that no member has. So the leader sends the state to a member that joins later with no data,
-not a log without its beginning.
+A restored member has a new identity: its ID comes from the given flags, the cluster's also from the state
+(state_digest.py), and the snapshot's membership is dropped. Its log begins after an entry that no member has. So the
+leader sends the state to a member that joins later with no data, not a log without its beginning.
 Invariants: the directory is complete and durable, or missing; a directory in use is rejected.
 Source: etcd etcdutl/snapshot/v3_snapshot.go (behaviour); snapshot_file.py reads the file.
 """
@@ -34,27 +34,13 @@ from trimaran_snapshot.bolt import BoltError
 from trimaran_tools.new_directory import NewDirectory, check_target
 from trimaran_tools.revision_bump import compacted_at, read_bumped
 from trimaran_tools.snapshot_file import Pairs, RestoreError, check_kind, open_snapshot, read_snapshot, verify_hash
+from trimaran_tools.state_digest import LEFT_BEHIND, OWN_META, StateDigest, store_cluster_id
 
 #: The log index of the restored state: one entry before the first, so that all others come after it.
 RESTORED_INDEX = 1
 RESTORED_TERM = 1
 #: The term of that entry. No leader has it, so it matches no entry of members that started empty with the same IDs.
 _ENTRY_TERM = 0
-
-#: The membership of the snapshot's cluster.
-LEFT_BEHIND = frozenset({membership.MEMBERS_BUCKET, membership.REMOVED_BUCKET})
-#: Keys in the bucket "meta" that describe the old member's log and cluster.
-OWN_META = frozenset(
-    {
-        membership.CLUSTER_ID_KEY,
-        meta.APPLIED_KEY,
-        meta.CONF_STATE_KEY,
-        meta.INSTALLED_KEY,
-        meta.LEADER_SEQUENCE_KEY,
-        cluster_version.VERSION_KEY,
-        cluster_version.TARGET_KEY,
-    }
-)
 
 #: Reads a state from its beginning: the buckets at once, and the records during iteration.
 ReadState = Callable[[], tuple[Pairs, Iterator[Revision]]]
@@ -173,22 +159,24 @@ async def _fill(read: ReadState, config: NodeConfig, plugins: Plugins, bump: int
 def _install(stores: Stores, read: ReadState, config: NodeConfig, bump: int) -> Restored:
     urls: dict[str, Sequence[str]] = {name: tuple(urls) for name, urls in config.initial_peer_urls().items()}
     initial = membership.initial_members(urls, config.initial_cluster_token)
-    cluster = membership.cluster_id(member.id for member in initial)
     pairs, revisions = read_bumped(read, bump) if bump else read()
-    counted = _Counted(revisions)
+    digest = StateDigest(pairs)
+    counted = _Counted(revisions, digest)
     # The log first: a log without its state is rejected, but not every store detects a state without its log.
     stores.log.reset(RESTORED_INDEX, _ENTRY_TERM, HardState(RESTORED_TERM, 0, RESTORED_INDEX))
-    stores.state.install(_buckets(pairs, initial, cluster), counted)
+    stores.state.install(_buckets(pairs, initial), counted)
+    cluster = digest.cluster_id(member.id for member in initial)
+    store_cluster_id(stores.state, cluster)
     own_id = next(member.id for member in initial if member.name == config.name)
     return Restored(max(counted.last, compacted_at(pairs)), counted.count, cluster, own_id)
 
 
-def _buckets(pairs: Pairs, initial: Sequence[membership.MemberInfo], cluster: int) -> Pairs:
-    """The snapshot's buckets, with the new cluster's identity and position in the log."""
+def _buckets(pairs: Pairs, initial: Sequence[membership.MemberInfo]) -> Pairs:
+    """The snapshot's buckets, with the new cluster's members and position in the log, but no cluster ID yet."""
     kept = {name: held for name, held in pairs.items() if name not in LEFT_BEHIND}
     kept[meta.BUCKET] = [(key, value) for key, value in kept.get(meta.BUCKET, []) if key not in OWN_META]
     batch = WriteBatch()
-    membership.Membership().bootstrap(initial, cluster, batch)
+    membership.Membership().bootstrap(initial, 0, batch)
     conf = ConfState(voters=tuple(sorted(member.id for member in initial)))
     batch.put(meta.BUCKET, meta.CONF_STATE_KEY, meta.encode_conf_state(conf))
     batch.put(meta.BUCKET, meta.APPLIED_KEY, meta.encode_applied(RESTORED_INDEX, _ENTRY_TERM))
@@ -201,9 +189,10 @@ def _buckets(pairs: Pairs, initial: Sequence[membership.MemberInfo], cluster: in
 
 
 class _Counted:
-    """An iterator, usable once, that counts the records and remembers the last revision."""
+    """An iterator, usable once, that counts and hashes the records and remembers the last revision."""
 
-    def __init__(self, revisions: Iterator[Revision]) -> None:
+    def __init__(self, revisions: Iterator[Revision], digest: StateDigest) -> None:
+        self._digest = digest
         self._revisions = revisions
         self.count = 0
         self.last = 1
@@ -212,4 +201,5 @@ class _Counted:
         for revision in self._revisions:
             self.count += 1
             self.last = revision.main
+            self._digest.add(revision)
             yield revision

@@ -77,7 +77,8 @@ class Admission:
                 return self._admitted(each.id)
         if not member.has_leader:
             return JoinResponse(
-                Standing.RUNNING, "the cluster has no leader; after a loss of quorum, see docs/disaster-recovery.md"
+                Standing.RUNNING,
+                "the cluster has no leader; after a loss of quorum, or a restore of too few members, see docs/disaster-recovery.md",
             )
         result: bytes | ApiError = yield called_at_leader(member, PeerMethod.JOIN, request.encode())
         if isinstance(result, ApiError):

@@ -117,7 +117,7 @@ def test_stopped_restore_removes_its_temporary_copy(temporary, tmp_path):
         wait_for("the copy", lambda: list(temporary.glob("*/snapshot.db")))
         process.terminate()
         assert process.wait(60) == 143
-    assert list(tmp_path.rglob("*")) == [temporary]
+    assert set(tmp_path.rglob("*")) == {temporary, tmp_path / ".data.incomplete-restore"}
 
 
 async def stall(peer, stalled):

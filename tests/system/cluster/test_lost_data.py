@@ -11,7 +11,9 @@ from tests.system.cluster.history import eventually
 from tests.system.cluster.proxy import Policy, Rule
 from tests.system.durability.nodes import QUIET, filled, save_snapshot, settings
 from trimaran.runtime.node import open_node
+from trimaran.state.membership import cluster_id
 from trimaran_tools.restore import run_restore
+from trimaran_tools.state_digest import StateDigest
 
 pytestmark = pytest.mark.long
 
@@ -158,7 +160,7 @@ def test_the_real_data_stays_usable_after_a_cluster_of_empty_volumes_has_refused
     assert eventually("a response", lambda: three.client("m1").range(b"k")).kvs[0].value == b"before"
 
 
-def test_a_restored_member_does_not_follow_members_that_started_empty(tmp_path):
+def test_a_restored_member_does_not_follow_members_that_started_empty(tmp_path, monkeypatch):
     saved = tmp_path / "snapshot.db"
 
     async def save():
@@ -173,5 +175,37 @@ def test_a_restored_member_does_not_follow_members_that_started_empty(tmp_path):
         run_restore(saved, settings(m1.data_dir, name="m1", initial_advertise_peer_urls=(m1.peer_url,), **founding))
         three.start(["m2", "m3"])
         three.launch("m1")
+        refusals = wait_for("a refusal", lambda: events(three, "m1", "peer_refused"))
+        assert "only one was restored" in refusals[0]["reason"]
+
+        # Earlier releases gave a restored member the cluster ID of an empty one.
+        three.kill("m1")
+        shutil.rmtree(m1.data_dir)
+        monkeypatch.setattr(StateDigest, "cluster_id", lambda _, members: cluster_id(members))
+        run_restore(saved, settings(m1.data_dir, name="m1", initial_advertise_peer_urls=(m1.peer_url,), **founding))
+        three.launch("m1")
         assert three.wait_exit("m1", 60) == 1
         assert "do not delete any data directory" in events(three, "m1", "diverged")[0]["next_step"]
+
+
+def test_members_with_other_states_or_none_do_not_join_a_restored_member(tmp_path):
+    snapshot = tmp_path / "snapshot.db"
+
+    async def save():
+        async with open_node(settings(tmp_path / "source"), log=QUIET) as node:
+            await save_snapshot(node, snapshot)
+
+    trio.run(save)
+    with cluster_of(3, start=False) as three:
+        founding = {"initial_cluster": three.line(), "initial_cluster_token": TOKEN}
+        for bump, name in enumerate(("m1", "m2")):
+            member = three.members[name]
+            urls = dict.fromkeys(("listen_peer_urls", "initial_advertise_peer_urls"), (member.peer_url,))
+            run_restore(snapshot, settings(member.data_dir, name=name, **urls, **founding), bump_revision=bump)
+            three.launch(name)
+        for name in ("m1", "m2"):
+            refusals = wait_for("a refusal", lambda name=name: events(three, name, "peer_refused"))
+            assert "restored from different states" in refusals[0]["reason"]
+        three.launch("m3")
+        assert three.wait_exit("m3", 60) != 0
+        assert "was restored from a backup, but its member m3 has no data" in three.members["m3"].log_text

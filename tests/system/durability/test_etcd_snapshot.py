@@ -130,14 +130,14 @@ def test_database_from_a_data_directory_needs_skip_hash_check(files: EtcdFiles, 
     assert CliRunner().invoke(main, ["check", str(disk / "new")]).exit_code == 0
 
 
-def test_corrupt_etcd_snapshot_is_rejected_and_leaves_nothing(files: EtcdFiles, disk: Path) -> None:
+def test_corrupt_etcd_snapshot_is_rejected_and_leaves_no_data(files: EtcdFiles, disk: Path) -> None:
     data = files.snapshot.read_bytes()
     for wrong in (data[:700], data[:-1], data[:-1] + bytes([data[-1] ^ 1]), data[:9000] + b"?" + data[9001:]):
         (disk / "wrong.db").write_bytes(wrong)
         result = run("restore", disk / "wrong.db", "--data-dir", disk / "new")
         assert result.exit_code == 1
         assert result.output.startswith("Error: ")
-        assert [path.name for path in disk.iterdir()] == ["wrong.db"]
+        assert {path.name for path in disk.iterdir()} == {"wrong.db", ".new.incomplete-restore"}
     for cut in (0, 15, 4096, len(data) // 2):
         (disk / "wrong.db").write_bytes(data[:cut])
         for command in (("status",), ("restore", "--skip-hash-check", "--data-dir", str(disk / "new"))):

@@ -142,6 +142,7 @@ class _Migration:
         async with WriteFreeze(self._source, self._endpoint, stop_writes) as stopping:
             try:
                 settled = await self._follow(directory, stopping, users)
+                await _in_thread(directory.bind_identity)
             finally:
                 with anyio.CancelScope(shield=True):
                     await _in_thread(directory.close)
