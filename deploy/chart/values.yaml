@@ -61,7 +61,6 @@ jwt:
 
 backup:
   # The recommended backup: the leader archives every change, so that any second can be restored.
-  # With auth, the user task:backup needs the role root. deploy/README.md has the commands.
   continuous:
     # Turns it on: s3://BUCKET/PREFIX/, or a directory in extraVolumeMounts that all members share.
     url: ""

@@ -92,4 +92,14 @@ spec:
         - {{ include "trimaran.caVolume" (list "s3-ca" .) }}
         {{- end }}
         {{- include "trimaran.fileVolumes" . | nindent 8 }}
+{{- else if and .Release.IsUpgrade (eq .Values.backend "raft") }}
+{{- $name := include "trimaran.name" . }}
+{{- /* Only a release without members can be waiting for a restore. Other upgrades need no permission to read jobs. */}}
+{{- if not (dig "spec" "replicas" 1 (lookup "apps/v1" "StatefulSet" .Release.Namespace $name)) }}
+{{- with lookup "batch/v1" "Job" .Release.Namespace (printf "%s-restore" $name) }}
+{{- if not (.status).succeeded }}
+{{- fail (printf "cannot start the members: job/%s has not succeeded; wait for it, or read its log and restore again" .metadata.name) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- end }}

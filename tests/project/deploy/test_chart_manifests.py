@@ -140,6 +140,11 @@ def test_a_restore_keeps_its_claim_and_never_touches_an_existing_cluster(api):
         return json.loads(api.request(path))["spec"]["replicas"]
 
     assert run("install", RESTORE) == 0
+    job = f"/apis/batch/v1/namespaces/{NAMESPACE}/jobs/restored-trimaran-restore"
+    for status in ({"failed": 1}, {"failed": 1, "succeeded": 1}):
+        with pytest.raises(HelmError, match="job/restored-trimaran-restore has not succeeded"):
+            run("upgrade", {})
+        api.request(f"{job}/status", json.loads(api.request(job)) | {"status": status}, "PUT")
     assert run("upgrade", {}) == 3
     claim = json.loads(api.request(f"/api/v1/namespaces/{NAMESPACE}/persistentvolumeclaims/data-restored-trimaran-0"))
     assert "deletionTimestamp" not in claim["metadata"]

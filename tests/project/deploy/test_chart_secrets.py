@@ -87,8 +87,6 @@ def test_continuous_backup_with_auth_and_encryption_is_restored_to_a_revision(tm
             return float(found[1]) if found else 0
 
         release.apply(values | {"replicas": 1})
-        client("trimaran-0", "user", "add", "task:backup", "--no-password")
-        client("trimaran-0", "user", "grant-role", "task:backup", "root")
         release.wait_until("trimaran-0", archived)
         enable_auth(partial(client, "trimaran-0"))
         wanted, mistake = put("a confidential value"), put("a mistake")
