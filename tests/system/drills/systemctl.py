@@ -131,6 +131,7 @@ def main(root: str, *arguments: str) -> None:
     elif verb == "kill":
         unit.stop(signal.SIGKILL)
     elif verb == "is-active":
+        sys.stdout.write("active\n" if unit.running() else "inactive\n")
         sys.exit(0 if unit.running() else 3)
     else:
         sys.exit(f"no such verb here: {verb}")

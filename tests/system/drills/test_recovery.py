@@ -12,9 +12,8 @@ import pytest
 
 from tests.evidence import real_disk
 from tests.plugins.tasks.backup.live import archived
-from tests.servers import REPOSITORY
 from tests.system.cluster.harness import wait_for
-from tests.system.drills.world import HOSTS, World, drills
+from tests.system.drills.world import HOSTS, World, drills, steps
 from trimaran.state.checksum_summary import BUCKET, INSTALLING, KEY
 
 pytestmark = pytest.mark.long
@@ -166,10 +165,10 @@ def _change_a_value(path: Path, old: bytes, new: bytes) -> None:
 
 
 def _replace(world: World, host: str) -> None:
-    """Run the page's steps for m3 on this host, starting at `member add`."""
-    blocks = re.findall(r"<!-- drill lost-member -->\n```sh\n(.*?)```", (REPOSITORY / PAGE).read_text(), re.DOTALL)
-    text = "".join(blocks).replace("m3", host).replace("10.0.0.3", f"10.0.0.{HOSTS.index(host) + 1}")
-    world.shell(text[text.index("until trimaran member add") :])
+    """Run the page's steps for m3 on this host, which has already been removed."""
+    (block,) = steps(PAGE, "lost-member")
+    address = f"10.0.0.{HOSTS.index(host) + 1}"
+    world.paste(block.replace("m3", host).replace("10.0.0.3", address).replace(f"{address}:2379", "10.0.0.3:2379"))
 
 
 def test_one_member_continues_alone_after_quorum_loss(world: World) -> None:
@@ -180,6 +179,11 @@ def test_one_member_continues_alone_after_quorum_loss(world: World) -> None:
         world.client("m1").put(b"k", b"v", timeout_s=2)
     run(world, "quorum-lost")
     put(world, b"after the quorum was lost")
+    members = {member.ID for member in world.client("m1").members()}
+    force, grow = steps(PAGE, "quorum-lost")
+    assert "the cluster has a quorum" in world.paste(force, fails=True)
+    world.paste(grow)
+    assert {member.ID for member in world.client("m1").members()} == members, "repeated steps change nothing"
     same_everywhere(world)
     assert keys(world, "m3").keys() >= {b"acknowledged by a quorum", b"after the quorum was lost"}
 
@@ -190,6 +194,8 @@ def test_snapshot_is_restored_to_new_members(world: World, backed_up: str) -> No
     assert b"before the backup" in keys(world, "m2")
     assert b"after the backup" not in keys(world, "m2")
     put(world, b"after the restore")
+    assert "m1 is still running" in world.paste(steps(PAGE, "restore")[1], fails=True)
+    assert b"after the restore" in keys(world, "m2")
     same_everywhere(world)
 
 
@@ -200,6 +206,12 @@ def test_continuous_backup_is_restored_to_new_members(world: World, archiving: s
     expected = keys(world, "m1")
     world.shell("for host in m1 m2 m3; do ssh $host systemctl kill -s KILL trimaran; done")
     world.shell("ssh m2 rm -rf /var/lib/trimaran/data")
+    before = (world.data_dir("m1") / "member").read_text()
+    restore = steps(PAGE, "restore-archive")[1]
+    failing = restore.replace("url=/mnt/trimaran-backup point=", f"url={newest} point=--to-rev=999999")
+    assert "999999" in world.paste(failing, fails=True)
+    assert (world.data_dir("m1") / "member").read_text() == before
+    assert not world.data_dir("m2").exists()
     run(world, "restore-archive", lambda block: block.replace("url=/mnt/trimaran-backup", f"url={newest}"))
     same_everywhere(world)
     assert keys(world, "m2") == expected

@@ -13,7 +13,7 @@ import re
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 from tests.build import PYTHONPATH
@@ -25,6 +25,9 @@ from tests.system.cluster.harness import wait_for
 HOSTS = ("m1", "m2", "m3", "m4")
 #: A command that takes longer than this hangs, and fails.
 WITHIN_S = 120
+#: An operator's shell, which continues after a command fails.
+INTERACTIVE = ("bash", "--norc", "--noediting", "-i")
+STILL_OPEN = "the shell is still open"
 _BLOCK = re.compile(r"<!-- drill ([\w-]+) -->\n```sh\n(.*?)```", re.DOTALL)
 
 _SSH = """#!/bin/bash
@@ -33,7 +36,7 @@ root=$WORLD/$host; command=$*
 for path in /etc/trimaran /var/lib/trimaran /var/backups/trimaran /opt/trimaran; do command=${command//$path/$root$path}; done
 command=${command//\\/mnt\\/trimaran-backup/$WORLD/shared}
 export PATH=$root/bin:$root/opt/trimaran/bin:$PATH
-exec bash -euo pipefail -c "$command"
+exec bash -c "$command"
 """
 _SCP = """#!/bin/bash
 from=$1; to=$2
@@ -65,6 +68,18 @@ def packages(root: Path) -> str:
 def drills(page: str) -> list[str]:
     """The names of the page's drills, in order."""
     return list(dict.fromkeys(name for name, _ in _BLOCK.findall((REPOSITORY / page).read_text())))
+
+
+def steps(page: str, drill: str) -> list[str]:
+    """A drill's blocks, in order."""
+    blocks = [block for name, block in _BLOCK.findall((REPOSITORY / page).read_text()) if name == drill]
+    assert blocks, f"{page} has no drill {drill}"
+    return blocks
+
+
+def pasted(block: str) -> str:
+    """The input for INTERACTIVE. If the shell outlives the block, it prints STILL_OPEN and exits with the block's status."""
+    return f"unset HISTFILE PS1 PS2\n{block.rstrip()}; status=$?; echo {STILL_OPEN}; exit $status\n"
 
 
 class World:
@@ -107,31 +122,38 @@ class World:
     # Commands.
 
     def run(self, page: str, drill: str, change: Callable[[str], str] = str) -> str:
-        """Run a drill's blocks in the page's order; returns their output. A command that fails fails the test."""
-        blocks = [block for name, block in _BLOCK.findall((REPOSITORY / page).read_text()) if name == drill]
-        assert blocks, f"{page} has no drill {drill}"
-        return "".join(self.shell(change(block)) for block in blocks)
+        """Paste a drill's blocks in the page's order; returns their output. A block that fails fails the test."""
+        return "".join(self.paste(change(block)) for block in steps(page, drill))
+
+    def paste(self, block: str, *, fails: bool = False) -> str:
+        """Paste a block into an interactive shell, which must stay open; returns its output, with errors."""
+        said = self._execute(INTERACTIVE, pasted(self._placed(block)), fails=fails)
+        assert STILL_OPEN in said
+        return said
 
     def shell(self, text: str, *, fails: bool = False) -> str:
-        """Run commands in a shell; returns their output, with errors."""
+        """Run the test's own commands, up to the first that fails; returns their output, with errors."""
+        return self._execute(["bash", "-euo", "pipefail", "-c", self._placed(text)], "", fails=fails)
+
+    def _execute(self, command: Sequence[str], typed: str, *, fails: bool) -> str:
         with subprocess.Popen(
-            ["bash", "-euo", "pipefail", "-c", self._placed(text)],
+            command,
             cwd=self.directory / "work",
             env=self._environment(),
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
-            stdin=subprocess.DEVNULL,
+            stdin=subprocess.PIPE,
             text=True,
             start_new_session=True,
         ) as process:
             try:
-                said, _ = process.communicate(timeout=WITHIN_S)
+                said, _ = process.communicate(typed, timeout=WITHIN_S)
                 ended = f"exit code {process.returncode}"
             except subprocess.TimeoutExpired:
                 os.killpg(process.pid, signal.SIGKILL)
                 said, _ = process.communicate()
                 ended = f"killed after {WITHIN_S} s"
-        assert bool(process.returncode) == fails, f"{text}\n{ended}\n{said[-3000:]}\n{self.journals()}"
+        assert bool(process.returncode) == fails, f"{typed or command[-1]}\n{ended}\n{said[-3000:]}\n{self.journals()}"
         return said
 
     def _placed(self, text: str) -> str:

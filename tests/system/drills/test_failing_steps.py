@@ -1,0 +1,65 @@
+"""Every block of the drills, with stand-ins for its programs: each command fails in turn, and nothing may follow it."""
+
+import os
+import re
+import subprocess
+
+import pytest
+
+from tests.system.drills.world import INTERACTIVE, STILL_OPEN, drills, pasted, steps
+
+pytestmark = pytest.mark.long
+
+BLOCKS = {
+    f"{drill}-{number}": block
+    for page in ("docs/disaster-recovery.md", "docs/upgrading.md")
+    for drill in drills(page)
+    for number, block in enumerate(steps(page, drill), 1)
+}
+STAND_INS = """
+called() {
+  echo "$*" >>calls; mapfile all <calls
+  [ ${#all[@]} != $FAILING ] || return 1
+  case $* in
+    *'alarm list') echo memberID:10 alarm:CORRUPT ;;
+    *'member list') echo a, started, m3, http://10.0.0.3:2380, http://10.0.0.3:2379, true ;;
+    *'-w json') printf '"revision":%s,"storageVersion":"3.7.3"\\n' 7 7 7 ;;
+  esac
+}
+ssh() { called ssh "$@"; }; scp() { called scp "$@"; }; trimaran() { called trimaran "$@"; }; sleep() { :; }
+"""
+#: Commands whose failure is a result that the block expects.
+PROBE = re.compile(r"is-active|trimaran check")
+CLEANUP = "ssh m1 sed -i /^force-new-cluster/d /etc/trimaran/trimaran.toml"
+
+
+@pytest.mark.parametrize("name", BLOCKS)
+def test_a_failed_command_is_retried_or_ends_its_block_but_not_the_shell(name, tmp_path):
+    def paste(failing):
+        (tmp_path / "calls").write_text("")
+        done = subprocess.run(
+            INTERACTIVE,
+            input=STAND_INS + pasted(BLOCKS[name]),
+            cwd=tmp_path,
+            env={"PATH": os.defpath, "FAILING": str(failing)},
+            capture_output=True,
+            text=True,
+            start_new_session=True,
+            check=False,
+        )
+        assert STILL_OPEN in done.stdout
+        return done.returncode, (tmp_path / "calls").read_text().splitlines()
+
+    status, commands = paste(0)
+    assert status == 0
+    assert not [command for command in commands if " rm " in command]
+    for number, command in enumerate(commands, 1):
+        if PROBE.search(command) or (name, number) == ("quorum-lost-1", 1):
+            continue
+        status, called = paste(number)
+        after = called[number:]
+        assert after[:1] == [command] or (status != 0 and after in ([], [CLEANUP])), command
+        if any("force-new-cluster = true" in each for each in called):
+            assert called[-1] == CLEANUP
+        if "snapshot restore" in command:
+            assert not [each for each in called if " mv " in each or " sed " in each]
