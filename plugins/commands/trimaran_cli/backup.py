@@ -52,7 +52,10 @@ def status(url: str, write_out: str, verify: bool, encryption_key_file: Path | N
             click.echo("\n".join(line for catalog in found for line in _lines(catalog)))
         if problems:
             raise ArchiveError("\n".join(problems))
-        found[-1].plan(Target())
+        # A member that cannot read the newest folder continues an older one.
+        last_updated = max(reversed(found), key=lambda each: each.tip.second if each.tip else 0)
+        for catalog in dict.fromkeys((found[-1], last_updated)):
+            catalog.plan(Target())
     except (ArchiveError, StorageError) as error:
         raise click.ClickException(str(error)) from error
 

@@ -72,8 +72,8 @@ def status(file: Path | S3Url, write_out: str, encryption_key_file: Path | None)
 
 
 @snapshot.command(cls=OfflineCommand, context_settings={"show_default": True})
-@click.argument("file", type=SnapshotSource(dir_okay=True))
-@click.option("--to", type=TimeType(), help="With a continuous backup: restore the state just before this time.")
+@click.argument("file")
+@click.option("--to", metavar="TIME", help="With a continuous backup: restore the state just before this time.")
 @click.option("--to-rev", type=click.IntRange(min=1), help="With a continuous backup: restore this revision.")
 @click.option(
     "--to-index",
@@ -108,8 +108,8 @@ def status(file: Path | S3Url, write_out: str, encryption_key_file: Path | None)
     help="Mark the history up to the bumped revision as compacted. Required with --bump-revision.",
 )
 def restore(
-    file: Path | S3Url,
-    to: float | None,
+    file: str,
+    to: str | None,
     to_rev: int | None,
     to_index: int | None,
     skip_hash_check: bool,
@@ -129,8 +129,8 @@ def restore(
     FILE may also be the --backup-url of a continuous backup. Its latest point is restored, unless --to or --to-rev names
     another. The command prints the exact point to pass on the other members.
     """
-    target, point = Target(to_rev, None if to is None else int(to), to_index), None
-    if sum(each is not None for each in target) > 1:
+    point = None
+    if sum(each is not None for each in (to, to_rev, to_index)) > 1:
         raise click.UsageError("--to, --to-rev and --to-index cannot be combined")
     if bump_revision and not mark_compacted:
         raise click.UsageError(f"--bump-revision {bump_revision} requires --mark-compacted")
@@ -155,16 +155,18 @@ def restore(
             )
             check_target(config.data_dir)  # before a long download
             mark_incomplete(config.data_dir)  # stays after a failure, which a script may ignore
+            source = _converted("file", file, SnapshotSource(dir_okay=True))
+            target = Target(to_rev, None if to is None else int(_converted("to", to, TimeType())), to_index)
             keys = keyring_of(flags["encryption_key_file"])
-            if names_archive(file, target):
+            if names_archive(source, target):
                 with counting("replaying files") as progress:
                     restored, point, problems = restore_archive(
-                        str(file), target, config, keys, bump_revision, progress
+                        str(source), target, config, keys, bump_revision, progress
                     )
                 for problem in problems:
                     click.echo(f"Warning: {problem}", err=True)
             else:
-                with local_file(file) as path:
+                with local_file(source) as path:
                     restored = run_restore(
                         path, config, skip_hash_check=skip_hash_check, bump_revision=bump_revision, keys=keys
                     )
@@ -184,3 +186,9 @@ def restore(
     if point is not None:
         flag = f"--to-rev {point.revision}" if point.log_index is None else f"--to-index {point.log_index}"
         click.echo(f"restore the other members with: {flag}")
+
+
+def _converted(name: str, text: str, kind: SnapshotSource | TimeType) -> Any:
+    """Validate an argument later than click would: a missing mount or a mistyped time is a failed restore too."""
+    context = click.get_current_context()
+    return kind.convert(text, next(each for each in context.command.params if each.name == name), context)

@@ -21,7 +21,7 @@ from trimaran.state.entry import EntryError, Kind, decode_entry
 from trimaran.state.machine import ApplyResult, Machine
 from trimaran_tools.value_cache import VALUE_CACHE_BYTES
 
-#: How far the time of an entry may be ahead of another clock before one of the clocks counts as wrong, in seconds.
+#: A member warns if its clock is this far behind the latest revision, in seconds.
 CLOCK_SKEW_MAX_S: Final = times.SKEW_MAX_S
 #: A clock that goes back by more than this makes times ambiguous, in seconds.
 CLOCK_TOLERANCE_S: Final = times.TOLERANCE_S

@@ -22,7 +22,7 @@ from trimaran_backup.run import Environment, Memory, Run
 from trimaran_encrypted import Keyring
 from trimaran_support.journal import Point
 
-#: How long the end of a run waits for its last upload, and how long the member's stop does.
+#: How long the end of a run waits for its last upload, and how long `at_stop` may take (hooks/tasks.py).
 FLUSH_S = 2.0
 STOP_S = 10.0
 _NO_POINT: Final = Point(0, 0, 0, 0)

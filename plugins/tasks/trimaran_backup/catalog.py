@@ -159,9 +159,9 @@ class Catalog:
         parallel = [each for each in self.ranges if each.end.index > index and base not in each.snapshots]
         kept = {file for each in parallel for file in (*each.snapshots, *each.changes)}
         older = [file for file in self.files if file.end.index <= index and file not in kept]
-        # Another snapshot of the same state may be the one with the current key.
-        snapshots = [file for file in older if file.kind is FileKind.SNAPSHOT and file.end.index < index]
-        return snapshots + [file for file in older if file.kind is FileKind.CHANGES]
+        # Another snapshot of the same state may be the one with the current key, and a kept head dates what follows.
+        states = [file for file in older if file.kind is not FileKind.CHANGES and file.end.index < index]
+        return states + [file for file in older if file.kind is FileKind.CHANGES]
 
 
 def diverged(folder: Destination, file: ArchiveFile) -> MixedHistoriesError:
@@ -172,7 +172,7 @@ def diverged(folder: Destination, file: ArchiveFile) -> MixedHistoriesError:
 
 
 def _parsed(names: Iterable[str]) -> list[ArchiveFile]:
-    return [file for file in map(ArchiveFile.parse, names) if file is not None and file.kind is not FileKind.HEAD]
+    return list(filter(None, map(ArchiveFile.parse, names)))
 
 
 def timelines(names: Iterable[str]) -> list[Timeline]:

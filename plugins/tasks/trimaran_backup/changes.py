@@ -15,12 +15,14 @@ from google.protobuf.wrappers_pb2 import BytesValue
 
 from trimaran.hooks.storage import StorageError
 from trimaran_backup.catalog import Catalog, timelines
+from trimaran_backup.clocks import second_of
 from trimaran_backup.destination import Destination, listing
 from trimaran_backup.errors import ArchiveError, ForbiddenError
 from trimaran_backup.files import LINK_BYTES, read_head, write_file, write_head
 from trimaran_backup.names import ArchiveFile, FileKind, Timeline
 from trimaran_backup.run import Failures, Position, Run, request
-from trimaran_support.journal import READ_PATH, REPORT_BYTES, Link, Point, Query, Report
+from trimaran_support.journal import READ_PATH, REPORT_BYTES, Link, Point, Query, Report, decode_entries
+from trimaran_tools import CLOCK_TOLERANCE_S
 
 #: The rest of the interval is for the upload.
 _WAIT_SHARE: Final = 0.8
@@ -109,18 +111,18 @@ class Changes:
         if run.memory.begun is None:
             number = existing[-1].number + 1 if existing else 1
             run.memory.begun = Timeline(number, own.cluster_id, run.environment.new_timeline_id())
+            if existing:
+                run.log.warning(
+                    "backup_new_history",
+                    folder=f"{run.destination}{run.memory.begun}",
+                    reason="the other folders have files of another cluster or user, or from before a restore",
+                    next_step="delete them when you no longer need them: retention applies only to this folder",
+                )
         timeline = run.memory.begun
         folder = run.destination.folder(str(timeline))
         await run.in_thread(folder.make)
         run.oldest = run.newest = None
         run.is_complete = False
-        if existing:
-            run.log.warning(
-                "backup_new_history",
-                folder=str(folder),
-                reason="the other folders have files of another cluster or user, or from before a restore",
-                next_step="delete them when you no longer need them: retention applies only to this folder",
-            )
         return Position(folder, timeline.id, own.reached)
 
     async def _step(self, position: Position, wait_s: float) -> Position:
@@ -164,9 +166,18 @@ class Changes:
         folder, timeline_id, tip = position
         key = self._run.active_key()
         key_id = "" if key is None else key.id
+        if self._contradicts_head(after, tip, entries):  # which is about to be replaced
+            write_file(folder, ArchiveFile(FileKind.HEAD, after.index, after, timeline_id), b"", None)
         if entries:
             file = ArchiveFile(FileKind.CHANGES, after.index + 1, tip, timeline_id, key_id)
             write_file(folder, file, after.fingerprint.to_bytes(LINK_BYTES) + entries, key)
             self._written = file
         write_head(folder, ArchiveFile(FileKind.HEAD, tip.index, tip, timeline_id))
         return key_id
+
+    def _contradicts_head(self, head: Point, tip: Point, entries: bytes) -> bool:
+        """After an idle time, only the head can show that a clock has gone backwards."""
+        if self._written is not None and self._written.end == head:
+            return False
+        seconds = [tip.second, *map(second_of, decode_entries(entries, head.index + 1))]
+        return any(0 < second < head.second - CLOCK_TOLERANCE_S for second in seconds)

@@ -11,9 +11,10 @@ from collections.abc import Sequence
 from itertools import accumulate, pairwise
 from typing import Final, NamedTuple
 
+from trimaran.order import Entry, EntryKind
 from trimaran_support.journal import Point
 from trimaran_support.times import format_time
-from trimaran_tools import CLOCK_TOLERANCE_S
+from trimaran_tools import CLOCK_TOLERANCE_S, proposed_second
 
 _CROSSINGS_SHOWN: Final = 4
 
@@ -29,6 +30,11 @@ class Doubt(NamedTuple):
     def __str__(self) -> str:
         times = f"{format_time(self.after_s + 1)} to {format_time(self.until_s)}"
         return f"{times} (revisions {self.first_revision} to {self.last_revision})"
+
+
+def second_of(entry: Entry) -> int:
+    """By its proposer's clock; 0 if it has no time. Raises ReplayError."""
+    return proposed_second(entry) if entry.data and entry.kind is EntryKind.NORMAL else 0
 
 
 def find_doubts(points: Sequence[Point]) -> list[Doubt]:

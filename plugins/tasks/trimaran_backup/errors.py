@@ -6,7 +6,7 @@ class ArchiveError(Exception):
 
 
 class UnusableError(ArchiveError):
-    """One file is missing, damaged or in cold storage. A retry would not help, but other files may replace it."""
+    """One file is missing, damaged, in cold storage, or needs another key. Other files may replace it."""
 
 
 class ForbiddenError(ArchiveError):

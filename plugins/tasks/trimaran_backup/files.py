@@ -183,13 +183,15 @@ def open_file(folder: Destination, file: ArchiveFile, keys: Keyring | None) -> I
         raise ArchiveError(f"{path} is encrypted: pass the key file with key {file.key_id} as --encryption-key-file")
     if keys is not None and not file.key_id:  # anyone could have written it
         raise ArchiveError(f"{path} is not encrypted: if you expect that, omit --encryption-key-file")
+    if file.key_id and not has_key(keys, file):
+        raise UnusableError(f"files in {folder} are encrypted with key {file.key_id}, which is not in the key file")
     with ExitStack() as stack:
         try:
             stored = _seekable(stack.enter_context(_opened(folder, str(file))), stack)
             plain = stored if keys is None else open_stream(stored, keys, path, name)
             size = _verified_size(plain, name, path)
         except StorageError as error:
-            raise (damaged(path) if has_key(keys, file) else ArchiveError(str(error))) from error
+            raise damaged(path) from error
         except OSError as error:
             raise ArchiveError(f"cannot read {path}: {error}") from error
         yield plain, size

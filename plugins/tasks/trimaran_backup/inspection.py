@@ -11,14 +11,14 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from typing import BinaryIO, Final, TypeVar
 
-from trimaran.order import EntryKind
 from trimaran_backup.catalog import Catalog, Finding
+from trimaran_backup.clocks import second_of
 from trimaran_backup.errors import ArchiveError, UnusableError
 from trimaran_backup.files import LINK_BYTES, has_key, open_file
 from trimaran_backup.names import ArchiveFile, FileKind
 from trimaran_encrypted import Keyring
 from trimaran_support.journal import decode_entries, fingerprint
-from trimaran_tools import CLOCK_TOLERANCE_S, ReplayError, proposed_second
+from trimaran_tools import CLOCK_TOLERANCE_S, ReplayError
 
 T = TypeVar("T")
 #: Takes the number of files done.
@@ -80,7 +80,7 @@ class Inspector:
         catalog.check_entry(file.first_index - 1, int.from_bytes(body[:LINK_BYTES]), file)
         highest = catalog.point_before(file).second
         for entry in decode_entries(body[LINK_BYTES:], file.first_index):
-            second = proposed_second(entry) if entry.data and entry.kind is EntryKind.NORMAL else 0
+            second = second_of(entry)
             if 0 < second < highest - CLOCK_TOLERANCE_S or second > file.end.second + CLOCK_TOLERANCE_S:
                 self.findings[file] = Finding(goes_backwards=True)
             highest = max(highest, second)
@@ -91,9 +91,7 @@ class Inspector:
     def verify(self, file: ArchiveFile) -> None:
         """An unusable file is only noted."""
         with suppress(UnusableError):
-            if not self.can_read(file):
-                self.findings[file] = Finding(f"files with key {file.key_id} were not verified: the key file lacks it")
-            elif file.kind is FileKind.CHANGES:
+            if file.kind is FileKind.CHANGES:
                 self.changes(file)
             else:
                 with self.open(file):

@@ -37,6 +37,8 @@ class Reviews:
         self._run = run
         self._failures = Failures(run, "review")
         self._expiry_failures = Failures(run, "expiry")
+        self._tidy_failures = Failures(run, "cleanup")
+        self._ages_failures = Failures(run, "ages")
         self._snapshot_failures = Failures(run, "snapshot")
         #: After a failure. A snapshot may have filled the destination, which also causes reviews.
         self._no_snapshot_until = trio.current_time()
@@ -85,18 +87,15 @@ class Reviews:
         return max(min(options.interval_s, 1.0), due_in_s if 0 < due_in_s < longest_s else longest_s)
 
     async def _expire(self, catalog: Catalog) -> bool:
+        """Whether the catalog is outdated now."""
         run, is_outdated = self._run, False
-        try:
-            try:
-                await run.in_thread(catalog.folder.tidy)
-                is_outdated = await expire(run, catalog)
-            finally:
-                if catalog.snapshots:
-                    await record_ages(run, catalog.folder)
-        except (ArchiveError, StorageError) as error:
-            self._expiry_failures.failed(error)
-        else:
-            self._expiry_failures.succeeded()
+        with self._tidy_failures.counted():
+            await run.in_thread(catalog.folder.tidy)
+        with self._expiry_failures.counted():
+            is_outdated = await expire(run, catalog)
+        if catalog.snapshots:
+            with self._ages_failures.counted():
+                await record_ages(run, catalog.folder)
         return is_outdated
 
     async def _add_snapshot(self, position: Position, key: Key | None) -> Catalog | None:

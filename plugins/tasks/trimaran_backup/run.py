@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeVar
 
@@ -12,9 +13,11 @@ from google.protobuf.wrappers_pb2 import BytesValue
 
 from trimaran.client import Client
 from trimaran.hooks.log import Logger
+from trimaran.hooks.storage import StorageError
 from trimaran_backup.ages import Ages
 from trimaran_backup.catalog import Catalog, Finding
 from trimaran_backup.destination import Destination
+from trimaran_backup.errors import ArchiveError
 from trimaran_backup.inspection import Inspector
 from trimaran_backup.names import ArchiveFile, Timeline
 from trimaran_backup.options import BackupOptions
@@ -142,6 +145,16 @@ class Failures:
         if self.count:
             self._run.log.info("backup_resumed", activity=self._activity)
         self.count = 0
+
+    @contextmanager
+    def counted(self) -> Iterator[None]:
+        """One attempt, whose failure does not end the caller."""
+        try:
+            yield
+        except (ArchiveError, StorageError) as error:
+            self.failed(error)
+        else:
+            self.succeeded()
 
 
 def request(query: Query) -> bytes:

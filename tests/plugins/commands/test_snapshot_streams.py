@@ -80,7 +80,8 @@ def test_pipe_with_a_name_is_read_but_not_replaced(member, temporary, tmp_path):
 
 
 @pytest.mark.parametrize(("command", "stream"), [("save", "stdout"), ("restore", "stdin")])
-def test_terminal_is_refused(command, stream, member, temporary):
+def test_terminal_is_refused(command, stream, member, temporary, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
     ours, theirs = pty.openpty()
     with (
         open(ours, "rb"),

@@ -119,6 +119,14 @@ def test_no_member_starts_after_a_failed_restore_until_one_succeeds(made, tmp_pa
     assert not list(tmp_path.rglob("*.incomplete-restore"))
 
 
+@pytest.mark.parametrize("arguments", [["not-mounted"], [".", "--to", "10.26"]])
+def test_missing_source_or_mistyped_time_counts_as_a_failed_restore(tmp_path, arguments):
+    data = tmp_path / "data"
+    assert CliRunner().invoke(main, ["snapshot", "restore", *arguments, "--data-dir", str(data)]).exit_code == 2
+    with pytest.raises(StorageForeignError, match="has failed"):
+        read_back(settings(data))
+
+
 def test_a_crash_blocks_the_directory_but_an_error_that_a_program_handles_does_not(tmp_path):
     with NewDirectory(tmp_path / "handled" / "data", "migrate"):
         shutil.copytree(tmp_path / "handled", tmp_path / "crashed")

@@ -120,11 +120,15 @@ async def _run_node(plugins: Plugins | None, log: Logger | None, settings: NodeS
         # The frontend would import it in the background. A fork at that moment leaves the child with half a module.
         import_module("prometheus_client")
     async with assemble(config, plugins=plugins, log=logger) as node:
-        with client_of(node) as client:
-            yield client
-        # No write may be acknowledged after the backup's last upload.
-        for frontend in node.frontends if "backup" in config.tasks else ():
-            await frontend.drain()
+        try:
+            with client_of(node) as client:
+                yield client
+        finally:
+            # No write may be acknowledged after the backup's last upload. A cancelled node makes no such upload.
+            if "backup" in config.tasks and trio.current_effective_deadline() > trio.current_time():
+                with trio.CancelScope(shield=True):
+                    for frontend in node.frontends:
+                        await frontend.drain()
 
 
 @contextmanager

@@ -94,7 +94,7 @@ def test_mistyped_url_does_not_become_a_path(url, cause, tmp_path, monkeypatch):
     for words in (["save", "--endpoints", f"unix://{tmp_path}/none"], ["restore"], ["status"]):
         done = CliRunner().invoke(main, ["snapshot", *words, url])
         assert (bool(done.exit_code), cause in done.output, "secret" in done.output) == (True, True, False), done.output
-    assert not list(tmp_path.iterdir())
+    assert [path.name for path in tmp_path.iterdir()] == [".default.trimaran.incomplete-restore"]
 
 
 @pytest.mark.parametrize("path", ["s3", "s3/prod", "ann's backups", "at-10:26/x", './"s3:/backups/"/', "/mnt/a:/b"])

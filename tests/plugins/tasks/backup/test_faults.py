@@ -1,11 +1,13 @@
 """The task in a running member, when its destination, its clock or its operator is wrong."""
 
 import json
+import os
 import stat
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from contextlib import suppress
+from functools import partial
 
 import grpc
 import pytest
@@ -25,13 +27,13 @@ from tests.plugins.tasks.backup.live import (
 from tests.system.cluster.harness import wait_for
 from trimaran.api.messages import PutRequest
 from trimaran.runtime.host import TrioHost
-from trimaran_backup import directory, urls
+from trimaran_backup import deadlines, directory, urls
 from trimaran_backup.ages import Ages
 from trimaran_backup.catalog import Catalog
 from trimaran_backup.errors import ArchiveError, ForbiddenError
 from trimaran_backup.files import read_head, read_note, write_file, write_note
 from trimaran_backup.names import AGES, FileKind
-from trimaran_client import open_node_blocking
+from trimaran_client import open_node, open_node_blocking
 
 DAY_S = 86400
 
@@ -78,6 +80,28 @@ def test_no_series_of_clock_jumps_expires_a_file(tmp_path, url, monkeypatch):
     assert [(each.start.revision, each.end.revision) for each in newest_catalog(url).ranges] == [(1, 7)]
 
 
+def test_clock_that_goes_back_after_an_idle_time_makes_that_time_ambiguous(tmp_path, url, monkeypatch):
+    began = int(time.time()) - 1000
+
+    def set_clock(elapsed_s):
+        monkeypatch.setattr(TrioHost, "unix_time_s", lambda _: began + elapsed_s)
+
+    def has_head(elapsed_s):
+        catalog = newest_catalog(url)
+        return catalog and catalog.is_complete and catalog.head and catalog.head.end.second == began + elapsed_s
+
+    set_clock(0)
+    with archiving(tmp_path / "data", url) as node:
+        for elapsed_s in (0, 100, 40, 110):
+            set_clock(elapsed_s)
+            wait_for("the head", partial(has_head, elapsed_s))
+            if elapsed_s == 40:
+                node.put("k", b"v")
+    refused = cli("snapshot", "restore", url, "--to", f"@{began + 70}", "--data-dir", tmp_path / "no", exit_code=1)
+    assert "the candidates are revisions 1 to 2" in refused.output
+    cli("backup", "status", url, "--verify")
+
+
 @pytest.mark.parametrize("has_digests", [True, False])
 def test_expiry_does_not_rely_on_a_damaged_snapshot(tmp_path, url, caplog, has_digests):
     *_, intact, damaged = with_old_snapshots(tmp_path, url, has_digests=has_digests)
@@ -99,9 +123,12 @@ def test_files_expire_after_their_key_was_removed(tmp_path, url):
         wait_for("the expiry", lambda: newest_catalog(url).snapshots[0] == base)
 
 
-def test_files_expire_while_every_upload_fails(tmp_path, url, monkeypatch):
+def test_files_expire_while_every_upload_and_the_cleanup_fail(tmp_path, url, monkeypatch):
     base = with_old_snapshots(tmp_path, url)[-1]
     monkeypatch.setattr(directory, "RESERVE_BYTES", 2**60)
+    [folder] = url.iterdir()
+    (folder / ".part-undeletable").mkdir()
+    os.utime(folder / ".part-undeletable", (0, 0))
     with archiving(tmp_path / "data", url):
         wait_for("the expiry", lambda: newest_catalog(url).snapshots[0] == base)
 
@@ -118,7 +145,8 @@ def test_node_that_is_closed_immediately_archives_its_write(tmp_path, url, befor
     assert restored(url, tmp_path / "restored")[0] == 2
 
 
-def test_close_archives_the_last_writes_of_other_tasks(tmp_path, url):
+def test_close_archives_the_last_writes_of_other_tasks(tmp_path, url, monkeypatch):
+    monkeypatch.setattr("trimaran_tasks.runner.GRACE_S", 60)
     started = threading.Event()
 
     async def farewell(client):
@@ -145,10 +173,16 @@ def test_close_archives_the_last_writes_of_remote_clients(tmp_path, url):
             while True:
                 acknowledged.append(put(PutRequest(key=b"k").SerializeToString(), timeout=30))
 
-    with ThreadPoolExecutor(1) as pool, archiving(tmp_path / "data", url) as node:
-        archived(url)
-        pool.submit(write, node.client_urls[0].removeprefix("http://"))
-        wait_for("a write", lambda: acknowledged)
+    async def program():
+        async with open_node(
+            data_dir=tmp_path / "data", backup_url=str(url), listen_client_urls="http://127.0.0.1:0"
+        ) as node:
+            pool.submit(write, node.client_urls[0].removeprefix("http://"))
+            await trio.to_thread.run_sync(wait_for, "a write", lambda: acknowledged)
+            raise SystemExit
+
+    with ThreadPoolExecutor(1) as pool, pytest.raises(SystemExit):
+        trio.run(program)
     assert newest_catalog(url).tip.revision > len(acknowledged)
 
 
@@ -183,10 +217,14 @@ def test_call_that_hangs_fails_at_its_deadline(url, monkeypatch, owner, method):
         folder.delete("note")
 
     released = threading.Event()
-    monkeypatch.setattr(urls, "DIRECTORY_DEADLINE_S", 0.5)
-    monkeypatch.setattr(owner, method, lambda *_: released.wait())
+    hanging = Future()
+    # The deadline passes exactly when the call begins to hang.
+    monkeypatch.setattr(
+        deadlines, "wait", lambda calls, _: wait([*calls, hanging], None, FIRST_COMPLETED) and wait(calls, 0)
+    )
+    monkeypatch.setattr(owner, method, lambda *_: hanging.set_result(None) or released.wait())
     try:
-        with pytest.raises(ArchiveError, match=r"no response for 0\.5 s"):
+        with pytest.raises(ArchiveError, match="no response for 30 s"):
             use(urls.open_destination(str(url)))
     finally:
         released.set()

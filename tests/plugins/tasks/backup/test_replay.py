@@ -296,6 +296,15 @@ def keyring(path, key):
     return Keyring(path)
 
 
+def test_snapshot_with_a_missing_key_is_replaced_by_the_one_before_it(tmp_path):
+    made = Made(tmp_path / "archive", key=new_key())
+    keys = keyring(tmp_path / "key", made.key)
+    made.rounds(2)
+    made.key = new_key()
+    made.snapshot()
+    assert contents(replayed(made.path, Target(), keys)) == contents(made.state)
+
+
 def test_encrypted_archive_needs_its_key_and_accepts_no_unencrypted_file(tmp_path):
     key, archive = new_key(), tmp_path / "archive"
     made, keys = Made(archive, key=key), keyring(tmp_path / "key", key)
