@@ -76,7 +76,8 @@ def _lines(catalog: Catalog) -> list[str]:
     lines += [f"  {problem}" for problem in catalog.listed_problems()]
     if catalog.tip is not None:
         age_s = int(time.time()) - catalog.tip.second
-        lines.append(f"  last updated {format_time(catalog.tip.second)}, {age_s} s ago")
+        age = f"{age_s} s ago" if age_s >= 0 else f"{-age_s} s ahead of this machine's clock"
+        lines.append(f"  last updated {format_time(catalog.tip.second)}, {age}")
     if key_ids := _key_ids(catalog):
         lines.append(f"  encryption keys: {', '.join(key_ids)}")
     return lines

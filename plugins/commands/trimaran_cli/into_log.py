@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from trimaran.hooks.loader import Plugins
+from trimaran.hooks.loader import Plugins, make_options
 from trimaran.node import ConfigError, NodeConfig
 from trimaran_settings.plugin_options import merged
 from trimaran_tools.fill_log import fill_log, open_new_log
@@ -22,6 +22,8 @@ def target_directory(flags: Mapping[str, Any]) -> Iterator[Path | None]:
     """
     plugins = Plugins()
     if plugins.order(flags["order"]).open_shared_log is None:
+        if flags["order_option"]:  # they may be a database's, without its --order
+            make_options(plugins.order(flags["order"]), dict(flags["order_option"]))
         yield None
         return
     if flags["data_dir"]:

@@ -164,7 +164,7 @@ def restore(
                         str(source), target, config, keys, bump_revision, progress
                     )
                 for problem in problems:
-                    click.echo(f"Warning: {problem}", err=True)
+                    click.echo(f"Warning: restored from the other files, because {problem}", err=True)
             else:
                 with local_file(source) as path:
                     restored = run_restore(

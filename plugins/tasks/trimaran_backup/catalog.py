@@ -134,7 +134,7 @@ class Catalog:
         if doubt := self.doubt_about(second):
             raise ArchiveError(
                 f"{target} is ambiguous, because the clock of a member or of this machine was wrong: "
-                f"{candidates(doubt, second, self._points)}. Choose one with --to-rev"
+                f"{candidates(doubt, second, self._points)}. Use --to-rev"
             )
 
     def doubt_about(self, second: int) -> Doubt | None:

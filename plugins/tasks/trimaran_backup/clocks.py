@@ -28,7 +28,7 @@ class Doubt(NamedTuple):
     last_revision: int
 
     def __str__(self) -> str:
-        times = f"{format_time(self.after_s + 1)} to {format_time(self.until_s)}"
+        times = f"{format_time(self.after_s + 1) if self.after_s else 'up'} to {format_time(self.until_s)}"
         return f"{times} (revisions {self.first_revision} to {self.last_revision})"
 
 
@@ -61,6 +61,8 @@ def merged(doubts: Sequence[Doubt]) -> list[Doubt]:
 
 
 def candidates(doubt: Doubt, second: int, points: Sequence[Point]) -> str:
+    if doubt.first_revision == doubt.last_revision:
+        return f"the keys were those of revision {doubt.first_revision}, but users or leases may have changed"
     crossings = [
         f"between revisions {before.revision} and {after.revision}"
         for before, after in pairwise(points)

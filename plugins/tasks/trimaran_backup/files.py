@@ -130,7 +130,10 @@ def stored_digest(folder: Destination, file: ArchiveFile) -> str:
 
 
 def damaged(path: str) -> UnusableError:
-    return UnusableError(f"{path} is damaged or was renamed: replace it with another copy, if there is one")
+    return UnusableError(
+        f"{path} is damaged or was renamed: replace it with another copy. Or move it away, and a running cluster adds a "
+        "full snapshot if it needs one"
+    )
 
 
 def has_key(keys: Keyring | None, file: ArchiveFile) -> bool:

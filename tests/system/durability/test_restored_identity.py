@@ -127,6 +127,13 @@ def test_missing_source_or_mistyped_time_counts_as_a_failed_restore(tmp_path, ar
         read_back(settings(data))
 
 
+def test_database_option_without_its_order_is_refused(made, tmp_path):
+    flags = ["--data-dir", str(tmp_path / "data"), "--order-option", "dsn=postgresql:///app"]
+    refused = CliRunner().invoke(main, ["snapshot", "restore", str(made.path), *flags])
+    assert (refused.exit_code, "dsn" in refused.output) == (1, True)
+    assert not (tmp_path / "data").exists()
+
+
 def test_a_crash_blocks_the_directory_but_an_error_that_a_program_handles_does_not(tmp_path):
     with NewDirectory(tmp_path / "handled" / "data", "migrate"):
         shutil.copytree(tmp_path / "handled", tmp_path / "crashed")

@@ -170,7 +170,8 @@ class Job:
         # With --from, the revision would be taken for one of the backup.
         omitted = " and ".join(["--from"] * is_foreign + ["--deleted-only"] * self.deleted_only)
         without = f", without {omitted}" if omitted else ""
-        undo = f" To undo this, revert with --to-rev {result.undo_revision}{without}." if result.written else ""
+        what = "this run, but no earlier one" if self.seen_rev else "this"
+        undo = f" To undo {what}, revert with --to-rev {result.undo_revision}{without}." if result.written else ""
         part = "" if result.written == preview.writes else f"{result.written:,} of "
         yield f"Reverted {part}{counted(preview.writes)}.{undo}"
 

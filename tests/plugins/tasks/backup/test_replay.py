@@ -179,7 +179,7 @@ def test_time_is_right_or_refused_with_its_candidates_after_a_clock_was_wrong(tm
         else:
             refused += 1
             assert doubt.first_revision <= state[0] <= doubt.last_revision
-            with pytest.raises(ArchiveError, match=r"clock.* the candidates are revisions"):
+            with pytest.raises(ArchiveError, match=r"clock.* (candidates are|those of) revision"):
                 replayed(tmp_path, Target(second=second))
     assert 0 < refused < len(made.by_second)
 
