@@ -72,7 +72,8 @@ class RevisionTimes:
         setbacks, new = self._setbacks, Setback(revision, second, self.last)
         if setbacks and setbacks[-1].highest == self.last and setbacks[-1].lowest <= second:
             return
-        while setbacks and setbacks[-1].highest >= new.lowest:
+        # The earlier one's marks may be wrong, so they cannot limit this one.
+        while setbacks and self._marks_until(setbacks[-1].highest) >= self._marks_until(new.lowest):
             new = _merged(setbacks.pop(), new)
         setbacks.append(new)
         if len(setbacks) > _SETBACKS_MAX:

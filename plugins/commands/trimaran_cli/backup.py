@@ -40,8 +40,8 @@ def backup() -> None:
 def status(url: str, write_out: str, verify: bool, encryption_key_file: Path | None) -> None:
     """Show the revisions and times that the archive at URL can restore. URL is the cluster's --backup-url.
 
-    Needs no running cluster. Fails if the latest point of the newest history lacks a file; with --verify, also if any
-    file is damaged.
+    Needs no running cluster. Fails if the latest point of the newest or the last updated history lacks a file; with
+    --verify, also if any file is damaged.
     """
     try:
         listed = catalogs(open_destination(url), time.time)
@@ -53,7 +53,8 @@ def status(url: str, write_out: str, verify: bool, encryption_key_file: Path | N
         if problems:
             raise ArchiveError("\n".join(problems))
         # A member that cannot read the newest folder continues an older one.
-        last_updated = max(reversed(found), key=lambda each: each.tip.second if each.tip else 0)
+        now = time.time()
+        last_updated = min(reversed(found), key=lambda each: abs(now - each.tip.second) if each.tip else now)
         for catalog in dict.fromkeys((found[-1], last_updated)):
             catalog.plan(Target())
     except (ArchiveError, StorageError) as error:

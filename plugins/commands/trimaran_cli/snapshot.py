@@ -163,8 +163,10 @@ def restore(
                     restored, point, problems = restore_archive(
                         str(source), target, config, keys, bump_revision, progress
                     )
-                for problem in problems:
-                    click.echo(f"Warning: restored from the other files, because {problem}", err=True)
+                if problems:
+                    click.echo(
+                        "\n  ".join(["Warning: the point was restored without some files:", *problems]), err=True
+                    )
             else:
                 with local_file(source) as path:
                     restored = run_restore(

@@ -3,7 +3,7 @@
 import io
 from contextlib import closing
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from tests.kernel.member.plain_cluster import PlainCluster
@@ -170,6 +170,7 @@ def test_members_with_different_clocks_agree_and_write_nothing_while_idle():
     st.sampled_from([-YEAR, -3600, -30, 30, 3600]),
     st.sets(st.integers(2, 10), min_size=1),
 )
+@example([9, 9, 8, 8, 9, 9, 9, 8, 2, 9, 8, 9, 9, 8, 8, 8, 9, 9], 30, {2, 3, 4, 5, 9, 10})
 def test_time_is_right_or_has_the_right_revision_among_its_candidates(steps, error_s, wrong):
     world, clock, true_seconds = timed_world(), NOON, {1: 0}
     for number, step in enumerate(steps):

@@ -57,9 +57,10 @@ export function revertPanel(place, keys, revision, { signal, write }, changed) {
       if (!result.skipped.some(({ reason }) => reason !== CHANGED)) sessionStorage.removeItem(unfinished);
     });
     if (signal.aborted) return;
-    status.replaceChildren(`Reverted ${done()}.`, result.undo === null ? "" : ` To undo this, revert to revision ${result.undo}.`);
+    const undone = options.seenRevision ? "this run, but no earlier one" : "this";
+    status.replaceChildren(`Reverted ${done()}.`, result.undo === null ? "" : ` To undo ${undone}, revert to revision ${result.undo}.`);
     body.append(result.skipped.length ? skippedTable(result.skipped) : "",
-      result.hasGap ? h("p", { class: "warn" }, "The history after the preview was compacted: a key that was created and deleted meanwhile has been restored.") : "",
+      result.hasGap ? h("p", { class: "warn" }, "The history after the preview was compacted: a key that was created and deleted meanwhile may have been restored.") : "",
       h("div", { class: "bar" }, button(sessionStorage.getItem(unfinished) ? "Finish this revert" : "New preview", preview)));
     deletedOnly.disabled = withoutLease.disabled = false;
     changed();

@@ -138,7 +138,7 @@ class Backup:
     def check_points(self) -> None:
         try:
             for catalog in self._catalogs():
-                verified = Inspector(catalog, self._keys, ahead=0).verify_all()
+                verified = Inspector(catalog, self._keys, accepts_plain=True, ahead=0).verify_all()
                 for target in (target for each in verified.ranges for target in self._targets(verified, each)):
                     self._check_point(catalog, target)
         except ArchiveError as error:
