@@ -74,6 +74,7 @@ class Backup:
             key = Key(random.randbytes(KEY_BYTES))
             write_key_file(self._key_file, KeyFile(key, (key,)))
             self._keys = Keyring(self._key_file)
+        world.loop.at(self._end_us - _END_US - 1, self.check_current)  # the task's last upload would hide a stall
 
     # The task.
 

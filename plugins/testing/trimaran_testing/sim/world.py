@@ -230,7 +230,6 @@ class World:
         self.observer.final(hosts)
         if self.backup is not None:
             self.backup.check_points()
-            self.backup.check_current()
         self.access.check_setup()
         self._check_clients_served()
         for host in hosts:
