@@ -81,10 +81,10 @@ def test_failed_uploads_are_repeated_without_a_gap(s3, tmp_path, url, monkeypatc
         with archiving(tmp_path / "data", url) as node:
             wait_for("the faults", lambda: node.put("k", b"v") and not faults)
             assert len(archived(url).ranges) == 1
+            wait_for("the log event", lambda: logged(caplog, "backup_resumed"))
             assert metrics(node)["failures_total"] == 3
             state = observed(node)
         assert restored(url, tmp_path / "restored") == state
-    assert logged(caplog, "backup_resumed")
     assert len(folders) == 1, "a failed upload may still arrive, and would leave a second history"
 
 
