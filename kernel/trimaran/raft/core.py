@@ -401,7 +401,7 @@ class Raft:
             or self.role is not self._given_soft.role
             or self.leader != self._given_soft.leader
             or self._snapshot_new
-            or log.owed > self._given_hard_state.commit
+            or (log.owed > log.commit and log.owed > self._given_hard_state.commit)
             or (self._messages_after_persist and not log.writing)
             or self._reads_dropped
         )

@@ -105,6 +105,7 @@ class Node:
         """Take one Ready: send, begin its write, apply."""
         self.checker.state(self)
         ready = self.raft.ready()
+        assert ready.committed or not self.raft.has_ready(), "only entries to apply may be left for the next Ready"
         self.checker.ready(self, ready)
         self.outbox += ready.messages
         if ready.must_sync:

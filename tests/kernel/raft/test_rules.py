@@ -7,6 +7,7 @@ import struct
 import pytest
 
 from tests.kernel.raft.network import Cluster
+from trimaran.order import ConfChange, Entry, EntryKind
 from trimaran.raft import Message, MessageKind, Role
 
 
@@ -84,3 +85,25 @@ def test_message_aliases_use_the_released_wire_format(kind, name, value, flags, 
     released = struct.pack(">BBBQQQQQQQII", 1, kind, flags, 2, 1, 0, 0, 0, 0, hint, 0, 0)
     assert Message(kind, to=2, sender=1, **{name: value}).encode() == released
     assert getattr(Message.decode(released), name) == value
+
+
+def test_commit_that_advances_while_a_membership_change_is_written_leaves_nothing_ready() -> None:
+    """A member takes Readys until there are none, so an endless series would block its loop."""
+    cluster = Cluster(3)
+    cluster.elect(1)
+    raft = cluster[2]
+    term, last = raft.term, raft.last_index
+
+    def receive(kind, **fields):
+        raft.step(Message(kind, to=2, sender=1, term=term, **fields))
+
+    entries = [
+        Entry(term, last + 1, EntryKind.CONFIG, ConfChange().encode()),
+        Entry(term, last + 2, EntryKind.NORMAL, b""),
+    ]
+    receive(MessageKind.APPEND, index=last, log_term=term, commit=last + 1, entries=entries)
+    write = raft.ready()
+    receive(MessageKind.HEARTBEAT, commit=last + 2)
+    raft.persisted(write.number)
+    assert list(raft.ready().committed) == entries
+    assert not raft.has_ready()
