@@ -52,6 +52,7 @@ def test_each_condition_raises_its_own_alert(tmp_path):
     metrics = {
         "trimaran_backup_active": 1,
         newest: time.time(),
+        "trimaran_backup_lag_seconds": 0,
         "trimaran_backup_failures_total": 0,
         "trimaran_backup_gaps_total": 0,
         failures: 0,
@@ -68,7 +69,10 @@ def test_each_condition_raises_its_own_alert(tmp_path):
         metrics["trimaran_backup_active"] = 0
         prometheus.wait_for_alerts("TrimaranBackupNotRunning")
 
-        metrics |= {"trimaran_backup_active": 1, newest: time.time(), "trimaran_backup_gaps_total": 1}
+        metrics |= {"trimaran_backup_active": 1, newest: time.time() + 3600, "trimaran_backup_lag_seconds": 301}
+        prometheus.wait_for_alerts("TrimaranBackupBehind")
+
+        metrics |= {"trimaran_backup_lag_seconds": 0, newest: time.time(), "trimaran_backup_gaps_total": 1}
         prometheus.wait_for_alerts("TrimaranBackupGap")
 
         metrics |= {failures: 1, stalls: 1}
