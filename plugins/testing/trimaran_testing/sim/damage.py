@@ -234,7 +234,7 @@ class Damage:
     def read_everything(self) -> None:
         """Make damaged members read their whole state, as a backup would. Until then, damage may go unnoticed."""
         for host in self._world.present:
-            if self._of(host).is_damaged and host.in_service:
+            if self._of(host).is_damaged and host.running and not host.is_repairing:  # it may not serve yet
                 host.enter(host.life, _read_everything, host)
 
 
