@@ -157,8 +157,8 @@ async def test_documented_feed_loses_nothing_if_its_leader_fails_in_the_middle_o
         await client.put("elsewhere", b"")
         last = await client.delete("app/a")
         await until(lambda: published()[-1]["kind"] == "delete")
-        # The cursor's own write is no change, so it stays at the last one.
-        while (await client.get(example["CURSOR"])).value != b"%d" % last.revision:
+        # A batch may reach beyond its last event, if the cursor's previous write was applied together with that.
+        while int((await client.get(example["CURSOR"])).value) < last.revision:
             await trio.sleep(0.01)
     changes = [(each["kind"], each["key"]) for each in published()[1:]]
     assert changes == [("put", "app/a"), ("put", "app/a"), ("put", "app/b"), ("delete", "app/a")]
