@@ -1,4 +1,4 @@
-"""Adds the hash chain and the checksums to the batches of format 4, with the procedures that return them.
+"""Adds the hash chain and the checksums to the batches of format 4, with the functions that return them.
 
 The format's number stays, and so do its procedures: members of release 0.3.0 refuse a higher number, and must be able to
 use the same schema. A trigger extends the chain, so it covers their batches too.
@@ -31,7 +31,7 @@ _BATCHES: Final = """coalesce((
 ), '')"""
 
 #: Running members wait while this waits for its lock, for example behind pg_dump, so the timeout is short.
-_SCRIPT: Final = """
+SCRIPT: Final = """
 SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
 SET LOCAL synchronous_commit = on;
 SET LOCAL client_min_messages = warning;
@@ -79,18 +79,6 @@ BEGIN
   );
 END $$;
 
--- Like read_log.
-CREATE PROCEDURE {s}.read_chained(_after bigint, _confirmed bytea, INOUT _view bytea) LANGUAGE plpgsql AS $$
-DECLARE
-  _ text := {s}.begin_call();
-BEGIN
-  _view := {s}.chained_view(_after, -1);
-  IF current_setting('synchronous_standby_names') <> '' AND position(substr(_view, 1, 40) IN _confirmed) = 0 THEN
-    _ := {s}.confirm();
-    COMMIT;
-  END IF;
-END $$;
-
 -- Like insert_batch. It has to read the newest batch anyway, so it extends the chain faster than the trigger would. If the
 -- caller has all earlier entries, the view needs no query either.
 CREATE FUNCTION {s}.insert_chained(_after bigint, _mark bigint, _entries integer, _data bytea, _checksum bigint, _sender text)
@@ -136,21 +124,6 @@ BEGIN
   RETURN (SELECT overlay(_header PLACING int8send(h.trimmed) FROM 17) || {batches} FROM {s}.head h);
 END $$;
 
--- Like append_batch.
-CREATE PROCEDURE {s}.append_chained(
-  _after bigint, _mark bigint, _entries bigint, _data bytea, _checksum bigint, _sender text, INOUT _view bytea
-) LANGUAGE plpgsql AS $$
-DECLARE
-  _ text := {s}.begin_call();
-BEGIN
-  IF current_setting('transaction_isolation') <> 'read committed' THEN
-    RAISE EXCEPTION 'the isolation level is "%"', current_setting('transaction_isolation') USING ERRCODE = 'TR002';
-  END IF;
-  _ := {s}.commit_synchronously();
-  _view := {s}.insert_chained(_after, _mark, _entries::integer, _data, _checksum, _sender);
-  COMMIT;
-END $$;
-
 -- The chain of the batch with this entry, as members know it; 0 if there is none.
 CREATE FUNCTION {s}.chain_at(_index bigint) RETURNS bigint
 LANGUAGE plpgsql STABLE SET enable_seqscan = off SET jit = off AS $$
@@ -168,7 +141,7 @@ def add_chain(connection: Connection[Any], schema: str) -> None:
     if connection.execute(sql.SQL(_PRESENT).format(name=schema)).rowcount:
         return
     s, seed = sql.Identifier(schema), -1 - secrets.randbits(62)
-    script = sql.SQL(_SCRIPT).format(s=s, name=schema, seed=seed, batches=sql.SQL(_BATCHES).format(s=s))
+    script = sql.SQL(SCRIPT).format(s=s, name=schema, seed=seed, batches=sql.SQL(_BATCHES).format(s=s))
     try:
         connection.execute(script, prepare=False)
     except errors.DuplicateColumn:

@@ -29,7 +29,10 @@ _TEMPORARY_REFUSALS: Final = ("08", "40", "53", "55", "57", "58", "XX")
 
 PASSWORD_ADVICE: Final = "set the correct password in the DSN, PGPASSWORD or ~/.pgpass"  # noqa: S105 - not a password
 STANDBY_ADVICE: Final = "check the standby, pg_stat_replication and synchronous_standby_names"
-_GONE: Final = "the log's tables are missing or were altered: restore a backup of the schema"
+_RENAMED: Final = "restart the member with the option schema set to the current name of its cluster's schema"
+_GONE: Final = (
+    f"the log's tables are missing or were altered: restore a backup of the schema, or after a rename, {_RENAMED}"
+)
 _ADVICE: Final[Mapping[str, str]] = {
     "25006": "the server is a standby, or default_transaction_read_only is on",
     "3F000": _GONE,
@@ -42,6 +45,7 @@ _ADVICE: Final[Mapping[str, str]] = {
     "TR002": "members need read committed: ALTER ROLE ... SET default_transaction_isolation = 'read committed'",
     "TR003": STANDBY_ADVICE,
     "TR004": "terminate that process with pg_terminate_backend if it is stuck",
+    "TR005": _RENAMED,
 }
 _REFUSAL_ADVICE: Final[Mapping[str, str]] = {
     "28000": "check that the role exists and may log in, and that pg_hba.conf allows this host",

@@ -1,4 +1,4 @@
-"""The shared log in a PostgreSQL database. schema.py has the tables, and format4.py and chain.py the procedures.
+"""The shared log in a PostgreSQL database. schema.py has the tables, and format4.py and binding.py the procedures.
 
 A commit becomes visible before a synchronous standby has it if its wait is cancelled or the server crashes. So a view is
 returned only after a later commit has waited for the standby: the append itself, or one that the read makes if the view is
@@ -25,6 +25,7 @@ from psycopg import sql
 
 from trimaran.hooks.log import Logger
 from trimaran.hooks.order import PendingCall, Position, SharedLog, SharedLogOptions, View
+from trimaran_postgresql.binding import bind, binding_check
 from trimaran_postgresql.chain import add_chain
 from trimaran_postgresql.dsn import conninfo
 from trimaran_postgresql.schema import ALIVE_S, prepare
@@ -85,6 +86,7 @@ def open_log(options: SharedLogOptions) -> SharedLog:
     try:
         cluster = session.run(lambda connection: prepare(connection, own.schema, secrets.randbits(62) | 1))
         session.run(lambda connection: add_chain(connection, own.schema))
+        session.run(lambda connection: bind(connection, own.schema, cluster))
     finally:
         session.close()
     _starting.pop(info, None)
@@ -113,12 +115,17 @@ class PostgresqlLog:
         self._throttle = Throttle()
         self._closed = Event()
 
+        s, bound = sql.Identifier(schema), binding_check(schema, cluster)
+
         def query(text: str, first: str) -> sql.Composed:
-            return sql.SQL(text).format(s=sql.Identifier(schema), first=sql.SQL(checked(first)))
+            argument = sql.SQL(checked(f"CASE WHEN {{bound}} THEN {first} END")).format(s=s, bound=bound)
+            return sql.SQL(text).format(s=s, first=argument)
 
         self._attend_query = query("CALL {s}.heartbeat({first}, make_interval(secs => %s), NULL)", "%s::bigint")
         self._leave_query = query("CALL {s}.remove_member({first})", "%s::bigint")
-        self._post_query = query("CALL {s}.send_letters({first}, %s)", "%s::bigint[]")
+        self._post_query = query(
+            "CALL {s}.send_letters({first}, %s)", "CASE WHEN {s}.advance_sequence() THEN %s::bigint[] END"
+        )
         self._delete_messages_query = query("CALL {s}.delete_letters({first}, %s, NULL)", "%s::bigint")
 
         # For Session.rows, which needs no connection to make its text.
@@ -135,7 +142,7 @@ class PostgresqlLog:
         self._reading = Session(info, servers=servers)
         self._messaging = Session(info, servers=servers)
         self._waiting = Session(info, self._listen, servers)
-        self._snapshots = Snapshots(info, servers, schema, self._pause)
+        self._snapshots = Snapshots(info, servers, schema, cluster, self._pause)
         self._surveyor = Surveyor(servers)
 
     # Appending.

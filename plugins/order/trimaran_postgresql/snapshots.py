@@ -14,6 +14,7 @@ import psycopg
 from psycopg import sql
 
 from trimaran.hooks.order import ChainedPosition, Position, TrimmedError, chain_of
+from trimaran_postgresql.binding import binding_check
 from trimaran_postgresql.servers import Servers
 from trimaran_postgresql.session import Session, execute
 from trimaran_postgresql.timeline import checked
@@ -25,7 +26,7 @@ _COMMIT_S: Final = 60.0
 #: A transfer is slow, but a member that stops in the middle must not keep the database from cleaning up. LZ4 is chosen
 #: here and not for the column, so that any server can restore a dump. Settings that the server lacks are left out.
 _SETTINGS: Final = """
-SELECT {s}.begin_call(), {same_timeline};
+SELECT {s}.begin_call(), {same_log};
 SELECT set_config(name, wanted, true) FROM pg_settings JOIN (
   VALUES ('transaction_timeout', '0'), ('statement_timeout', '0'),
     ('idle_in_transaction_session_timeout', '60s'), ('default_toast_compression', 'lz4')
@@ -38,10 +39,10 @@ _OLD_PARTS: Final = "SELECT index, part, pg_column_size(data) FROM {s}.snapshot_
 #: These check again that there is a newer snapshot: a pooler may send them to a new primary that lacks it.
 _DELETE_PART: Final = """
 DELETE FROM {s}.snapshot_parts WHERE index = %s AND part = %s AND index < (SELECT max(index) FROM {s}.snapshots)
-  AND {same_timeline}
+  AND {same_log}
 """
 _DELETE_SNAPSHOTS: Final = """
-DELETE FROM {s}.snapshots WHERE index < least(%s, (SELECT max(index) FROM {s}.snapshots)) AND {same_timeline}
+DELETE FROM {s}.snapshots WHERE index < least(%s, (SELECT max(index) FROM {s}.snapshots)) AND {same_log}
 """
 #: The result is one row, so the server never waits for the client while it holds the locks of the deleted rows.
 _DELETE_BATCHES: Final = """
@@ -49,7 +50,7 @@ WITH deleted AS (
   DELETE FROM {s}.batches WHERE last = ANY (ARRAY(SELECT last FROM (
     SELECT last, sum(length(data)) OVER (ORDER BY last) - length(data) AS bytes_before FROM {s}.batches
     WHERE last > %s AND last < least(%s, (SELECT trimmed FROM {s}.head)) ORDER BY last LIMIT 1000
-  ) b WHERE bytes_before < %s)) AND {same_timeline} RETURNING last, length(data) AS size
+  ) b WHERE bytes_before < %s)) AND {same_log} RETURNING last, length(data) AS size
 ) SELECT max(last), sum(size) FROM deleted HAVING count(*) > 0
 """
 
@@ -57,9 +58,10 @@ WITH deleted AS (
 class Snapshots:
     """The snapshot calls of a SharedLog. `pause` is called with the size of each piece of work, and may sleep."""
 
-    def __init__(self, info: str, servers: Servers, schema: str, pause: Callable[[int], None]) -> None:
+    def __init__(self, info: str, servers: Servers, schema: str, cluster: int, pause: Callable[[int], None]) -> None:
         self._session = Session(info, self._forget_progress, servers)
         self._schema = sql.Identifier(schema)
+        self._bound = binding_check(schema, cluster)
         self._pause = pause
         # This member has deleted the batches up to here.
         self._deleted = 0
@@ -69,15 +71,15 @@ class Snapshots:
         self._deleted = 0
 
     def _query(self, text: str, *values: int) -> bytes:
-        same_timeline = sql.SQL(f"(SELECT {checked('true')})")
-        return self._session.pinned(sql.SQL(text).format(*values, s=self._schema, same_timeline=same_timeline))
+        same_log = sql.SQL(f"(SELECT {checked('{}')})").format(self._bound)
+        return self._session.pinned(sql.SQL(text).format(*values, s=self._schema, bound=self._bound, same_log=same_log))
 
     def load(self, write: Callable[[bytes], object]) -> Position | None:
         def work(connection: psycopg.Connection[Any]) -> Position | None:
             connection.execute(self._query("BEGIN ISOLATION LEVEL REPEATABLE READ;" + _SETTINGS))
             found = connection.execute(self._query(_NEWEST)).fetchone()
             if found is None:
-                connection.execute("COMMIT")
+                connection.execute(self._query("SELECT {bound}; COMMIT"))
                 return None
             with connection.cursor("parts", binary=True) as parts:
                 parts.itersize = 8
@@ -85,7 +87,7 @@ class Snapshots:
                     with self._session.between_statements():
                         write(data)
             chain = self._chain_at(connection, found[0])
-            connection.execute(self._query("SELECT {s}.confirm(); COMMIT"))
+            connection.execute(self._query("SELECT {s}.confirm(); SELECT {bound}; COMMIT"))
             return ChainedPosition(found[0], found[1], found[2], chain)
 
         return self._session.run(work)
@@ -103,7 +105,9 @@ class Snapshots:
                 raise TrimmedError(f"the log no longer has the history up to entry {position.index}")
             upload = self._upload(connection, parts)
             self._session.allow(_COMMIT_S)
-            publish = self._query("SELECT {s}.publish_snapshot({}, {}, {}, {}); COMMIT", upload, *position)
+            publish = self._query(
+                "SELECT {s}.publish_snapshot({}, {}, {}, {}); SELECT {bound}; COMMIT", upload, *position
+            )
             return connection.execute(publish).fetchone() == (True,)
 
         return self._session.run(work)
@@ -127,7 +131,8 @@ class Snapshots:
 
     def trim(self, index: int) -> None:
         def work(connection: psycopg.Connection[Any]) -> None:
-            connection.execute(self._query("CALL {s}.mark_trimmed(" + checked("%s::bigint") + ")"), [index])
+            argument = checked("CASE WHEN {bound} THEN %s::bigint END")
+            connection.execute(self._query("CALL {s}.mark_trimmed(" + argument + ")"), [index])
             self._delete_old_snapshots(connection)
             # In slices, so that no transaction is long. Each begins after the last one: while a long transaction runs in the
             # database, deleted rows stay, and finding the remaining ones among them would take longer each time.

@@ -56,7 +56,7 @@ def _optional(connection: psycopg.Connection[Any], query: str) -> str | None:
         if isinstance(explained(error), AwayError):
             raise
         return None
-    return str(value)
+    return value.decode() if isinstance(value, bytes) else str(value)  # bytes if the encoding is SQL_ASCII
 
 
 class Timelines:

@@ -2,13 +2,23 @@
 
 from __future__ import annotations
 
+import subprocess
 from contextlib import closing
 
 import psycopg
 import pytest
 
 from tests.plugins.frontend.etcd.gateway.postgres import USER
-from tests.plugins.order.server import Postgres, answer, dsn_of, one_postgres, opened, pgbouncer, postgres_pair
+from tests.plugins.order.server import (
+    Postgres,
+    answer,
+    dsn_of,
+    one_postgres,
+    opened,
+    pgbouncer,
+    postgres_pair,
+    postgres_programs,
+)
 from tests.system.cluster.harness import wait_for
 from trimaran.hooks.order import AwayError, Position, SharedLogOptions
 from trimaran_postgresql import PostgresqlOptions, open_log, servers
@@ -158,8 +168,10 @@ def test_a_restore_to_an_older_timeline_needs_a_restart_and_one_into_another_sys
             log.read(0)
         with member(new, old) as restarted:
             assert restarted.read(0).last == 0
-        other.sql("CREATE ROLE plain LOGIN; CREATE SCHEMA trimaran AUTHORIZATION plain")
-        opened(other.dsn(user="plain")).close()
+        other.sql("CREATE ROLE plain LOGIN")
+        dump = subprocess.check_output([postgres_programs() / "pg_dump", "-n", "trimaran", old.dsn()])
+        restore = [postgres_programs() / "psql", "-1", "-v", "ON_ERROR_STOP=1", "-f", "-", other.dsn()]
+        subprocess.run(restore, input=dump, check=True, capture_output=True)
         log.append(0, 1, 1, b"x")
         assert marks(other) == [1]
 
