@@ -22,7 +22,7 @@ from trimaran.node import DEFAULT_NAME
 from trimaran_cli.ctl.exits import EXIT_BAD_ARGS, Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command, credentials
 from trimaran_cli.ctl.grammar import flag
-from trimaran_cli.ctl.session import connected, run_trio
+from trimaran_cli.ctl.session import connected, for_stored_values, run_trio
 from trimaran_cli.new_member import new_member_flags
 from trimaran_cli.values import Duration
 
@@ -194,7 +194,7 @@ def _summary(moved: Migrated | Copied, into: object) -> Iterator[str]:
 def _destination(settings: Settings, flags: dict[str, Any]) -> Settings:
     user, password = credentials(flags["dest_user"], flags["dest_password"], "Destination Password")
     return replace(
-        settings.at(*(each.strip() for each in flags["dest_endpoints"].split(",") if each.strip())),
+        for_stored_values(settings).at(*(each.strip() for each in flags["dest_endpoints"].split(",") if each.strip())),
         user=user,
         password=password,
         auth_jwt_token="",

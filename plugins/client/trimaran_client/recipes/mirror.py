@@ -11,12 +11,15 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from itertools import groupby
 from types import TracebackType
 from typing import TYPE_CHECKING
 
+from trimaran.api.errors import ApiError
+from trimaran_client.batching import OPS_MAX, Batcher, is_too_large
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.recipes.prefix_feed import PAGE_SIZE
-from trimaran_client.requests import Delete, KeyLike, Op, Put, encode_key
+from trimaran_client.requests import Delete, KeyLike, Put, encode_key
 from trimaran_client.scanning import Scan
 from trimaran_client.values import Event, EventKind
 from trimaran_client.watching import Watch
@@ -25,8 +28,8 @@ if TYPE_CHECKING:
     from trimaran_client.client import Client
 
 #: The server's default limit of operations in a transaction; etcdctl has the same.
-TXN_OPS_MAX = 128
-#: Well below the 1.5 MiB that a server accepts in a request.
+TXN_OPS_MAX = OPS_MAX
+#: Keys of the base are collected until they reach this size, and then written.
 TXN_BYTES_MAX = 512 * 1024
 
 
@@ -109,6 +112,7 @@ class Copy:
         self._base: Scan | None = None if start_revision > 1 else self._mirror.base()
         self._watch: Watch | None = None
         self._txn_ops_max = txn_ops_max
+        self._batcher = Batcher(_op_bytes, txn_ops_max)
         self._taken: deque[_Write] = deque()
         self._written = 0
         self._lifetime = Lifetime("copy", "Copy(source, destination, prefix)")
@@ -135,11 +139,27 @@ class Copy:
             await self._take()
         write = self._taken[0]
         if write.ops:
-            await self._destination.txn(success=write.ops)
-        self._taken.popleft()
-        self._written += len(write.ops)
-        self._reached = max(self._reached, write.revision)
+            batch, _ = await self._batcher.send_first(write.ops, self._send)
+            for _ in batch:
+                write.ops.popleft()
+            self._written += len(batch)
+        if not write.ops:
+            self._taken.popleft()
+            self._reached = max(self._reached, write.revision)
         return CopyProgress(self._reached, self._written)
+
+    async def _send(self, ops: list[Put | Delete]) -> object:
+        if len(ops) > 1:
+            return await self._destination.txn(success=ops)
+        try:
+            return await self._destination.do(ops[0])  # the largest values fit in a put, but not in a transaction
+        except ApiError as error:
+            if is_too_large(error):
+                error.add_note(
+                    f"the key {ops[0].key!r} and its value have {_op_bytes(ops[0])} bytes: "
+                    "raise the destination's --max-request-bytes, or the client's limit if that is lower"
+                )
+            raise
 
     async def _take(self) -> None:
         if self._base is not None:
@@ -148,9 +168,9 @@ class Copy:
             await self._take_updates()
 
     async def _take_base(self, base: Scan) -> None:
-        """The keys for one transaction. If it is cancelled, the keys already read are used by the next call."""
+        """The next keys to write. If it is cancelled, the keys already read are used by the next call."""
         size = 0
-        ops: list[Op] = []
+        ops: deque[Put | Delete] = deque()
         try:
             while len(ops) < self._txn_ops_max and (not ops or size < TXN_BYTES_MAX):
                 kv = await anext(base)
@@ -158,13 +178,13 @@ class Copy:
                 size += len(kv.key) + len(kv.value)
         except StopAsyncIteration:
             self._base = None
-            self._taken.append(_Write(self._mirror.revision, tuple(ops)))
+            self._taken.append(_Write(self._mirror.revision, ops))
             return
         except BaseException:
             if ops:
-                self._taken.append(_Write(0, tuple(ops)))
+                self._taken.append(_Write(0, ops))
             raise
-        self._taken.append(_Write(0, tuple(ops)))
+        self._taken.append(_Write(0, ops))
 
     async def _take_updates(self) -> None:
         if self._watch is None:
@@ -174,24 +194,13 @@ class Copy:
         batch = await self._watch.next_batch()
         self._taken.extend(self._writes(batch.events))
         if not batch.events:
-            self._taken.append(_Write(batch.revision, ()))
+            self._taken.append(_Write(batch.revision, deque()))
 
     def _writes(self, events: Iterable[Event]) -> Iterator[_Write]:
-        """Group events into transactions: one for each revision, or several if it is too large."""
-        ops: list[Op] = []
-        size = revision = 0
-        for event in events:
-            ended = event.revision != revision
-            if ops and (ended or len(ops) == self._txn_ops_max or size >= TXN_BYTES_MAX):
-                yield _Write(revision if ended else 0, tuple(ops))
-                ops, size = [], 0
-            revision = event.revision
-            ops.append(self._op(event))
-            size += len(event.kv.key) + len(event.kv.value)
-        if ops:
-            yield _Write(revision, tuple(ops))
+        for revision, changes in groupby(events, lambda event: event.revision):
+            yield _Write(revision, deque(map(self._op, changes)))
 
-    def _op(self, event: Event) -> Op:
+    def _op(self, event: Event) -> Put | Delete:
         key = self._mapped(event.kv.key)
         return Put(key, event.kv.value) if event.kind is EventKind.PUT else Delete(key)
 
@@ -201,10 +210,14 @@ class Copy:
 
 @dataclass(frozen=True, slots=True)
 class _Write:
-    """`revision` is complete after this write; 0 if more writes of the same revision follow."""
+    """`revision` is complete once `ops` are written; 0 if more of the base follows."""
 
     revision: int
-    ops: tuple[Op, ...]
+    ops: deque[Put | Delete]
+
+
+def _op_bytes(op: Put | Delete) -> int:
+    return len(op.key) + (len(op.value) if isinstance(op, Put) else 0)
 
 
 async def copy(

@@ -1,29 +1,26 @@
 """The writes of a revert: transactions that compare each key with the preview, as large as the server allows.
 
-The API does not reveal the server's limits, so a transaction that exceeds one is split. So is one that is rejected,
-until the key that is the cause is alone.
+A transaction that is rejected is split, until the key that is the cause is alone.
 Invariant: a key is written only by a transaction that has compared its mod revision.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Final
 
 from trimaran.api import errors
 from trimaran.api import messages as pb
-from trimaran.api.errors import ApiError, LeaseNotFound, RequestTooLarge, StatusCode, TooManyOps
+from trimaran.api.errors import ApiError, LeaseNotFound, StatusCode
 from trimaran_client.backend import Backend
+from trimaran_client.batching import Batcher, is_too_large
 from trimaran_client.requests import Compare, Delete, Get, Put, Relation, Target, Txn
 from trimaran_client.undo.deletions import Deletions
 from trimaran_client.undo.steps import RevertAction, RevertStep
 from trimaran_client.values import RangePage
 
-#: The default of --max-txn-ops, and two thirds of that of --max-request-bytes.
-_TXN_STEPS: Final = 128
-_TXN_BYTES: Final = 1024 * 1024
 _SKIPPED_LISTED_MAX: Final = 100
 #: With these codes, the server has refused the request's content, and has written nothing.
 _REJECTIONS: Final = (
@@ -93,7 +90,7 @@ class Writer:
         self._report = report
         self._without_lease = without_lease
         self._result = RevertResult()
-        self._steps_max = _TXN_STEPS
+        self._batcher = Batcher(_step_bytes)
         self._ended_lease = 0
 
     def skip(self, step: RevertStep, reason: SkipReason) -> None:
@@ -104,21 +101,10 @@ class Writer:
         self._report(self._result)
 
     async def write(self, steps: Sequence[RevertStep]) -> None:
-        for batch in self._batches(steps):
+        while steps:
+            batch = self._batcher.first(steps)
+            steps = steps[len(batch) :]
             await self._write_batch(batch)
-
-    def _batches(self, steps: Sequence[RevertStep]) -> Iterator[list[RevertStep]]:
-        batch: list[RevertStep] = []
-        size = 0
-        for step in steps:
-            step_bytes = 3 * len(step.key) + len(step.value)
-            if batch and (len(batch) >= self._steps_max or size + step_bytes > _TXN_BYTES):
-                yield batch
-                batch, size = [], 0
-            batch.append(step)
-            size += step_bytes
-        if batch:
-            yield batch
 
     async def _write_batch(self, batch: list[RevertStep]) -> None:
         batch = self._without_ended_lease(self._without_deleted(batch))
@@ -139,7 +125,7 @@ class Writer:
         """Whether a part of the transaction may still succeed."""
         if isinstance(error, errors.NoSpace):  # also the error for the quota of one prefix
             return not await self._is_store_full()
-        return _is_too_large(error) or (error.code in _REJECTIONS and not isinstance(error, _NOT_OF_A_KEY))
+        return is_too_large(error) or (error.code in _REJECTIONS and not isinstance(error, _NOT_OF_A_KEY))
 
     async def _is_store_full(self) -> bool:
         try:
@@ -149,16 +135,16 @@ class Writer:
         return bool(pb.AlarmResponse.FromString(response).alarms)
 
     async def _refused(self, batch: list[RevertStep], error: ApiError) -> None:
-        half = (len(batch) + 1) // 2
-        if len(batch) > 1:
-            if isinstance(error, TooManyOps):
-                self._steps_max = half
+        if self._batcher.shrink(batch, error):
+            await self.write(batch)
+        elif len(batch) > 1:
+            half = (len(batch) + 1) // 2
             await self.write(batch[:half])
             await self.write(batch[half:])
         elif isinstance(error, LeaseNotFound) and batch[0].lease:
             self._ended_lease = batch[0].lease
             await self._write_batch(batch)
-        elif _is_too_large(error):
+        elif is_too_large(error):
             self.skip(batch[0], SkipReason.TOO_LARGE)
         else:
             self.first_rejection = self.first_rejection or error
@@ -228,8 +214,6 @@ def _operation(step: RevertStep) -> Put | Delete:
     return Delete(step.key) if step.action is RevertAction.DELETE else Put(step.key, step.value, step.lease)
 
 
-def _is_too_large(error: ApiError) -> bool:
-    """The limit may be the member's, or that of gRPC on either side."""
-    return isinstance(error, RequestTooLarge) or (
-        error.code is StatusCode.RESOURCE_EXHAUSTED and "larger than max" in error.text
-    )
+def _step_bytes(step: RevertStep) -> int:
+    """The key is in the comparison and in both branches."""
+    return 3 * len(step.key) + len(step.value)

@@ -17,7 +17,7 @@ from trimaran_cli.ctl.grammar import flag
 from trimaran_cli.ctl.printer import emit
 from trimaran_cli.ctl.progress import counting
 from trimaran_cli.ctl.ranges import key_bytes
-from trimaran_cli.ctl.session import connected, run_trio
+from trimaran_cli.ctl.session import connected, for_stored_values, run_trio
 from trimaran_cli.ctl.values import Int64
 from trimaran_client.recipes.mirror import TXN_OPS_MAX, Copy
 
@@ -61,7 +61,7 @@ def make_mirror(settings: Settings, words: tuple[str, ...], **flags: Any) -> Non
 def _destination(settings: Settings, endpoint: str, flags: dict[str, Any]) -> Settings:
     user, password = credentials(flags["dest_user"], flags["dest_password"], "Destination Password")
     return replace(
-        settings.at(endpoint),
+        for_stored_values(settings).at(endpoint),
         user=user,
         password=password,
         auth_jwt_token="",

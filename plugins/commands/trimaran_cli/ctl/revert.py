@@ -24,7 +24,7 @@ from trimaran_cli.ctl.printer_keys import counted, key_text, short_text
 from trimaran_cli.ctl.progress import counting
 from trimaran_cli.ctl.ranges import one_key
 from trimaran_cli.ctl.revert_source import Backup, read_backup, second_of
-from trimaran_cli.ctl.session import next_step, run, text_of, until_signal
+from trimaran_cli.ctl.session import for_stored_values, next_step, run, text_of, until_signal
 from trimaran_cli.values import TIME_HELP, TimeType
 from trimaran_client.client import Client
 from trimaran_client.undo.revert import Revert, RevertPreview
@@ -218,6 +218,7 @@ def revert(settings: Settings, words: tuple[str, ...], url: str | None, key_file
     writes, in several transactions. A key that changes after the preview, or that the server rejects, is skipped, and the
     exit code is then 1.
     """
+    settings = for_stored_values(settings)
     job = Job(settings, one_key("revert", words, prefix=flags["prefix"]), **flags)
     if job.to is not None and job.to_rev is not None:
         bad_args("`--to` and `--to-rev` cannot be set at the same time, choose one")

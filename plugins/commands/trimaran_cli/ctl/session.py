@@ -19,6 +19,7 @@ from trimaran.api.errors import ApiError
 from trimaran.failures import failures_of
 from trimaran_cli.ctl.exits import EXIT_BAD_ARGS, EXIT_BAD_CONNECTION, EXIT_ERROR, Failed
 from trimaran_cli.ctl.flags import Settings
+from trimaran_client.batching import is_too_large
 from trimaran_client.client import Client
 from trimaran_client.remote.backend import RemoteBackend
 from trimaran_client.remote.connecting import RemoteClient, connect
@@ -30,6 +31,7 @@ M = TypeVar("M", bound=Message)
 
 #: Servers close a connection that is pinged more often than every 5 s while they have nothing to send.
 _KEEPALIVE_S_MIN = 6.0
+_MESSAGE_BYTES_MAX = 2**31 - 1
 
 #: The remedy for each error whose etcd message does not give one.
 _NEXT: tuple[tuple[type[ApiError], str], ...] = (
@@ -99,6 +101,11 @@ def for_long_calls(settings: Settings) -> Settings:
     return replace(settings, keepalive_time=max(settings.keepalive_time, _KEEPALIVE_S_MIN))
 
 
+def for_stored_values(settings: Settings) -> Settings:
+    """Settings for writing values that a store has accepted before: by default, only the server limits their size."""
+    return replace(settings, max_request_bytes=settings.max_request_bytes or _MESSAGE_BYTES_MAX)
+
+
 def run_trio(main: Callable[[], Awaitable[T]], exit_code: int = EXIT_ERROR) -> T:
     try:
         return trio.run(main)
@@ -125,6 +132,8 @@ def text_of(error: ApiError) -> str:
 
 
 def next_step(error: ApiError) -> str:
+    if is_too_large(error):  # a mirror's note names the key
+        return "; ".join(getattr(error, "__notes__", ()))
     return next((step for kind, step in _NEXT if isinstance(error, kind)), "")
 
 
