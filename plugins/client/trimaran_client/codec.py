@@ -1,4 +1,7 @@
-"""Codecs for values that are not bytes: text, JSON, pydantic models and dataclasses."""
+"""Codecs for values that are not bytes: text, JSON, pydantic models and dataclasses.
+
+Invariant: each of them raises an error instead of encoding a value that it would decode as a different one.
+"""
 
 from __future__ import annotations
 
@@ -6,14 +9,14 @@ import json
 from codecs import BOM_UTF8
 from collections.abc import Callable
 from dataclasses import is_dataclass
-from functools import partial
-from typing import Any, Final, Generic, Protocol, TypeVar
+from functools import cache, partial
+from typing import Any, Generic, Protocol, TypeVar
 
+from trimaran_client.aliases import Aliases
+from trimaran_client.round_trip import check_round_trip
 from trimaran_client.values import KeyValue
 
 V = TypeVar("V")
-
-_MASKED: Final = b'"**********"'
 
 
 class Codec(Protocol[V]):
@@ -32,10 +35,13 @@ class Text:
 
 
 class Json:
-    """Compact JSON with sorted keys, so that equal values have equal bytes."""
+    """Compact JSON with sorted keys, so that equal values have equal bytes. A tuple is read back as a list."""
 
     def encode(self, value: Any) -> bytes:
-        return json.dumps(value, sort_keys=True, separators=(",", ":")).encode()
+        data = json.dumps(value, sort_keys=True, separators=(",", ":")).encode()
+        if (read := json.loads(data)) != value:
+            check_round_trip(value, read, tuples_as_lists=True)
+        return data
 
     def decode(self, data: bytes) -> Any:
         return json.loads(data)
@@ -59,7 +65,9 @@ class Model(Generic[V]):
             from pydantic import TypeAdapter
 
             adapter = TypeAdapter(kind)
-            self._dump, self._load = partial(adapter.dump_json, by_alias=True, round_trip=True), adapter.validate_json
+            aliases = cache(lambda: Aliases(adapter.core_schema))  # forward references may not be resolved yet
+            self._dump = partial(adapter.dump_json, by_alias=True, round_trip=True)
+            self._load = lambda data: adapter.validate_json(aliases().readable(data))
         else:
             import msgspec.json
 
@@ -69,12 +77,7 @@ class Model(Generic[V]):
         if not isinstance(value, self._kind):
             raise TypeError(f"expected a {self._kind.__name__}, got {type(value).__name__}")
         data = self._dump(value)
-        loaded = self._load(data)  # nothing has checked assignments to its fields, and readers would reject the value
-        if _MASKED in data and loaded != value:
-            raise ValueError(
-                f"this {self._kind.__name__} would be read back as a different value: pydantic writes secrets as asterisks, "
-                "unless their field has a serializer"
-            )
+        check_round_trip(value, self._load(data))
         return data
 
     def decode(self, data: bytes) -> V:
