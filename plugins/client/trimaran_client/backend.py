@@ -88,7 +88,7 @@ class LeaseHold(Protocol):
 
     @property
     def lost(self) -> bool:
-        """Whether the lease is known to be gone, or was not renewed within its TTL."""
+        """Whether the lease is known to be gone, or was not renewed within its TTL. Reads the clock."""
         ...
 
     async def wait_lost(self) -> None: ...
@@ -137,6 +137,11 @@ class Backend(Protocol):
     async def lease_hold(self, grant: LeaseGrant) -> LeaseHold:
         """Renew the lease until `stop`, each time after a third of its TTL."""
         ...
+
+    @property
+    def call_timeout_s(self) -> float | None:
+        """The `timeout_s` of its options, for calls that make several requests."""
+        return None
 
     async def staged(self, call: Coroutine[Any, Any, T], stages: list[Stage]) -> T:
         """Await a call made through this backend.
@@ -222,6 +227,10 @@ class View(Backend):
     @property
     def endpoints(self) -> tuple[str, ...]:
         return self.inner.endpoints
+
+    @property
+    def call_timeout_s(self) -> float | None:
+        return self.inner.call_timeout_s
 
     def using(self, options: CallOptions) -> Backend:
         return self.over(self.inner.using(options))

@@ -36,6 +36,10 @@ class BoundedBackend(View):
             return await call
         raise errors.DeadlineExceeded
 
+    @property
+    def call_timeout_s(self) -> float | None:
+        return self._timeout_s
+
     def using(self, options: CallOptions) -> Backend:
         return self.inner.using(options)
 

@@ -21,7 +21,8 @@ from trimaran_client.backend import Backend, CallOptions
 from trimaran_client.cluster import Cluster
 from trimaran_client.codec import Codec
 from trimaran_client.counting import Counters
-from trimaran_client.leasing import HeldLease, put_expiring
+from trimaran_client.expiring import ExpiringPuts
+from trimaran_client.leasing import HeldLease
 from trimaran_client.maintenance import Maintenance
 from trimaran_client.recipes.election import Election
 from trimaran_client.recipes.mutex import OwnSessionMutex
@@ -45,6 +46,7 @@ from trimaran_client.requests import (
 )
 from trimaran_client.responses import Responses
 from trimaran_client.scanning import Scan
+from trimaran_client.timeouts import one_call
 from trimaran_client.typed import CodecView
 from trimaran_client.undo import times
 from trimaran_client.undo.history import History
@@ -70,6 +72,7 @@ class Client:
     def __init__(self, backend: Backend) -> None:
         self.backend = backend
         self._counters: Counters | None = None
+        self._expiring = ExpiringPuts(backend)
         #: Set on a client that was opened with `await` (opening.py).
         self.closing: Callable[[], Awaitable[None]] | None = None
 
@@ -165,11 +168,12 @@ class Client:
         return await self._range_at(request, at)
 
     async def _range_at(self, request: Get, at: TimeLike | None) -> RangePage:
-        if at is not None:
-            if request.revision:
-                raise ValueError("pass either `at` or `revision`, not both")
-            request = replace(request, revision=await self.revision_at(at))
-        return await self.backend.range(request)
+        if at is None:
+            return await self.backend.range(request)
+        if request.revision:
+            raise ValueError("pass either `at` or `revision`, not both")
+        with one_call(self.backend, "the read"):
+            return await self.backend.range(replace(request, revision=await self.revision_at(at)))
 
     def scan(self, prefix: KeyLike, *, page_size: int = 1_000, revision: int = 0) -> Scan:
         """Iterate over all keys that start with `prefix`: `async for kv in client.scan("p/")`. Raises Compacted."""
@@ -185,12 +189,15 @@ class Client:
     async def put(
         self, key: KeyLike, value: bytes, *, lease: int = 0, prev_kv: bool = False, ttl_s: int | None = None
     ) -> PutResult:
-        """With `ttl_s`, the key gets a new lease, and is deleted after that many seconds unless it is put again."""
+        """With `ttl_s`, the key gets a new lease, and is deleted after that many seconds unless it is put again.
+
+        The lease that an earlier put with `ttl_s` gave the key is revoked, unless it has other keys.
+        """
         if ttl_s is None:
             return await self.backend.put(Put(key, value, lease, prev_kv))
         if lease:
             raise ValueError("pass either `lease` or `ttl_s`, not both")
-        return await put_expiring(self.backend, Put(key, value, prev_kv=prev_kv), ttl_s)
+        return await self._expiring.put(Put(key, value, prev_kv=prev_kv), ttl_s)
 
     async def increment(self, key: KeyLike, by: int = 1) -> int:
         """Atomically add `by` to a counter, and return its new value. The key keeps its lease.
@@ -198,7 +205,8 @@ class Client:
         The value is a decimal integer, and a missing key counts as 0. Raises ValueError for any other value.
         """
         self._counters = self._counters or Counters(self.backend)
-        return await self._counters.increment(encode_key(key), by)
+        with one_call(self.backend, "increment"):
+            return await self._counters.increment(encode_key(key), by)
 
     async def delete(self, key: KeyLike, *, prev_kv: bool = False) -> DeleteResult:
         """Delete one key; `deleted` is 0 if it did not exist."""

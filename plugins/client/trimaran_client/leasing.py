@@ -1,36 +1,25 @@
-"""The leases that a program uses: one that is renewed during a block, and one that makes a key expire."""
+"""A lease that is renewed during a block."""
 
 from __future__ import annotations
 
 from types import TracebackType
 
+import anyio.lowlevel
+
 from trimaran.api.errors import ApiError, LeaseNotFound, Stopped
+from trimaran_client import lease_expiry
 from trimaran_client.backend import Backend, LeaseHold
+from trimaran_client.detached import detached
+from trimaran_client.lease_expiry import TimedGrant
 from trimaran_client.lifetime import Lifetime
-from trimaran_client.requests import Put
-from trimaran_client.values import LeaseGrant, PutResult
+from trimaran_client.timeouts import one_call
+from trimaran_client.values import LeaseGrant
 
 
 class LeaseLost(LeaseNotFound):
     """The lease no longer exists: it was revoked, or it was not renewed within its TTL."""
 
     retry_safe = False  # part of the interrupted block may have taken effect
-
-
-async def put_expiring(backend: Backend, request: Put, ttl_s: int) -> PutResult:
-    """Put a key with a new lease. If the put is rejected, the lease is revoked; if its outcome is unknown, it stays."""
-    if not isinstance(ttl_s, int | float) or not ttl_s > 0 or ttl_s % 1:
-        raise ValueError(f"ttl_s must be a positive whole number of seconds, got {ttl_s!r}")
-    lease = await backend.lease_grant(int(ttl_s), 0)
-    try:
-        return await backend.put(request._replace(lease=lease.id))
-    except (ApiError, TypeError) as error:
-        if isinstance(error, TypeError) or error.retry_safe:
-            try:
-                await backend.lease_revoke(lease.id)
-            except ApiError as failed:
-                error.add_note(f"its lease {lease.id:x} could not be revoked ({failed!r}), and is left to expire")
-        raise
 
 
 class HeldLease:
@@ -53,10 +42,9 @@ class HeldLease:
         self._hold: LeaseHold | None = None
 
     async def __aenter__(self) -> HeldLease:
-        with self._lifetime.opening():
-            grant = await self._obtain()
-            self._hold = await self._backend.lease_hold(grant)
-            self._grant = grant
+        with self._lifetime.opening(), one_call(self._backend, "obtaining a lease"):
+            await anyio.lowlevel.checkpoint_if_cancelled()
+            self._grant, self._hold = await detached(self._obtain, lambda held: held[1].stop(revoke=not self._existing))
         return self
 
     async def __aexit__(
@@ -66,9 +54,14 @@ class HeldLease:
         if self._orphaned:
             return
         try:
-            await self._held().stop(revoke=self._revoke)
+            with one_call(self._backend, f"revoking lease {self.id:x}"):
+                await self._held().stop(revoke=self._revoke)
         except (LeaseNotFound, Stopped):
             return  # already gone; or it expires soon, because it is no longer renewed
+        except ApiError as failed:
+            if error is None:
+                raise
+            error.add_note(f"lease {self.id:x} could not be revoked ({failed!r}), and is left to expire")
 
     @property
     def id(self) -> int:
@@ -86,7 +79,8 @@ class HeldLease:
         """Return once the lease is lost."""
         if not self.lost:
             self._lifetime.check()
-        await self._held().wait_lost()
+            await self._held().wait_lost()
+        await anyio.lowlevel.checkpoint()
 
     def check(self) -> None:
         """Raise LeaseLost if the lease is lost."""
@@ -102,11 +96,17 @@ class HeldLease:
         self._orphaned = True
         await self._held().stop(revoke=False)
 
-    async def _obtain(self) -> LeaseGrant:
-        ttl_s, lease_id = self._asked
+    async def _obtain(self) -> tuple[LeaseGrant, LeaseHold]:
+        (ttl_s, lease_id), sent_at = self._asked, lease_expiry.now()
         if self._existing:
-            return LeaseGrant(lease_id, await self._backend.lease_renew(lease_id))
-        return await self._backend.lease_grant(ttl_s, lease_id)
+            ttl_s = await self._backend.lease_renew(lease_id)
+        else:
+            granted = await self._backend.lease_grant(ttl_s, lease_id)
+            ttl_s, lease_id = granted.ttl_s, granted.id
+        if (now := lease_expiry.now()) - sent_at > ttl_s / 2:  # for example, the request has waited for an election
+            sent_at, ttl_s = now, await self._backend.lease_renew(lease_id)
+        grant = TimedGrant(lease_id, ttl_s, sent_at)
+        return grant, await self._backend.lease_hold(grant)
 
     def _granted(self) -> LeaseGrant:
         if self._grant is None:

@@ -10,6 +10,7 @@ from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
 from trimaran_client.backend import Backend, CallOptions
 from trimaran_client.snapshot import Snapshot
+from trimaran_client.timeouts import one_call
 from trimaran_client.values_maintenance import Alarm, AlarmKind, KeyspaceHash, Status
 
 _MAINTENANCE = "/etcdserverpb.Maintenance/"
@@ -42,7 +43,8 @@ class Maintenance:
 
     async def disarm_all(self) -> tuple[Alarm, ...]:
         """Clear all active alarms, one after the other. Returns the alarms that this call has cleared."""
-        return tuple([alarm for alarm in await self.alarms() if await self.disarm(alarm)])
+        with one_call(self._backend, "disarm_all"):
+            return tuple([alarm for alarm in await self.alarms() if await self.disarm(alarm)])
 
     async def _alarm(self, request: pb.AlarmRequest) -> tuple[Alarm, ...]:
         response = await self._backend.call(_MAINTENANCE + "Alarm", request.SerializeToString())
@@ -84,10 +86,11 @@ class Maintenance:
 
         Raises NotLeader if that member is not the leader, BadLeaderTransferee for a learner or an unknown member.
         """
-        if endpoint is None:
-            endpoint = await self._leader_endpoint()
-        request = pb.MoveLeaderRequest(targetID=member_id)
-        await self._backend.call(_MAINTENANCE + "MoveLeader", request.SerializeToString(), endpoint=endpoint)
+        with one_call(self._backend, "move_leader"):
+            if endpoint is None:
+                endpoint = await self._leader_endpoint()
+            request = pb.MoveLeaderRequest(targetID=member_id)
+            await self._backend.call(_MAINTENANCE + "MoveLeader", request.SerializeToString(), endpoint=endpoint)
 
     async def _leader_endpoint(self) -> str | None:
         endpoints = self._backend.endpoints

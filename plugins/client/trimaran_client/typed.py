@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 from trimaran_client.codec import Codec, codec_of, decoded
 from trimaran_client.live import Live
 from trimaran_client.requests import KeyLike, encode_key, replacement
+from trimaran_client.timeouts import one_call
 from trimaran_client.values import DeleteResult, EventKind, PutResult
 from trimaran_client.watching import Watch
 
@@ -82,12 +83,13 @@ class CodecView(Generic[V]):
         It compares decoded values, so the formatting of the stored one does not matter. The key keeps its lease.
         """
         data = self._codec.encode(value)
-        while True:
-            kv = await self._client.get(key)
-            if (None if kv is None else decoded(self._codec, kv)) != expected:
-                return False
-            if await self._client.do(replacement(key, kv, data)):
-                return True
+        with one_call(self._client.backend, "compare_and_set"):
+            while True:
+                kv = await self._client.get(key)
+                if (None if kv is None else decoded(self._codec, kv)) != expected:
+                    return False
+                if await self._client.do(replacement(key, kv, data)):
+                    return True
 
     async def delete(self, key: KeyLike) -> DeleteResult:
         return await self._client.delete(key)

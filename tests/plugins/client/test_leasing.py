@@ -59,7 +59,9 @@ def test_cancelled_block_still_revokes_the_lease(tmp_path: Path) -> None:
     run(tmp_path, body)
 
 
-def test_kept_alive_lease_outlives_its_ttl_and_a_plain_one_expires(tmp_path: Path) -> None:
+def test_kept_alive_lease_outlives_its_ttl_and_a_plain_one_expires(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The test moves the clock by hand, so that a slow machine cannot make a lease expire."""
 
     async def main() -> None:
@@ -79,6 +81,7 @@ def test_kept_alive_lease_outlives_its_ttl_and_a_plain_one_expires(tmp_path: Pat
             clock.rate = 1.0  # a stopping node polls until its threads have ended, so the clock has to run
 
     clock = MockClock(rate=0.0)
+    monkeypatch.setattr("trimaran_client.lease_expiry.now", clock.current_time)
     trio.run(main, clock=clock)
 
 

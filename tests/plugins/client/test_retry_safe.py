@@ -52,7 +52,7 @@ UNKNOWN = {
         Stopped Timeout TimeoutDueToLeaderFail TimeoutDueToConnectionLost TimeoutWaitAppliedIndex TimeoutLeaderTransfer
         HistoryLost Repairing LeaderChanged Canceled DeadlineExceeded ContextDeadlineExceeded ContextCanceled
     """,
-    "the connection ended while it was in flight": "ConnectionLost ClientClosed Deadline",
+    "the connection ended while it was in flight": "ConnectionLost ClientClosed Deadline CallTimeout",
     "it ends a wait or a block, part of which may have been applied": """
         WatchCanceled SessionExpired LeaseLost SessionLost LockLost LeadershipLost PlaceLost JobLost WatchClosed
     """,

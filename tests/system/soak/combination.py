@@ -138,6 +138,14 @@ class SoakedCluster(Cluster):
         member.flags = [*flags, "--listen-peer-urls", listen]
         return member
 
+    def python_client_arguments(self):
+        """The endpoints and the options for `trimaran.connect`."""
+        options = {"token": self.credentials.token} if self.credentials.token else {}
+        if self.combination.client_tls:
+            options["ca_file"] = str(self._files.trusted_ca_file)
+        scheme = "https" if self.combination.client_tls else "http"
+        return [f"{scheme}://{member.address}" for member in self.members.values()], options
+
     def enable_auth(self):
         client = self.client("m1")
         eventually("a response", client.status)

@@ -7,6 +7,7 @@ from tests.system.cluster.history import Load
 from tests.system.soak.combination import cluster_with, draw
 from tests.system.soak.damage import wait_for_checksums
 from tests.system.soak.operations import BALLAST, BALLAST_END, BALLAST_KEYS, OPERATIONS, abandon_lists, write_ballast
+from tests.system.soak.recipes import run_recipes
 from tests.system.soak.restores import check_restores, sampled_hashes
 from tests.system.soak.usage import highest_usage, wait_for_baseline
 
@@ -39,3 +40,4 @@ def run_round(seed, report):
         cluster.disconnect()
         report(f"{load.answered} responses; {baseline} is now {wait_for_baseline(cluster, baseline)}")
         report(check_restores(cluster, samples, chance))
+        report(run_recipes(cluster, chance))  # last, because the history of the load must explain every revision

@@ -51,7 +51,8 @@ class BlockingClient(Adapter[Client]):
     def run(
         self, method: Callable[Concatenate[Client, P], Coroutine[Any, Any, T]], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        if self._here is None or may_be_lost():
+        makes_several_requests = kwargs.get("ttl_s") is not None or kwargs.get("at") is not None
+        if self._here is None or may_be_lost() or makes_several_requests:
             return super().run(method, *args, **kwargs)
         try:
             method(self._here, *args, **kwargs).send(None)

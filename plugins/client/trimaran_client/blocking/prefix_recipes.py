@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
 import anyio
 
+from trimaran_client.backend import View
 from trimaran_client.blocking.adapters import (
     Adapter,
     ContextAdapter,
@@ -31,8 +32,8 @@ from trimaran_client.recipes.mirror import TXN_OPS_MAX, Copy, CopyProgress, Mirr
 from trimaran_client.recipes.naming import Endpoint, EndpointManager, EndpointWatch, Resolver, Update
 from trimaran_client.recipes.prefix_feed import PAGE_SIZE
 from trimaran_client.recipes.session import TTL_S
-from trimaran_client.requests import Compare, KeyLike, Op
-from trimaran_client.values import Event, TxnResult
+from trimaran_client.requests import KeyLike, Op
+from trimaran_client.values import Event, OpResult
 
 # -- mirrors and copies
 
@@ -96,22 +97,21 @@ def copy_blocking(
 
 
 def _as_destination(source: BlockingClient, destination: BlockingClient) -> Client:
-    return destination.inner if source.portal is destination.portal else _CrossThreadClient(source.portal, destination)
+    return (
+        destination.inner if source.portal is destination.portal else Client(_CrossThread(source.portal, destination))
+    )
 
 
-class _CrossThreadClient(Client):
+class _CrossThread(View):
     """Makes a client in another portal's thread usable as the destination of a copy."""
 
     def __init__(self, here: Portal[Any], client: BlockingClient) -> None:
         super().__init__(client.inner.backend)
         self._here = here
-        self._client = client
+        self._there = client.portal
 
-    async def txn(
-        self, *, compare: Sequence[Compare] = (), success: Sequence[Op] = (), failure: Sequence[Op] = ()
-    ) -> TxnResult:
-        there = self._client
-        future = there.portal.submit(there.inner.txn, compare=compare, success=success, failure=failure)
+    async def do(self, op: Op, *, endpoint: str | None = None) -> OpResult:
+        future = self._there.submit(self.inner.do, op, endpoint=endpoint)
         done = anyio.Event()
         future.add_done_callback(lambda _: self._here.post(done.set))
         try:

@@ -13,13 +13,14 @@ from trimaran_client.blocking.sessions import BlockingSession, ClaimAdapter
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.recipes.barrier import Barrier
 from trimaran_client.recipes.double_barrier import DoubleBarrier
+from trimaran_client.recipes.job import Job
 from trimaran_client.recipes.ordering import ordered
 from trimaran_client.recipes.priority_queue import PriorityQueue
 from trimaran_client.recipes.queue import Queue
 from trimaran_client.recipes.snapshot import SavedSnapshot, SnapshotEncoder, SnapshotProgress, save_snapshot
 from trimaran_client.recipes.tracing import traced
 from trimaran_client.recipes.transactional import ATTEMPTS_MAX, Isolation, Transaction, stm
-from trimaran_client.recipes.work_queue import JOB_TTL_S, Job, WorkQueue
+from trimaran_client.recipes.work_queue import JOB_TTL_S, WorkQueue
 from trimaran_client.requests import KeyLike
 
 if TYPE_CHECKING:
@@ -91,13 +92,33 @@ class BlockingJob(ClaimAdapter[Job]):
 class BlockingWorkQueue(Adapter[WorkQueue]):
     """`queue.enqueue(b"job")`, and `with queue.take() as job:` in any number of threads and processes."""
 
-    def __init__(self, client: BlockingClient, name: KeyLike, *, ttl_s: int = JOB_TTL_S) -> None:
-        super().__init__(client.portal, WorkQueue(client.inner, name, ttl_s=ttl_s))
+    def __init__(
+        self,
+        client: BlockingClient,
+        name: KeyLike,
+        *,
+        ttl_s: int = JOB_TTL_S,
+        retry_delay_s: float | None = None,
+        retry_delay_max_s: float | None = None,
+        attempts_max: int | None = None,
+    ) -> None:
+        inner = WorkQueue(
+            client.inner,
+            name,
+            ttl_s=ttl_s,
+            retry_delay_s=retry_delay_s,
+            retry_delay_max_s=retry_delay_max_s,
+            attempts_max=attempts_max,
+        )
+        super().__init__(client.portal, inner)
 
     enqueue = blocking(WorkQueue.enqueue)
     enqueue_op = on_thread(WorkQueue.enqueue_op)
     count = blocking(WorkQueue.count)
     take = entering(WorkQueue.take, BlockingJob)
+    dead_letters = blocking(WorkQueue.dead_letters)
+    requeue = blocking(WorkQueue.requeue)
+    discard = blocking(WorkQueue.discard)
 
 
 class BlockingTransaction(Adapter[Transaction]):

@@ -193,7 +193,9 @@ class AsyncioHold:
         await asyncio.wrap_future(self._portal.submit(self._hold.wait_lost))
 
     async def stop(self, *, revoke: bool) -> None:
-        await asyncio.wrap_future(self._portal.submit(self._hold.stop, revoke=revoke))
+        stopping = asyncio.wrap_future(self._portal.submit(self._hold.stop, revoke=revoke))
+        stopping.add_done_callback(_seen)
+        await asyncio.shield(stopping)  # if it were cancelled before it began, the lease would be renewed forever
 
 
 class AsyncioNode(Client):

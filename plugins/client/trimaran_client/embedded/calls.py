@@ -147,7 +147,3 @@ class EmbeddedCalls:
 
     def call_after(self, delay_s: float, callback: Callable[[], None]) -> Timer:
         return self.node.timers.call_after(delay_s, callback)
-
-    @property
-    def now(self) -> float:
-        return self.node.timers.now

@@ -9,14 +9,16 @@ import trio
 from trimaran.api import messages as pb
 from trimaran.api.call import StreamHandler
 from trimaran.node import Timer
+from trimaran_client import lease_expiry
 from trimaran_client.backend import LEASE_KEEP_ALIVE
 from trimaran_client.embedded.calls import EmbeddedCalls
 from trimaran_client.embedded.task_calls import NO_METADATA, LocalStreamCall
+from trimaran_client.lease_expiry import Expiry
 from trimaran_client.values import LeaseGrant
 
 _REVOKE = "/etcdserverpb.Lease/LeaseRevoke"
-#: A lease is renewed this many times during its TTL; the same as in etcd's clients.
-_RENEWALS_PER_TTL = 3
+#: How often a renewal that is due is checked for its response, or sent again.
+_POLL_S = 0.1
 
 
 def open_renewals(
@@ -37,14 +39,14 @@ class EmbeddedHold:
         self._grant = grant
         self._lost = trio.Event()
         self._stopped = False
-        # Measured from the request: a slow response must not make the lease seem to last longer.
-        self._renewed_at = self._asked_at = calls.now
+        self._expiry = Expiry.of(grant)
+        self._sent_at = 0.0
         self._renewal: LocalStreamCall | None = None
         self._timer = self._later()
 
     @property
     def lost(self) -> bool:
-        return self._lost.is_set()
+        return self._expiry.has_passed
 
     async def wait_lost(self) -> None:
         await self._lost.wait()
@@ -56,21 +58,19 @@ class EmbeddedHold:
             await self._calls.start_unary(_REVOKE, request.SerializeToString())
 
     def _later(self) -> Timer:
-        return self._calls.call_after(self._grant.ttl_s / _RENEWALS_PER_TTL, self._renew)
+        due_in_s = 0.0 if self._renewal else self._expiry.renewal_due_at(self._grant.ttl_s) - lease_expiry.now()
+        return self._calls.call_after(max(due_in_s, _POLL_S), self._renew)
 
     def _renew(self) -> None:
-        """Check the result of the last renewal, and send the next one."""
-        self._collect()
-        if self._stopped:
-            return
-        if self._calls.now - self._renewed_at >= self._grant.ttl_s:
+        """Send a renewal, or check the result of the one that was sent."""
+        if self.lost:
             self.lose()
             return
         if self._renewal is None:
-            self._asked_at = self._calls.now
+            self._sent_at = lease_expiry.now()
             self._renewal, handler = open_renewals(self._calls)
             handler.on_message(pb.LeaseKeepAliveRequest(ID=self._grant.id).SerializeToString())
-            self._collect()
+        self._collect()
         if not self._stopped:
             self._timer = self._later()
 
@@ -84,11 +84,12 @@ class EmbeddedHold:
         if response is None:
             return  # a failed renewal is retried: the lease is lost only after its TTL
         if pb.LeaseKeepAliveResponse.FromString(response).TTL > 0:
-            self._renewed_at = self._asked_at
+            self._expiry.extend(self._sent_at, self._grant.ttl_s)
         else:
             self.lose()
 
     def lose(self) -> None:
+        self._expiry.end()
         self._lost.set()
         self._give_up()
 

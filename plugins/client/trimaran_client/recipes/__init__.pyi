@@ -35,6 +35,8 @@ from trimaran_client.recipes.election import Election as Election
 from trimaran_client.recipes.election import Leader as Leader
 from trimaran_client.recipes.election import Leadership as Leadership
 from trimaran_client.recipes.election import LeadershipLost as LeadershipLost
+from trimaran_client.recipes.job import Job as Job
+from trimaran_client.recipes.job import JobLost as JobLost
 from trimaran_client.recipes.leasing_kv import LeasingClient as LeasingClient
 from trimaran_client.recipes.leasing_kv import leasing as leasing
 from trimaran_client.recipes.mirror import Copy as Copy
@@ -66,8 +68,7 @@ from trimaran_client.recipes.transactional import Isolation as Isolation
 from trimaran_client.recipes.transactional import TooManyConflicts as TooManyConflicts
 from trimaran_client.recipes.transactional import Transaction as Transaction
 from trimaran_client.recipes.transactional import stm as stm
-from trimaran_client.recipes.work_queue import Job as Job
-from trimaran_client.recipes.work_queue import JobLost as JobLost
+from trimaran_client.recipes.work_queue import DeadLetter as DeadLetter
 from trimaran_client.recipes.work_queue import WorkQueue as WorkQueue
 from trimaran_tools.snapshot_file import RestoreError as RestoreError
 from trimaran_tools.snapshot_file import SnapshotStatus as SnapshotStatus

@@ -38,6 +38,7 @@ from trimaran_client.recipes.prefix_feed import PAGE_SIZE, Changes, PrefixConten
 from trimaran_client.recipes.signal import Notifier
 from trimaran_client.requests import Get, KeyLike, encode_key
 from trimaran_client.tasks import Tasks
+from trimaran_client.timeouts import one_call
 from trimaran_client.values import Event, EventKind, KeyValue
 
 if TYPE_CHECKING:
@@ -118,8 +119,9 @@ class Cache:
         """Returns after the prefix was read. Raises ApiError, TooLarge."""
         with self._lifetime.opening():
             try:
+                first = await self._following.next()
                 self._by_goals = await reports_progress_early(self._client)
-                self._take(await self._following.next())
+                self._take(first)
             except BaseException:
                 await self._following.__aexit__(None, None, None)
                 raise
@@ -163,11 +165,12 @@ class Cache:
         """Linearizable. Asks the server for the key without its value; usually the copy already has that state."""
         encoded = self._checked_key(key)
         self._check()
-        page = await self._client.request(Get(encoded, keys_only=True))
-        if page.kvs:
-            await self._until(lambda: self._has(encoded, page.kvs[0].mod_revision))
-        else:
-            await self._until(lambda: not self._has_older(encoded, page.revision))
+        with one_call(self._client.backend, "the read"):
+            page = await self._client.request(Get(encoded, keys_only=True))
+            if page.kvs:
+                await self._until(lambda: self._has(encoded, page.kvs[0].mod_revision))
+            else:
+                await self._until(lambda: not self._has_older(encoded, page.revision))
         return self._kvs.get(encoded)
 
     def _has(self, key: bytes, mod_revision: int) -> bool:

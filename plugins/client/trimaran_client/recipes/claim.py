@@ -3,8 +3,9 @@
 Creates, watches and deletes such keys, so that a cancelled, rejected or timed-out attempt leaves no key behind.
 A lock or a leadership is a claim that has become the first.
 
-Invariants: after a failed `enter`, or after `leave`, the key is deleted, or expires with the lease if the server could
-not be reached. A claim whose key was deleted is lost permanently, even if another client creates the key again.
+Invariants: after a failed `enter`, or after `leave`, the key is deleted; if the server could not be reached, the
+session keeps trying. `check` fails from the moment at which the key may be gone: when its deletion is requested, or the
+lease's time has passed. A claim whose key was deleted is lost permanently, even if another client creates it again.
 Source: etcd client/v3/concurrency/mutex.go, election.go and client/v3/experimental/recipes/key.go (keys and their
 order).
 """
@@ -12,7 +13,7 @@ order).
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from functools import partial
@@ -28,7 +29,8 @@ from trimaran_client.recipes.loss import Loss
 from trimaran_client.recipes.session import SessionLost
 from trimaran_client.recipes.shielded import ShieldedCall
 from trimaran_client.recipes.waiting import until_deleted, until_first
-from trimaran_client.requests import Compare, Delete, Get, Key, Put, SortBy, Txn
+from trimaran_client.requests import Compare, Delete, Get, Key, Op, Put, SortBy, Txn
+from trimaran_client.timeouts import left_s, one_call
 from trimaran_client.values import KeyValue, RangePage, TxnResult
 
 if TYPE_CHECKING:
@@ -48,7 +50,8 @@ class Claim:
         self.create_revision = create_revision
         self.left = False
         self._what = what
-        self._loss = Loss(lost_error)
+        self._is_leaving = False
+        self._loss = Loss(lost_error, self._expired)
         self._watching = anyio.CancelScope()
         session.add(self, self._watch)
 
@@ -79,8 +82,12 @@ class Claim:
         return self._loss.cancelling()
 
     def _check_not_left(self) -> None:
-        if self.left and not self.lost:
+        if (self.left or self._is_leaving) and not self.lost:
             raise NotOpen(f"{self._what} is no longer held: it was released")
+
+    def _expired(self) -> str | None:
+        text = None if self.left else self.session.expired()
+        return text and f"{self._what} is lost: its {text}"
 
     def session_lost(self, text: str) -> None:
         self._loss.report(f"{self._what} is lost: its {text}")
@@ -103,15 +110,27 @@ class Claim:
         self._loss.check()
 
     async def leave(self) -> None:
-        """Delete the key, even if cancelled. Raises ApiError or TimeoutError; it can then be called again."""
+        """Delete the key, even if cancelled. Raises ApiError; it can then be called again."""
+        await self._leave()
+
+    async def _leave(self, *ops: Op) -> TxnResult:
+        """`ops` run in the same transaction, if the claim is still held. With them, a failure is not retried."""
+        self._loss.notice()
         self._watching.cancel()
-        deletion = ShieldedCall(lambda: self.session.client.txn(compare=[self.held], success=[Delete(self.key)]))
+        was_leaving, self._is_leaving = self._is_leaving, True
+        delete = partial(self.session.client.txn, compare=[self.held], success=[*ops, Delete(self.key)])
+        deletion = ShieldedCall(delete)
         try:
-            await deletion.run()
+            return await deletion.run()
         finally:
             if deletion.result is not None:
                 self.left = True
+            elif not self.left:
+                self.lose("its release may have been applied")
+            if not was_leaving:  # afterwards, the key may belong to another claim
                 self.session.forget(self.key)
+                if not self.left and not ops:
+                    self.session.delete_later(self.key, delete)
 
     async def end_block(self, error: BaseException | None) -> None:
         """The block that holds the claim ends with `error`. An orphaned session keeps the key for its successor."""
@@ -126,11 +145,8 @@ class Claim:
         """Call `leave` while `error` is raised; a failure of `leave` becomes a note and does not replace `error`."""
         try:
             await self.leave()
-        except (ApiError, TimeoutError) as failed:
-            self.session.forget(self.key)
-            error.add_note(
-                f"{self._what}: its key could not be deleted ({failed!r}); it expires with the session's lease"
-            )
+        except ApiError as failed:
+            error.add_note(f"{self._what}: its key could not be deleted yet ({failed!r})")
 
     async def _watch(self) -> None:
         with self._watching:
@@ -165,7 +181,7 @@ async def enter(
     request = Txn(tuple(compare), (Put(key, value, session.lease_id), first), (Get(key), first))
 
     async def make() -> Entered | None:
-        result = await _until_known(lambda: session.client.backend.txn(request))
+        result = await _until_known(session, request)
         oldest = _only(result, 1)
         if result:
             assert oldest is not None
@@ -191,7 +207,7 @@ async def enter_unique(session: Session, prefix: bytes, lost_error: type[ApiErro
 
 async def _make_unique(session: Session, key: bytes, lost_error: type[ApiError], what: str) -> Claim | None:
     request = Txn((Key(key).version == 0,), (Put(key, b"", session.lease_id),), (Get(key),))
-    result = await _until_known(lambda: session.client.backend.txn(request))
+    result = await _until_known(session, request)
     if result:
         return Claim(session, key, result.revision, lost_error, what)
     found = _only(result, 0)
@@ -202,16 +218,24 @@ async def _make_unique(session: Session, key: bytes, lost_error: type[ApiError],
 
 async def _reserved(session: Session, key: bytes, make: Callable[[], Awaitable[T | None]]) -> T | None:
     """Create a claim on `key`. If that fails, make sure that no key remains."""
+    with one_call(session.client.backend, f"creating {key.decode(errors='backslashreplace')}"):
+        await session.until_cleared(key)
+        return await _create(session, key, make)
+
+
+async def _create(session: Session, key: bytes, make: Callable[[], Awaitable[T | None]]) -> T | None:
     session.check()
+    lease_id = session.lease_id
     session.reserve(key)
     made = None
     try:
         made = await make()
     except LeaseNotFound:
-        session.lose()
-        raise SessionLost(f"the session's lease {session.lease_id:x} no longer exists") from None
+        if lease_id == session.lease_id:
+            session.lose()
+        raise SessionLost(f"the session's lease {lease_id:x} no longer exists") from None
     except BaseException as error:
-        await _remove(session, key, error)
+        await _remove(session, key, lease_id, error)
         raise
     finally:
         if made is None:
@@ -219,23 +243,44 @@ async def _reserved(session: Session, key: bytes, make: Callable[[], Awaitable[T
     return made
 
 
-async def _until_known(call: Callable[[], Awaitable[TxnResult]]) -> TxnResult:
-    """Retry the call, which must be idempotent, until its result is known. Can be cancelled between attempts."""
+async def _until_known(session: Session, request: Txn) -> TxnResult:
+    """Retry the request, which must be idempotent, until its result is known. Can be cancelled between attempts."""
+    lease_id = session.lease_id
     while True:
         await anyio.lowlevel.checkpoint_if_cancelled()
         try:
-            return await ShieldedCall(call).run()
+            result = await ShieldedCall(partial(session.client.backend.txn, request)).run()
         except TimeoutError:
-            continue
+            if left_s() <= 0:
+                raise
+        else:
+            if session.lease_id != lease_id:  # another task has restarted the session, which revoked the lease
+                raise LeaseNotFound
+            return result
 
 
-async def _remove(session: Session, key: bytes, error: BaseException) -> None:
+async def _remove(session: Session, key: bytes, lease_id: int, error: BaseException) -> None:
     """Delete the session's key, if it exists."""
-    compare: Sequence[Compare] = [Key(key).lease == session.lease_id]
+
+    async def delete_version(create_revision: int) -> TxnResult:
+        compare = [Key(key).create_revision == create_revision]
+        return await session.client.txn(compare=compare, success=[Delete(key)], failure=[Get(key)])
+
+    async def delete() -> TxnResult:
+        # Only by revision: a request that is applied late must not delete the key of the next attempt. The first
+        # request only finds the revision, but as a write it cannot overtake a creation that is already in the log.
+        result = await delete_version(0)
+        found = None if result else _only(result, 0)
+        return await delete_version(found.create_revision) if found and found.lease == lease_id else result
+
+    deletion = ShieldedCall(delete)
     try:
-        await ShieldedCall(lambda: session.client.txn(compare=compare, success=[Delete(key)])).run()
-    except (ApiError, TimeoutError) as failed:
-        error.add_note(f"{key!r} could not be deleted ({failed!r}); if created, it expires with the session's lease")
+        await deletion.run()
+    except ApiError as failed:
+        error.add_note(f"{key!r} may have been created, and could not be deleted yet ({failed!r})")
+    finally:
+        if deletion.result is None:
+            session.delete_later(key, delete)
 
 
 def _only(result: TxnResult, index: int) -> KeyValue | None:

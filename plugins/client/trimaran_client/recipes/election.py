@@ -19,9 +19,10 @@ import anyio
 
 from trimaran.api.errors import Compacted, ElectionNoLeader, ElectionNotLeader
 from trimaran_client.recipes.claim import Claim, enter
-from trimaran_client.recipes.deadline import first_of, within
+from trimaran_client.recipes.deadline import first_of, responding_within, within
 from trimaran_client.recipes.session import TTL_S, Session
 from trimaran_client.requests import Compare, KeyLike, Put, encode_key
+from trimaran_client.timeouts import one_call
 from trimaran_client.values import EventKind, KeyValue
 
 if TYPE_CHECKING:
@@ -169,26 +170,25 @@ class Campaign:
         if self._own is None:
             assert self._election.session is not None
             return await self._lead(self._election.session)
-        await self._own.__aenter__()
-        try:
-            return await self._lead(self._own)
-        except BaseException as error:
-            await self._own.__aexit__(type(error), error, error.__traceback__)
-            raise
+        with responding_within(self._timeout_s, f"{self._election.what} was not won"):
+            await self._own.__aenter__()
+            try:
+                return await self._lead(self._own)
+            except BaseException as error:
+                await self._own.__aexit__(type(error), error, error.__traceback__)
+                raise
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         assert self._leadership is not None
-        try:
-            await self._leadership.leave(error)
-        finally:
-            if self._own is not None:
-                await self._own.__aexit__(kind, error, trace)
+        leaving = self._leadership.leave(error)
+        await (leaving if self._own is None else self._own.close_after(leaving, error))
 
     async def _lead(self, session: Session) -> Leadership:
         if self._value is None:
-            self._leadership = await self._resume(session)
+            with one_call(session.client.backend, "resume"):
+                self._leadership = await self._resume(session)
         else:
             what = f"{self._election.what} was not won"
             async with within(self._timeout_s, what, session.client, self._election.prefix):

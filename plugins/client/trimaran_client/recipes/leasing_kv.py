@@ -9,7 +9,7 @@ outcome releases the leasing keys of its range, because it may still take effect
 
 All reads are linearizable if every writer of the keys uses a leasing client with the same prefix: a plain client may
 read them, but must not write them. A write costs no more than usual if no other client owns the key. If the owner has
-died, the write waits until the owner's lease has expired.
+died, the write waits until the owner's lease has expired, or until the client's timeout.
 
 A transaction may write as many keys as the server allows operations in one. With a condition or two branches, the
 transaction itself and the keys it writes, in both branches together, count towards this limit.
@@ -29,12 +29,14 @@ import anyio.lowlevel
 from trimaran.api.errors import ApiError, Compacted, LeaseNotFound
 from trimaran.api.keyrange import KeyRange
 from trimaran_client.backend import Backend, View
+from trimaran_client.batching import Batcher
 from trimaran_client.client import Client
 from trimaran_client.recipes.leasing_owned import OwnedKeys, is_cacheable, page_of, spans_of
 from trimaran_client.recipes.leasing_session import GIVE_UP_MAX, REVOKE, LeasingSession
 from trimaran_client.recipes.namespace import Prefix
 from trimaran_client.recipes.session import TTL_S
 from trimaran_client.requests import Compare, Get, Key, KeyLike, Op, Put, Txn, encode_key
+from trimaran_client.timeouts import one_call
 from trimaran_client.values import KeyValue, OpResult, PutResult, RangePage, TxnResult
 
 #: The number of local reads before one lets other tasks run.
@@ -55,6 +57,7 @@ class LeasingBackend(View):
         self._owned = owned
         self._session = session
         self._client = Client(inner)
+        self._batcher: Batcher[KeyValue] = Batcher(lambda kv: 2 * len(kv.key), GIVE_UP_MAX)
         self._reads = 0
 
     def over(self, inner: Backend) -> LeasingBackend:
@@ -81,7 +84,8 @@ class LeasingBackend(View):
         key = encode_key(request.key)
         if request.serializable or not self._session.may_acquire(key):
             return await self._ask(request)
-        return await self._acquire(key, request)
+        with one_call(self.inner, "the read"):
+            return await self._acquire(key, request)
 
     async def _maybe_yield(self) -> None:
         self._reads += 1
@@ -157,14 +161,15 @@ class LeasingBackend(View):
         # limit.
         flat = isinstance(op, Txn) and not op.compare and not op.failure
         ops = op.success if isinstance(op, Txn) and flat else (op,)
-        while True:
-            result = await self._try_write(ops, spans)
-            if result.succeeded:
-                done = result if flat else result.results[0]
-                if isinstance(done, PutResult):
-                    return done._replace(revision=result.revision)
-                return replace(done, revision=result.revision)
-            await self._free(spans, result)
+        with one_call(self.inner, "the write"):
+            while True:
+                result = await self._try_write(ops, spans)
+                if result.succeeded:
+                    done = result if flat else result.results[0]
+                    if isinstance(done, PutResult):
+                        return done._replace(revision=result.revision)
+                    return replace(done, revision=result.revision)
+                await self._free(spans, result)
 
     async def _try_write(self, ops: tuple[Op, ...], spans: tuple[KeyRange, ...]) -> TxnResult:
         """Write if no other client owns a key of the range; otherwise read the leasing keys that prevent it."""
@@ -235,9 +240,11 @@ class LeasingBackend(View):
 
     async def _revoke(self, leasing_kvs: list[KeyValue]) -> None:
         """Ask all owners concurrently, then wait for each."""
-        for at in range(0, len(leasing_kvs), GIVE_UP_MAX):
-            some = leasing_kvs[at : at + GIVE_UP_MAX]
-            asked = await self.inner.txn(Txn(success=tuple(_revoking(kv) for kv in some)))
+        while leasing_kvs:
+            some, asked = await self._batcher.send_first(
+                leasing_kvs, lambda batch: self.inner.txn(Txn(success=tuple(map(_revoking, batch))))
+            )
+            del leasing_kvs[: len(some)]
             for kv, result in zip(some, asked.results, strict=True):
                 if isinstance(result, TxnResult) and result.succeeded:
                     await self._wait_deleted(kv.key, asked.revision)

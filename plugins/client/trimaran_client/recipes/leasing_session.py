@@ -17,6 +17,10 @@ import anyio
 from anyio.abc import TaskGroup
 
 from trimaran.api.errors import ApiError, LeaseNotFound
+from trimaran_client import lease_expiry
+from trimaran_client.batching import Batcher
+from trimaran_client.detached import detached
+from trimaran_client.lease_expiry import RENEWALS_PER_TTL, Expiry
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.recipes.leasing_owned import OwnedKeys
 from trimaran_client.recipes.signal import Notifier
@@ -38,7 +42,6 @@ RETRY_S = 0.5
 LEAVE_S = 5.0
 #: The number of leasing keys deleted in one transaction; a server allows 128 operations.
 GIVE_UP_MAX = 64
-_RENEWALS_PER_TTL = 3
 #: The fraction of the TTL during which owned keys may be served locally. The rest allows for clock drift,
 #: and for a server that counts a lease's time in heartbeats, and so may end it early by one.
 _OWNING_PER_TTL = 0.9
@@ -52,13 +55,14 @@ class LeasingSession:
         self._ttl_s = ttl_s
         self._background = Tasks()
         self.lifetime = Lifetime("leasing client", "leasing(client, prefix)")
-        self._deadline = float("-inf")
+        self._expiry = Expiry(float("-inf"), 0)
         #: All leases that this client was granted and that may still exist.
         self._leases: set[int] = set()
         self._tasks: TaskGroup | None = None
         self._changed = Notifier()
         self._failure: ApiError | None = None
         self._to_give_up: dict[bytes, int] = {}
+        self._batcher: Batcher[tuple[bytes, int]] = Batcher(lambda item: 2 * len(prefix + item[0]), GIVE_UP_MAX)
         self._wanted = Notifier()
         self._not_before: dict[bytes, float] = {}
 
@@ -87,7 +91,7 @@ class LeasingSession:
     @property
     def valid(self) -> bool:
         """Whether owned keys may be served locally."""
-        return anyio.current_time() < self._deadline
+        return not self._expiry.has_passed
 
     def is_own(self, lease_id: int) -> bool:
         return lease_id in self._leases
@@ -127,14 +131,14 @@ class LeasingSession:
 
     async def _session(self) -> None:
         """Runs until the session is lost. Raises ApiError if it could not start."""
-        asked_at = anyio.current_time()
-        grant = await self._client.lease_grant(self._ttl_s)
+        asked_at = lease_expiry.now()
+        grant = await detached(lambda: self._client.lease_grant(self._ttl_s), self._revoke)
         self._leases.add(grant.id)
         try:
             async with self._client.watch_prefix(self._prefix) as watch, anyio.create_task_group() as tasks:
                 self._tasks = tasks
                 self._owned.begin_session(grant.id)
-                self._deadline = asked_at + grant.ttl_s * _OWNING_PER_TTL
+                self._expiry = Expiry(asked_at, grant.ttl_s * _OWNING_PER_TTL)
                 self._failure = None
                 self._changed.send()
                 tasks.start_soon(self._renew, grant, tasks)
@@ -146,7 +150,7 @@ class LeasingSession:
             await self._revoke(grant)
 
     def _end(self) -> None:
-        self._deadline = float("-inf")
+        self._expiry.end()
         self._owned.end_session()
 
     async def _revoke(self, grant: LeaseGrant) -> None:
@@ -162,13 +166,13 @@ class LeasingSession:
             self._leases.discard(grant.id)
 
     async def _renew(self, grant: LeaseGrant, tasks: TaskGroup) -> None:
-        pause_s = grant.ttl_s / _RENEWALS_PER_TTL
+        pause_s = grant.ttl_s / RENEWALS_PER_TTL
         while True:
             await anyio.sleep(pause_s)
-            asked_at = anyio.current_time()
+            asked_at = lease_expiry.now()
             ttl_s = 0
             try:
-                with anyio.move_on_after(self._deadline - asked_at):
+                with anyio.move_on_after(self._expiry.ends_at - asked_at):
                     ttl_s = await self._client.lease_renew(grant.id)
             except LeaseNotFound:
                 break
@@ -177,8 +181,8 @@ class LeasingSession:
             if not self.valid:
                 break
             if ttl_s > 0:
-                self._deadline = asked_at + ttl_s * _OWNING_PER_TTL
-            pause_s = grant.ttl_s / _RENEWALS_PER_TTL if ttl_s > 0 else RETRY_S
+                self._expiry.extend(asked_at, ttl_s * _OWNING_PER_TTL)
+            pause_s = grant.ttl_s / RENEWALS_PER_TTL if ttl_s > 0 else RETRY_S
         tasks.cancel_scope.cancel()
 
     async def _handle_events(self, watch: Watch, tasks: TaskGroup) -> None:
@@ -204,7 +208,7 @@ class LeasingSession:
                 await self._wanted.wait()
             some = list(self._to_give_up.items())[:GIVE_UP_MAX]
             try:
-                await self._client.txn(success=[self._giving_up(key, revision) for key, revision in some])
+                some, _ = await self._batcher.send_first(some, self._delete)
             except ApiError:
                 await anyio.sleep(RETRY_S)
                 continue
@@ -219,6 +223,9 @@ class LeasingSession:
     async def give_up_now(self, keys: dict[bytes, int]) -> None:
         """Like `give_up`, but waits until it is done. Raises ApiError."""
         items = list(keys.items())
-        for at in range(0, len(items), GIVE_UP_MAX):
-            some = items[at : at + GIVE_UP_MAX]
-            await self._client.txn(success=[self._giving_up(key, revision) for key, revision in some])
+        while items:
+            some, _ = await self._batcher.send_first(items, self._delete)
+            del items[: len(some)]
+
+    async def _delete(self, some: list[tuple[bytes, int]]) -> None:
+        await self._client.txn(success=[self._giving_up(key, revision) for key, revision in some])

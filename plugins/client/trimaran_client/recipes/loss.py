@@ -1,12 +1,13 @@
 """The loss of a lock or another held object: reported once, to all tasks that check it or wait for it.
 
 Owns the event and the cancel scopes; does not know what is lost or who reports it.
-Invariant: it happens at most once, and the first report's message is kept. Used in one event loop only.
+Invariant: it happens at most once, and the first report's message is kept. Used in one event loop, except
+for `happened` and `check`, which change nothing.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 import anyio
@@ -15,17 +16,26 @@ from trimaran.api.errors import ApiError
 
 
 class Loss:
-    """`kind` is the class of the error that is raised."""
+    """`kind` is the class of the error that is raised.
 
-    def __init__(self, kind: type[ApiError]) -> None:
+    `unreported` returns the message of a loss that no task has had the time to report, or None.
+    """
+
+    def __init__(self, kind: type[ApiError], unreported: Callable[[], str | None] = lambda: None) -> None:
         self._kind = kind
+        self._unreported = unreported
         self._text: str | None = None
         self._event = anyio.Event()
         self._scopes: set[anyio.CancelScope] = set()
 
     @property
     def happened(self) -> bool:
-        return self._text is not None
+        return self._text is not None or self._unreported() is not None
+
+    def notice(self) -> None:
+        """Report an unreported loss."""
+        if text := self._unreported():
+            self.report(text)
 
     def report(self, text: str) -> None:
         if self._text is None:
@@ -35,11 +45,12 @@ class Loss:
                 scope.cancel()
 
     async def wait(self) -> None:
+        self.notice()
         await self._event.wait()
 
     def check(self) -> None:
-        if self._text is not None:
-            raise self._kind(self._text)
+        if text := self._text or self._unreported():
+            raise self._kind(text)
 
     @contextmanager
     def cancelling(self) -> Iterator[anyio.CancelScope]:

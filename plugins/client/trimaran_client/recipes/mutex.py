@@ -20,7 +20,7 @@ import anyio
 from trimaran.api.errors import ApiError
 from trimaran_client.lifetime import NotOpen
 from trimaran_client.recipes.claim import Claim, enter
-from trimaran_client.recipes.deadline import within
+from trimaran_client.recipes.deadline import responding_within, within
 from trimaran_client.recipes.session import TTL_S, Session
 from trimaran_client.requests import Compare, KeyLike, encode_key
 
@@ -90,8 +90,8 @@ class Mutex:
     async def release(self) -> None:
         """Delete the key, so that the next client gets the lock. Completes even if cancelled.
 
-        Releasing a lost lock is not an error. Raises ApiError or TimeoutError if the server does not respond: then
-        release it again, or leave the session.
+        Releasing a lost lock is not an error. Raises ApiError if the server does not respond. The lock then counts
+        as lost, and the session keeps trying to delete its key.
         """
         claim = self._held()
         try:
@@ -121,7 +121,7 @@ class Mutex:
 
     @property
     def lost(self) -> bool:
-        """Whether it was acquired and then lost. A watch of its key reports this immediately."""
+        """Whether it was acquired and then lost. Compares the lease's deadline with the clock."""
         return self._claim is not None and self._claim.lost
 
     async def wait_lost(self) -> None:
@@ -161,21 +161,19 @@ class OwnSessionMutex:
         self._timeout_s = timeout_s
 
     async def __aenter__(self) -> Mutex:
-        await self._session.__aenter__()
-        try:
-            await self._mutex.acquire(timeout_s=self._timeout_s)
-        except BaseException as error:
-            await self._session.__aexit__(type(error), error, error.__traceback__)
-            raise
+        with responding_within(self._timeout_s, f"{self._mutex._what} was not acquired"):
+            await self._session.__aenter__()
+            try:
+                await self._mutex.acquire(timeout_s=self._timeout_s)
+            except BaseException as error:
+                await self._session.__aexit__(type(error), error, error.__traceback__)
+                raise
         return self._mutex
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        try:
-            await self._mutex.__aexit__(kind, error, trace)
-        finally:
-            await self._session.__aexit__(kind, error, trace)
+        await self._session.close_after(self._mutex.__aexit__(kind, error, trace), error)
 
     if not TYPE_CHECKING:  # a type checker would accept any name
 

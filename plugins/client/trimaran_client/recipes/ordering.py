@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 from trimaran.api.errors import ApiError, FutureRev, StatusCode
 from trimaran_client.backend import Backend, View, WatchStream
 from trimaran_client.requests import Get, Op, Txn, WatchFrom, reads_only
+from trimaran_client.timeouts import one_call
 from trimaran_client.values import OpResult, WatchBatch
 
 if TYPE_CHECKING:
@@ -79,7 +80,8 @@ class OrderedBackend(View):
 
     async def do(self, op: Op, *, endpoint: str | None = None) -> OpResult:
         if endpoint is None and reads_only(op):
-            return await self._read(op)
+            with one_call(self.inner, "the ordered read"):
+                return await self._read(op)
         bound = self.seen.revision
         result = await self.inner.do(op, endpoint=endpoint)
         if isinstance(op, Txn) and result.revision < bound:

@@ -10,6 +10,7 @@ import anyio
 
 from trimaran.api.errors import ApiError, StatusCode, Stopped
 from trimaran_client.closed import ClientClosed
+from trimaran_client.timeouts import left_s
 
 if TYPE_CHECKING:
     from trimaran_client.client import Client
@@ -33,6 +34,6 @@ async def retry_during_outage(client: Client, call: Callable[[], Awaitable[T]], 
         try:
             return await call()
         except ApiError as error:
-            if not is_outage(client, error) or anyio.current_time() >= deadline:
+            if not is_outage(client, error) or anyio.current_time() >= deadline or left_s() <= 0:
                 raise
         await anyio.sleep(min(RETRY_S, max(0.0, deadline - anyio.current_time())))

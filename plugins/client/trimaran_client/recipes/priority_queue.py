@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from trimaran_client.recipes.queue import take
 from trimaran_client.requests import Get, Key, KeyLike, Put, encode_key, prefix_bounds
+from trimaran_client.timeouts import one_call
 
 if TYPE_CHECKING:
     from trimaran_client.client import Client
@@ -36,13 +37,14 @@ class PriorityQueue:
         base = b"__" + prefix
         start, end = prefix_bounds(prefix + b"/")
         last = Get(start, end, limit=1, order="descend", keys_only=True)
-        while True:
-            page = await self._client.request(last)
-            number = int(page.kvs[0].key.rpartition(b"/")[2]) + 1 if page.kvs else 0
-            key = prefix + b"/%016d" % number
-            unchanged = Key(base).mod_revision < page.revision + 1
-            if await self._client.txn(compare=[unchanged], success=[Put(base), Put(key, value)]):
-                return key
+        with one_call(self._client.backend, "enqueue"):
+            while True:
+                page = await self._client.request(last)
+                number = int(page.kvs[0].key.rpartition(b"/")[2]) + 1 if page.kvs else 0
+                key = prefix + b"/%016d" % number
+                unchanged = Key(base).mod_revision < page.revision + 1
+                if await self._client.txn(compare=[unchanged], success=[Put(base), Put(key, value)]):
+                    return key
 
     async def dequeue(self, *, timeout_s: float | None = None) -> bytes:
         """Take the value with the lowest priority number; waits for one if the queue is empty.

@@ -15,10 +15,11 @@ from typing import TYPE_CHECKING
 
 import anyio
 
-from trimaran.api.errors import ApiError
+from trimaran.api.errors import ApiError, DeadlineExceeded
 from trimaran_client.recipes.shielded import ShieldedCall
 from trimaran_client.recipes.waiting import until_put_under
 from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, SortBy, encode_key, prefix_bounds
+from trimaran_client.timeouts import one_call
 from trimaran_client.values import KeyValue
 
 if TYPE_CHECKING:
@@ -32,6 +33,10 @@ class QueueEmpty(Exception):
     """No value arrived within the timeout, and none was taken."""
 
 
+class _QueueUnread(QueueEmpty, DeadlineExceeded):
+    """The timeout passed before the queue could be read."""
+
+
 class Queue:
     """First in, first out: `await queue.enqueue(b"job")`, `job = await queue.dequeue()`."""
 
@@ -41,15 +46,16 @@ class Queue:
 
     async def enqueue(self, value: bytes) -> bytes:
         """Append a value; returns its key. If it is cancelled, the value may or may not be in the queue."""
-        while True:
-            key = self._prefix + b"/%d" % time.time_ns()
-            if await self._client.txn(compare=[Key(key).version == 0], success=[Put(key, value)]):
-                return key
+        with one_call(self._client.backend, "enqueue"):
+            while True:
+                key = self._prefix + b"/%d" % time.time_ns()
+                if await self._client.txn(compare=[Key(key).version == 0], success=[Put(key, value)]):
+                    return key
 
     async def dequeue(self, *, timeout_s: float | None = None) -> bytes:
         """Take the oldest value; waits for one if the queue is empty. A cancelled call takes none.
 
-        Raises QueueEmpty after `timeout_s`. Raises TimeoutError if the server did not confirm whether a value was
+        Raises QueueEmpty after `timeout_s`. Raises DeadlineExceeded if the server did not confirm whether a value was
         taken; that value may be lost.
         """
         return await take(self._client, self._prefix + b"/", by="mod_revision", timeout_s=timeout_s)
@@ -57,20 +63,18 @@ class Queue:
 
 async def take(client: Client, prefix: bytes, *, by: SortBy, timeout_s: float | None) -> bytes:
     """Take the first value under `prefix`, sorted `by`."""
+    name = prefix.decode(errors="backslashreplace")
+    request, has_responded = Get(*prefix_bounds(prefix), limit=1, sort_by=by), False
     with anyio.move_on_after(timeout_s):
-        return await _take(client, prefix, by)
-    raise QueueEmpty(f"nothing was added to {prefix.decode(errors='backslashreplace')} within {timeout_s:g} s")
-
-
-async def _take(client: Client, prefix: bytes, by: SortBy) -> bytes:
-    start, end = prefix_bounds(prefix)
-    request = Get(start, end, limit=1, sort_by=by)
-    while True:
-        page = await client.request(request)
-        if not page.kvs:
-            await until_put_under(client, prefix, page.revision + 1)
-        elif await _claimed(client, page.kvs[0]):
-            return page.kvs[0].value
+        while True:
+            page, has_responded = await client.request(request), True
+            if not page.kvs:
+                await until_put_under(client, prefix, page.revision + 1)
+            elif await _claimed(client, page.kvs[0]):
+                return page.kvs[0].value
+    if timeout_s and not has_responded:
+        raise _QueueUnread(f"nothing was taken from {name} within {timeout_s:g} s: the cluster did not respond")
+    raise QueueEmpty(f"nothing was added to {name} within {timeout_s:g} s")
 
 
 async def _claimed(client: Client, kv: KeyValue) -> bool:
@@ -88,5 +92,5 @@ async def _put_back(client: Client, kv: KeyValue, error: BaseException) -> None:
     put = Put(kv.key, kv.value, kv.lease)
     try:
         await ShieldedCall(lambda: client.txn(compare=[Key(kv.key).missing], success=[put])).run()
-    except (ApiError, TimeoutError) as failed:
+    except ApiError as failed:
         error.add_note(f"{kv.key!r} was taken from the queue and could not be put back ({failed!r})")

@@ -16,11 +16,12 @@ from types import TracebackType
 import anyio
 
 from trimaran_client.lifetime import Lifetime
-from trimaran_client.recipes import shielded
 from trimaran_client.recipes.claim import Claim, enter_unique
+from trimaran_client.recipes.deadline import responding_within
 from trimaran_client.recipes.mutex import LockLost
 from trimaran_client.recipes.session import Session
 from trimaran_client.requests import Get, KeyLike, encode_key, prefix_bounds
+from trimaran_client.timeouts import shared_deadline
 from trimaran_client.values import RangePage, WatchCompacted
 
 
@@ -42,20 +43,21 @@ class Permit:
         self._what = f"semaphore {self._name.decode(errors='backslashreplace')}"
         self._lifetime = Lifetime("permit", "client.semaphore(...)")
         self._held = AsyncExitStack()
-        self._obstacle = "the cluster did not respond"
 
     async def __aenter__(self) -> Claim:
         deadline = anyio.current_time() + self._timeout_s
-        with self._lifetime.opening():
+        with self._lifetime.opening(), responding_within(self._timeout_s, f"{self._what} was not acquired"):
             async with AsyncExitStack() as stack:
                 session = await stack.enter_async_context(self._session)
-                # However short the timeout is, there is time to find out whether a permit is free.
-                with anyio.CancelScope(deadline=max(deadline, anyio.current_time() + shielded.WITHIN_S)) as scope:
+                self._backend = session.client.backend
+                with anyio.CancelScope() as scope:  # gets its deadline when no permit is free
                     claim = await enter_unique(session, self._name, LockLost, self._what)
                     stack.push_async_exit(partial(_release, claim))
                     await claim.wait_turn(partial(self._wait, claim, scope, deadline))
                 if scope.cancelled_caught:
-                    raise TimeoutError(f"{self._what} was not acquired within {self._timeout_s:g} s: {self._obstacle}")
+                    raise TimeoutError(
+                        f"{self._what} was not acquired within {self._timeout_s:g} s: all {self._limit} permits are held"
+                    )
                 self._held = stack.pop_all()
         return claim
 
@@ -63,14 +65,15 @@ class Permit:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._lifetime.close()
-        await self._held.__aexit__(kind, error, trace)
+        with shared_deadline(self._backend):
+            await self._held.__aexit__(kind, error, trace)
 
     async def _wait(self, claim: Claim, scope: anyio.CancelScope, deadline: float) -> None:
         start, end = prefix_bounds(self._name + b"/")
         before = claim.create_revision - 1
         request = Get(start, end, self._limit, sort_by="create_revision", order="descend", max_create_revision=before)
         while len(earlier := await claim.session.client.request(request)) == self._limit:
-            scope.deadline, self._obstacle = deadline, f"all {self._limit} permits are held"
+            scope.deadline = deadline
             await self._until_one_leaves(claim, earlier)
 
     async def _until_one_leaves(self, claim: Claim, earlier: RangePage) -> None:

@@ -11,7 +11,8 @@ Source: etcd client/v3/concurrency/session.go (behaviour).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+import logging
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 from types import TracebackType
@@ -25,6 +26,7 @@ from trimaran_client.lifetime import Lifetime
 from trimaran_client.recipes.loss import Loss
 from trimaran_client.recipes.outage import retry_during_outage
 from trimaran_client.tasks import Tasks
+from trimaran_client.timeouts import shared_deadline
 
 if TYPE_CHECKING:
     from trimaran_client.client import Client
@@ -36,6 +38,7 @@ if TYPE_CHECKING:
 
 #: etcd's default for a session.
 TTL_S = 60
+_LOG = logging.getLogger("trimaran.client")
 
 
 class SessionLost(LeaseLost):
@@ -59,10 +62,12 @@ class Session:
         self.client = client
         self.orphaned = False
         self._lease = HeldLease(client.backend, ttl_s, lease_id, revoke=True, existing=lease_id != 0)
-        self._loss = Loss(SessionLost)
+        self._loss = Loss(SessionLost, self.expired)
         self._tasks = Tasks()
         self._lifetime = Lifetime("session", "client.session(ttl_s=...)")
         self._claims: dict[bytes, Claim | None] = {}
+        #: Keys that are being deleted in the background, each with the event for that.
+        self._deleting: dict[bytes, anyio.Event] = {}
         self._restarting = anyio.Lock()
 
     async def __aenter__(self) -> Session:
@@ -74,6 +79,7 @@ class Session:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        self._loss.notice()
         self._lifetime.close()
         self._lose_claims("session is closed")  # other tasks may still hold them
         try:
@@ -101,8 +107,6 @@ class Session:
 
     def check(self) -> None:
         """Raise SessionLost if the session is lost."""
-        if self._lifetime.is_open and self._lease.lost:
-            self._lose(self._gone)
         self._loss.check()
         self._lifetime.check()
 
@@ -120,7 +124,7 @@ class Session:
         """Stop renewing the lease, and keep it and its keys at the end of the block.
 
         For a successor that uses `lease_id` before the TTL expires. The session then counts as lost. Its locks and
-        leaderships do not, as long as their keys exist, and exiting their blocks keeps the keys too.
+        leaderships do so when the TTL has passed, and exiting their blocks keeps their keys.
         """
         self._lifetime.check()
         self.orphaned = True
@@ -151,7 +155,7 @@ class Session:
             if not self._lifetime.is_open:  # another task has closed the session meanwhile
                 await lease.__aexit__(None, None, None)
             self._lifetime.check()
-            self._lease, self._loss = lease, Loss(SessionLost)
+            self._lease, self._loss = lease, Loss(SessionLost, self.expired)
             self._tasks.start_soon(self._notice, lease)
 
     async def _exists(self, lease_id: int) -> bool:
@@ -200,6 +204,41 @@ class Session:
     def forget(self, key: bytes) -> None:
         self._claims.pop(key, None)
 
+    def delete_later(self, key: bytes, delete: Callable[[], Awaitable[object]]) -> None:
+        """Repeat `delete` in the background until it succeeds: the key would block others as long as the lease lives."""
+        if self._lifetime.is_open and key not in self._deleting:
+            self._deleting[key] = anyio.Event()
+            self._tasks.start_soon(self._delete, key, delete)
+
+    async def _delete(self, key: bytes, delete: Callable[[], Awaitable[object]]) -> None:
+        try:
+            with suppress(SessionLost), self._loss.cancelling():
+                await retry_during_outage(self.client, delete)
+        except ApiError as error:
+            _LOG.warning("%r could not be deleted, and stays until its session ends: %s", key, error)
+        finally:
+            self._deleting.pop(key).set()
+
+    async def until_cleared(self, key: bytes) -> None:
+        """Wait for `delete_later`. A new claim must not take over a key whose deletion may still be applied."""
+        while key in self._deleting:
+            await self._deleting[key].wait()
+
+    async def close_after(self, release: Awaitable[None], error: BaseException | None) -> None:
+        """End a block that has this session for one claim: both steps share the client's timeout."""
+        with shared_deadline(self.client.backend):
+            try:
+                await release
+            except BaseException as failed:
+                error = failed
+                raise
+            finally:
+                await self.__aexit__(type(error) if error else None, error, None)
+
+    def expired(self) -> str | None:
+        """The message for the loss of the lease, by the clock at this moment; None if it is not lost."""
+        return self._gone if self._lifetime.is_open and self._lease.lost else None
+
     def lose(self) -> None:
         """Called when a server's response shows that the lease does not exist."""
         self._lose(self._gone)
@@ -216,7 +255,7 @@ class Session:
         self._lose_claims(text)
 
     def _lose_claims(self, text: str) -> None:
-        if not self.orphaned:
+        if not (self.orphaned and self._lifetime.is_open):
             for claim in self._claims.values():
                 if claim is not None:
                     claim.session_lost(text)

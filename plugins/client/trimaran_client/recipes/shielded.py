@@ -11,6 +11,9 @@ from typing import Generic, TypeVar
 
 import anyio
 
+from trimaran.api.errors import DeadlineExceeded
+from trimaran_client.timeouts import REPORT_S, CallTimeout, left_s
+
 T = TypeVar("T")
 
 #: The longest that a cancelled task is delayed. A working cluster responds sooner, even during an election; if it does
@@ -28,7 +31,7 @@ class ShieldedCall(Generic[T]):
         self._error: Exception | None = None
 
     async def run(self) -> T:
-        """Raises the call's error, or TimeoutError if it did not end in time; its request may still take effect."""
+        """Raises the call's error, or CallTimeout if it did not end in time; its request may still take effect."""
         with anyio.CancelScope(shield=True):
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(self._run)
@@ -38,8 +41,13 @@ class ShieldedCall(Generic[T]):
         return self.result
 
     async def _run(self) -> None:
+        within_s = min(self._within_s, max(left_s(), 0) + REPORT_S)
         try:
-            with anyio.fail_after(self._within_s, shield=True):
+            with anyio.move_on_after(within_s, shield=True):
                 self.result = await self._call()
+                return
+            self._error = CallTimeout(f"no response within {within_s:.2g} s; the request may have been applied")
+        except DeadlineExceeded as error:
+            self._error = CallTimeout(error.text)
         except Exception as error:  # raised again in `run`, so that no group wraps it
             self._error = error

@@ -10,6 +10,7 @@ Source: etcd client/v3/concurrency/stm.go (levels and comparisons).
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
@@ -18,7 +19,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import anyio
 
-from trimaran.api.errors import Compacted
+from trimaran.api.errors import Compacted, DeadlineExceeded
 from trimaran_client.requests import Compare, Delete, Get, Key, KeyLike, Put, encode_key
 from trimaran_client.values import KeyValue, RangePage, TxnResult
 
@@ -66,17 +67,24 @@ class Isolation(Enum):
 class TooManyConflicts(Exception):
     """In each attempt, other clients wrote keys that the transaction had read. Nothing was written."""
 
+    _LIMIT = "attempts_max"
+
     def __init__(self, attempts: int, keys: Sequence[bytes]) -> None:
         self.attempts = attempts
         self.keys = tuple(keys)
         shown = ", ".join(key.decode(errors="backslashreplace") for key in self.keys[:8])
         super().__init__(
             f"the transaction conflicted in all {attempts} attempts, on some of {shown}: read fewer keys that "
-            "other clients write, or raise attempts_max"
+            f"other clients write, or raise {self._LIMIT}"
         )
 
     def __reduce__(self) -> tuple[object, ...]:
-        return TooManyConflicts, (self.attempts, self.keys)
+        return type(self), (self.attempts, self.keys)
+
+
+class _ConflictsUntilTimeout(TooManyConflicts, DeadlineExceeded):
+    retry_safe = True
+    _LIMIT = "the client's timeout_s"
 
 
 async def stm(
@@ -96,15 +104,23 @@ async def stm(
     Raises TooManyConflicts after `attempts_max`, and TooManyOps if it reads or writes more keys than a transaction of
     the store may have. If the commit raises an ApiError, `retry_safe` is true if it was definitely not applied. If it
     is cancelled during the commit, the commit may or may not take effect.
+
+    The client's timeout never interrupts the function, but no attempt begins after it: the TooManyConflicts is then also
+    a DeadlineExceeded.
     """
     if attempts_max <= 0:
         raise ValueError(f"attempts_max must be positive, got {attempts_max}")
     fetched = tuple(dict.fromkeys(map(encode_key, prefetch)))
+    timeout_s = client.backend.call_timeout_s or math.inf
+    deadline = anyio.current_time() + timeout_s
     known = await _fetch(client, fetched) if fetched else None
+    txn = Transaction(client, isolation, known, stale=True)
     for attempt in range(attempts_max):
         if attempt:
             await anyio.sleep(_wait_s(attempt))
-        txn = Transaction(client, isolation, known, stale=attempt == 0)
+            if anyio.current_time() >= deadline:
+                raise _ConflictsUntilTimeout(attempt, sorted(txn.keys_read | txn.keys_written))
+            txn = Transaction(client, isolation, known, stale=False)
         try:
             result = await function(txn)
         except Compacted:

@@ -1,19 +1,19 @@
 """A work queue: a job stays in the store until a consumer acknowledges it, so it is delivered at least once.
 
-    {name}/jobs/{id}        the job. Its ID begins with the producer's time, so the keys are in order of arrival.
-    {name}/claims/{id}      exists while a consumer has the job, on a lease that is only for this delivery.
-    {name}/attempts/{id}    put with each claim, so its version counts the deliveries.
+Chooses the next job. job_keys.py has the layout, and job.py ends a delivery.
 
-Invariants: only the holder of the claim can acknowledge a job, so at most one acknowledgement succeeds. Whatever
-fails, a claim ends with its lease, and the job is then delivered again.
+Invariants: a take reads the claims and a fixed number of other keys, however many jobs wait or have failed. New jobs
+and retries that are due take turns by revision, so no clock can make one kind starve the other.
 """
 
 from __future__ import annotations
 
+import heapq
 import math
 import secrets
 import time
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
@@ -21,12 +21,15 @@ from typing import TYPE_CHECKING, Final, NamedTuple, cast
 import anyio
 
 from trimaran.api.errors import ApiError, LeaseNotFound
-from trimaran_client.lifetime import Lifetime, NotOpen
-from trimaran_client.recipes.claim import Claim
+from trimaran_client.lifetime import Lifetime
+from trimaran_client.recipes.deadline import responding_within
+from trimaran_client.recipes.job import Job, claim_job
+from trimaran_client.recipes.job_keys import CLOCK_SKEW_S, QueueKeys, RetryPolicy, Waiting
 from trimaran_client.recipes.outage import is_outage, retry_during_outage
 from trimaran_client.recipes.queue import QueueEmpty
 from trimaran_client.recipes.session import Session
-from trimaran_client.requests import Delete, Get, Key, KeyLike, Op, Put, encode_key
+from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, encode_key, prefix_bounds
+from trimaran_client.timeouts import one_call, shared_deadline
 from trimaran_client.values import EventKind, RangePage, WatchCompacted
 
 if TYPE_CHECKING:
@@ -37,136 +40,101 @@ if TYPE_CHECKING:
 JOB_TTL_S: Final = 10
 #: A consumer that has lost the race for the oldest job chooses among this many, so that the losers rarely collide again.
 _CANDIDATES: Final = 32
-#: The value of a claim after the acknowledgement. A consumer that has missed the response finds out from this.
-_DONE: Final = b"done"
 
 
-class JobLost(ApiError):
-    """The consumer no longer has the job, because its lease has ended. Another consumer may be working on it."""
+@dataclass(frozen=True, slots=True)
+class DeadLetter:
+    """A job that has used up its attempts."""
 
-
-class _Keys(NamedTuple):
-    """The keys of one job, or with an empty ID their prefixes."""
-
-    job: bytes
-    claim: bytes
-    attempts: bytes
-
-    @classmethod
-    def of(cls, name: bytes, job_id: bytes = b"") -> _Keys:
-        return cls(name + b"/jobs/" + job_id, name + b"/claims/" + job_id, name + b"/attempts/" + job_id)
+    id: str
+    value: bytes
 
 
 class WorkQueue:
     """`await queue.enqueue(b"job")`, and `async with queue.take() as job:` in any number of consumers.
 
-    A job is delivered again if its consumer dies, at the latest after `ttl_s`.
+    A job is available again at the latest `ttl_s` after its consumer dies. A job that fails waits for `retry_delay_s`,
+    which doubles with each attempt up to `retry_delay_max_s`. By default, the delay grows from 1 s to `ttl_s`, or to 64
+    times a given `retry_delay_s`. After `attempts_max` deliveries, a job becomes a dead letter.
     """
 
-    def __init__(self, client: Client, name: KeyLike, *, ttl_s: int = JOB_TTL_S) -> None:
+    def __init__(
+        self,
+        client: Client,
+        name: KeyLike,
+        *,
+        ttl_s: int = JOB_TTL_S,
+        retry_delay_s: float | None = None,
+        retry_delay_max_s: float | None = None,
+        attempts_max: int | None = None,
+    ) -> None:
         if ttl_s <= 0:
             raise ValueError(f"ttl_s must be positive, got {ttl_s}")
         self._client = client
-        self._name = encode_key(name)
+        self._keys = QueueKeys(encode_key(name))
         self._ttl_s = ttl_s
+        self._policy = RetryPolicy.of(ttl_s, retry_delay_s, retry_delay_max_s, attempts_max)
 
     async def enqueue(self, value: bytes) -> str:
         """Add a job; returns its ID. If the call fails or is cancelled, the job may or may not have been added."""
         job_id = _new_id()
-        await self._client.put(_Keys.of(self._name, job_id.encode()).job, value)
+        await self._client.put(self._keys.jobs + job_id.encode(), value)
         return job_id
 
     def enqueue_op(self, value: bytes) -> Put:
         """The operation that adds a job, for a transaction that makes other changes or has conditions."""
-        return Put(_Keys.of(self._name, _new_id().encode()).job, value)
+        return Put(self._keys.jobs + _new_id().encode(), value)
 
     async def count(self) -> int:
-        """The number of jobs that have not been acknowledged, including those in progress."""
-        return (await self._client.get_prefix(_Keys.of(self._name).job, count_only=True)).count
+        """The number of jobs that are waiting or in progress. Dead letters do not count."""
+        counts = [Get(*prefix_bounds(self._keys.jobs), count_only=True), Get(*self._keys.retry_range, count_only=True)]
+        return sum(page.count for page in await _read(self._client, counts))
 
     def take(self, *, timeout_s: float | None = None) -> Delivery:
         """Wait for a job, and hold it during a block. If the block ends normally, the job is acknowledged.
 
-        If the block raises an exception or its own `ack` has failed, the job is delivered again within `ttl_s`; if it is
-        cancelled, immediately. Entering waits out an outage. After `timeout_s` it raises QueueEmpty, or the outage's
-        error once the current call has failed; with 0 it tries once. Exiting raises JobLost if it is too late for the
-        acknowledgement.
+        If the block raises an exception or its own `ack` has failed, the job is retried after a delay; if it is
+        cancelled, without one. Entering waits out an outage. After `timeout_s` it raises QueueEmpty, or the outage's
+        error; with 0 it tries once. Exiting raises JobLost if it is too late for the acknowledgement.
         """
-        return Delivery(self._client, self._name, self._ttl_s, timeout_s)
+        return Delivery(self._client, self._keys, self._policy, self._ttl_s, timeout_s)
+
+    async def dead_letters(self, *, limit: int = 0, after: str = "") -> list[DeadLetter]:
+        """The dead letters in order of their IDs. To read them in pages, pass a `limit`, and the last ID as `after`."""
+        prefix, end = prefix_bounds(self._keys.dead)
+        page = await self._client.get_range(prefix + after.encode() + b"\0", end, limit=limit)
+        return [DeadLetter(kv.key.removeprefix(prefix).decode(errors="backslashreplace"), kv.value) for kv in page]
+
+    async def requeue(self, job_id: str) -> bool:
+        """Move a dead letter to the back of the queue, to start again at attempt 1. False if there is no such letter."""
+        name = job_id.encode()
+        with one_call(self._client.backend, "requeue"):
+            kv = await self._client.get(self._keys.dead + name)
+            if kv is None:
+                return False
+            move = Delete(kv.key), Put(self._keys.retry(name, time.time(), 0), kv.value, kv.lease)
+            return bool(await self._client.txn(compare=[Key(kv.key).mod_revision == kv.mod_revision], success=move))
+
+    async def discard(self, job_id: str) -> bool:
+        """Delete a dead letter. False if there is no such letter."""
+        return bool((await self._client.delete(self._keys.dead + job_id.encode())).deleted)
 
 
 def _new_id() -> str:
     return f"{time.time_ns():020}-{secrets.token_hex(4)}"
 
 
-class Job(Claim):
-    """A job that this consumer holds. Like a lock, it has `held`, `fencing_token`, `lost`, `check` and `cancel_on_loss`.
+async def _read(client: Client, requests: list[Get]) -> tuple[RangePage, ...]:
+    """At one revision, so that a job that moves is seen once."""
+    return cast(tuple[RangePage, ...], (await client.txn(success=requests)).results)
 
-    Attributes:
-        id: the same for each delivery, so that a consumer can detect a repeated one.
-        attempt: 1 for the first delivery.
-        is_settled: whether it has been acknowledged or released.
-    """
 
-    def __init__(self, session: Session, keys: _Keys, revision: int, job_id: str, value: bytes, attempt: int) -> None:
-        super().__init__(session, keys.claim, revision, JobLost, f"job {job_id}")
-        self.id = job_id
-        self.value = value
-        self.attempt = attempt
-        self.is_settled = False
-        self._keys = keys
-        self._ack_was_called = self._ack_is_running = False
+class _Front(NamedTuple):
+    """The next jobs to take. Others may become available after `revision`, or in `wait_s`."""
 
-    async def ack(self, *ops: Op) -> None:
-        """Delete the job, and run `ops` in the same transaction, so that they take effect exactly once.
-
-        Retries during an outage. Raises JobLost if the job was lost first; if an earlier attempt got no response, that
-        one may have been applied.
-        """
-        self._check_unsettled()
-        claim, keys = self.key, self._keys
-        acknowledge = partial(
-            self.session.client.txn,
-            compare=[self.held, Key(claim).value != _DONE],
-            success=[Delete(keys.job), Delete(keys.attempts), Put(claim, _DONE, keep_lease=True), *ops],
-            failure=[Get(claim)],
-        )
-        self._ack_was_called = self._ack_is_running = True
-        try:
-            with self.cancel_on_loss():
-                result = await retry_during_outage(self.session.client, acknowledge)
-        finally:
-            self._ack_is_running = False
-        if not result and not any(kv.create_revision == self.create_revision for kv in _page(result.results[0])):
-            self.lose("its lease has ended")
-            self.check()
-        self.is_settled = True
-
-    async def release(self) -> None:
-        """Give the job back without acknowledging it. It is delivered again immediately.
-
-        If this fails, the job is given back when the block exits.
-        """
-        self._check_unsettled()
-        self.is_settled = True
-        await self.leave()
-
-    async def end_block(self, error: BaseException | None) -> None:
-        """Called when the block ends with `error`. The claim then ends with the session's lease."""
-        if self.is_settled:
-            return
-        if error is None and not self._ack_was_called:  # otherwise, the job would be deleted without that call's `ops`
-            await self.ack()
-        elif error is None or isinstance(error, Exception):
-            if error is None:
-                self.check()
-            await self.session.orphan()  # a job that always fails must not come back in a tight loop
-
-    def _check_unsettled(self) -> None:
-        if self.is_settled:
-            raise NotOpen(f"job {self.id} has already been acknowledged or released")
-        if self._ack_is_running:
-            raise NotOpen(f"job {self.id} is already being acknowledged")
+    free: list[Waiting]
+    revision: int
+    wait_s: float
 
 
 class Delivery:
@@ -174,17 +142,20 @@ class Delivery:
 
     _job: Job
 
-    def __init__(self, client: Client, name: bytes, ttl_s: int, timeout_s: float | None) -> None:
+    def __init__(
+        self, client: Client, keys: QueueKeys, policy: RetryPolicy, ttl_s: int, timeout_s: float | None
+    ) -> None:
         self._client = client
-        self._name = name
-        self._prefixes = _Keys.of(name)
+        self._keys = keys
+        self._name = keys.all[:-1].decode(errors="backslashreplace")
+        self._policy = policy
         self._ttl_s = ttl_s
         self._timeout_s = math.inf if timeout_s is None else timeout_s
         self._lifetime = Lifetime("delivery", "queue.take()")
 
     async def __aenter__(self) -> Job:
         deadline = anyio.current_time() + self._timeout_s
-        with self._lifetime.opening():
+        with self._lifetime.opening(), responding_within(self._timeout_s, f"no job was taken from {self._name}"):
             self._job = await retry_during_outage(self._client, partial(self._take, deadline), deadline)
         return self._job
 
@@ -193,68 +164,68 @@ class Delivery:
     ) -> None:
         self._lifetime.close()
         job = self._job
-        try:
-            await job.end_block(error)
-        finally:
-            job.is_settled = job.left = True
-            job.session.forget(job.key)
-            await self._close(job.session)
+        with shared_deadline(self._client.backend):
+            try:
+                await job.end_block(error)
+            finally:
+                job.is_settled = job.left = True
+                job.session.forget(job.key)
+                await self._close(job.session)
 
     async def _take(self, deadline: float) -> Job:
         while True:
-            free, revision = await self._free_jobs()
-            if free:
-                if job := await self._claim_one(free):
+            front = await self._front()
+            if front.free:
+                if job := await self._claim_one(front.free):
                     return job
                 continue
-            with anyio.CancelScope(deadline=deadline) as scope:
-                await self._until_changed(revision)
-            if scope.cancelled_caught:
-                name = self._name.decode(errors="backslashreplace")
-                raise QueueEmpty(f"no job was available in {name} within {self._timeout_s:g} s")
+            due_at = anyio.current_time() + front.wait_s
+            with anyio.CancelScope(deadline=min(deadline, due_at)) as scope:
+                await self._until_changed(front.revision)
+            if scope.cancelled_caught and deadline <= due_at:
+                raise QueueEmpty(f"no job was available in {self._name} within {self._timeout_s:g} s")
 
-    async def _free_jobs(self) -> tuple[list[bytes], int]:
-        """The IDs of the oldest jobs without a claim, and a revision after which others may become free."""
-        prefixes = self._prefixes
-        claims = await self._client.get_prefix(prefixes.claim, keys_only=True)
-        jobs = await self._client.get_prefix(prefixes.job, keys_only=True, limit=len(claims) + _CANDIDATES)
-        claimed = {kv.key.removeprefix(prefixes.claim) for kv in claims}
-        ids = (kv.key.removeprefix(prefixes.job) for kv in jobs)
-        return [each for each in ids if each not in claimed], claims.revision
+    async def _front(self) -> _Front:
+        keys, delay_max_s = self._keys, self._policy.delay_max_s
+        claims = await self._client.get_prefix(keys.claims, keys_only=True)
+        claimed = {kv.key.removeprefix(keys.claims) for kv in claims}
+        (first, end), too_late = keys.retry_range, keys.due_from(time.time() + delay_max_s + CLOCK_SKEW_S)
+        ranges = prefix_bounds(keys.jobs), (first, too_late), (too_late, end)
+        pages = await _read(self._client, [Get(*each, len(claims) + _CANDIDATES, keys_only=True) for each in ranges])
+        new, soon, late = ([job for job in map(keys.waiting, page) if job and job.id not in claimed] for page in pages)
+        now = time.time()
+        waits_s = {job: job.wait_s(now, delay_max_s) for job in soon + late}
+        due = sorted(job for job, wait_s in waits_s.items() if not wait_s)
+        return _Front(list(heapq.merge(new, due)), claims.revision, min(waits_s.values(), default=math.inf))
 
     async def _until_changed(self, revision: int) -> None:
         """Wait until a job is added or a claim ends."""
+        keys = self._keys
         with suppress(WatchCompacted):  # the caller reads the queue again
-            async with self._client.watch_prefix(self._name + b"/", start_revision=revision + 1) as watch:
+            async with self._client.watch_prefix(keys.all, start_revision=revision + 1) as watch:
                 async for event in watch:
-                    prefix = self._prefixes.job if event.kind is EventKind.PUT else self._prefixes.claim
-                    if event.kv.key.startswith(prefix):
+                    if event.kv.key.startswith(
+                        (keys.jobs, keys.retries) if event.kind is EventKind.PUT else keys.claims
+                    ):
                         return
 
-    async def _claim_one(self, free: list[bytes]) -> Job | None:
+    async def _claim_one(self, free: list[Waiting]) -> Job | None:
         """None if other consumers have taken them all. Closing the session undoes a claim with an unknown outcome."""
-        session, job = await Session(self._client, ttl_s=self._ttl_s).__aenter__(), None
-        try:
-            with suppress(LeaseNotFound):  # it has expired already: the caller starts over
-                while free and (job := await self._claim(session, free[0])) is None:
-                    free, _ = await self._free_jobs()
-                    secrets.SystemRandom().shuffle(free)
-        finally:
-            if job is None:
-                await self._close(session)
-        return job
-
-    async def _claim(self, session: Session, job_id: bytes) -> Job | None:
-        keys = _Keys.of(self._name, job_id)
-        result = await self._client.txn(
-            compare=[Key(keys.job).exists, Key(keys.claim).missing],
-            success=[Put(keys.claim, b"", session.lease_id), Put(keys.attempts), Get(keys.job), Get(keys.attempts)],
-        )
-        if not result:
-            return None
-        (job,), (attempts,) = map(_page, result.results[2:])
-        text = job_id.decode(errors="backslashreplace")
-        return Job(session, keys, result.revision, text, job.value, attempts.version)
+        with suppress(LeaseNotFound):  # it has expired already: the caller starts over
+            session, job = await Session(self._client, ttl_s=self._ttl_s).__aenter__(), None
+            try:
+                while free and not session.lost:
+                    job = await claim_job(session, self._keys, self._policy, free[0].key, free[0].id)
+                    if job is not None and not job.is_settled:
+                        return job
+                    has_lost_race, job = job is None, None
+                    free = (await self._front()).free
+                    if has_lost_race:
+                        secrets.SystemRandom().shuffle(free)
+            finally:
+                if job is None:
+                    await self._close(session)
+        return None
 
     async def _close(self, session: Session) -> None:
         try:
@@ -262,7 +233,3 @@ class Delivery:
         except ApiError as error:
             if not is_outage(self._client, error):  # otherwise the lease expires, which has the same effect
                 raise
-
-
-def _page(result: object) -> RangePage:
-    return cast(RangePage, result)

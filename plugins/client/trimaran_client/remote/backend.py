@@ -27,6 +27,10 @@ class RemoteBackend(Backend):
     def endpoints(self) -> tuple[str, ...]:
         return self.caller.balancer.endpoints
 
+    @property
+    def call_timeout_s(self) -> float | None:
+        return self._options.timeout_s
+
     def using(self, options: CallOptions) -> RemoteBackend:
         return RemoteBackend(self.caller, self._watches, self._renewals, options)
 

@@ -6,6 +6,7 @@ Owns the retry loop: the next endpoint, the token, what may be retried (retrying
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
+from math import inf
 from time import monotonic
 from typing import Generic, TypeAlias, TypeVar
 
@@ -32,6 +33,7 @@ from trimaran_client.remote.retrying import (
 )
 from trimaran_client.remote.tokens import ClientToken
 from trimaran_client.tasks import Starter
+from trimaran_client.timeouts import CALL_DEADLINE
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -141,9 +143,7 @@ class RemoteCaller:
         Raises ApiError.
         """
         attempts = _Attempts(self, path, operation, options, read_only or path in READ_ONLY)
-        if options.timeout_s is None:
-            return await attempts.run(endpoint)
-        with anyio.move_on_after(options.timeout_s):
+        with anyio.move_on_after(attempts.timeout_s):
             return await attempts.run(endpoint)
         raise attempts.timed_out()
 
@@ -217,6 +217,7 @@ class _Attempts(Generic[T]):
         "_read_only",
         "_tokens_refused",
         "_unreachable_since",
+        "timeout_s",
     )
 
     def __init__(
@@ -235,8 +236,10 @@ class _Attempts(Generic[T]):
         self._options = options
         self._read_only = read_only
         self._is_login = is_login
-        timeout_s = options.timeout_s
-        self._ends_at = None if timeout_s is None else monotonic() + timeout_s
+        now = monotonic()
+        timeout_s = min(inf if options.timeout_s is None else options.timeout_s, max(CALL_DEADLINE.get() - now, 0.0))
+        self.timeout_s = timeout_s
+        self._ends_at = None if timeout_s == inf else now + timeout_s
         self._tokens_refused = 0
         #: An attempt has started and not finished. If the call times out now, the request may have been applied.
         self._in_flight = False
@@ -248,7 +251,7 @@ class _Attempts(Generic[T]):
         if isinstance(self._last, NotSent) and not self._in_flight:
             return self._last
         last = f"; the last error was: {self._last}" if self._last is not None else ""
-        return Deadline(f"{self._path} took longer than {self._options.timeout_s:g} s{last}")
+        return Deadline(f"{self._path} took longer than {round(self.timeout_s, 3):g} s{last}")
 
     async def run(self, url: str | None) -> T:
         """Call the next endpoint, or only `url`."""
@@ -314,7 +317,7 @@ class _Attempts(Generic[T]):
             error, read_only=self._read_only, has_user=has_user, persistent=self._path in PERSISTENT_STREAMS
         )
         if verdict is RetryVerdict.RAISE:
-            if error.code is errors.StatusCode.DEADLINE_EXCEEDED and self._options.timeout_s is not None:
+            if error.code is errors.StatusCode.DEADLINE_EXCEEDED and self._ends_at is not None:
                 self._in_flight = True  # the server may still be working on it
                 raise self.timed_out() from error  # the server knows the time limit, and noticed it first
             raise error
@@ -360,7 +363,7 @@ class _Attempts(Generic[T]):
         await self._within(anyio.sleep(self._backoff.next_s()))
 
     async def _within(self, wait: Awaitable[R]) -> R:
-        """Raises _TimeIsOver."""
+        """Raises _TimedOut."""
         if self._ends_at is None:
             return await wait
         with anyio.move_on_after(self._ends_at - monotonic()):

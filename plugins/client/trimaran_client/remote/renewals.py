@@ -1,11 +1,10 @@
 """Renews all of a client's leases over one stream, across lost connections and member failures.
 
-Decides when each lease is renewed, and when it counts as lost: when a server says that it does not exist, or when its
-TTL has passed since the last acknowledged renewal was *sent*. While there are leases there are two tasks: the stream's,
-and one that sleeps until the next renewal.
+Decides when each lease is renewed. It is lost when a server says that it does not exist, or when its time has passed
+(lease_expiry.py, whose clock is used here). While there are leases there are two tasks: the stream's, and one that
+sleeps until the next renewal.
 
-Invariants: the holder considers a lease lost no later than the servers do, because their time starts when the renewal
-arrives, and ours when it is sent. After `stop`, a lease is not renewed.
+Invariant: after `stop`, a lease is not renewed.
 """
 
 from __future__ import annotations
@@ -15,7 +14,9 @@ import anyio
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
+from trimaran_client import lease_expiry
 from trimaran_client.backend import LEASE_KEEP_ALIVE, CallOptions
+from trimaran_client.lease_expiry import Expiry
 from trimaran_client.remote.caller import RemoteCaller
 from trimaran_client.remote.channel import Channel, Metadata
 from trimaran_client.remote.failures import ConnectionLost
@@ -23,8 +24,6 @@ from trimaran_client.remote.persistent_stream import PersistentStream
 from trimaran_client.values import LeaseGrant
 
 _REVOKE = "/etcdserverpb.Lease/LeaseRevoke"
-#: A lease is renewed this many times during its TTL, as in etcd's clients.
-_RENEWALS_PER_TTL = 3
 #: A renewal that is unacknowledged after this fraction of the TTL, or after this long, goes to another member.
 _PATIENCE_PER_TTL = 6
 _PATIENCE_MAX_S = 5.0
@@ -32,6 +31,8 @@ _PATIENCE_MAX_S = 5.0
 _FINISH_S = 1.0
 #: The minimum time between checks: with ten thousand leases, each check takes a few milliseconds.
 _TICK_S = 0.05
+#: The maximum, because the loop's clock stops while the machine is suspended.
+_SLEEP_MAX_S = 1.0
 
 
 async def renew_once(caller: RemoteCaller, request: bytes, options: CallOptions, endpoint: str | None) -> bytes:
@@ -53,18 +54,17 @@ async def renew_once(caller: RemoteCaller, request: bytes, options: CallOptions,
 class RemoteHold:
     """A lease that is renewed (backend.LeaseHold)."""
 
-    def __init__(self, renewals: Renewals, grant: LeaseGrant, now: float) -> None:
+    def __init__(self, renewals: Renewals, grant: LeaseGrant) -> None:
         self.grant = grant
-        self.asked_at: float | None = None
-        self.ends_at = now + grant.ttl_s
-        self.due_at = now + grant.ttl_s / _RENEWALS_PER_TTL
+        self.expiry = Expiry.of(grant)
+        self.is_renewing = False
+        self.due_at = self.expiry.renewal_due_at(grant.ttl_s)
         self._renewals = renewals
         self._lost = anyio.Event()
 
     @property
     def lost(self) -> bool:
-        """Also checks the clock, so that a process that was paused for longer than the TTL notices immediately."""
-        return self._lost.is_set() or anyio.current_time() >= self.ends_at
+        return self.expiry.has_passed
 
     async def wait_lost(self) -> None:
         await self._lost.wait()
@@ -78,20 +78,16 @@ class RemoteHold:
     # -- for Renewals
 
     def asked(self, now: float) -> None:
-        if self.asked_at is None:
-            self.asked_at = now
+        self.is_renewing = True
         self.due_at = now + min(self.grant.ttl_s / _PATIENCE_PER_TTL, _PATIENCE_MAX_S)
 
-    def acknowledge(self, ttl_s: int, now: float) -> None:
-        asked_at = now if self.asked_at is None else self.asked_at
-        self.asked_at = None
-        if ttl_s <= 0:
-            self.lose()
-            return
-        self.ends_at = max(self.ends_at, asked_at + ttl_s)
-        self.due_at = now + ttl_s / _RENEWALS_PER_TTL
+    def acknowledge(self, sent_at: float, ttl_s: int) -> None:
+        self.is_renewing = False
+        self.expiry.extend(sent_at, ttl_s)
+        self.due_at = self.expiry.renewal_due_at(ttl_s)
 
     def lose(self) -> None:
+        self.expiry.end()
         self._lost.set()
 
 
@@ -101,14 +97,17 @@ class Renewals:
     def __init__(self, caller: RemoteCaller) -> None:
         self._caller = caller
         self._stream = PersistentStream(caller, LEASE_KEEP_ALIVE, self, require_leader=False)
-        self._holds: dict[int, RemoteHold] = {}
+        #: By lease ID. A session can use a lease that the same client already holds.
+        self._holds: dict[int, list[RemoteHold]] = {}
+        #: When each unanswered renewal on the current stream was sent, oldest first.
+        self._sent: dict[int, list[float]] = {}
         self._changed = anyio.Event()
         self._timing = False
         self._revoking: set[anyio.Event] = set()
 
     def hold(self, grant: LeaseGrant) -> RemoteHold:
-        hold = RemoteHold(self, grant, anyio.current_time())
-        self._holds[grant.id] = hold
+        hold = RemoteHold(self, grant)
+        self._holds.setdefault(grant.id, []).append(hold)
         self._stream.start()
         if not self._timing:
             self._timing = True
@@ -117,13 +116,18 @@ class Renewals:
         return hold
 
     def forget(self, hold: RemoteHold) -> None:
-        if self._holds.get(hold.grant.id) is hold:
-            del self._holds[hold.grant.id]
+        holds = self._holds.get(hold.grant.id, [])
+        if hold in holds:
+            holds.remove(hold)
+            if not holds:
+                del self._holds[hold.grant.id]
             self._changed.set()
             self._stream.look()
 
     async def revoke(self, lease_id: int) -> None:
         """Raises ApiError. Continues even if cancelled."""
+        for other in self._holds.pop(lease_id, ()):
+            other.lose()
         done = anyio.Event()
         self._revoking.add(done)
         failure: list[ApiError] = []
@@ -157,38 +161,49 @@ class Renewals:
 
     def on_open(self) -> None:
         """Resend the renewals that were not acknowledged on the previous stream."""
-        now = anyio.current_time()
-        for hold in self._holds.values():
-            if hold.asked_at is not None:
-                self._ask(hold, now)
+        self._sent.clear()
+        for hold in self._all():
+            if hold.is_renewing and not hold.lost:
+                self._ask(hold)
 
     def on_message(self, message: bytes) -> None:
         response = pb.LeaseKeepAliveResponse.FromString(message)
-        hold = self._holds.get(response.ID)
-        if hold is not None:
-            hold.acknowledge(response.TTL, anyio.current_time())
-            if hold.lost:
-                self.forget(hold)
+        sent = self._sent.pop(response.ID, [])
+        if len(sent) > 1:
+            self._sent[response.ID] = sent[1:]
+        for hold in list(self._holds.get(response.ID, ())):
+            if response.TTL <= 0 or hold.lost:
+                self._lose(hold)
+            elif sent:
+                hold.acknowledge(sent[0], response.TTL)
 
     def on_failed(self, error: ApiError) -> None:
         """This client can no longer renew leases; they expire."""
 
-    def _ask(self, hold: RemoteHold, now: float) -> None:
+    def _all(self) -> list[RemoteHold]:
+        return [hold for holds in self._holds.values() for hold in holds]
+
+    def _lose(self, hold: RemoteHold) -> None:
+        hold.lose()
+        self.forget(hold)
+
+    def _ask(self, hold: RemoteHold) -> None:
+        now = lease_expiry.now()
         hold.asked(now)
+        self._sent.setdefault(hold.grant.id, []).append(now)
         self._stream.send(pb.LeaseKeepAliveRequest(ID=hold.grant.id).SerializeToString())
 
     async def _run_timer(self) -> None:
         try:
             while self._holds:
-                now = anyio.current_time()
+                now = lease_expiry.now()
                 overdue = False
-                for hold in list(self._holds.values()):
-                    if now >= hold.ends_at:
-                        hold.lose()
-                        self.forget(hold)
+                for hold in self._all():
+                    if now >= hold.expiry.ends_at:
+                        self._lose(hold)
                     elif now >= hold.due_at:
-                        overdue = overdue or hold.asked_at is not None
-                        self._ask(hold, now)
+                        overdue = overdue or hold.is_renewing
+                        self._ask(hold)
                 if overdue:  # `on_open` resends them on the next stream
                     self._stream.leave(errors.Timeout("a lease renewal timed out"))
                 await self._sleep(now)
@@ -198,12 +213,11 @@ class Renewals:
     async def _sleep(self, now: float) -> None:
         """Sleep until the next renewal, or until a lease is added."""
         self._changed = anyio.Event()
-        next_at = min((min(hold.due_at, hold.ends_at) for hold in self._holds.values()), default=now)
-        with anyio.move_on_after(max(next_at - now, _TICK_S)):
+        next_at = min((min(hold.due_at, hold.expiry.ends_at) for hold in self._all()), default=now)
+        with anyio.move_on_after(min(max(next_at - now, _TICK_S), _SLEEP_MAX_S)):
             await self._changed.wait()
 
     def close(self) -> None:
         """The client is closed: stop all renewals, and notify the holders."""
-        for hold in list(self._holds.values()):
-            hold.lose()
-            self.forget(hold)
+        for hold in self._all():
+            self._lose(hold)

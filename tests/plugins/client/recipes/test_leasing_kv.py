@@ -459,7 +459,7 @@ async def test_without_a_renewal_ownership_ends(end: End) -> None:
         assert kv.value == b"new"
 
 
-def test_ownership_ends_before_the_lease_does(tmp_path: Path) -> None:
+def test_ownership_ends_before_the_lease_does(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The test moves the clock by hand. At each read the lease must still exist, or the key must no longer be owned."""
 
     async def main() -> None:
@@ -478,6 +478,7 @@ def test_ownership_ends_before_the_lease_does(tmp_path: Path) -> None:
                 clock.rate = 1.0  # a stopping node polls until its threads have ended, so the clock has to run
 
     clock = trio.testing.MockClock(rate=0.0)
+    monkeypatch.setattr("trimaran_client.lease_expiry.now", clock.current_time)
     trio.run(main, clock=clock)
 
 
@@ -673,3 +674,21 @@ class Worker:
 
 def _now_us() -> int:
     return int(anyio.current_time() * 1_000_000)
+
+
+async def test_keys_are_revoked_and_released_within_a_low_limit_of_operations(end):
+    class Limited(View):
+        async def do(self, op, *, endpoint=None):
+            if len(getattr(op, "success", ())) > 2:
+                raise errors.TooManyOps
+            return await self.inner.do(op)
+
+    async with clients(end) as both:
+        one, other = (leasing(Client(Limited(each.backend)), end.key("leasing/"), ttl_s=600) for each in both)
+        async with one, other:
+            names = [end.key(f"k/{number}") for number in range(9)]
+            for name in names:
+                await one.get(name)
+            assert all(map(one.owns, names))
+            await other.delete_prefix(end.key("k/"))
+            assert not any(map(one.owns, names))

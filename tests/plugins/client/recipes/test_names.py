@@ -24,7 +24,7 @@ def test_every_recipe_error_is_exported() -> None:
         module = import_module(f"trimaran_client.recipes.{found.name}")
         for name, value in vars(module).items():
             if inspect.isclass(value) and issubclass(value, BaseException) and value.__module__ == module.__name__:
-                raised.add(name)
+                raised.add(value.__bases__[0].__name__ if name.startswith("_") else name)
     assert {"LockLost", "TooManyConflicts"} <= raised <= set(trimaran.recipes.__all__)
 
 

@@ -5,8 +5,6 @@ import pytest
 
 from tests.plugins.client.recipes.several import clients, keys, until_keys
 from trimaran.recipes import LockLost
-from trimaran_client import Client
-from trimaran_client.backend import View
 
 pytestmark = pytest.mark.anyio
 
@@ -49,17 +47,6 @@ async def test_attempt_that_fails_leaves_no_key(end):
             assert await keys(client, name) == [first.key, second.key]
         with pytest.raises(ValueError, match="limit must be positive"):
             client.semaphore(name, 0)
-
-
-async def test_timeout_applies_while_the_cluster_does_not_respond(end, monkeypatch):
-    class Unresponsive(View):
-        async def do(self, op, *, endpoint=None):
-            raise TimeoutError
-
-    monkeypatch.setattr("trimaran_client.recipes.shielded.WITHIN_S", 0)
-    async with clients(end, 1) as [client]:
-        with pytest.raises(TimeoutError, match=r"was not acquired within 0\.01 s: the cluster did not respond"):
-            await Client(Unresponsive(client.backend)).semaphore(end.key("s"), 1, timeout_s=0.01).__aenter__()
 
 
 async def test_permit_of_a_dead_holder_goes_to_the_next_waiter(end):

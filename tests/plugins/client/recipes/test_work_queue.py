@@ -6,7 +6,7 @@ import anyio
 import pytest
 
 from tests.plugins.client.ends import SOON_S
-from tests.plugins.client.recipes.several import SHORTEST_TTL_S, clients, keys
+from tests.plugins.client.recipes.several import clients, keys
 from trimaran import Put, errors
 from trimaran.recipes import JobLost, QueueEmpty, WorkQueue
 from trimaran_client import Client, ConnectionLost, NotOpen
@@ -37,14 +37,14 @@ async def test_jobs_arrive_in_order_and_leave_nothing_behind(end):
         assert not (await client.lease_time_to_live(job.session.lease_id)).exists
 
 
-async def test_failed_job_returns_only_when_its_lease_has_ended(end):
+async def test_waiting_consumer_gets_a_failed_job_when_it_is_due(end):
     async with clients(end, 1) as [client]:
-        queue = WorkQueue(client, end.key("q"), ttl_s=SHORTEST_TTL_S)
+        queue = WorkQueue(client, end.key("q"), ttl_s=600, retry_delay_s=0.1)
         await queue.enqueue(b"bad")
         with pytest.raises(ZeroDivisionError):
             async with queue.take() as failed:
                 raise ZeroDivisionError
-        assert await client.txn(compare=[failed.held])
+        assert not (await client.lease_time_to_live(failed.session.lease_id)).exists
         async with queue.take() as job:
             assert (job.id, job.attempt) == (failed.id, 2)
 

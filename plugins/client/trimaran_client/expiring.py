@@ -1,0 +1,89 @@
+"""`put(ttl_s=...)`: gives the key a new lease, and revokes the one that an earlier such put gave it.
+
+The ID of such a lease contains a hash of its key. So any client recognises it, and none revokes a program's own lease.
+"""
+
+from __future__ import annotations
+
+import logging
+import secrets
+from functools import partial
+from hashlib import sha256
+from typing import Final
+
+import anyio.lowlevel
+
+from trimaran.api.errors import ApiError, LeaseExist, LeaseNotFound, PermissionDenied
+from trimaran_client.backend import Backend
+from trimaran_client.detached import detached
+from trimaran_client.requests import Put, encode_key
+from trimaran_client.timeouts import one_call
+from trimaran_client.values import PutResult
+
+_LOG: Final = logging.getLogger("trimaran.client")
+#: A positive lease ID has 63 bits.
+_RANDOM_BITS: Final = 23
+_HASH_BITS: Final = 40
+_REMEMBERED_MAX: Final = 1024
+
+
+def _lease_id(key: bytes, number: int) -> int:
+    return number << _HASH_BITS | int.from_bytes(sha256(b"%d/" % number + key).digest()[: _HASH_BITS // 8])
+
+
+class ExpiringPuts:
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        #: The lease of each recent key, for when the server cannot name it: the key was deleted, or may not be read.
+        self._recent: dict[bytes, int] = {}
+
+    async def put(self, request: Put, ttl_s: int) -> PutResult:
+        """If the put is rejected, its lease is revoked; if its outcome is unknown, the lease stays."""
+        if not isinstance(ttl_s, int | float) or not ttl_s > 0 or ttl_s % 1:
+            raise ValueError(f"ttl_s must be a positive whole number of seconds, got {ttl_s!r}")
+        key = encode_key(request.key)
+        await anyio.lowlevel.checkpoint_if_cancelled()
+        with one_call(self._backend, "put"):
+            lease_id = await detached(partial(self._grant, key, int(ttl_s)), self._backend.lease_revoke)
+            return await detached(partial(self._replace, key, request._replace(lease=lease_id)))
+
+    async def _grant(self, key: bytes, ttl_s: int) -> int:
+        while True:
+            try:
+                return (await self._backend.lease_grant(ttl_s, _lease_id(key, secrets.randbits(_RANDOM_BITS)))).id
+            except LeaseExist:
+                continue
+
+    async def _replace(self, key: bytes, request: Put) -> PutResult:
+        try:
+            result = await self._put(request)
+        except (ApiError, TypeError) as error:
+            if isinstance(error, TypeError) or error.retry_safe:
+                await self._revoke_if_unused(request.lease)
+            raise
+        earlier = {self._recent.pop(key, 0), result.prev_kv.lease if result.prev_kv else 0}
+        self._recent[key] = request.lease
+        if len(self._recent) > _REMEMBERED_MAX:
+            del self._recent[next(iter(self._recent))]
+        for lease_id in earlier:
+            if lease_id == _lease_id(key, lease_id >> _HASH_BITS):
+                await self._revoke_if_unused(lease_id)
+        return result if request.prev_kv else result._replace(prev_kv=None)
+
+    async def _put(self, request: Put) -> PutResult:
+        try:
+            return await self._backend.put(request._replace(prev_kv=True))
+        except PermissionDenied:  # `prev_kv` needs the permission to read
+            if request.prev_kv:
+                raise
+        return await self._backend.put(request)
+
+    async def _revoke_if_unused(self, lease_id: int) -> None:
+        try:
+            lease = await self._backend.lease_time_to_live(lease_id, keys=True)
+            if lease.exists and not lease.keys:
+                await self._backend.lease_revoke(lease_id)
+        except LeaseNotFound:
+            return
+        except ApiError as error:
+            _LOG.info("lease %x could not be revoked, and is left to expire: %s", lease_id, error)

@@ -1,0 +1,178 @@
+"""A job that a consumer holds, and the ways in which its delivery ends.
+
+Invariants: only the holder of the claim acknowledges or moves a job, so at most one acknowledgement succeeds. Whatever
+fails, a claim ends with its lease, and the job is then delivered again.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from functools import partial
+from typing import Final, cast
+
+from trimaran.api.errors import ApiError
+from trimaran_client.lifetime import NotOpen
+from trimaran_client.recipes.claim import Claim
+from trimaran_client.recipes.job_keys import QueueKeys, RetryPolicy
+from trimaran_client.recipes.outage import is_outage, retry_during_outage
+from trimaran_client.recipes.session import Session
+from trimaran_client.requests import Delete, Get, Key, Op, Put, Txn
+from trimaran_client.timeouts import one_call
+from trimaran_client.values import KeyValue, RangePage
+
+_LOG: Final = logging.getLogger("trimaran.client")
+#: The value of a claim after the acknowledgement. A consumer that has missed the response finds out from this.
+_DONE: Final = b"done"
+
+
+class JobLost(ApiError):
+    """The consumer no longer has the job, because its lease has ended. Another consumer may be working on it."""
+
+
+class Job(Claim):
+    """A job that this consumer holds. Like a lock, it has `held`, `fencing_token`, `lost`, `check` and `cancel_on_loss`.
+
+    Attributes:
+        id: the same for each delivery, so that a consumer can detect a repeated one.
+        attempt: 1 for the first delivery.
+        is_settled: whether it has been acknowledged or released.
+    """
+
+    def __init__(
+        self, session: Session, keys: QueueKeys, policy: RetryPolicy, stored: KeyValue, attempts: KeyValue
+    ) -> None:
+        self._id = attempts.key.removeprefix(keys.attempts)
+        self.id = self._id.decode(errors="backslashreplace")
+        super().__init__(session, keys.claims + self._id, attempts.mod_revision, JobLost, f"job {self.id}")
+        self.value = stored.value
+        self.attempt = attempts.version
+        self.is_settled = False
+        self._keys = keys
+        self._policy = policy
+        self._place, self._placed_revision, self._own_lease = stored.key, stored.mod_revision, stored.lease
+        self._attempts = attempts.key
+        self._ack_was_called = self._ack_is_running = False
+        #: The server refuses to move it, for example because that request is too large.
+        self._is_stuck = False
+
+    async def ack(self, *ops: Op) -> None:
+        """Delete the job, and run `ops` in the same transaction, so that they take effect exactly once.
+
+        Retries during an outage, within the client's timeout. Raises JobLost if the job was lost first; if an earlier
+        attempt got no response, that one may have been applied.
+        """
+        self._check_unsettled()
+        claim, client = self.key, self.session.client
+        acknowledge = partial(
+            client.txn,
+            compare=[self.held, Key(claim).value != _DONE],
+            success=[Delete(self._place), Delete(self._attempts), Put(claim, _DONE, keep_lease=True), *ops],
+            failure=[Get(claim)],
+        )
+        self._ack_was_called = self._ack_is_running = True
+        try:
+            with one_call(client.backend, f"acknowledging job {self.id}"), self.cancel_on_loss():
+                result = await retry_during_outage(client, acknowledge)
+        finally:
+            self._ack_is_running = False
+        if not result and all(kv.create_revision != self.create_revision for kv in cast(RangePage, result.results[0])):
+            self.lose("its lease has ended")
+            self.check()
+        self.is_settled = True
+
+    async def release(self) -> None:
+        """Give the job back without a delay. This counts as an attempt.
+
+        If this fails, the job is given back when the block exits.
+        """
+        self._check_unsettled()
+        self.is_settled = True
+        if self._is_stuck or self.attempt >= self._policy.attempts_max:
+            await self._fail()
+        else:
+            await self.leave()
+
+    async def end_block(self, error: BaseException | None) -> None:
+        """Called when the block ends with `error`. The claim then ends with the session's lease."""
+        if self.is_settled:
+            return
+        if error is None and not self._ack_was_called:  # otherwise, the job would be deleted without that call's `ops`
+            await self.ack()
+        elif error is None or isinstance(error, Exception) or self._is_stuck:
+            if error is None:
+                self.check()
+            await self._fail()
+
+    async def _prepare(self, last_claim_revision: int) -> bool:
+        """Deal with an earlier delivery that left the job in its place. Returns whether to deliver it.
+
+        It goes to the back of the queue now, because it may kill this consumer too.
+        """
+        is_dead = self.attempt > self._policy.attempts_max
+        if not is_dead and last_claim_revision < self._placed_revision:
+            return True
+        place = self._keys.dead + self._id if is_dead else self._keys.retry(self._id, time.time(), 0)
+        try:
+            result = await self.session.client.do(self._move(place))
+        except ApiError as error:
+            if is_outage(self.session.client, error):
+                raise
+            _LOG.warning("job %s could not be moved to %r, and is delivered again: %s", self.id, place, error)
+            self._is_stuck = True
+            return True
+        if result and is_dead:
+            self._log_death(self.attempt - 1)
+        self._place, self._placed_revision = place, result.revision
+        return result.succeeded and not is_dead
+
+    async def _fail(self) -> None:
+        """Schedule the next attempt, or make the job a dead letter."""
+        if self.lost:
+            return
+        is_dead = self.attempt >= self._policy.attempts_max
+        delay_s = self._policy.delay_after_s(self.attempt)
+        place = self._keys.dead + self._id if is_dead else self._keys.retry(self._id, time.time(), delay_s)
+        try:
+            result = await self._leave(self._move(place))
+        except ApiError as error:
+            _LOG.warning("job %s could not be moved to %r, and waits for its lease to end: %s", self.id, place, error)
+            await self.session.orphan()  # it must not come back in a tight loop
+        else:
+            if is_dead and result and result.results[0]:
+                self._log_death(self.attempt)
+
+    def _move(self, place: bytes) -> Txn:
+        """Has no effect if the job was acknowledged or deleted in the meantime."""
+        ops: list[Op] = [Put(place, self.value, self._own_lease)]
+        if place != self._place:
+            ops.append(Delete(self._place))
+        if place.startswith(self._keys.dead):
+            ops.append(Delete(self._attempts))
+        return Txn((self.held, Key(self._place).mod_revision == self._placed_revision), tuple(ops))
+
+    def _log_death(self, attempts: int) -> None:
+        _LOG.warning("job %s is a dead letter under %r after attempt %d", self.id, self._keys.dead, attempts)
+
+    def _check_unsettled(self) -> None:
+        if self.is_settled:
+            raise NotOpen(f"job {self.id} has already been acknowledged or released")
+        if self._ack_is_running:
+            raise NotOpen(f"job {self.id} is already being acknowledged")
+
+
+async def claim_job(session: Session, keys: QueueKeys, policy: RetryPolicy, place: bytes, job_id: bytes) -> Job | None:
+    """None if another consumer was first. A job that has become a dead letter is already settled."""
+    claim, counter = keys.claims + job_id, keys.attempts + job_id
+    result = await session.client.txn(
+        compare=[Key(place).exists, Key(claim).missing],
+        success=[Put(claim, b"", session.lease_id), Get(counter), Put(counter), Get(counter), Get(place)],
+    )
+    if not result:
+        return None
+    before, (attempts,), (stored,) = (each.kvs for each in result.results if isinstance(each, RangePage))
+    job = Job(session, keys, policy, stored, attempts)
+    if not await job._prepare(before[0].mod_revision if before else 0):
+        job.is_settled = True
+        await job.leave()
+    return job

@@ -1,0 +1,89 @@
+"""Where a work queue keeps its jobs, and when a failed job is due again. Pure.
+
+    {name}/jobs/{id}                    a new job. Its ID begins with the producer's time, which orders the keys.
+    {name}/retries/{due}/{delay}/{id}   a job that was delivered before. Both times are in milliseconds.
+    {name}/dead-letters/{id}            a job that has used up its attempts.
+    {name}/claims/{id}                  exists while a consumer has the job, on a lease that is only for this delivery.
+    {name}/attempts/{id}                put with each claim, so its version counts the deliveries.
+
+Invariant: until it is acknowledged, a job is in exactly one of the first three places.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from trimaran_client.values import KeyValue
+
+_FIRST_DELAY_S: Final = 1.0
+#: A first delay that the program has chosen grows to this multiple, unless it also sets a limit.
+_GROWTH_MAX: Final = 64
+#: The difference between consumers' clocks that does not count as an error.
+CLOCK_SKEW_S: Final = 5.0
+
+
+@dataclass(frozen=True, slots=True)
+class RetryPolicy:
+    delay_s: float
+    delay_max_s: float
+    attempts_max: float
+
+    @classmethod
+    def of(cls, ttl_s: int, delay_s: float | None, delay_max_s: float | None, attempts_max: int | None) -> RetryPolicy:
+        for name, value in (("retry_delay_s", delay_s), ("retry_delay_max_s", delay_max_s)):
+            if value is not None and not 0 <= value < math.inf:
+                raise ValueError(f"{name} must be a finite number of seconds, 0 or more, got {value}")
+        if attempts_max is not None and attempts_max < 1:
+            raise ValueError(f"attempts_max must be at least 1, or None for no limit, got {attempts_max}")
+        if delay_max_s is None:
+            delay_max_s = ttl_s if delay_s is None else _GROWTH_MAX * delay_s
+        return cls(_FIRST_DELAY_S if delay_s is None else delay_s, delay_max_s, attempts_max or math.inf)
+
+    def delay_after_s(self, attempt: int) -> float:
+        return min(math.ldexp(self.delay_s, min(attempt - 1, 64)), self.delay_max_s)
+
+
+class Waiting(NamedTuple):
+    """A job in the queue. Tuples compare by the revision at which they got their place."""
+
+    revision: int
+    key: bytes
+    id: bytes
+    due_at: float = 0.0
+    delay_s: float = 0.0
+
+    def wait_s(self, now: float, delay_max_s: float) -> float:
+        """0 if it is due. So is a job whose time is too far ahead to be right: a wrong clock must not hide it."""
+        left_s = self.due_at - now
+        return left_s if self.delay_s and 0 < left_s <= max(self.delay_s, delay_max_s) + CLOCK_SKEW_S else 0.0
+
+
+class QueueKeys:
+    """The prefixes of one queue."""
+
+    def __init__(self, name: bytes) -> None:
+        self.all = name + b"/"
+        self.jobs = name + b"/jobs/"
+        self.retries = name + b"/retries/"
+        self.dead = name + b"/dead-letters/"
+        self.claims = name + b"/claims/"
+        self.attempts = name + b"/attempts/"
+        #: Only keys that continue with a digit, so not those of a queue called "{name}/retries".
+        self.retry_range = (self.retries + b"0", self.retries + b":")
+
+    def due_from(self, time: float) -> bytes:
+        return self.retries + b"%016d" % int(1000 * time)
+
+    def retry(self, job_id: bytes, now: float, delay_s: float) -> bytes:
+        return self.due_from(now + delay_s) + b"/%d/" % math.ceil(1000 * delay_s) + job_id
+
+    def waiting(self, kv: KeyValue) -> Waiting | None:
+        """None for a key that the queue has not written."""
+        if kv.key.startswith(self.jobs):
+            return Waiting(kv.mod_revision, kv.key, kv.key.removeprefix(self.jobs))
+        match kv.key.removeprefix(self.retries).split(b"/", 2):
+            case [due, delay, job_id] if due.isdigit() and delay.isdigit():
+                return Waiting(kv.mod_revision, kv.key, job_id, int(due) / 1000, int(delay) / 1000)
+        return None

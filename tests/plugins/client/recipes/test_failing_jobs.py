@@ -1,0 +1,164 @@
+"""Jobs that always fail: they wait, starve no others, cost a take nothing, and end as dead letters."""
+
+import time
+from contextlib import suppress
+from types import SimpleNamespace
+
+import anyio
+import pytest
+
+from tests.plugins.client.recipes.several import clients, keys
+from trimaran import Put, errors
+from trimaran.recipes import DeadLetter, JobLost, QueueEmpty, WorkQueue
+from trimaran_client import Client, RangePage
+from trimaran_client.backend import View
+from trimaran_client.recipes.job_keys import RetryPolicy
+
+pytestmark = pytest.mark.anyio
+
+WAYS = ("raises", "releases", "is cancelled", "dies")
+
+
+async def consume(queue, way="raises"):
+    """Take a job, and fail in this way unless it is good."""
+    with suppress(ZeroDivisionError, JobLost), anyio.CancelScope() as scope:
+        async with queue.take() as job:
+            if job.value == b"good":
+                pass
+            elif way == "raises":
+                raise ZeroDivisionError
+            elif way == "releases":
+                await job.release()
+            elif way == "dies":
+                await job.session.client.lease_revoke(job.session.lease_id)
+            else:
+                scope.cancel()
+                await anyio.sleep_forever()
+    with suppress(errors.LeaseNotFound):  # a cancelled consumer does not wait for this
+        await job.session.client.lease_revoke(job.session.lease_id)
+    return job
+
+
+async def assert_empty(queue):
+    with pytest.raises(QueueEmpty):
+        await queue.take(timeout_s=0).__aenter__()
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    """The consumers' time of day."""
+    clock = SimpleNamespace(now=1e9, time=lambda: clock.now, time_ns=time.time_ns)
+    for module in ("job", "work_queue"):
+        monkeypatch.setattr(f"trimaran_client.recipes.{module}.time", clock)
+    return clock
+
+
+@pytest.mark.parametrize("way", WAYS)
+async def test_failing_job_starves_no_other_and_ends_as_a_dead_letter(end, way):
+    async with clients(end, 1) as [client]:
+        queue = WorkQueue(client, end.key("q"), ttl_s=600, retry_delay_s=0, attempts_max=4)
+        bad = await queue.enqueue(b"bad")
+        for _ in range(3):
+            await queue.enqueue(b"good")
+        jobs = [await consume(queue, way) for _ in range(7)]
+        assert [job.value for job in jobs[:5]].count(b"good") == 3
+        assert [job.attempt for job in jobs if job.id == bad] == [1, 2, 3, 4]
+        await assert_empty(queue)
+        assert (await queue.count(), await queue.dead_letters()) == (0, [DeadLetter(bad, b"bad")])
+        assert (await queue.requeue(bad), await queue.requeue(bad)) == (True, False)
+        async with queue.take() as job:
+            assert (job.id, job.attempt) == (bad, 1)
+        assert await keys(client, end.key("q")) == []
+
+
+async def test_delay_doubles_up_to_its_limit(end, clock):
+    async with clients(end, 1) as [client]:
+        queue = WorkQueue(client, end.key("q"), retry_delay_s=1000, retry_delay_max_s=3000)
+        await queue.enqueue(b"bad")
+        for delay_s in (1000, 2000, 3000, 3000):
+            await consume(queue)
+            clock.now += delay_s - 1
+            await assert_empty(queue)
+            clock.now += 1
+        assert await queue.count() == 1
+
+
+def test_default_delay_stays_within_the_ttl_and_invalid_options_are_refused():
+    assert [RetryPolicy.of(10, None, None, None).delay_after_s(n) for n in (1, 2, 5, 10**9)] == [1, 2, 10, 10]
+    for name, value in (("retry_delay_s", -1), ("retry_delay_max_s", float("nan")), ("attempts_max", 0)):
+        with pytest.raises(ValueError, match=name):
+            WorkQueue(None, "q", **{name: value})
+
+
+async def test_consumer_whose_clock_is_ahead_does_not_hide_a_job(end, clock, monkeypatch):
+    monkeypatch.setattr("trimaran_client.recipes.work_queue._CANDIDATES", 1)
+    async with clients(end, 1) as [client]:
+        queue = WorkQueue(client, end.key("q"), retry_delay_s=1000)
+        ids = [await queue.enqueue(b"bad") for _ in range(2)]
+        clock.now += 1e8
+        await consume(queue)
+        clock.now -= 1e8
+        assert [(await consume(queue)).id for _ in range(2)] == ids[::-1]
+
+
+async def test_take_reads_no_more_keys_when_more_jobs_wait_or_have_failed(end, monkeypatch):
+    class Counting(View):
+        keys = 0
+
+        async def do(self, op, *, endpoint=None):
+            result = await self.inner.do(op)
+            self.keys += sum(len(each) for each in getattr(result, "results", [result]) if isinstance(each, RangePage))
+            return result
+
+    monkeypatch.setattr("trimaran_client.recipes.work_queue._CANDIDATES", 2)
+    async with clients(end, 1) as [client]:
+        counting, costs = Counting(client.backend), []
+        queue = WorkQueue(Client(counting), end.key("q"), retry_delay_s=1000)
+        for _ in range(8):
+            await client.txn(success=[queue.enqueue_op(b"bad") for _ in range(3)])
+            counting.keys = 0
+            await consume(queue)
+            costs.append(counting.keys)
+        assert len(set(costs[2:])) == 1
+
+
+async def test_dead_letters_are_read_in_pages_and_discarded(end):
+    async with clients(end, 1) as [client]:
+        queue = WorkQueue(client, end.key("q"), attempts_max=1)
+        ids = [await queue.enqueue(b"bad") for _ in range(3)]
+        for _ in ids:
+            await consume(queue)
+        assert await queue.dead_letters(limit=1, after=ids[0]) == [DeadLetter(ids[1], b"bad")]
+        assert [await queue.discard(each) for each in (*ids, ids[0])] == [True, True, True, False]
+        assert await keys(client, end.key("q")) == []
+
+
+async def test_queue_of_0_3_keeps_its_jobs_attempts_and_claims(end):
+    async with clients(end, 1) as [whole]:
+        client = whole.namespace(end.key())
+        queue, lease = WorkQueue(client, "q"), await client.lease_grant(600)
+        held, new = "01798000000000000000-0a0b0c0d", "01798000000000000001-0a0b0c0d"
+        await client.txn(success=[Put(f"q/jobs/{each}", b"good") for each in (held, new)])
+        await client.txn(success=[Put(f"q/claims/{held}", b"", lease.id), Put(f"q/attempts/{held}")])
+        assert (await consume(queue)).id == new
+        await assert_empty(queue)
+        await client.lease_revoke(lease.id)
+        job = await consume(queue)
+        assert (job.id, job.attempt, await keys(client, "q")) == (held, 2, [])
+
+
+async def test_job_that_cannot_be_moved_is_kept_and_reported(end, caplog):
+    class Limited(View):
+        async def do(self, op, *, endpoint=None):
+            if "b'large'" in repr(op):
+                raise errors.RequestTooLarge
+            return await self.inner.do(op)
+
+    async with clients(end, 1) as [client]:
+        await WorkQueue(client, end.key("q")).enqueue(b"large")
+        queue = WorkQueue(Client(Limited(client.backend)), end.key("q"), ttl_s=600, attempts_max=1)
+        await consume(queue)
+        async with queue.take() as job:
+            await job.release()
+        await assert_empty(queue)
+        assert (await queue.count(), "could not be moved" in caplog.text) == (1, True)
