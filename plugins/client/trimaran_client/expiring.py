@@ -1,6 +1,6 @@
 """`put(ttl_s=...)`: gives the key a new lease, and revokes the one that an earlier such put gave it.
 
-The ID of such a lease contains a hash of its key. So any client recognises it, and none revokes a program's own lease.
+The ID of such a lease ends with a hash of its other bits. So any client recognises it, and none revokes a program's own lease.
 """
 
 from __future__ import annotations
@@ -22,13 +22,17 @@ from trimaran_client.values import PutResult
 
 _LOG: Final = logging.getLogger("trimaran.client")
 #: A positive lease ID has 63 bits.
-_RANDOM_BITS: Final = 23
-_HASH_BITS: Final = 40
+_RANDOM_BITS: Final = 31
+_HASH_BITS: Final = 32
 _REMEMBERED_MAX: Final = 1024
 
 
-def _lease_id(key: bytes, number: int) -> int:
-    return number << _HASH_BITS | int.from_bytes(sha256(b"%d/" % number + key).digest()[: _HASH_BITS // 8])
+def _lease_id(number: int) -> int:
+    return number << _HASH_BITS | int.from_bytes(sha256(b"ttl %d" % number).digest()[: _HASH_BITS // 8])
+
+
+def is_ttl_lease(lease_id: int) -> bool:
+    return lease_id == _lease_id(lease_id >> _HASH_BITS)
 
 
 class ExpiringPuts:
@@ -44,13 +48,13 @@ class ExpiringPuts:
         key = encode_key(request.key)
         await anyio.lowlevel.checkpoint_if_cancelled()
         with one_call(self._backend, "put"):
-            lease_id = await detached(partial(self._grant, key, int(ttl_s)), self._backend.lease_revoke)
-            return await detached(partial(self._replace, key, request._replace(lease=lease_id)))
+            lease_id = await detached(partial(self._grant, int(ttl_s)), self._backend.lease_revoke)
+            return await self._replace(key, request._replace(lease=lease_id))
 
-    async def _grant(self, key: bytes, ttl_s: int) -> int:
+    async def _grant(self, ttl_s: int) -> int:
         while True:
             try:
-                return (await self._backend.lease_grant(ttl_s, _lease_id(key, secrets.randbits(_RANDOM_BITS)))).id
+                return (await self._backend.lease_grant(ttl_s, _lease_id(secrets.randbits(_RANDOM_BITS)))).id
             except LeaseExist:
                 continue
 
@@ -59,15 +63,13 @@ class ExpiringPuts:
             result = await self._put(request)
         except (ApiError, TypeError) as error:
             if isinstance(error, TypeError) or error.retry_safe:
-                await self._revoke_if_unused(request.lease)
+                await detached(partial(self._revoke_unused, [request.lease]))
             raise
         earlier = {self._recent.pop(key, 0), result.prev_kv.lease if result.prev_kv else 0}
         self._recent[key] = request.lease
         if len(self._recent) > _REMEMBERED_MAX:
             del self._recent[next(iter(self._recent))]
-        for lease_id in earlier:
-            if lease_id == _lease_id(key, lease_id >> _HASH_BITS):
-                await self._revoke_if_unused(lease_id)
+        await detached(partial(self._revoke_unused, list(filter(is_ttl_lease, earlier))))
         return result if request.prev_kv else result._replace(prev_kv=None)
 
     async def _put(self, request: Put) -> PutResult:
@@ -78,12 +80,14 @@ class ExpiringPuts:
                 raise
         return await self._backend.put(request)
 
-    async def _revoke_if_unused(self, lease_id: int) -> None:
-        try:
-            lease = await self._backend.lease_time_to_live(lease_id, keys=True)
-            if lease.exists and not lease.keys:
-                await self._backend.lease_revoke(lease_id)
-        except LeaseNotFound:
-            return
-        except ApiError as error:
-            _LOG.info("lease %x could not be revoked, and is left to expire: %s", lease_id, error)
+    async def _revoke_unused(self, leases: list[int]) -> None:
+        for lease_id in leases:
+            try:
+                # Not the view's own method: a namespace hides the keys outside it.
+                lease = await Backend.lease_time_to_live(self._backend, lease_id, keys=True)
+                if lease.exists and not lease.keys:
+                    await self._backend.lease_revoke(lease_id)
+            except LeaseNotFound:
+                continue
+            except ApiError as error:
+                _LOG.info("lease %x could not be revoked, and is left to expire: %s", lease_id, error)

@@ -36,7 +36,7 @@ class HeldLease:
         self._asked = (ttl_s, lease_id)
         self._revoke = revoke
         self._existing = existing
-        self._orphaned = False
+        self._orphaned = self._was_lost = False
         self._lifetime = Lifetime("lease", "client.lease(ttl_s=...)")
         self._grant: LeaseGrant | None = None
         self._hold: LeaseHold | None = None
@@ -50,6 +50,7 @@ class HeldLease:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        self._was_lost = self.lost
         self._lifetime.close()
         if self._orphaned:
             return
@@ -73,7 +74,7 @@ class HeldLease:
 
     @property
     def lost(self) -> bool:
-        return self._held().lost
+        return self._was_lost if self._lifetime.is_closed else self._held().lost
 
     async def wait_lost(self) -> None:
         """Return once the lease is lost."""

@@ -18,13 +18,19 @@ import anyio
 from trimaran.api.errors import DeadlineExceeded
 from trimaran_client.backend import Backend
 
+#: The default of `connect`.
+TIMEOUT_S: Final = 30.0
 #: When this task's call must end, by `time.monotonic`.
 CALL_DEADLINE: ContextVar[float] = ContextVar("CALL_DEADLINE", default=inf)
 #: The time after the deadline in which a request can still raise its own error.
 REPORT_S: Final = 0.1
 
 
-class CallTimeout(DeadlineExceeded, TimeoutError):
+class Deadline(DeadlineExceeded):
+    """The call took longer than `timeout_s`; the message includes the last error. A write may have been applied."""
+
+
+class CallTimeout(Deadline, TimeoutError):
     """Also a TimeoutError, which programs catch around the recipes."""
 
 

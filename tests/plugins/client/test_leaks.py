@@ -35,6 +35,19 @@ async def test_repeated_put_with_a_ttl_keeps_one_lease(own_end):
         assert {kv.lease, own.id} < set(await client.leases())
 
 
+async def test_put_with_a_ttl_keeps_a_lease_that_is_used_outside_its_namespace_and_can_be_reverted(end):
+    async with end.connect() as client:
+        app = client.namespace(end.key("app/"))
+        await app.put("k", b"", ttl_s=TTL_S)
+        await client.put(end.key("other"), b"", lease=(await app.get("k")).lease)
+        good = await app.put("k", b"good", ttl_s=TTL_S)
+        await app.put("k", b"bad", ttl_s=TTL_S)
+        async with client.revert(end.key(), prefix=True, to_revision=good.revision) as revert:
+            await revert.apply()
+        kv = await app.get("k")
+        assert (kv.value, bool(kv.lease), bool(await client.get(end.key("other")))) == (b"good", True, True)
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("own_end", ["trimaran"], indirect=True)
 async def test_put_with_a_ttl_needs_only_the_permission_to_write(own_end):
@@ -94,7 +107,7 @@ async def use(block, body=None):
 
 
 USES = {
-    "put": lambda client: client.put("kept/k", b"1", ttl_s=TTL_S),
+    "put": lambda client: client.put(f"kept/{client.backend.left}", b"", ttl_s=TTL_S),
     "lease": lambda client: use(client.lease(TTL_S), lambda lease: client.put("k", b"", lease=lease.id)),
     "lock": lambda client: use(client.lock("l", ttl_s=TTL_S)),
     "semaphore": lambda client: use(client.semaphore("s", 1, ttl_s=TTL_S)),
@@ -111,11 +124,11 @@ USES = {
 async def test_call_that_is_cancelled_at_any_request_leaves_nothing(own_end):
     async def leftovers():
         keys = [kv.key for kv in await client.get_prefix("") if not kv.key.startswith(b"kept/")]
-        leases = set(await client.leases()) - {(await client.get("kept/k")).lease}
+        leases = set(await client.leases()) - {kv.lease for kv in await client.get_range("kept/0", "kept/:")}
         return keys or leases or backend.watches or backend.running
 
     async with own_end.open() as client:
-        await USES["put"](client)
+        await client.put("kept/k", b"1")
         for name, call in USES.items():
             for number in count(1):
                 await recipes.WorkQueue(client, "kept/q").enqueue(b"")

@@ -173,6 +173,7 @@ async def test_call_to_a_server_that_never_responds_ends_at_its_deadline(trimara
     monkeypatch.setattr("trimaran_client.recipes.deadline._RESPONSE_S_MIN", 0)
     monkeypatch.setattr("trimaran_client.recipes.deadline._FINISH_S", 0)
     monkeypatch.setattr("trimaran_client.remote.renewals._FINISH_S", 0)
+    monkeypatch.setattr("trimaran_client.recipes.shielded.WITHIN_S", NEVER_S)
     prepare, call = CALLS[name]
     limits = dict.fromkeys(("timeout_s", "dial_timeout_s", "keepalive_interval_s"), NEVER_S)
     with Proxy(int(trimaran_url.rpartition(":")[2])) as proxy, anyio.fail_after(SOON_S):

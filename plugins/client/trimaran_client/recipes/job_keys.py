@@ -2,7 +2,7 @@
 
     {name}/jobs/{id}                    a new job. Its ID begins with the producer's time, which orders the keys.
     {name}/retries/{due}/{delay}/{id}   a job that was delivered before. Both times are in milliseconds.
-    {name}/dead-letters/{id}            a job that has used up its attempts.
+    {name}/.dead/{id}                   a job that has used up its attempts.
     {name}/claims/{id}                  exists while a consumer has the job, on a lease that is only for this delivery.
     {name}/attempts/{id}                put with each claim, so its version counts the deliveries.
 
@@ -67,7 +67,7 @@ class QueueKeys:
         self.all = name + b"/"
         self.jobs = name + b"/jobs/"
         self.retries = name + b"/retries/"
-        self.dead = name + b"/dead-letters/"
+        self.dead = name + b"/.dead/"
         self.claims = name + b"/claims/"
         self.attempts = name + b"/attempts/"
         #: Only keys that continue with a digit, so not those of a queue called "{name}/retries".

@@ -52,7 +52,7 @@ class LeasingSession:
         self._client = client
         self._prefix = prefix
         self._owned = owned
-        self._ttl_s = ttl_s
+        self.ttl_s = ttl_s
         self._background = Tasks()
         self.lifetime = Lifetime("leasing client", "leasing(client, prefix)")
         self._expiry = Expiry(float("-inf"), 0)
@@ -132,7 +132,7 @@ class LeasingSession:
     async def _session(self) -> None:
         """Runs until the session is lost. Raises ApiError if it could not start."""
         asked_at = lease_expiry.now()
-        grant = await detached(lambda: self._client.lease_grant(self._ttl_s), self._revoke)
+        grant = await detached(lambda: self._client.lease_grant(self.ttl_s), self._revoke)
         self._leases.add(grant.id)
         try:
             async with self._client.watch_prefix(self._prefix) as watch, anyio.create_task_group() as tasks:

@@ -24,7 +24,7 @@ from trimaran.api.errors import ApiError, LeaseNotFound
 from trimaran_client.leasing import HeldLease, LeaseLost
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.recipes.loss import Loss
-from trimaran_client.recipes.outage import retry_during_outage
+from trimaran_client.recipes.outage import RETRY_S, retry_during_outage
 from trimaran_client.tasks import Tasks
 from trimaran_client.timeouts import shared_deadline
 
@@ -129,7 +129,14 @@ class Session:
         self._lifetime.check()
         self.orphaned = True
         self._loss.report(f"session is orphaned: lease {self.lease_id:x} is no longer renewed here")
+        self._tasks.start_soon(self._notice_orphan_expiry)
         await self._lease.orphan()
+
+    async def _notice_orphan_expiry(self) -> None:
+        while (text := self.expired()) is None:  # noqa: ASYNC110  # no task follows a lease that is not renewed
+            await anyio.sleep(RETRY_S)
+        for claim in filter(None, self._claims.values()):
+            claim.session_lost(text)
 
     async def restart(self) -> None:
         """Start over after a loss, with a new lease of the same TTL. Does nothing if the lease exists and is renewed.

@@ -24,10 +24,10 @@ WITHIN_S = 5.0
 class ShieldedCall(Generic[T]):
     """`await ShieldedCall(call).run()`. `result` is None until the call succeeds; it is set even if `run` raised."""
 
-    def __init__(self, call: Callable[[], Awaitable[T]], *, within_s: float = WITHIN_S) -> None:
+    def __init__(self, call: Callable[[], Awaitable[T]], *, within_s: float | None = None) -> None:
         self.result: T | None = None
         self._call = call
-        self._within_s = within_s
+        self._within_s = WITHIN_S if within_s is None else within_s
         self._error: Exception | None = None
 
     async def run(self) -> T:

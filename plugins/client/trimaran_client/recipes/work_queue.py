@@ -29,7 +29,7 @@ from trimaran_client.recipes.outage import is_outage, retry_during_outage
 from trimaran_client.recipes.queue import QueueEmpty
 from trimaran_client.recipes.session import Session
 from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, encode_key, prefix_bounds
-from trimaran_client.timeouts import one_call, shared_deadline
+from trimaran_client.timeouts import left_s, one_call, shared_deadline
 from trimaran_client.values import EventKind, RangePage, WatchCompacted
 
 if TYPE_CHECKING:
@@ -40,6 +40,8 @@ if TYPE_CHECKING:
 JOB_TTL_S: Final = 10
 #: A consumer that has lost the race for the oldest job chooses among this many, so that the losers rarely collide again.
 _CANDIDATES: Final = 32
+#: No claim begins with less time left than this.
+_CLAIM_S: Final = 0.8
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,12 +180,15 @@ class Delivery:
             if front.free:
                 if job := await self._claim_one(front.free):
                     return job
+                if left_s() <= _CLAIM_S:  # all so far were dead letters, or went to other consumers
+                    break
                 continue
             due_at = anyio.current_time() + front.wait_s
             with anyio.CancelScope(deadline=min(deadline, due_at)) as scope:
                 await self._until_changed(front.revision)
             if scope.cancelled_caught and deadline <= due_at:
-                raise QueueEmpty(f"no job was available in {self._name} within {self._timeout_s:g} s")
+                break
+        raise QueueEmpty(f"no job was available in {self._name} within {self._timeout_s:g} s")
 
     async def _front(self) -> _Front:
         keys, delay_max_s = self._keys, self._policy.delay_max_s
@@ -214,7 +219,7 @@ class Delivery:
         with suppress(LeaseNotFound):  # it has expired already: the caller starts over
             session, job = await Session(self._client, ttl_s=self._ttl_s).__aenter__(), None
             try:
-                while free and not session.lost:
+                while free and not session.lost and left_s() > _CLAIM_S:
                     job = await claim_job(session, self._keys, self._policy, free[0].key, free[0].id)
                     if job is not None and not job.is_settled:
                         return job

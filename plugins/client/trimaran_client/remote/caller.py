@@ -33,7 +33,7 @@ from trimaran_client.remote.retrying import (
 )
 from trimaran_client.remote.tokens import ClientToken
 from trimaran_client.tasks import Starter
-from trimaran_client.timeouts import CALL_DEADLINE
+from trimaran_client.timeouts import CALL_DEADLINE, Deadline
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -48,10 +48,6 @@ _NO_OPTIONS = CallOptions()
 _STATUS_TIMEOUT_S = 2.0
 #: The maximum number of new tokens requested for one call.
 _TOKENS_MAX = 4
-
-
-class Deadline(errors.DeadlineExceeded):
-    """The call took longer than `timeout_s`; the message includes the last error. A write may have been applied."""
 
 
 class _TimedOut(Exception):

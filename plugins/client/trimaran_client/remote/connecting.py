@@ -24,6 +24,7 @@ from trimaran_client.remote.renewals import Renewals
 from trimaran_client.remote.tokens import ClientToken
 from trimaran_client.remote.watches import Watches
 from trimaran_client.tasks import Tasks
+from trimaran_client.timeouts import TIMEOUT_S
 
 #: The oldest etcd version with every API that this client uses: learners, progress on request.
 OLDEST_VERSION = (3, 4)
@@ -126,7 +127,7 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
         key_file: FilePath | None = None,
         verify: bool = True,
         tls: ssl.SSLContext | None = None,
-        timeout_s: float | None = 30.0,
+        timeout_s: float | None = TIMEOUT_S,
         require_leader: bool = False,
         dial_timeout_s: float = 5.0,
         keepalive_interval_s: float = 6.0,

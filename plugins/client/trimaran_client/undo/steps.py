@@ -13,6 +13,7 @@ from typing import Final, NamedTuple, TypeAlias
 from trimaran.api.errors import PermissionDenied
 from trimaran.api.keyrange import KeyRange
 from trimaran_client.backend import Backend
+from trimaran_client.expiring import is_ttl_lease
 from trimaran_client.scanning import PAGE_BYTES
 from trimaran_client.values import KeyValue
 
@@ -159,4 +160,11 @@ class Differences:
             return RevertStep(action, key, wanted.value, wanted.lease, seen)
         if has_value:  # its owner has put it again, with a new lease
             return None
+        if (
+            current is not None
+            and self._leases is not None
+            and is_ttl_lease(wanted.lease)
+            and is_ttl_lease(current.lease)
+        ):
+            return RevertStep(action, key, wanted.value, current.lease, seen)  # the later put has revoked its lease
         return RevertStep(action if self._without_lease else RevertAction.SKIP, key, wanted.value, 0, seen, True)

@@ -111,6 +111,15 @@ async def test_lock_of_an_orphaned_session_and_a_leased_key_are_lost_after_the_t
             assert not cached.owns("k")
 
 
+async def test_block_of_an_orphaned_lock_is_cancelled_after_the_ttl(end, suspend):
+    async with client_of(end) as client, client.session(ttl_s=TTL_S) as session, session.lock("l") as lock:
+        await session.orphan()
+        with suppress(recipes.LockLost), lock.cancel_on_loss() as scope:
+            suspend(TTL_S)
+            await anyio.sleep_forever()
+        assert scope.cancelled_caught
+
+
 class Unreliable(View):
     """The next requests get the faults in turn. `late` are those that never arrived."""
 

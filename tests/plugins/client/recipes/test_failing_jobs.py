@@ -162,3 +162,12 @@ async def test_job_that_cannot_be_moved_is_kept_and_reported(end, caplog):
             await job.release()
         await assert_empty(queue)
         assert (await queue.count(), "could not be moved" in caplog.text) == (1, True)
+
+
+async def test_take_that_has_time_only_for_a_dead_letter_reports_an_empty_queue(end, monkeypatch):
+    async with clients(end, 1) as [whole]:
+        client, left_s = whole.namespace(end.key()), iter([60])
+        await client.txn(success=[Put(f"q/{part}/{n}") for part in ("jobs", "attempts") for n in range(3)])
+        monkeypatch.setattr("trimaran_client.recipes.work_queue.left_s", lambda: next(left_s, 0))
+        await assert_empty(queue := WorkQueue(client, "q", attempts_max=1))
+        assert await queue.count() == 2
