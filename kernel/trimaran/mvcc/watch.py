@@ -12,7 +12,6 @@ Source: etcd server/storage/mvcc/watchable_store.go, watcher_group.go (behaviour
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Generator, Iterator, Sequence
 from itertools import islice
 from typing import Final
@@ -23,6 +22,7 @@ from trimaran.mvcc.pace import APPLY_SLICE_KEYS, BYTES_PER_KEY, KEYS_PER_EVENT, 
 from trimaran.mvcc.revision import Revision
 from trimaran.mvcc.store import Store
 from trimaran.mvcc.txn import WriteTxn
+from trimaran.mvcc.unsynced import Unsynced
 
 __all__ = ["WatchHub", "WatchSink", "Watcher"]
 
@@ -30,8 +30,6 @@ __all__ = ["WatchHub", "WatchSink", "Watcher"]
 SHARED_MAX: Final = 512
 #: Records read at a time to find the end of a revision.
 _FURTHER_RECORDS: Final = 128
-#: How many unsynced watchers are examined to choose those of a slice.
-_CONSIDERED_MAX: Final = 4 * SHARED_MAX
 #: The work of one delivery, and of reading one record of the history, in keys visited.
 _KEYS_PER_DELIVERY: Final = 4
 _KEYS_PER_RECORD: Final = 10
@@ -52,7 +50,7 @@ class WatchHub:
         # During `publish`, the revision it will reach: a watcher released meanwhile must not miss the current events.
         self._reaching = store.revision
         self._index = WatcherIndex()
-        self._unsynced: OrderedDict[Watcher, None] = OrderedDict()
+        self._unsynced = Unsynced()
         self._synced_count = 0
         self._held_count = 0
         self._waiting_sinks: dict[WatchSink, None] = {}
@@ -122,7 +120,7 @@ class WatchHub:
             self._synced_count += 1
         else:
             watcher.state = State.UNSYNCED
-            self._unsynced[watcher] = None
+            self._unsynced.add(watcher)
 
     def _displace(self, watcher: Watcher) -> None:
         """Remove a watcher from its state's collection, and update its next_revision."""
@@ -134,7 +132,7 @@ class WatchHub:
             self._synced_count -= 1
             watcher.next_revision = max(watcher.next_revision, self.revision + 1)
         elif watcher.state is State.UNSYNCED:
-            del self._unsynced[watcher]
+            self._unsynced.remove(watcher)
         elif watcher.state is State.HELD:
             self._held_count -= 1
 
@@ -147,7 +145,7 @@ class WatchHub:
     @property
     def behind(self) -> bool:
         """Whether `catch_up` has work. A retired store has no history, so watchers then wait for `restore`."""
-        has_work = bool(self._unsynced) or self._unfinished is not None
+        has_work = len(self._unsynced) > 0 or self._unfinished is not None
         return has_work and not self._store.retired and not self.is_publishing
 
     @property
@@ -236,8 +234,7 @@ class WatchHub:
     # -- catching up
 
     def catch_up(self, records_max: int) -> bool:
-        """Read about `records_max` older records for the watcher that has waited longest, and for those at a similar
-        position.
+        """Read about `records_max` older records, for all watchers whose position is among them.
 
         True while any watcher lags behind. A revision with many records takes several calls, and is delivered as one.
         """
@@ -250,11 +247,11 @@ class WatchHub:
                 self._unfinished = unfinished
                 break
         self._notify_sinks()
-        return bool(self._unsynced) or self._unfinished is not None
+        return len(self._unsynced) > 0 or self._unfinished is not None
 
     def _next_step(self, records_max: int) -> tuple[Iterator[None], int] | None:
-        while self._unsynced:
-            leader = next(iter(self._unsynced))
+        while len(self._unsynced):
+            leader = self._unsynced.choose()
             if leader.next_revision >= self._store.compact_revision:
                 return self._catch_up_from(leader.next_revision, records_max), leader.next_revision
             self._tell_compacted(leader)
@@ -267,21 +264,24 @@ class WatchHub:
     def _catch_up_from(self, first: int, records_max: int) -> Generator[None, None, None]:
         records: list[Revision] = []
         last = yield from self._window(first, records_max, records)
-        near = [w for w in islice(self._unsynced, _CONSIDERED_MAX) if first <= w.next_revision <= last][:SHARED_MAX]
-        found = yield from self._events_for(near, records)
-        for watcher in near:
+        # The last step takes only one slice of watchers: new writes would keep those of later slices from being synced.
+        near = list(islice(self._unsynced.between(first, last), SHARED_MAX if last == self.revision else None))
+        found = yield from self._events_for(records)
+        for number, watcher in enumerate(near):
+            if number and not number % SHARED_MAX:
+                yield
             if watcher.state is not State.UNSYNCED or watcher.group is None:
                 continue  # it was removed or held meanwhile
-            events, joined = found[watcher.group], Joined(b"", 0)
-            if events.list:
+            events, joined = found.get(watcher.group), Joined(b"", 0)
+            if events is not None:
                 joined = events.joined(watcher) or (yield from events.join(watcher, self.pace))
-            if watcher in self._unsynced and self.pace.ends_slice(self._deliver_late(watcher, joined, last)):
+            if watcher.state is State.UNSYNCED and self.pace.ends_slice(self._deliver_late(watcher, joined, last)):
                 yield
 
     def _deliver_late(self, watcher: Watcher, joined: Joined, revision: int) -> int:
         cost = self._deliver(watcher, joined, revision)
         if watcher.state is State.UNSYNCED:
-            del self._unsynced[watcher]
+            self._unsynced.remove(watcher)
             self._place(watcher)
             if self.synced(watcher):
                 self._waiting_sinks[watcher.sink] = None
@@ -306,18 +306,18 @@ class WatchHub:
             records.pop()
         return last
 
-    def _events_for(
-        self, watchers: Sequence[Watcher], records: Sequence[Revision]
-    ) -> Generator[None, None, dict[Group, Events]]:
-        found = {watcher.group: Events() for watcher in watchers if watcher.group is not None}
+    def _events_for(self, records: Sequence[Revision]) -> Generator[None, None, dict[Group, Events]]:
+        found: dict[Group, Events] = {}
         for record in records:
             event = None
-            for group in self._index.match(record.key):
-                events = found.get(group)
-                if events is not None:
+            groups = self._index.match(record.key)
+            for group in groups:
+                if group.others:
                     event = event or HistoryEvent(self._store, record)
-                    events.list.append(event)
-            if self.pace.ends_slice(KEYS_PER_EVENT):
+                    if group not in found:
+                        found[group] = Events()
+                    found[group].list.append(event)
+            if self.pace.ends_slice(KEYS_PER_EVENT + len(groups)):
                 yield
         return found
 

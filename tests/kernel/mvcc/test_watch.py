@@ -242,6 +242,55 @@ def test_many_watchers_of_the_past_are_served_in_bounded_slices_and_none_starves
     assert len(sink.events()) == sum(10 - n % 10 for n in range(3 * SHARED_MAX))
 
 
+@pytest.mark.parametrize("watchers", [200, 5 * SHARED_MAX])
+def test_watchers_of_different_revisions_share_one_pass(watchers: int) -> None:
+    store, read = new_store(), []
+    for n in range(1_000):
+        write(store, put(b"k" if n == 999 else b"other"))
+    flush(store)
+    revisions = store.view.revisions
+
+    def counted(start, limit):
+        found = revisions(start, limit)
+        read.extend(found)
+        return found
+
+    store.view.revisions = counted
+    hub, sink, rng = WatchHub(store), Recorder(), random.Random(1)
+    for n in range(watchers):
+        hub.add(n, b"k", b"", rng.randint(2, store.revision), sink=sink)
+    while hub.behind:
+        before = len(read)
+        hub.catch_up(25)
+        assert len(read) - before <= 25
+    assert sink.events() == [("put", b"k", store.revision)] * watchers
+    assert 900 < len(read) < 1_600
+
+
+def test_new_watchers_of_old_revisions_do_not_starve_a_recent_one() -> None:
+    store = new_store()
+    for _ in range(100):
+        write(store, put(b"k"))
+    hub = WatchHub(store)
+    recent = hub.add(0, b"k", b"", store.revision, sink=Recorder())
+    for n in range(1, 5):
+        hub.add(n, b"k", b"", 2, sink=Recorder())
+        hub.catch_up(5)
+    assert hub.synced(recent)
+
+
+def test_many_watchers_become_synced_during_constant_writes() -> None:
+    store = new_store()
+    write(store, put(b"other"))
+    hub, sink = WatchHub(store), Recorder()
+    for n in range(5 * SHARED_MAX):
+        hub.add(n, b"k", b"", 2, sink=sink)
+    for _ in range(5):
+        hub.publish([write(store, put(b"other"))])
+        hub.catch_up(100)
+    assert not hub.behind
+
+
 def test_unpublished_commits_reach_a_watcher_exactly_once() -> None:
     """The store may be ahead of the hub between a commit and its publication."""
     store = new_store()
