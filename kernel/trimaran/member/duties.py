@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from trimaran.api.errors import ApiError
-from trimaran.member import auto_compaction, space_alarm
+from trimaran.member import auto_compaction, reach, space_alarm
 from trimaran.member.corruption import CorruptionCheck
 from trimaran.member.learners import Promoter
 from trimaran.member.member import Member
@@ -18,6 +18,7 @@ def begin_duties(member: Member, corruption: CorruptionCheck, versions: VersionK
     """Start the member's periodic tasks."""
     auto_compaction.start(member)
     space_alarm.start(member)
+    reach.start(member)
     Promoter(member).start()
     corruption.start()
     versions.start()

@@ -159,7 +159,7 @@ def checkpoint_leases(requests: LeaderRequests, done: Callable[[ApplyResult], No
     checkpoints = member.machine.lessor.checkpoint_all(requests.next_sequence) if saves else []
     if not checkpoints:
         done(ApplyResult(member.store.revision, b"", None))
-    # Split: one entry with a hundred thousand leases would exceed the request limit.
+    # Split: one entry with a hundred thousand leases would delay all others.
     for start in range(0, len(checkpoints), CHECKPOINTS_PER_TICK):
         part = checkpoints[start : start + CHECKPOINTS_PER_TICK]
         last = start + len(part) == len(checkpoints)

@@ -116,6 +116,8 @@ class Member(MemberCore):
         self.removed = False
         #: When the last message from each peer arrived.
         self.heard_at: dict[int, float] = {}
+        # When the first message arrived from each peer to which there is no link.
+        self._one_way_since: dict[int, float] = {}
         #: When this member last got a new leader (or became it).
         self.leader_since = now
 
@@ -361,8 +363,17 @@ class Member(MemberCore):
     def step(self, message: Message) -> None:
         """Handle a message of the consensus. Raises ProtocolError for one that no correct member sends."""
         self.heard_at[message.sender] = self.timers.now
-        self.replication.step(message)
-        self.host.wake()
+        if message.sender in self.linked_since or self._expects_link(message.sender):
+            self.replication.step(message)
+            self.host.wake()
+
+    def _expects_link(self, peer: int) -> bool:
+        """After an election timeout, a link that only works towards this member counts as no link.
+
+        Otherwise it would keep following a leader that gets no responses, and so sends heartbeats but no entries.
+        """
+        now = self.timers.now
+        return now - self._one_way_since.setdefault(peer, now) < self.config.election_s
 
     def receive_rpc(self, rpc: PeerRpc) -> None:
         self.peer_rpcs.receive(rpc)
@@ -374,6 +385,7 @@ class Member(MemberCore):
     def link_up(self, peer: int) -> None:
         """The runtime has a working link to this peer."""
         self.linked_since[peer] = self.timers.now
+        self._one_way_since.pop(peer, None)
         self.peer_rpcs.link_up(peer)
         self.host.wake()
 
@@ -576,6 +588,7 @@ class Member(MemberCore):
             if member not in self.machine.members:
                 self.linked_since.pop(member, None)
                 self.heard_at.pop(member, None)
+                self._one_way_since.pop(member, None)
         self._update_own_status()
         return outcome
 

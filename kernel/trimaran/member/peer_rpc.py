@@ -40,6 +40,7 @@ class PeerMethod(IntEnum):
     OUTVOTED = 15  # the same index, and whether the member is ahead -> whether it repairs itself
     LEASE_RENEW_PROMPTLY = 16  # like LEASE_RENEW, with -1 for a lease whose renewal would wait for the log
     WAITING_RENEWALS = 17  # nothing -> the ids of the leases whose renewals wait at the member
+    REACH = 18  # nothing -> the ids of the members that respond to the member, in hex, separated by spaces
 
 
 #: Calls on which leases depend. They must not wait behind entries on a link.

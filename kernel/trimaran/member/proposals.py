@@ -31,6 +31,10 @@ PROPOSALS_MAX = 20_000
 #: Bytes of proposals that may wait concurrently; the number alone would allow 30 GB. Enough for 42 of the largest. Each
 #: is in memory twice until it is written (here, and in the log's tail).
 PROPOSAL_BYTES_MAX = 64 * 1024 * 1024
+#: No `--max-request-bytes` admits more: an entry that does not fit in a message between members would block the log.
+ENTRY_BYTES_MAX = 256 * 1024 * 1024
+#: Entries that no client sends. The cluster needs them however low this member's `--max-request-bytes` is.
+_INTERNAL: Final = frozenset((Kind.LEADER_ONLY, Kind.LEASE_EXPIRE, Kind.LEASE_CHECKPOINT, Kind.PUBLISH, Kind.ARRIVE))
 #: The cost in flight, in the two windows. A request costs its bytes, the overhead, and more for each key that it visits.
 #: With a round trip of 80 ms, one member can still write 16,000 small values per second, or 25 MB of large ones.
 SMALL_WINDOW_BYTES = 1024 * 1024
@@ -205,7 +209,8 @@ class Proposals:
         is_full = len(self.pending) + self.queued >= PROPOSALS_MAX or self.pending_bytes >= PROPOSAL_BYTES_MAX
         if is_full and not self._is_modest(source, cost):
             return errors.RequestTooManyRequests()
-        if len(body) > member.config.max_request_bytes:
+        size = len(body)
+        if size > ENTRY_BYTES_MAX or (size > member.config.max_request_bytes and kind not in _INTERNAL):
             return errors.RequestTooLarge()
         if added_bytes and not member.reserve(added_bytes):
             self._raise_quota_alarm()

@@ -230,6 +230,7 @@ class Raft:
             self._tick_leader(self._leadership)
         elif self._elapsed_ticks >= self._timeout_ticks:
             self._postponed.clear()  # their clients may have given up
+            self.leader = 0  # also on a member that cannot campaign, so that its clients move on
             if self.promotable:
                 self._elapsed_ticks = 0
                 self.campaign()

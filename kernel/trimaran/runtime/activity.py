@@ -12,6 +12,7 @@ from trimaran.api.errors import ApiError
 from trimaran.api.wire import lineage
 from trimaran.hooks.activity import FinishedCall, MemberHandler, OpenConnection, OpenLease, OpenWatch
 from trimaran.member.activity import Listener
+from trimaran.member.broadcast import ask_all
 from trimaran.member.member import Member
 from trimaran.member.peer_rpc import PeerMethod
 from trimaran.member.services.base import later, serve_peers
@@ -181,21 +182,4 @@ class NodeActivity:
 
 def ask_members(member: Member, name: str, request: bytes, timeout_s: float, resume: Resume) -> None:
     """See hooks.services.ServiceCall. `resume` may be called more than once; the first call counts."""
-    results: dict[int, bytes | ApiError] = {each.id: errors.Timeout() for each in member.machine.members.all()}
-    results[member.id] = errors.Timeout()
-    waiting = set(results)
-    timer = member.timers.call_after(timeout_s, lambda: resume(dict(results)))
-
-    def responded(peer: int, result: bytes | ApiError) -> None:
-        results[peer] = result
-        waiting.discard(peer)
-        if not waiting:
-            timer.cancel()
-            resume(results)
-
-    body = name.encode() + b"\0" + request
-    for peer in list(results):
-        if peer == member.id or peer in member.linked_since:
-            member.peer_rpcs.call_any(peer, PeerMethod.SERVICE, body, partial(responded, peer))
-        else:  # the call would wait for the link
-            responded(peer, errors.TimeoutDueToConnectionLost())
+    ask_all(member, PeerMethod.SERVICE, name.encode() + b"\0" + request, timeout_s, resume)

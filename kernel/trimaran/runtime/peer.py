@@ -34,6 +34,8 @@ REDIAL_MAX_S = 1.0
 PING, PONG = b"\x70", b"\x71"
 #: Number of pings sent within the time after which a silent link is closed.
 PINGS_PER_TIMEOUT = 4
+#: The longest time between responses while bytes arrive: the sender's timeout may be shorter than this member's.
+_PONG_INTERVAL_MAX_S = 0.5
 #: How long a link to a removed member stays open, for the last messages to it.
 FAREWELL_S = 1.0
 
@@ -295,7 +297,7 @@ class Ponger:
         seen = 0
         while True:
             self._has_responded = False
-            await trio.sleep(timeout_s / PINGS_PER_TIMEOUT)
+            await trio.sleep(min(timeout_s / PINGS_PER_TIMEOUT, _PONG_INTERVAL_MAX_S))
             before, seen = seen, self._messages + getattr(self._link, "received_bytes", 0)
             if seen != before and not self._has_responded:
                 await self._send(1)

@@ -47,8 +47,9 @@ from trimaran.runtime.signal import Signal
 from trimaran.runtime.witness import encode_report, recorded_index
 from trimaran.state.membership import MemberInfo
 
-#: How much larger than the largest request a message may be: an append has entries of up to 1 MiB in total.
-MESSAGE_EXTRA_BYTES = 4 * 1024 * 1024
+#: The same on every member, whatever its settings; etcd's readBytesLimit. It holds the largest entry together with all
+#: other proposals that a member may forward at once (member/proposals.py).
+MESSAGE_BYTES_MAX = 512 * 1024 * 1024
 #: Minimum time between two log lines about the same refusal; and how many refusals are remembered for that.
 REFUSAL_LOG_INTERVAL_S = 30.0
 REFUSALS_KEPT_MAX = 1_000
@@ -498,7 +499,7 @@ def _open_transport(
             page=peers.page,
             tls=config.peer_tls,
             handshake_s=min(HANDSHAKE_S, max(1.0, 2 * config.election_timeout_s)),
-            message_bytes_max=2 * config.max_request_bytes + MESSAGE_EXTRA_BYTES,
+            message_bytes_max=MESSAGE_BYTES_MAX,
             options=options,
             own_urls=[canonical(own) for own in config.initial_advertise_peer_urls if scheme_of(own) == scheme],
         )

@@ -287,13 +287,13 @@ def test_response_is_sent_when_the_member_is_reachable_again(cluster: PlainClust
 
 
 def test_queued_peer_rpc_is_dropped_after_its_deadline(cluster: PlainCluster) -> None:
-    follower, leader = cluster.followers[0], cluster.leader
-    follower.member.link_down(leader.id)
-    answers = ask(follower, leader.id)
+    follower, other = cluster.followers
+    follower.member.link_down(other.id)
+    answers = ask(follower, other.id)
     cluster.run(cluster.config.request_timeout_s + 1.0)
     assert isinstance(answers[0], errors.Timeout)
     heard = len(cluster.carried)
-    follower.member.link_up(leader.id)
+    follower.member.link_up(other.id)
     cluster.settle()
     assert not [each for each in cluster.carried[heard:] if isinstance(each, PeerRpc)]
 

@@ -77,11 +77,12 @@ class Unanswered:
         await trio.sleep_forever()
 
 
-def test_link_is_kept_alive_exactly_while_bytes_arrive():
+@pytest.mark.parametrize("own_timeout_s", [2.0, 100.0])
+def test_link_is_kept_alive_exactly_while_bytes_arrive(own_timeout_s):
     async def main():
         link = Unanswered()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(Ponger(link, bytes).run, 2.0)
+            nursery.start_soon(Ponger(link, bytes).run, own_timeout_s)
             await trio.sleep(0.1)
             for _ in range(10):
                 link.received_bytes += 1

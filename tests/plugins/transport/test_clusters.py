@@ -15,7 +15,7 @@ import trustme
 from tests.plugins.transport.certificates import member_files
 from tests.servers import free_port
 from tests.system.durability.nodes import call, put
-from trimaran.api.messages import MemberUpdateRequest, RangeRequest
+from trimaran.api.messages import MemberUpdateRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
 from trimaran.hooks.transport import PeerTlsFiles
 from trimaran.runtime.config import NodeConfig
 from trimaran.runtime.node import Node
@@ -133,5 +133,34 @@ def test_a_key_is_rotated_while_the_cluster_stays_available(tmp_path: Path) -> N
             await cluster.until(lambda: any(f"its key {_key(old)} is in no known" in reason for reason in log.refusals))
             assert "m3" not in cluster.nodes
             assert await put(cluster.nodes["m1"], b"k", b"v")
+
+    trio.run(test)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("scheme", ["http", "https", "nacl"])
+def test_members_accept_from_peers_what_their_own_limits_refuse(scheme: str, tmp_path: Path) -> None:
+    """m2 gets the transaction in a message, and m3 in a snapshot."""
+    large = bytes(5_000_000)
+    puts = [RequestOp(request_put=PutRequest(key=key, value=data)) for key, data in ((b"a", large), (b"b", b""))]
+    low = {"max_request_bytes": 1000, "max_txn_ops": 1, "quota_backend_bytes": 1 << 20, "value_cache_bytes": 1000}
+
+    async def test() -> None:
+        setup = Setup(scheme, tmp_path)
+        async with trio.open_nursery() as nursery:
+            cluster = LocalCluster(nursery, LocalNet(), KeptLog())
+            for name, limits in zip(NAMES, ({"max_request_bytes": 10 << 20}, low, low), strict=True):
+                config = setup.config(name, snapshot_count=1, snapshot_catchup_entries=0, **limits)
+                cluster.launch(replace(config, election_timeout_s=2.0))
+            await cluster.until(lambda: len(cluster.nodes) == len(NAMES))
+            await cluster.stop("m3")
+            assert (await call(cluster.nodes["m1"], "/etcdserverpb.KV/Txn", TxnRequest(success=puts))).status == (0, "")
+            index = cluster.nodes["m1"].status().applied_index
+            with trio.fail_after(60):
+                while any(node.member.consensus.first_index <= index for node in cluster.nodes.values()):
+                    await put(cluster.nodes["m1"], b"small")
+            await cluster.start("m3")
+            assert [await value(node, b"a") == large for node in cluster.nodes.values()] == [True] * 3
+            nursery.cancel_scope.cancel()
 
     trio.run(test)

@@ -90,7 +90,7 @@ ROWS: dict[str, list[float]] = {
     "committed entries that wait behind a long one": [applier.BACKLOG_ENTRIES_MAX, applier.BACKLOG_BYTES_MAX],
     "unanswered peer RPCs": [peer_rpcs.CALLS_MAX],
     "peer RPCs and responses for a member that cannot be reached": [peer_rpcs.HELD_MAX],
-    "a message between members": [peers.MESSAGE_EXTRA_BYTES],
+    "a message between members": [peers.MESSAGE_BYTES_MAX],
     "handshakes in progress on a peer port": [sockets.HALF_OPEN_MAX, peers.HANDSHAKE_S],
     "one request": [config.MAX_REQUEST_BYTES],
     "one message, also after decompression": [config.MAX_REQUEST_BYTES + OVERHEAD_BYTES],

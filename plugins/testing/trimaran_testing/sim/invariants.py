@@ -17,6 +17,7 @@ from trimaran.order import ConfState, Entry, Role
 from trimaran.raft.quorum import VoteResult, conf_vote
 from trimaran.state import meta
 from trimaran_testing.sim.guard import DurableLog
+from trimaran_testing.sim.lost_leader import LostLeaders
 from trimaran_testing.sim.rpc import Compact
 from trimaran_testing.sim.violation import Violation
 
@@ -55,6 +56,7 @@ class InvariantObserver:
         # By receiver: the term and the time of the last snapshot that was begun, and whether it was delivered.
         self._snapshots: dict[str, tuple[int, int, bool]] = {}
         self._compacted = 0
+        self._lost_leaders = LostLeaders(world)
         # For each committed entry: the highest term of a member that first applied it or an earlier entry.
         self._seen_in: list[int] = []
         self._records: dict[tuple[int, int], Revision] = {}
@@ -135,6 +137,8 @@ class InvariantObserver:
         if host.node.failed or host.is_repairing:
             return
         world.stalls.check_leases(host)
+        if not world.is_shared:
+            self._lost_leaders.check(host)
         if member.machine is not host.machine_before or member.machine.applied_index != host.seen_applied:
             (self._applied_shared if world.is_shared else self.applied)(host)
             if world.backup is not None:

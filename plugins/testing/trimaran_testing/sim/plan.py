@@ -504,7 +504,8 @@ class _Faults:
 
     def _one_way(self, at_us: int, quiet_us: int) -> None:
         detail = self._random.choice(("deaf", "mute"))
-        self._add(at_us, self._until(at_us, quiet_us), "one way", (self._someone(),), 0, detail)
+        until_us = min(quiet_us, 2 * self._until(at_us, quiet_us) - at_us)  # long enough for lost_leader.py
+        self._add(at_us, until_us, "one way", (self._someone(),), 0, detail)
 
     def _partition(self, at_us: int, quiet_us: int) -> None:
         """Two halves, a ring in which each member sees only its neighbours, or two halves with one bridge."""

@@ -38,6 +38,11 @@ def damages(*details):
     return lambda plan: not plan.features.encrypted and any(fault.detail in details for fault in plan.faults)
 
 
+def cannot_dial_for_long(plan):
+    faults = [fault for fault in plan.faults if fault.kind == "one way" and fault.detail != "deaf"]
+    return any(fault.until_us - fault.at_us > 8_000_000 for fault in faults)
+
+
 def stalls(kind):
     return lambda plan: plan.only_stalls and has(plan, kind)
 
@@ -148,6 +153,16 @@ BUGS = [
         ),
         stalls("slow disks"),
         "lease: renewed in time",
+    ),
+    (
+        Mutation(
+            "a member follows a leader that it cannot dial",
+            "trimaran.member.member:Member.step",
+            "self._expects_link(message.sender)",
+            "True",
+        ),
+        cannot_dial_for_long,
+        "lost leader",
     ),
     (KNOWN["a response is sent before the entries it acknowledges are on disk"], bool, "durable on a quorum"),
     (KNOWN["a member answers reads without asking its leader"], bool, "real time"),
