@@ -24,7 +24,9 @@ _LOG: Final = logging.getLogger("trimaran.client")
 #: A positive lease ID has 63 bits.
 _RANDOM_BITS: Final = 31
 _HASH_BITS: Final = 32
-_REMEMBERED_MAX: Final = 1024
+#: What a client remembers.
+_KEYS_MAX: Final = 1024
+_LEASES_PER_KEY_MAX: Final = 64
 
 
 def _lease_id(number: int) -> int:
@@ -38,11 +40,11 @@ def is_ttl_lease(lease_id: int) -> bool:
 class ExpiringPuts:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        #: The lease of each recent key, for when the server cannot name it: the key was deleted, or may not be read.
-        self._recent: dict[bytes, int] = {}
+        #: Recent leases by key, for when no response names them: it was lost, or the key was deleted or may not be read.
+        self._recent: dict[bytes, list[int]] = {}
 
     async def put(self, request: Put, ttl_s: int) -> PutResult:
-        """If the put is rejected, its lease is revoked; if its outcome is unknown, the lease stays."""
+        """If the put is rejected, its lease is revoked; if its outcome is unknown, the next put of the key does that."""
         if not isinstance(ttl_s, int | float) or not ttl_s > 0 or ttl_s % 1:
             raise ValueError(f"ttl_s must be a positive whole number of seconds, got {ttl_s!r}")
         key = encode_key(request.key)
@@ -61,16 +63,21 @@ class ExpiringPuts:
     async def _replace(self, key: bytes, request: Put) -> PutResult:
         try:
             result = await self._put(request)
-        except (ApiError, TypeError) as error:
-            if isinstance(error, TypeError) or error.retry_safe:
+        except BaseException as error:
+            if isinstance(error, TypeError) or (isinstance(error, ApiError) and error.retry_safe):
                 await detached(partial(self._revoke_unused, [request.lease]))
+            else:
+                self._remember(key, request.lease)
             raise
-        earlier = {self._recent.pop(key, 0), result.prev_kv.lease if result.prev_kv else 0}
-        self._recent[key] = request.lease
-        if len(self._recent) > _REMEMBERED_MAX:
-            del self._recent[next(iter(self._recent))]
+        earlier = {*self._recent.pop(key, ()), result.prev_kv.lease if result.prev_kv else 0}
+        self._remember(key, request.lease)
         await detached(partial(self._revoke_unused, list(filter(is_ttl_lease, earlier))))
         return result if request.prev_kv else result._replace(prev_kv=None)
+
+    def _remember(self, key: bytes, lease_id: int) -> None:
+        self._recent[key] = [*self._recent.pop(key, ()), lease_id][-_LEASES_PER_KEY_MAX:]
+        if len(self._recent) > _KEYS_MAX:
+            del self._recent[next(iter(self._recent))]
 
     async def _put(self, request: Put) -> PutResult:
         try:

@@ -141,3 +141,16 @@ async def test_call_that_is_cancelled_at_any_request_leaves_nothing(own_end):
                     await anyio.sleep(0.01)
                 if backend.left > 0:
                     break
+
+
+async def test_put_with_a_ttl_revokes_the_leases_that_cancelled_ones_have_left(own_end):
+    async with own_end.open() as plain:
+        client = Client(backend := Cancelling(plain.backend, 0))
+        await client.put("k", b"", ttl_s=TTL_S)
+        for _ in range(3):
+            backend.left, backend.scope = 2, anyio.CancelScope()
+            with backend.scope:
+                await client.put("k", b"", ttl_s=TTL_S)
+            assert backend.scope.cancelled_caught
+        await client.put("k", b"", ttl_s=TTL_S)
+        assert len(await plain.leases()) == 1

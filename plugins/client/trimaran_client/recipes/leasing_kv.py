@@ -19,7 +19,6 @@ correct.
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator
 from dataclasses import replace
 from types import TracebackType
@@ -37,7 +36,7 @@ from trimaran_client.recipes.leasing_session import GIVE_UP_MAX, REVOKE, Leasing
 from trimaran_client.recipes.namespace import Prefix
 from trimaran_client.recipes.session import TTL_S
 from trimaran_client.requests import Compare, Get, Key, KeyLike, Op, Put, Txn, encode_key
-from trimaran_client.timeouts import TIMEOUT_S, deadline, one_call
+from trimaran_client.timeouts import TIMEOUT_S, one_call
 from trimaran_client.values import KeyValue, OpResult, PutResult, RangePage, TxnResult
 
 #: The number of local reads before one lets other tasks run.
@@ -63,6 +62,12 @@ class LeasingBackend(View):
 
     def over(self, inner: Backend) -> LeasingBackend:
         return LeasingBackend(inner, self._prefix, self._owned, self._session)
+
+    @property
+    def call_timeout_s(self) -> float | None:
+        """The default timeout must outlast a dead owner's lease."""
+        timeout_s = self.inner.call_timeout_s
+        return timeout_s if timeout_s is None or timeout_s < TIMEOUT_S else timeout_s + self._session.ttl_s
 
     # -- reads
 
@@ -162,10 +167,7 @@ class LeasingBackend(View):
         # limit.
         flat = isinstance(op, Txn) and not op.compare and not op.failure
         ops = op.success if isinstance(op, Txn) and flat else (op,)
-        timeout_s = self.inner.call_timeout_s or math.inf
-        if timeout_s >= TIMEOUT_S:  # the default timeout must outlast a dead owner's lease
-            timeout_s += self._session.ttl_s
-        with deadline(timeout_s, f"the write took longer than {timeout_s:g} s"):
+        with one_call(self, "the write"):
             while True:
                 result = await self._try_write(ops, spans)
                 if result.succeeded:

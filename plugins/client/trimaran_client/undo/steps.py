@@ -163,6 +163,7 @@ class Differences:
         if (
             current is not None
             and self._leases is not None
+            and not self._without_lease
             and is_ttl_lease(wanted.lease)
             and is_ttl_lease(current.lease)
         ):
