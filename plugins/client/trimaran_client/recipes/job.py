@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import time
 from functools import partial
-from typing import Final, cast
+from typing import Final, NamedTuple, cast
 
 from trimaran.api.errors import ApiError
 from trimaran_client.lifetime import NotOpen
@@ -30,6 +30,15 @@ class JobLost(ApiError):
     """The consumer no longer has the job, because its lease has ended. Another consumer may be working on it."""
 
 
+class _Keys(NamedTuple):
+    """Where a job is stored, and what decides its next key."""
+
+    queue: QueueKeys
+    id: bytes
+    stored: KeyValue
+    policy: RetryPolicy
+
+
 class Job(Claim):
     """A job that this consumer holds. Like a lock, it has `held`, `fencing_token`, `lost`, `check` and `cancel_on_loss`.
 
@@ -39,19 +48,15 @@ class Job(Claim):
         is_settled: whether it has been acknowledged or released.
     """
 
-    def __init__(
-        self, session: Session, keys: QueueKeys, policy: RetryPolicy, stored: KeyValue, attempts: KeyValue
-    ) -> None:
-        self._id = attempts.key.removeprefix(keys.attempts)
-        self.id = self._id.decode(errors="backslashreplace")
-        super().__init__(session, keys.claims + self._id, attempts.mod_revision, JobLost, f"job {self.id}")
-        self.value = stored.value
-        self.attempt = attempts.version
+    def __init__(self, session: Session, keys: _Keys, revision: int, job_id: str, value: bytes, attempt: int) -> None:
+        self._keys, self._id, stored, self._policy = keys
+        super().__init__(session, self._keys.claims + self._id, revision, JobLost, f"job {job_id}")
+        self.id = job_id
+        self.value = value
+        self.attempt = attempt
         self.is_settled = False
-        self._keys = keys
-        self._policy = policy
         self._place, self._placed_revision, self._own_lease = stored.key, stored.mod_revision, stored.lease
-        self._attempts = attempts.key
+        self._attempts = self._keys.attempts + self._id
         self._ack_was_called = self._ack_is_running = False
         #: The server refuses to move it, for example because that request is too large.
         self._is_stuck = False
@@ -171,7 +176,8 @@ async def claim_job(session: Session, keys: QueueKeys, policy: RetryPolicy, plac
     if not result:
         return None
     before, (attempts,), (stored,) = (each.kvs for each in result.results if isinstance(each, RangePage))
-    job = Job(session, keys, policy, stored, attempts)
+    text = job_id.decode(errors="backslashreplace")
+    job = Job(session, _Keys(keys, job_id, stored, policy), result.revision, text, stored.value, attempts.version)
     if not await job._prepare(before[0].mod_revision if before else 0):
         job.is_settled = True
         await job.leave()
