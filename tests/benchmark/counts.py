@@ -123,6 +123,14 @@ def _beside_idle(lane: Lane) -> Chunk:
     return lambda: (lane.unary(_PUT, PutRequest(key=b"count/key", value=_VALUE), _MANY), _MANY)
 
 
+def _new_watches(lane: Lane) -> Chunk:
+    stream = lane.open(_WATCH)
+    return lambda: (
+        lane.part(stream, [WatchRequest(create_request=WatchCreateRequest(key=b"count/key"))] * _MANY),
+        _MANY,
+    )
+
+
 def _kept_alive(lane: Lane) -> Chunk:
     leases = range(1, _MANY + 1)
     for lease in leases:
@@ -141,23 +149,31 @@ WORKS: dict[str, Work] = {
     f"Txn, compare and put, {_MANY} at a time": _cas(_MANY),
     f"Watch event, {_WATCHERS} watchers": _watched,
     "Lease renewal": _kept_alive,
+    "New watch": _new_watches,
+}
+#: With the stored roles, and with a policy and an observer.
+WORKS |= {
+    f"{name}; {access}": WORKS[name]
+    for access in ("auth", "policy")
+    for name in (f"Put, {_MANY} at a time", f"Range, {_MANY} at a time", "Lease renewal", "New watch")
 }
 
 
 def measure(name: str) -> dict[str, float]:
     """Opcodes and C calls for one unit of work, each on a fresh member that has done this work twice before."""
     return {
-        what: _measured(WORKS[name], counter)
+        what: _measured(WORKS[name], name.partition("; ")[2], counter)
         for what, counter in (("opcodes", count_opcodes), ("c_calls", count_c_calls))
     }
 
 
-def _measured(work: Work, counter: Callable[[Callable[[], object]], int]) -> float:
+def _measured(work: Work, access: str, counter: Callable[[Callable[[], object]], int]) -> float:
     with tempfile.TemporaryDirectory() as folder:
-        path = HotPath(Path(folder) / "log")
+        path = HotPath(Path(folder) / "log", access)
         try:
             lane = Lane(path)
             _fill(lane)
+            assert path.member.store.revision > 1, "the writes were denied"
             chunk = work(lane)
             for _ in range(2):  # fills the header tables and caches first
                 assert lane.send(chunk()[0]), "there was no response"

@@ -12,8 +12,11 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
+from tests.kernel.member.auth_fakes import Guarded
+from tests.kernel.member.pipeline.gated import install
 from tests.kernel.member.plain import PlainMember
 from tests.plugins.frontend.etcd.peer import HELLO, FakeLog, Peer, message
+from trimaran.api import messages as pb
 from trimaran.raft import HardState, SnapshotMeta
 from trimaran.runtime.jobs import StoreJobs
 from trimaran.runtime.offers import Received
@@ -25,6 +28,8 @@ from trimaran_etcd.gateway.queue import SliceQueue
 from trimaran_etcd.grpc import RequestHead, head_parser
 from trimaran_etcd.h2.connection import Connection, Limits
 from trimaran_h2 import frames as f
+from trimaran_policy.policy import Policy
+from trimaran_policy.roles import parse
 from trimaran_segments.log import SegmentLog
 
 T = TypeVar("T")
@@ -100,12 +105,14 @@ class Lane:
     def unary(self, path: str, request: Message, times: int = 1) -> bytes:
         """The bytes of this many requests, each on a new stream."""
         body = request.SerializeToString()
-        return b"".join(self._peer.request(self._next_stream(), body, path) for _ in range(times))
+        return b"".join(
+            self._peer.request(self._next_stream(), body, path, **self._path.metadata) for _ in range(times)
+        )
 
     def open(self, path: str) -> int:
         """Start a stream of requests; returns its id."""
         stream_id = self._next_stream()
-        self.send(self._peer.headers(stream_id, path))
+        self.send(self._peer.headers(stream_id, path, **self._path.metadata))
         return stream_id
 
     @staticmethod
@@ -137,11 +144,25 @@ class Lane:
         return self._stream_id
 
 
-class HotPath:
-    """A member that leads alone, with a segment log in `folder`."""
+def _member_with(access):
+    """Also returns the metadata of a user who may use the keys under "count/". A policy comes with an observer."""
+    if not access:
+        return PlainMember(), {}
+    guarded = Guarded()
+    permission = pb.Permission(permType=pb.Permission.READWRITE, key=b"count/", range_end=b"count0")
+    guarded.ask("RoleGrantPermission", pb.AuthRoleGrantPermissionRequest(name="write", perm=permission))
+    guarded.enable()
+    if access == "policy":
+        rules = b'[roles.app]\nusers = ["writer"]\nallow = [{ prefix = "count/", access = "readwrite" }]'
+        install(guarded.plain, Policy(parse(rules)).authorize)
+    return guarded.plain, guarded.metadata("writer")
 
-    def __init__(self, folder: Path) -> None:
-        plain = PlainMember()
+
+class HotPath:
+    """A member that leads alone, with a segment log in `folder`. `access` is "auth", "policy" or empty."""
+
+    def __init__(self, folder: Path, access: str = "") -> None:
+        plain, self.metadata = _member_with(access)
         self.member = plain.member
         self.owner = _Owner()
         self.parse = head_parser(plain.methods)
