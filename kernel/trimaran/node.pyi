@@ -19,8 +19,8 @@ from trimaran.runtime.interface import NodeStatus as NodeStatus
 from trimaran.runtime.interface import Timer as Timer
 from trimaran.runtime.interface import Timers as Timers
 from trimaran.runtime.interface import open_node as open_node
-from trimaran.runtime.preflight import check_plugins as check_plugins
-from trimaran.runtime.preflight import is_required_at_start as is_required_at_start
-from trimaran.runtime.preflight import selected_plugins as selected_plugins
 from trimaran.runtime.stores import OpenDirectory as OpenDirectory
 from trimaran.runtime.stores import open_directory as open_directory
+from trimaran_settings.preflight import check_plugins as check_plugins
+from trimaran_settings.preflight import is_required_at_start as is_required_at_start
+from trimaran_settings.preflight import selected_plugins as selected_plugins

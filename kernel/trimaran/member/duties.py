@@ -1,27 +1,13 @@
-"""The background duties of a running member. The node and the simulator both start them from here."""
+"""Publishes a member's name and client URLs to its cluster."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
 from trimaran.api.errors import ApiError
-from trimaran.member import auto_compaction, reach, space_alarm
-from trimaran.member.corruption import CorruptionCheck
-from trimaran.member.learners import Promoter
 from trimaran.member.member import Member
-from trimaran.member.version_keeper import VersionKeeper
 from trimaran.state.machine import ApplyResult
 from trimaran.state.membership import MemberInfo
-
-
-def begin_duties(member: Member, corruption: CorruptionCheck, versions: VersionKeeper) -> None:
-    """Start the member's periodic tasks."""
-    auto_compaction.start(member)
-    space_alarm.start(member)
-    reach.start(member)
-    Promoter(member).start()
-    corruption.start()
-    versions.start()
 
 
 class Publication:

@@ -17,20 +17,20 @@ from trimaran.member.halted import HaltedOrder
 from trimaran.member.member import Member
 from trimaran.member.peer_rpc import PeerRpc, decode_peer_message
 from trimaran.order import Consensus, LeaderUnknown, Message, ProgressState, ProtocolError, SnapshotMeta
-from trimaran.runtime.debug_vars import members_page
 from trimaran.runtime.greeting import Greeting, GreetingResult, check_greeting
 from trimaran.runtime.host import TrioHost
 from trimaran.runtime.join import encode_roster
 from trimaran.runtime.offers import Received
 from trimaran.runtime.peers import Peers
 from trimaran.runtime.repair_files import write_peers
-from trimaran.runtime.repair_link import send_state
 from trimaran.runtime.rosters import Rosters
 from trimaran.runtime.snapshots import Snapshots
 from trimaran.runtime.stores import StoreWork
 from trimaran.runtime.worker import Worker
 from trimaran.state.membership import MemberInfo, Membership
 from trimaran.state.version import Version
+from trimaran_metrics.debug_vars import members_page
+from trimaran_upkeep.repair_link import send_state
 
 
 class ExchangeOwner(Protocol):

@@ -8,8 +8,8 @@ from trimaran.hooks.log import Logger
 from trimaran.order import Role
 from trimaran.runtime.config import NodeConfig
 from trimaran.runtime.signal import Signal
-from trimaran.runtime.slowness import Slowness
 from trimaran.runtime.system import SYSTEM
+from trimaran_metrics.slowness import Slowness
 
 
 class TrioHost:

@@ -31,8 +31,7 @@ from trimaran.hooks.order import OrderPlugin
 from trimaran.hooks.pages import Pages, PagesOptions
 from trimaran.hooks.services import ServiceMethod
 from trimaran.hooks.transport import KnownPeer
-from trimaran.member.corruption import Comparison, CorruptionCheck, is_blamed
-from trimaran.member.duties import Publication, begin_duties
+from trimaran.member.duties import Publication
 from trimaran.member.incarnation import record_incarnation
 from trimaran.member.lease_expiry import LEASE_TICK_S, checkpoint_leases
 from trimaran.member.member import Member
@@ -42,10 +41,8 @@ from trimaran.member.write_monitor import WriteMonitor
 from trimaran.metrics.family import Family
 from trimaran.metrics.member import MemberMetrics
 from trimaran.order import SnapshotMeta
-from trimaran.runtime.activity import NodeActivity
 from trimaran.runtime.auth import OpenedPlugins, make_providers, open_plugins
 from trimaran.runtime.config import AUTO, ConfigError, NodeConfig
-from trimaran.runtime.debug_vars import raft_status
 from trimaran.runtime.disk_monitor import DiskMonitor
 from trimaran.runtime.engine import Engine, Resources
 from trimaran.runtime.failure import SPLIT_ADVICE, Failures, NodeError, NodeRemovedError
@@ -56,9 +53,7 @@ from trimaran.runtime.optional import optional_part
 from trimaran.runtime.peers import Peers
 from trimaran.runtime.persistence import Persistence, SnapshotContent
 from trimaran.runtime.policy import Policies, open_policies
-from trimaran.runtime.reclaim import Reclaimer
-from trimaran.runtime.recovery import DAMAGE, Recovery
-from trimaran.runtime.services import open_services, serve_all
+from trimaran.runtime.services import serve_all
 from trimaran.runtime.spool import Spool
 from trimaran.runtime.stalls import StallMonitor
 from trimaran.runtime.start import ConsensusEngine
@@ -66,6 +61,13 @@ from trimaran.runtime.stores import StoreWork, open_stores
 from trimaran.runtime.turn import Turn
 from trimaran.runtime.waiting import run_steps, wait_for
 from trimaran.state.membership import MemberInfo, Membership
+from trimaran_metrics.debug_vars import raft_status
+from trimaran_service_host.activity import NodeActivity
+from trimaran_service_host.opening import open_services
+from trimaran_upkeep.corruption import Comparison, CorruptionCheck, is_blamed
+from trimaran_upkeep.duties import begin_duties
+from trimaran_upkeep.reclaim import Reclaimer
+from trimaran_upkeep.recovery import DAMAGE, Recovery
 
 #: How long a stop waits until the last proposals (lease checkpoints) are written, in seconds.
 _STOP_S = 5.0

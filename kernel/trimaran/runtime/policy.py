@@ -25,9 +25,9 @@ from trimaran.member.pipeline.authorizers import Chain, Link
 from trimaran.member.pipeline.pipeline import Pipeline, PolicyPlugins
 from trimaran.metrics.family import Family, FamilyKind, Sample, checked_family, labelled
 from trimaran.runtime.config import RBAC, NodeConfig
-from trimaran.runtime.observers import Arrive, ObserverQueue, ObserverQueues
 from trimaran.runtime.store_view import MemberStoreView
 from trimaran.runtime.system import SYSTEM
+from trimaran_observers.observers import Arrive, ObserverQueue, ObserverQueues
 
 T = TypeVar("T", Authorizer, AdmissionCheck, Observer)
 

@@ -29,7 +29,6 @@ from trimaran.runtime.failure import SPLIT_ADVICE
 from trimaran.runtime.identity import REPLACE_ADVICE, Identity, read_identity, read_incarnation
 from trimaran.runtime.install import holds, read_state
 from trimaran.runtime.join import ask_each_member
-from trimaran.runtime.recovery import LOG_ADVICE, NO_REPAIR_ADVICE, REPAIR_ADVICE, RESTORE_ADVICE
 from trimaran.runtime.repair_files import (
     has_repair_begun,
     mark_repairing,
@@ -37,12 +36,13 @@ from trimaran.runtime.repair_files import (
     unfinished_repair,
     unmark_repairing,
 )
-from trimaran.runtime.repair_link import fetch_state
 from trimaran.runtime.spool import IncomingFile, Spool
 from trimaran.runtime.stores import Stores
 from trimaran.state import meta
 from trimaran.state.dump import DumpError
 from trimaran.state.membership import MemberInfo
+from trimaran_upkeep.recovery import LOG_ADVICE, NO_REPAIR_ADVICE, REPAIR_ADVICE, RESTORE_ADVICE
+from trimaran_upkeep.repair_link import fetch_state
 
 
 class FetchedState(NamedTuple):

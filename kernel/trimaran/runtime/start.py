@@ -45,7 +45,6 @@ from trimaran.runtime.install import settle
 from trimaran.runtime.join import Place, ask_each_member, find_cluster, place_in
 from trimaran.runtime.new_cluster import alone
 from trimaran.runtime.peers import Peers
-from trimaran.runtime.recovery import LOG_ADVICE
 from trimaran.runtime.repair import (
     Repair,
     carry_out,
@@ -59,6 +58,7 @@ from trimaran.runtime.repair_files import INTERRUPTED, unfinished_repair
 from trimaran.runtime.stores import Stores, StoreWork
 from trimaran.state.machine import Machine
 from trimaran.state.membership import MemberInfo, cluster_id, initial_members
+from trimaran_upkeep.recovery import LOG_ADVICE
 
 if TYPE_CHECKING:
     from trimaran.runtime.node import Node

@@ -19,8 +19,8 @@ from typing import Any
 from trimaran.api.errors import ApiError, AuthOldRevision, InvalidAuthToken
 from trimaran.member.peer_rpc import PeerMethod
 from trimaran.member.pipeline.access import AccessControl
-from trimaran.member.services.base import current, serve_peers
 from trimaran.member.steps import Resume, Wait
+from trimaran.member.waits import current, serve_peers
 
 #: How long a sign-in waits for members that do not respond, in seconds.
 WAIT_S = 0.5

@@ -25,17 +25,19 @@ from trimaran.hooks.order import OrderPlugin
 from trimaran.hooks.services import ServiceMethod
 from trimaran.member.core import MemberRandomness
 from trimaran.member.member import Member
-from trimaran.member.services.base import current, proposal, run_for
+from trimaran.member.services.base import run_for
 from trimaran.member.steps import Steps
+from trimaran.member.waits import current, proposal
 from trimaran.runtime.config import NodeConfig
 from trimaran.runtime.engine import Resources
 from trimaran.runtime.host import TrioHost
 from trimaran.runtime.peers import Peers
-from trimaran.runtime.services import HandlerCall, _Wakeup, hosted, open_services
 from trimaran.runtime.stores import Stores
 from trimaran.state.auth import MEMBER
 from trimaran.state.entry import Kind
 from trimaran.state.kv import range_body
+from trimaran_service_host.calls import HandlerCall, _Wakeup, hosted
+from trimaran_service_host.opening import open_services
 from trimaran_shared_log.start import SharedLogEngine
 from trimaran_tools.legacy_requests import kv_methods, lease_methods, pipeline_of, served
 

@@ -29,19 +29,13 @@ from trimaran.api.messages import (
     StatusRequest,
     StatusResponse,
 )
-from trimaran.member.corruption import hash_kv, hash_response
 from trimaran.member.peer_rpc import PeerMethod
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.pipeline import Handler, Pipeline
 from trimaran.member.replication import MOVING_LEADER
-from trimaran.member.services.base import (
-    compacted,
-    later,
-    reply_now,
-    run_for,
-    when_current,
-)
+from trimaran.member.services.base import reply_now, run_for, when_current
 from trimaran.member.steps import Steps
+from trimaran.member.waits import compacted, later
 from trimaran.mvcc.hash import extend_hash
 from trimaran.order import Consensus
 from trimaran.state.cluster_version import encode_version
@@ -55,6 +49,7 @@ from trimaran_maintenance.snapshots import SnapshotStreams
 from trimaran_maintenance.store_port import StorePort
 from trimaran_maintenance.times import TIMES_PATH, times
 from trimaran_snapshot.etcd_dump import write_database
+from trimaran_upkeep.corruption import hash_kv, hash_response
 
 SERVICE = "/etcdserverpb.Maintenance/"
 #: A number with a limited count of digits: int() raises an error above 4,300.

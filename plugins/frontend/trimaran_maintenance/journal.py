@@ -24,8 +24,9 @@ from trimaran.hooks.storage import StateSnapshot, StorageError
 from trimaran.member.member import Member
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.pipeline import Pipeline
-from trimaran.member.services.base import current, later, run_for
+from trimaran.member.services.base import run_for
 from trimaran.member.steps import Steps
+from trimaran.member.waits import current, later
 from trimaran.order import Entry, EntryKind
 from trimaran.runtime.spool import write_dump
 from trimaran.state import meta

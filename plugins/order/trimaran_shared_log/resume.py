@@ -12,12 +12,12 @@ from trimaran.hooks.log import Logger
 from trimaran.hooks.order import SharedLogError, View
 from trimaran.hooks.storage import StorageError
 from trimaran.runtime.node import Node
-from trimaran.runtime.recovery import DAMAGE, REPAIR_ADVICE
 from trimaran.runtime.start import load_machine
 from trimaran.runtime.stores import Stores
 from trimaran.state.machine import Machine
 from trimaran_shared_log.cache import StateCache
 from trimaran_shared_log.progress import Progress, objection
+from trimaran_upkeep.recovery import DAMAGE, REPAIR_ADVICE
 
 _CHECK_S: Final = 1.0
 

@@ -20,7 +20,6 @@ from trimaran.member.member import Member
 from trimaran.member.pipeline.pipeline import Pipeline
 from trimaran.mvcc.values import UNLIMITED
 from trimaran.raft import Config, ConfState, Entry, HardState, Raft
-from trimaran.runtime.activity import NodeActivity
 from trimaran.runtime.config import NodeConfig
 from trimaran.runtime.services import serve_all
 from trimaran.runtime.wrappers import NO_WRAPPERS
@@ -28,6 +27,7 @@ from trimaran.state.machine import Machine
 from trimaran.state.membership import cluster_id, initial_members
 from trimaran_diagnostics.slow_log import SlowLogOptions
 from trimaran_memory.state import MemoryState
+from trimaran_service_host.activity import NodeActivity
 
 M = TypeVar("M")
 

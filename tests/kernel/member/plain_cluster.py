@@ -14,8 +14,6 @@ from tests.kernel.member.plain import PlainCall, serve
 from trimaran.api.errors import Stopped
 from trimaran.api.learner_policy import LearnerPolicy
 from trimaran.member.config import MemberConfig
-from trimaran.member.corruption import CorruptionCheck
-from trimaran.member.learners import Promoter
 from trimaran.member.member import Member
 from trimaran.member.peer_rpc import PeerRpc, decode_peer_message
 from trimaran.raft import Config, HardState, Message, MessageKind, Raft
@@ -23,6 +21,8 @@ from trimaran.state.entry import Kind
 from trimaran.state.machine import Machine
 from trimaran.state.membership import MemberInfo, cluster_id, initial_members
 from trimaran_memory.state import MemoryState
+from trimaran_upkeep.corruption import CorruptionCheck
+from trimaran_upkeep.promotion import Promoter
 
 
 class PlainPeer:

@@ -9,14 +9,14 @@ from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.messages import AlarmRequest, AlarmType, CompactionRequest, PutRequest, RangeRequest
 from trimaran.member.config import MemberConfig
-from trimaran.member.corruption import UNREACHABLE_S, Comparison, Outvoted, dissenters
 from trimaran.member.peer_rpc import PeerMethod, PeerRpc
 from trimaran.member.steps import Steps, run
-from trimaran.member.verdict import Fingerprint, conclude
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision
 from trimaran.mvcc.store import KeyValueHash
 from trimaran.state.entry import Kind
+from trimaran_upkeep.corruption import UNREACHABLE_S, Comparison, Outvoted, dissenters
+from trimaran_upkeep.verdict import Fingerprint, conclude
 
 ALARM = "/etcdserverpb.Maintenance/Alarm"
 PUT = "/etcdserverpb.KV/Put"

@@ -17,9 +17,10 @@ from trimaran.api.messages import (
     RangeRequest,
     StatusRequest,
 )
-from trimaran.member import auto_compaction, proposals
 from trimaran.member import member as member_module
+from trimaran.member import proposals
 from trimaran.member.config import CATCH_UP_ENTRIES, AutoCompactionMode, MemberConfig
+from trimaran_upkeep import auto_compaction
 
 PUT = "/etcdserverpb.KV/Put"
 RANGE = "/etcdserverpb.KV/Range"

@@ -15,7 +15,7 @@ from trimaran.hooks.services import ServiceMethod, ServicesPlugin
 from trimaran.member.config import MemberConfig
 from trimaran.mvcc.store import SLICE_KEYS
 from trimaran.runtime.config import NodeConfig
-from trimaran.runtime.services import open_services
+from trimaran_service_host.opening import open_services
 
 PATH = "/example.Service/Method"
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"

@@ -15,9 +15,9 @@ from trimaran.hooks.wrapper import ForwardingState
 from trimaran.member.config import MemberConfig
 from trimaran.runtime.jobs import StoreJobs
 from trimaran.runtime.node import NodeError, open_node
-from trimaran.runtime.reclaim import DEFRAGMENT_USED_BYTES_MAX, Reclaimer
 from trimaran.runtime.spool import Spool
 from trimaran.runtime.stores import StoreWork
+from trimaran_upkeep.reclaim import DEFRAGMENT_USED_BYTES_MAX, Reclaimer
 
 MB = 1_000_000
 

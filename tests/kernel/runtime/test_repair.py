@@ -13,7 +13,6 @@ from trimaran.api import errors
 from trimaran.api.messages import AlarmRequest, AlarmType, PutRequest
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError
-from trimaran.member.corruption import CorruptionCheck
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.runtime.node import NodeError, open_node
 from trimaran.runtime.spool import IncomingFile
@@ -24,9 +23,10 @@ from trimaran.state.entry import Kind
 from trimaran.state.version import VERSIONS
 from trimaran_encrypted.cipher import new_key
 from trimaran_encrypted.key_file import KeyFile, write_key_file
-from trimaran_maintenance.repair import HISTORY, KEPT, delay_s
 from trimaran_testing.cluster import open_cluster
 from trimaran_testing.recording import KeptLog
+from trimaran_upkeep.corruption import CorruptionCheck
+from trimaran_upkeep.repair_policy import HISTORY, KEPT, delay_s
 
 FAST = {"heartbeat_interval_s": 0.05, "election_timeout_s": 0.5, "storage": "sqlite"}
 VALUE = b"balance=100"
@@ -355,7 +355,7 @@ async def test_damaged_files_are_deleted_if_the_disk_is_nearly_full(tmp_path, mo
     async with filled(tmp_path) as cluster:
         await cluster.stop("m2")
         overwrite(tmp_path / "m2")
-        monkeypatch.setattr("trimaran_maintenance.repair.RESERVE_BYTES", 1 << 60)
+        monkeypatch.setattr("trimaran_upkeep.repair_policy.RESERVE_BYTES", 1 << 60)
         await cluster.start("m2")
         assert (await value_at(cluster, "m2"), (tmp_path / "m2" / KEPT).exists()) == (VALUE, False)
 

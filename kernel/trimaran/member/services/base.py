@@ -9,16 +9,10 @@ from typing import Any, Final, Protocol, TypeVar
 from trimaran.api import errors
 from trimaran.api.errors import ApiError, StatusCode
 from trimaran.member.member import LONG_READS_MAX, Member
-from trimaran.member.peer_rpc import PeerMethod
-from trimaran.member.peer_rpcs import Done
 from trimaran.member.pipeline.call import ServedCall
-from trimaran.member.steps import Resume, Running, Steps, Wait, run
+from trimaran.member.steps import Resume, Running, Steps, Wait
 from trimaran.mvcc.values import ValueRead
-from trimaran.state.auth import MEMBER, Who
-from trimaran.state.entry import Kind
 
-#: Interval of checks whether a compaction, or the installation of a snapshot, is finished.
-COMPACTED_POLL_S: Final = 0.02
 _TOO_LARGE: Final = "trimaran: the responses in progress need over half of the member's memory; read the keys in pages"
 
 
@@ -107,35 +101,6 @@ def _current(call: ServedCall, handle: Callable[[], None], error: ApiError | Non
 # Waits, for services written as steps.
 
 
-def proposal(member: Member, kind: Kind, body: bytes, who: Who = MEMBER) -> Wait:
-    """Wait for the ApplyResult of a proposal."""
-    return lambda resume: member.propose(kind, body, resume, who=who)
-
-
-def later(member: Member, delay_s: float) -> Wait:
-    """Wait for `delay_s` seconds."""
-
-    def wait(resume: Resume) -> None:
-        member.timers.call_after(delay_s, lambda: resume(None))
-
-    return wait
-
-
-def compacted(member: Member, revision: int) -> Steps:
-    """Wait until a compaction up to `revision` has removed its data from memory and from the state store."""
-    while member.store.finished_compact_revision < revision:
-        yield later(member, COMPACTED_POLL_S)
-    mark = member.save_mark
-    while member.batches_saved < mark:
-        yield later(member, COMPACTED_POLL_S)
-
-
-def installed(member: Member) -> Steps:
-    """After StoreReplaced: wait until the member has its new store."""
-    while member.store.retired:
-        yield later(member, COMPACTED_POLL_S)
-
-
 def writable(call: ServedCall) -> Wait:
     """Wait for space in a call's send buffer, after `send` has returned False."""
 
@@ -143,49 +108,6 @@ def writable(call: ServedCall) -> Wait:
         call.when_writable(partial(resume, None))
 
     return wait
-
-
-def called_at_leader(member: Member, method: PeerMethod, body: bytes) -> Wait:
-    """Call the leader and wait for its response: bytes, or an ApiError."""
-    return lambda resume: member.peer_rpcs.call_leader(method, body, resume)
-
-
-def ask_any_leader(member: Member, method: PeerMethod, body: bytes) -> Generator[Wait, Any, bytes]:
-    """Call the leader, and its successor if leadership changes, until the request timeout. Raises ApiError.
-
-    Only for requests that may be repeated.
-    """
-    deadline = member.deadline()
-    while True:
-        result: bytes | ApiError = yield called_at_leader(member, method, body)
-        if not isinstance(result, ApiError):
-            return result
-        leader_gone = isinstance(result, (errors.NoLeader, errors.LeaderChanged, errors.Stopped))
-        if not leader_gone or member.stopped is not None or member.timers.now >= deadline:
-            leaderless = member.stopped is None and not member.has_leader
-            raise errors.NoLeader() if leaderless and (leader_gone or isinstance(result, errors.Timeout)) else result
-        yield later(member, 0.0)  # the next tick
-
-
-def serve_peers(member: Member, method: PeerMethod, steps: Callable[[bytes], Generator[Wait, Any, bytes]]) -> None:
-    """Register steps as the handler of a peer RPC. They return the response's body, or raise ApiError."""
-
-    def respond(body: bytes, done: Done) -> None:
-        def guarded() -> Steps:
-            try:
-                result: bytes | ApiError = yield from steps(body)
-            except ApiError as error:
-                result = error
-            done(result)
-
-        run(guarded())
-
-    member.peer_rpcs.serve(method, respond)
-
-
-def current(member: Member) -> Wait:
-    """Wait until reads are linearizable; the value is None or the ApiError."""
-    return lambda resume: member.read(resume)
 
 
 def next_slice(member: Member, pause: object, call: ServedCall | None = None) -> Wait:

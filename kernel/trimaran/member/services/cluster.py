@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Mapping
 from struct import Struct
-from typing import Any
+from typing import Any, Final
 
 from trimaran.api import errors
 from trimaran.api.checks import peer_urls
@@ -23,20 +23,14 @@ from trimaran.api.messages import (
     MemberRemoveRequest,
     MemberUpdateRequest,
 )
-from trimaran.member.learners import ready_by_share
 from trimaran.member.member import Member
 from trimaran.member.peer_rpc import PeerMethod
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.pipeline import Handler
 from trimaran.member.replication import CHANGING_MEMBERS
-from trimaran.member.services.base import (
-    called_at_leader,
-    later,
-    run_for,
-    serve_peers,
-    when_current,
-)
+from trimaran.member.services.base import run_for, when_current
 from trimaran.member.steps import Future, Steps, Wait
+from trimaran.member.waits import called_at_leader, later, serve_peers
 from trimaran.order import (
     ConfChange,
     ConfChangeError,
@@ -62,6 +56,15 @@ _CONF_KINDS = {
     ChangeKind.PROMOTE: ConfChangeKind.ADD_VOTER,
     ChangeKind.REMOVE: ConfChangeKind.REMOVE,
 }
+#: The share of the leader's log that a learner needs for a manual promotion; etcd's readyPercent.
+READY_SHARE: Final = 0.9
+
+
+def ready_by_share(consensus: Consensus, learner: int) -> bool:
+    """Whether a learner's log is close enough to the leader's for a manual promotion. Only valid on the leader."""
+    status = consensus.status()
+    match = next((progress.match for progress in status.progress if progress.id == learner), 0)
+    return match >= READY_SHARE * status.last_index
 
 
 def handlers(member: Member) -> Mapping[str, Handler]:

@@ -20,16 +20,9 @@ from trimaran.api.wire import field_bytes, mod_revision
 from trimaran.member.member import Member
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.pipeline import Handler
-from trimaran.member.services.base import (
-    compacted,
-    installed,
-    next_slice,
-    run_for,
-    run_slices,
-    when_current,
-    writable,
-)
+from trimaran.member.services.base import next_slice, run_for, run_slices, when_current, writable
 from trimaran.member.steps import Steps
+from trimaran.member.waits import compacted, installed
 from trimaran.mvcc.errors import StoreReplaced
 from trimaran.mvcc.pace import KEYS_PER_DELETION
 from trimaran.mvcc.store import SLICE_KEYS, Store

@@ -17,8 +17,8 @@ from trimaran.api.errors import ApiError
 from trimaran.member.lease_expiry import CHECKPOINTS_PER_TICK, LEASE_TICK_S
 from trimaran.member.member import Member
 from trimaran.member.peer_rpc import PeerMethod, decode_numbers, encode_numbers
-from trimaran.member.services.base import ask_any_leader, current, later, serve_peers
 from trimaran.member.steps import Resume, Steps, Wait, run
+from trimaran.member.waits import ask_any_leader, current, later, serve_peers
 from trimaran.order import EntryKind
 from trimaran.state.entry import Kind
 from trimaran.state.leases import Checkpoint, LeaseExpiringError, NotPrimaryError, checkpoint_request, revoked_by

@@ -25,7 +25,8 @@ from trimaran.hooks.policy import (
     allow,
     gauge,
 )
-from trimaran.runtime import observers, policy
+from trimaran.runtime import policy
+from trimaran_observers import observers
 from trimaran_testing.cluster import open_cluster
 
 WAIT_S = 30

@@ -11,8 +11,8 @@ from trimaran.api.policy import AdmissionCheck, Authorizer, allow
 from trimaran.member.pipeline.admission import Check
 from trimaran.member.pipeline.authorizers import Link
 from trimaran.member.pipeline.pipeline import PolicyPlugins
-from trimaran.runtime.slowness import Slowness
 from trimaran_diagnostics.slow_log import BURST, REFILL_S, SlowLog, SlowLogOptions
+from trimaran_metrics.slowness import Slowness
 
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
 WRITE = pb.PutRequest(key=b"/app/k", value=b"secret value")

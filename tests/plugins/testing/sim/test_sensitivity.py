@@ -88,7 +88,7 @@ BUGS = [
     (
         Mutation(
             "an observer misses events",
-            "trimaran.runtime.observers:ObserverQueue.add",
+            "trimaran_observers.observers:ObserverQueue.add",
             "self._is_full() and",
             "self._added % 9 == 8 and",
         ),
@@ -122,7 +122,7 @@ BUGS = [
     ),
     (
         Mutation(
-            "the majority is blamed", "trimaran.member.verdict:conclude", "member not in group", "member in group"
+            "the majority is blamed", "trimaran_upkeep.verdict:conclude", "member not in group", "member in group"
         ),
         lambda plan: has(plan, "divergence"),
         "only damage is repaired",

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from trimaran.api.errors import ApiError
 from trimaran.api.learner_policy import LearnerMode
 from trimaran.member.peer_rpc import PeerMethod
-from trimaran.order import Consensus, ProgressStatus
+from trimaran.order import ProgressStatus
 from trimaran.state.membership import ChangeKind, MemberChange, MemberInfo
 
 if TYPE_CHECKING:
@@ -22,15 +22,6 @@ if TYPE_CHECKING:
 
 #: Interval of the leader's checks, in seconds.
 CHECK_INTERVAL_S: Final = 0.5
-#: The share of the leader's log that a learner needs for a manual promotion; etcd's readyPercent.
-READY_SHARE: Final = 0.9
-
-
-def ready_by_share(consensus: Consensus, learner: int) -> bool:
-    """Whether a learner's log is close enough to the leader's for a manual promotion. Only valid on the leader."""
-    status = consensus.status()
-    match = next((progress.match for progress in status.progress if progress.id == learner), 0)
-    return match >= READY_SHARE * status.last_index
 
 
 class Promoter:

@@ -8,7 +8,6 @@ import trio
 
 from trimaran.failures import StartupError
 from trimaran.hooks.storage import StorageCorruptError, StorageError
-from trimaran.member.corruption import Outvoted
 from trimaran.member.steps import Wait
 from trimaran.member.write_monitor import NOTHING
 from trimaran.mvcc.errors import MissingRecord
@@ -17,6 +16,7 @@ from trimaran.runtime.failure import SPLIT_ADVICE
 from trimaran.runtime.persistence import Persistence
 from trimaran.runtime.spool import Spool
 from trimaran.runtime.waiting import wait_for
+from trimaran_upkeep.corruption import Outvoted
 
 if TYPE_CHECKING:
     from trimaran.runtime.node import Node

@@ -16,7 +16,6 @@ import trio
 
 from trimaran.hooks.storage import StateSnapshot, StorageError
 from trimaran.hooks.transport import Link, LinkError
-from trimaran.member.corruption import is_blamed
 from trimaran.member.member import Member
 from trimaran.member.steps import Future
 from trimaran.order import ConfState, SnapshotMeta
@@ -25,6 +24,7 @@ from trimaran.runtime.spool import IncomingFile, Spool, SpooledSnapshot, write_d
 from trimaran.runtime.stores import StoreWork
 from trimaran.runtime.waiting import wait_for
 from trimaran.runtime.worker import Worker
+from trimaran_upkeep.corruption import is_blamed
 
 _REQUEST: Final = Struct(">Q")
 _POSITION: Final = Struct(">QQ")

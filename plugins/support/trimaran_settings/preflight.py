@@ -19,9 +19,9 @@ from trimaran.runtime.initial_cluster import checked_initial_cluster
 from trimaran.runtime.optional import optional_part
 from trimaran.runtime.peers import Peers
 from trimaran.runtime.policy import open_policies
-from trimaran.runtime.services import open_services
 from trimaran.runtime.stores import storage_plugins
 from trimaran.runtime.wrappers import open_wrappers
+from trimaran_service_host.opening import open_services
 
 _KINDS: Final = {kind.name: kind for kind in KINDS}
 #: A member may start without these defaults if they cannot be opened.

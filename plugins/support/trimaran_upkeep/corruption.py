@@ -20,16 +20,17 @@ from trimaran.api import errors
 from trimaran.api.errors import ApiError
 from trimaran.api.messages import AlarmRequest, AlarmType, HashKVResponse
 from trimaran.member.peer_rpc import PeerMethod
-from trimaran.member.services.base import installed, later, proposal, run_slices, serve_peers
+from trimaran.member.services.base import run_slices
 from trimaran.member.steps import Future, Resume, Steps, Wait, run
 from trimaran.member.timers import Timer
-from trimaran.member.verdict import Comparison as Comparison
-from trimaran.member.verdict import Fingerprint, conclude, decode_fingerprint
+from trimaran.member.waits import installed, later, proposal, serve_peers
 from trimaran.mvcc.errors import CompactedRevision, FutureRevision, StoreReplaced
 from trimaran.mvcc.hash import HashKV
 from trimaran.mvcc.store import SLICE_RECORDS, KeyValueHash
 from trimaran.state.entry import Kind
 from trimaran.state.mark import Mark
+from trimaran_upkeep.verdict import Comparison as Comparison
+from trimaran_upkeep.verdict import Fingerprint, conclude, decode_fingerprint
 
 if TYPE_CHECKING:
     from trimaran.member.member import Member

@@ -11,8 +11,8 @@ from functools import partial
 from trimaran.member.broadcast import ask_all
 from trimaran.member.member import Member
 from trimaran.member.peer_rpc import PeerMethod
-from trimaran.member.services.base import later, serve_peers
 from trimaran.member.steps import Steps, run
+from trimaran.member.waits import later, serve_peers
 from trimaran.order import Consensus
 
 

@@ -23,7 +23,7 @@ from trimaran.runtime.greeting import DataLostError, OutdatedError, RemovedError
 from trimaran.runtime.identity import REPLACE_ADVICE, mark_removed
 from trimaran.runtime.repair import FetchedState, Repair
 from trimaran.runtime.repair_files import unmark_repairing
-from trimaran.runtime.repair_link import SilentSourceError
+from trimaran_upkeep.repair_link import SilentSourceError
 
 #: In the data directory: the files of the last damaged state, and the times of recent repairs.
 KEPT: Final = "damaged"

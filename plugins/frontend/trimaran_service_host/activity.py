@@ -15,9 +15,9 @@ from trimaran.member.activity import Listener
 from trimaran.member.broadcast import ask_all
 from trimaran.member.member import Member
 from trimaran.member.peer_rpc import PeerMethod
-from trimaran.member.services.base import later, serve_peers
 from trimaran.member.services.watch import ServedWatch
 from trimaran.member.steps import Resume, Steps
+from trimaran.member.waits import later, serve_peers
 from trimaran.metrics.family import Family
 from trimaran.mvcc.matching import State
 from trimaran.runtime.config import NodeConfig

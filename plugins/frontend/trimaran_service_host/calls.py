@@ -1,0 +1,346 @@
+"""Runs the handlers of services plugins.
+
+No I/O, so the simulator uses it too. A plugin reaches the store only through the member's own methods, so every check
+that applies to a client applies to it.
+"""
+
+from __future__ import annotations
+
+import itertools
+import traceback
+from collections.abc import Callable, Generator, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from google.protobuf.message import Message
+
+from trimaran.api.call import AsTask, InProcess, Internal, Method, OnBehalf
+from trimaran.api.errors import ApiError, AuthOldRevision, StatusCode, StatusError, from_status, is_valid_status
+from trimaran.api.messages import RangeRequest, ResponseHeader
+from trimaran.api.needs import Needs
+from trimaran.api.policy import Action, Explanation, Principal, Verb
+from trimaran.api.rpc_spec import RpcSpec
+from trimaran.api.services import RPCS, SPECS
+from trimaran.hooks.services import ServiceMethod, Waiting
+from trimaran.member.pipeline.call import ServedCall
+from trimaran.member.pipeline.pipeline import Handler
+from trimaran.member.services.base import run_for, writable
+from trimaran.member.steps import Future, Resume, Steps
+from trimaran.member.waits import later
+from trimaran.mvcc.watch import Watcher
+from trimaran_service_host.activity import ask_members, check_size
+
+T = TypeVar("T")
+
+#: A read or a send can complete immediately. After this many waits, a handler lets other work run.
+_WAITS_PER_TURN: Final = 32
+#: The RPCs that `ServiceCall.request` can call, by request class.
+_UNARY: Final = {
+    rpc.request: rpc
+    for rpc in RPCS.values()
+    if rpc.service.startswith("etcdserverpb.") and not rpc.client_streaming and not rpc.server_streaming
+}
+
+
+def hosted(methods: Mapping[str, Method], method: ServiceMethod) -> tuple[RpcSpec, Handler]:
+    """The row and the handler for a plugin's method. Its requests go to `methods`."""
+    known = SPECS.get(method.path)
+    spec = RpcSpec(
+        method.path,
+        method.request.FromString,
+        method.access,
+        server_streaming=method.streaming,
+        on_learners=method.on_learners,
+        since=None if known is None else known.since,
+    )
+    return spec, partial(_start, methods, method)
+
+
+def _start(methods: Mapping[str, Method], method: ServiceMethod, call: ServedCall, request: Any) -> None:
+    run_for(call, HandlerCall(methods, method, call).run(request), streaming=method.streaming)
+
+
+class _Wait:
+    """The only value that a handler may yield."""
+
+    def __init__(self, wait: Callable[[Resume], None]) -> None:
+        self.wait = wait
+
+
+class HandlerCall:
+    """Implements hooks.services.ServiceCall."""
+
+    def __init__(self, methods: Mapping[str, Method], method: ServiceMethod, call: ServedCall) -> None:
+        self._member = call.member
+        self._method = method
+        self._methods = methods
+        self._call = call
+        self._not_started = ""
+        self.metadata = call.metadata
+
+    def run(self, request: Any) -> Steps:
+        """Handlers are resumed in the middle of the member's turn, which their exceptions must not interrupt."""
+        method = self._method
+        try:
+            response = yield from self._drive(method.handle(self, request))
+            self._check_waited()
+            if method.streaming and response is not None:
+                raise TypeError("a streaming handler must `send` its responses, and return None")
+            if not method.streaming and not isinstance(response, Message):
+                raise TypeError(f"the handler returned {type(response)}, which is not a protobuf message")
+            data = b"" if method.streaming else self._encoded(response)
+        except Exception as error:
+            if isinstance(error, ApiError) and is_valid_status(error):
+                raise
+            cause = traceback.format_exc()
+            if isinstance(error, ApiError):
+                cause += "An error needs a StatusCode other than OK, from trimaran.api.errors, and a str."
+            self._member.host.warn("service_failed", rpc=method.path, error=cause)
+            raise StatusError(StatusCode.INTERNAL, f"{method.path} failed; the member's log has the cause") from error
+        if method.streaming:
+            self._call.finish()
+        else:
+            self._call.reply(data)
+
+    def _encoded(self, response: Message) -> bytes:
+        declared = self._method.response
+        if declared is not None and not isinstance(response, declared):
+            raise TypeError(f"the method declares the response {declared}, but its handler gave {type(response)}")
+        return response.SerializeToString()
+
+    def _permitted(self, inner: _InnerCall) -> _InnerCall:
+        if self._method.read_only and not SPECS[inner.path].only_reads(inner.data):
+            raise TypeError(f"the method is declared read_only, but its request to {inner.path} is not a read")
+        return inner
+
+    def _drive(self, handler: object) -> Steps:
+        if not isinstance(handler, Generator):
+            return handler  # it had nothing to wait for
+        value = None
+        try:
+            for number in itertools.count(1):
+                try:
+                    waiting = handler.send(value)
+                except StopIteration as end:
+                    return end.value
+                if not isinstance(waiting, _Wait):
+                    raise TypeError(f"the handler yielded {waiting!r}: use `yield from` on a method of its call")
+                value = yield waiting.wait
+                if number % _WAITS_PER_TURN == 0:
+                    yield self._member.next_turn
+        finally:
+            handler.close()
+
+    def _tracked(self, name: str, steps: Waiting[T]) -> Waiting[T]:
+        """`steps`, such that it is noticed if the handler never runs them."""
+
+        def started() -> Waiting[T]:
+            self._not_started = ""
+            return (yield from steps)
+
+        self._check_waited()
+        self._not_started = name
+        return started()
+
+    def _check_waited(self) -> None:
+        if self._not_started:
+            raise TypeError(f"`call.{self._not_started}(...)` has no effect without `yield from`")
+
+    @property
+    def stopping(self) -> bool:
+        return self._member.stopped is not None
+
+    @property
+    def principal(self) -> Principal:
+        return self._call.access.callers.principal_or_anonymous(self._call.outer)
+
+    def authorize(self, action: Action, principal: Principal | None = None) -> Waiting[Explanation]:
+        return self._tracked("authorize", self._authorize(action, principal or self.principal))
+
+    def _authorize(self, action: Action, principal: Principal) -> Waiting[Explanation]:
+        if not isinstance(action, Action) or not isinstance(principal, Principal):
+            raise TypeError("`authorize` takes an Action and a Principal, from trimaran.hooks.policy")
+        verdict = yield _Wait(partial(self._call.access.explain, principal, action))
+        return Explanation(verdict.allowed, verdict.plugin, verdict.reason)
+
+    def header(self, revision: int) -> ResponseHeader:
+        member = self._member
+        return ResponseHeader(
+            cluster_id=member.cluster_id, member_id=member.id, revision=revision, raft_term=member.order.term
+        )
+
+    def request(self, message: Message) -> Waiting[Any]:
+        return self._tracked("request", self._request(message))
+
+    def wait_for_change(
+        self, key: bytes, range_end: bytes = b"", *, after: int, deletes_only: bool = False
+    ) -> Waiting[None]:
+        return self._tracked("wait_for_change", self._wait_for_change(key, range_end, after, deletes_only))
+
+    def send(self, message: Message) -> Waiting[None]:
+        return self._tracked("send", self._send(message))
+
+    def sleep(self, seconds: float) -> Waiting[None]:
+        return self._tracked("sleep", self._sleep(seconds))
+
+    def pause(self) -> Waiting[None]:
+        return self._tracked("pause", self._pause())
+
+    def _pause(self) -> Waiting[None]:
+        yield _Wait(self._member.next_turn)
+
+    def ask_members(self, name: str, request: bytes, timeout_s: float) -> Waiting[Mapping[int, bytes | ApiError]]:
+        return self._tracked("ask_members", self._ask_members(name, request, timeout_s))
+
+    def _ask_members(self, name: str, request: bytes, timeout_s: float) -> Waiting[Any]:
+        if not isinstance(name, str) or not isinstance(request, bytes):
+            raise TypeError("`ask_members` takes a str and bytes")
+        check_size(request)
+        return (yield _Wait(partial(ask_members, self._member, name, request, float(timeout_s))))
+
+    def clean_up(self, message: Message) -> None:
+        def ended(result: bytes | ApiError) -> None:
+            if isinstance(result, ApiError) and not self.stopping:
+                self._member.host.warn("service_clean_up_failed", rpc=self._call.path, error=result.text)
+
+        self._permitted(_CleanUpCall(self._call, message)).start(self._methods, ended)
+
+    def _request(self, message: Message) -> Waiting[Any]:
+        while True:
+            inner = self._permitted(_inner_call(self._call, message))
+            try:
+                result = yield _Wait(partial(inner.start, self._methods))
+            finally:
+                inner.cancel()
+            if not isinstance(result, ApiError):
+                return inner.rpc.response.FromString(result)
+            if not isinstance(result, AuthOldRevision) or not isinstance(message, RangeRequest):
+                raise result
+            # Any auth change fails a read of several turns. Repeat it, as clients do, unless the token is void now.
+            if self._call.is_identified:
+                self._call.access.callers.principal(self._call.outer)
+
+    def _wait_for_change(self, key: bytes, range_end: bytes, after: int, deletes_only: bool) -> Waiting[None]:
+        if not isinstance(key, bytes) or not isinstance(range_end, bytes):
+            raise TypeError("key and range_end must be bytes")
+        member, sink, needs = self._member, _Wakeup(), Needs(self._method.path)
+        needs.add(Verb.WATCH, key, range_end)
+        yield from _waits(self._call.require(needs))
+        start = max(int(after), 0) + 1
+        watcher = member.hub.add(
+            0, key, range_end, start, want_prev_kv=False, no_put=deletes_only, no_delete=False, sink=sink
+        )
+        member.host.wake()
+        try:
+            yield _Wait(sink.wait)
+        finally:
+            member.hub.remove(watcher)
+
+    def _send(self, message: Message) -> Waiting[None]:
+        if not self._method.streaming:
+            raise TypeError("`send` is only for a method that is declared with streaming=True")
+        has_space = self._call.send(self._encoded(message))
+        yield _Wait((lambda resume: resume(None)) if has_space else writable(self._call))
+
+    def _sleep(self, seconds: float) -> Waiting[None]:
+        if not seconds >= 0:
+            raise ValueError(f"cannot sleep for {seconds} seconds")
+        yield _Wait(later(self._member, float(seconds)))
+
+
+def _waits(steps: Steps) -> Waiting[None]:
+    """The kernel's steps, in the form that a handler yields."""
+    value = None
+    with suppress(StopIteration):
+        while True:
+            value = yield _Wait(steps.send(value))
+
+
+class _InnerCall(OnBehalf):
+    """A unary call of the member's own methods, with the credentials of `outer`. Implements api.call.Call."""
+
+    def __init__(self, outer: ServedCall, message: Message) -> None:
+        if type(message) not in _UNARY:
+            raise TypeError(f"{type(message)} is not the request of a unary RPC in trimaran.api.messages")
+        self.rpc = _UNARY[type(message)]
+        self.path = self.rpc.path
+        self.origin = outer
+        # The outer call was checked for a leader. A later request of it waits for the next one.
+        self.metadata: Mapping[str, str] = {key: value for key, value in outer.metadata.items() if key != "hasleader"}
+        self.peer = outer.peer
+        self.common_name = outer.outer.common_name
+        self.cancelled = False
+        self.on_cancel: Callable[[], None] | None = None
+        self.on_writable: Callable[[], None] | None = None
+        self.data = message.SerializeToString()
+        self._done: Resume | None = None
+
+    def start(self, methods: Mapping[str, Method], done: Resume) -> None:
+        self._done = done
+        methods[self.path].start(self, self.data)
+
+    def cancel(self) -> None:
+        if self._done is not None:
+            self._done, self.cancelled = None, True
+            if self.on_cancel is not None:
+                self.on_cancel()
+
+    def _end(self, result: bytes | ApiError) -> None:
+        done, self._done = self._done, None
+        if done is not None:
+            done(result)
+
+    def reply(self, message: bytes) -> None:
+        self._end(message)
+
+    def fail(self, code: int, text: str) -> None:
+        self._end(from_status(code, text))
+
+    def fail_with(self, error: ApiError) -> None:
+        self._end(error)
+
+    def send(self, _message: bytes) -> bool:
+        raise AssertionError("a unary method replies once")
+
+    def finish(self) -> None:
+        raise AssertionError("a unary method replies once")
+
+
+class _TrustedCall(_InnerCall, InProcess):
+    """For a service that the embedding program has called."""
+
+
+class _TaskCall(_InnerCall, AsTask):
+    """For a service that a task has called."""
+
+    def __init__(self, outer: ServedCall, message: Message, user: str) -> None:
+        super().__init__(outer, message)
+        self.user = user
+
+
+def _inner_call(call: ServedCall, message: Message) -> _InnerCall:
+    if isinstance(call.outer, AsTask):
+        return _TaskCall(call, message, call.outer.user)
+    return (_TrustedCall if isinstance(call.outer, InProcess) else _InnerCall)(call, message)
+
+
+class _CleanUpCall(_InnerCall, Internal):
+    """Has all permissions."""
+
+
+class _Wakeup:
+    """The sink of a watcher. `wait` ends at the first event."""
+
+    def __init__(self) -> None:
+        future = Future()
+        self.set, self.wait = future.set, future.wait
+
+    def deliver(self, _watcher: Watcher, _fields: bytes, _count: int, _revision: int) -> None:
+        self.set()
+
+    def compacted(self, _watcher: Watcher, _compact_revision: int) -> None:
+        self.set()
+
+    def caught_up(self) -> None:
+        """Ignored: no progress was requested."""

@@ -1,0 +1,1 @@
+"""The host of observer plugins, an optional part of the node."""
