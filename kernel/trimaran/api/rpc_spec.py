@@ -42,6 +42,7 @@ class RpcSpec:
         access: what the stored roles require of the caller, apart from keys. It gives the default for `needs`.
         on_learners: which learners serve it, or a function that tells this from the request.
         retryable: it changes nothing, or has the same effect if it is repeated.
+        is_vital: neither an admission check nor a failing observer can refuse it.
         since: the minor version of etcd 3 that introduced it.
         routes: its URL paths in the JSON API, below /v3/.
         secrets: the fields that plugins are not shown, if they get the others as `Request.details`.
@@ -59,6 +60,7 @@ class RpcSpec:
         needs: Describe | None = None,
         on_learners: OnLearners | Callable[[Any], OnLearners] = OnLearners.NONE,
         retryable: bool = False,
+        is_vital: bool = False,
         since: int | None = None,
         routes: tuple[str, ...] = (),
         secrets: tuple[str, ...] | None = None,
@@ -72,6 +74,7 @@ class RpcSpec:
         self.needs: Describe = needs or _DEFAULT_NEEDS[access]
         self.on_learners = on_learners
         self.retryable = retryable
+        self.is_vital = is_vital
         self.since = since
         self.routes = routes
         self.secrets = secrets

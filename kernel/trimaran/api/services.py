@@ -109,7 +109,8 @@ _ROWS = (
 
     _row("Lease/LeaseGrant", _USER, 0, "lease/grant", needs=needs.grant),
     _row("Lease/LeaseRevoke", _USER, 0, "lease/revoke kv/lease/revoke", needs=needs.revocation),
-    _row("Lease/LeaseKeepAlive", _USER, 0, "lease/keepalive", parse=parse_renewal, needs=needs.renewal, retryable=True),
+    _row("Lease/LeaseKeepAlive", _USER, 0, "lease/keepalive", parse=parse_renewal, needs=needs.renewal, retryable=True,
+         is_vital=True),
     _row("Lease/LeaseTimeToLive", _USER, 1, "lease/timetolive kv/lease/timetolive", on_learners=_READ_ONLY, retryable=True),
     _row("Lease/LeaseLeases", _USER, 3, "lease/leases kv/lease/leases", on_learners=_READ_ONLY, retryable=True),
 

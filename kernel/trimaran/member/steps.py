@@ -19,11 +19,10 @@ Steps = Generator[Wait, Any, Any]
 class Running:
     """A running generator. `cancel` closes it at its current wait, so that its `finally` blocks run."""
 
-    __slots__ = ("_inside", "_steps", "_ticket")
+    __slots__ = ("_inside", "_steps")
 
     def __init__(self, steps: Steps) -> None:
         self._steps: Steps | None = steps
-        self._ticket = 0
         self._inside = False
 
     def cancel(self) -> None:
@@ -39,14 +38,15 @@ class Running:
     def advance(self, value: Any) -> None:
         """Run until the generator ends or has to wait for a value."""
         steps = self._steps
-        ready = [value]
         # If the value is available immediately, this loop continues. A recursive call could overflow the stack after a
         # thousand waits.
-        while steps is not None and ready:
-            wait = self._send(steps, ready.pop())
-            if wait is not None:
-                self._wait(wait, ready)
-            steps = self._steps
+        while steps is not None and (wait := self._send(steps, value)) is not None:
+            arrival = Future()
+            wait(arrival.set)
+            if not arrival.is_set:
+                arrival.wait(self.advance)
+                return
+            steps, value = self._steps, arrival.value
 
     def _send(self, steps: Steps, value: Any) -> Wait | None:
         self._inside = True
@@ -63,25 +63,6 @@ class Running:
             steps.close()
             return None
         return wait
-
-    def _wait(self, wait: Wait, ready: list[Any]) -> None:
-        """Put the awaited value into `ready` if it is available immediately; otherwise continue when it arrives."""
-        self._ticket += 1
-        ticket = self._ticket
-        waiting = True
-
-        def resume(result: Any) -> None:
-            # A cancelled wait, or a second call of `resume`, must not continue a later wait.
-            if self._ticket != ticket:
-                return
-            self._ticket += 1
-            if waiting:
-                ready.append(result)
-            else:
-                self.advance(result)
-
-        wait(resume)
-        waiting = False
 
 
 class Future:
@@ -114,3 +95,12 @@ def run(steps: Steps) -> Running:
     running = Running(steps)
     running.advance(None)
     return running
+
+
+def start(steps: Steps) -> None:
+    """Like `run`, but it cannot be cancelled, and costs less if the generator never waits."""
+    for wait in steps:
+        arrival = Future()
+        wait(arrival.set)
+        arrival.wait(Running(steps).advance)
+        return

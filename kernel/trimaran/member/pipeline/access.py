@@ -7,25 +7,25 @@ A member that lags behind may not know a new user or permission yet. So it check
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from typing import Final
+from collections.abc import Callable, Generator, Sequence
+from functools import partial
+from typing import Any, Final
 
 from trimaran.api import errors
 from trimaran.api.call import Call, InProcess, Internal
 from trimaran.api.errors import ApiError
 from trimaran.api.needs import READ, WRITE, Needs
-from trimaran.api.policy import Action, Principal, Verb
-from trimaran.member.activity import CallTimer
+from trimaran.api.policy import Action, Principal
 from trimaran.member.auth import CallerResolver
 from trimaran.member.member import Member
 from trimaran.member.pipeline.authorizers import Chain, Verdict
-from trimaran.member.pipeline.lease_keys import FEW_KEYS, KeyCover
-from trimaran.member.steps import Steps, run
+from trimaran.member.pipeline.lease_keys import KeyCover
+from trimaran.member.steps import Wait
 from trimaran.state.auth import MEMBER, NOBODY, Who
 from trimaran.state.auth_checks import check_needs
 from trimaran.state.lease_condition import LeaseCondition, digest_outside
 
-_NO_KEYS: Final[Sequence[Sequence[bytes]]] = ()
+_LeaseKeys = Sequence[Sequence[bytes]]
 
 
 class AccessControl:
@@ -66,8 +66,38 @@ class AccessControl:
             done(verdict)
 
 
-class Authorization:
-    """One authorization. `begin` calls `done` with this object, immediately or later.
+class Query:
+    """A request to authorize.
+
+    Attributes:
+        principal: the caller, if its credentials were verified in this turn.
+        catch_up: waits until the member has every acknowledged write, or gives an ApiError. None if it must not wait.
+        wants_lease_keys: the ruling has `lease_keys` even if the stored roles decide.
+        is_contended: an earlier condition of the request has failed. The next one is then as wide as possible.
+    """
+
+    def __init__(
+        self,
+        call: Call,
+        needs: Needs,
+        *,
+        checks_token: bool = True,
+        principal: Principal | None = None,
+        catch_up: Wait | None = None,
+        wants_lease_keys: bool = False,
+        is_contended: bool = False,
+    ) -> None:
+        self.call: Final = call
+        self.needs: Final = needs
+        self.checks_token: Final = checks_token
+        self.principal: Final = principal
+        self.catch_up: Final = catch_up
+        self.wants_lease_keys: Final = wants_lease_keys
+        self.is_contended: Final = is_contended
+
+
+class Ruling:
+    """The result of an authorization.
 
     Attributes:
         error: None if the request is allowed.
@@ -75,123 +105,108 @@ class Authorization:
         who: the user to log the request with.
         lease_keys: the sorted keys of each lease in the needs, as the authorizers saw them.
         condition: what must still hold for these keys when the request is applied.
-        caught_up: it has waited for the member to catch up.
-        timer: may be set to the call's timer, which then records that wait.
-        principal: may be set to the caller, if its credentials were verified in this turn.
-        wants_lease_keys: set this to get `lease_keys` even if the stored roles decide.
-        is_contended: set this if an earlier condition of the request has failed. The next one is then as wide as possible.
+        may_be_stale: a change of the stored roles that this member has not applied yet could give another result.
     """
 
     def __init__(
-        self, access: AccessControl, call: Call, needs: Needs, checks_token: bool, done: Callable[[Authorization], None]
+        self,
+        error: ApiError | None,
+        plugin: str = "",
+        reason: str = "",
+        *,
+        who: Who = NOBODY,
+        lease_keys: _LeaseKeys = (),
+        condition: LeaseCondition | None = None,
+        may_be_stale: bool = False,
     ) -> None:
-        self._access = access
-        self._call = call
-        self.needs = needs
-        self._checks_token = checks_token
-        self._done = done
-        self.caught_up = False
-        self.timer: CallTimer | None = None
-        self.principal: Principal | None = None
-        self._prefixes: Sequence[bytes] = ()
-        self.wants_lease_keys = self.is_contended = False
-        self.error: ApiError | None = None
-        self.plugin = ""
-        self.reason = ""
-        self.who = NOBODY
-        self.lease_keys = _NO_KEYS
-        self.condition: LeaseCondition | None = None
+        self.error: Final = error
+        self.plugin: Final = plugin
+        self.reason: Final = reason
+        self.who: Final = who
+        self.lease_keys: Final = lease_keys
+        self.condition: Final = condition
+        self.may_be_stale: Final = may_be_stale
 
-    def begin(self) -> None:
-        access, needs = self._access, self.needs
-        asks_chain = access.enforces and bool(needs.actions) and not isinstance(self._call, Internal)
-        if needs.leases is not None and (asks_chain or self.wants_lease_keys):
-            if self._catches_up():
-                return
-            keys = [access.member.machine.lessor.keys_of(lease) for lease in needs.leases]
-            # A lease's list changes when a key is attached, which may happen while a thread decides.
-            self.lease_keys = [list(each) for each in keys] if access.chain.uses_threads else keys
+
+def authorize(access: AccessControl, query: Query) -> Generator[Wait, Any, Ruling]:
+    """Decide with the member's state as it is. If that state may be too old for the decision, catch up and decide again."""
+    needs, principal, catch_up, member = query.needs, query.principal, query.catch_up, access.member
+    asks_chain = access.enforces and bool(needs.actions) and not isinstance(query.call, Internal)
+    reads_lease_keys = needs.leases is not None and (asks_chain or query.wants_lease_keys)
+    is_behind = reads_lease_keys and not member.is_current
+    while True:
+        if is_behind and catch_up is not None:
+            error = yield catch_up
+            if error is not None:
+                return Ruling(error)
+            catch_up = principal = None
+        lease_keys = _lease_keys(access, needs) if reads_lease_keys else ()
         if asks_chain:
-            self._ask_chain()
+            ruling = yield from _by_chain(access, query, principal, lease_keys)
         else:
-            self._check_roles()
+            ruling = _by_roles(access, query, lease_keys)
+        is_behind = ruling.may_be_stale and catch_up is not None and not member.is_current
+        if not is_behind:
+            return ruling
 
-    def _check_roles(self) -> None:
-        try:
-            self.who = self._access.check_roles(self._call, self.needs, self._checks_token)
-        except ApiError as error:
-            if not self._catches_up():
-                self._end(error)
-        else:
-            self._end(None)
 
-    def _ask_chain(self) -> None:
-        access, needs = self._access, self.needs
-        try:
-            principal = self.principal = self.principal or access.callers.principal(self._call)
-        except ApiError as error:
-            self._end(error)
-            return
-        access.personalize(needs, principal.name)
-        if needs.listed_keys is not None:
-            run(self._ask_with_keys(principal, READ, needs.listed_keys()))
-        elif any(self.lease_keys):
-            run(self._ask_with_keys(principal, WRITE, self.lease_keys))
-        else:
-            access.chain.decide(principal, needs.actions, self._decided)
+def _lease_keys(access: AccessControl, needs: Needs) -> _LeaseKeys:
+    keys = [access.member.machine.lessor.keys_of(lease) for lease in needs.leases or ()]
+    # A lease's list changes when a key is attached, which may happen while a thread decides.
+    return [list(each) for each in keys] if access.chain.uses_threads else keys
 
-    def _ask_with_keys(self, principal: Principal, verb: Verb, key_lists: Iterable[Sequence[bytes]]) -> Steps:
-        cover = KeyCover(self._access.chain, principal, verb, self.needs.path)
-        for keys in key_lists:
-            if len(cover.keys) + len(keys) <= FEW_KEYS and not self.is_contended:
-                cover.keys += keys
-            elif (denial := (yield from cover.search(keys))) is not None:
-                self._decided(denial)
-                return
-            elif b"" in cover.prefixes:
-                break
-        self._prefixes = cover.prefixes
-        self._access.chain.decide(principal, self.needs.actions + cover.actions(), self._decided)
 
-    def _decided(self, verdict: Verdict) -> None:
-        access, principal = self._access, self.principal
-        assert principal is not None
-        self.plugin, self.reason = verdict.plugin, verdict.reason
-        if not verdict.allowed:
-            may_have_new_role = not verdict.plugin and access.chain.uses_roles and bool(principal.name)
-            if not (may_have_new_role and access.member.has_leader and self._catches_up()):
-                # After the error for anonymous callers, etcd's clients log in.
-                self._end(errors.UserEmpty() if principal.method == "none" else errors.PermissionDenied())
-        elif not verdict.by_others:
-            self._check_roles()
-        # A role may have been revoked, and this request is not checked again.
-        elif not (verdict.by_roles and access.member.machine.auth.enabled and self._catches_up()):
-            self.who = MEMBER
-            leases = self.needs.leases
-            if leases is not None and self.needs.is_write:
-                expected = digest_outside(self.lease_keys, self._prefixes)
-                self.condition = LeaseCondition(list(leases), self._prefixes, expected)
-            self._end(None)
+def _by_roles(
+    access: AccessControl, query: Query, lease_keys: _LeaseKeys, plugin: str = "", reason: str = ""
+) -> Ruling:
+    try:
+        who = access.check_roles(query.call, query.needs, query.checks_token)
+    except ApiError as error:
+        return Ruling(error.with_traceback(None), plugin, reason, may_be_stale=True)  # its frames hold the request
+    return Ruling(None, plugin, reason, who=who, lease_keys=lease_keys)
 
-    def _catches_up(self) -> bool:
-        """Unless this member is known to have every acknowledged write: begin again once it has, and return True."""
-        member = self._access.member
-        if self.caught_up or self.needs.is_local or member.is_current:
-            return False
-        self.caught_up, self.principal = True, None
-        if self.timer is not None:
-            self.timer.catch_up()
-        member.read(self._caught_up_or_failed)
-        return True
 
-    def _caught_up_or_failed(self, error: ApiError | None) -> None:
-        if self.timer is not None:
-            self.timer.caught_up()
-        if error is None:
-            self.begin()
-        else:
-            self._end(error)
+def _by_chain(
+    access: AccessControl, query: Query, known: Principal | None, lease_keys: _LeaseKeys
+) -> Generator[Wait, Any, Ruling]:
+    needs, chain = query.needs, access.chain
+    try:
+        principal = known or access.callers.principal(query.call)
+    except ApiError as error:
+        return Ruling(error.with_traceback(None))
+    access.personalize(needs, principal.name)
 
-    def _end(self, error: ApiError | None) -> None:
-        self.error = None if error is None else error.with_traceback(None)  # its frames refer to this object
-        self._done(self)
+    actions = needs.actions
+    prefixes: Sequence[bytes] = ()
+    if needs.listed_keys is not None or any(lease_keys):
+        verb, key_lists = (WRITE, lease_keys) if needs.listed_keys is None else (READ, needs.listed_keys())
+        cover = KeyCover(chain, principal, verb, needs.path)
+        denial = yield from cover.include(key_lists, prefers_prefixes=query.is_contended)
+        if denial is not None:
+            return _denied(access, principal, denial)
+        actions, prefixes = actions + cover.actions(), cover.prefixes
+
+    if chain.uses_threads:
+        verdict: Verdict = yield partial(chain.decide, principal, actions)
+    else:
+        verdict = chain.decide_inline(principal, actions)
+    if not verdict.allowed:
+        return _denied(access, principal, verdict)
+    if not verdict.by_others:
+        return _by_roles(access, query, lease_keys, verdict.plugin, verdict.reason)
+
+    condition = None
+    if needs.leases is not None and needs.is_write:
+        condition = LeaseCondition(list(needs.leases), prefixes, digest_outside(lease_keys, prefixes))
+    # A role may have been revoked, and apply does not check this request again.
+    stale = verdict.by_roles and access.member.machine.auth.enabled
+    return Ruling(
+        None, verdict.plugin, verdict.reason, who=MEMBER, lease_keys=lease_keys, condition=condition, may_be_stale=stale
+    )
+
+
+def _denied(access: AccessControl, principal: Principal, verdict: Verdict) -> Ruling:
+    # After the error for anonymous callers, etcd's clients log in.
+    error = errors.UserEmpty() if principal.method == "none" else errors.PermissionDenied()
+    may_have_new_role = not verdict.plugin and access.chain.uses_roles and bool(principal.name)
+    return Ruling(error, verdict.plugin, verdict.reason, may_be_stale=may_have_new_role and access.member.has_leader)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Generator
 from functools import partial
 from typing import Any
 
@@ -13,6 +13,7 @@ from trimaran.api.spans import Spans
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.port import PolicyPort
 from trimaran.member.pipeline.results import checked_admission
+from trimaran.member.steps import Resume, Wait
 
 
 class Check:
@@ -37,69 +38,43 @@ class Check:
         return checked_admission(self.name, self.admit(request))
 
 
-def checks_for(checks: list[Check], request: Request) -> list[Check]:
-    return [check for check in checks if check.wants(request)]
-
-
 class Admission:
-    """The checks of one request. `advance` calls `done` with this object, immediately or later.
+    """The checks of one request. `plugin` is the check that has rejected it."""
 
-    `error` is None if all have accepted the request. Otherwise `plugin` is the check that has rejected it.
-    """
-
-    def __init__(
-        self,
-        port: PolicyPort,
-        checks: list[Check],
-        request: Request,
-        call: ServedCall,
-        done: Callable[[Admission], None],
-    ) -> None:
-        self.error: ApiError | None = None
+    def __init__(self, port: PolicyPort, checks: list[Check], request: Request, call: ServedCall) -> None:
         self.plugin = ""
         self._port = port
-        self._checks = checks
+        self._checks = [check for check in checks if check.wants(request)]
         self._request = request
         self._call = call
-        self._done = done
         self._accepted = 0
 
-    def advance(self) -> None:
-        if self._call.ended:
-            self.error = Canceled()
-        if self.error is not None or self._accepted == len(self._checks):
-            self._done(self)
-            return
-        check = self._checks[self._accepted]
-        began = self._call.member.activity.stopwatch()
-        if not check.inline:
-            job = partial(_on_thread, check, self._request)
-            self._port.run(check.name, job, check.timeout_s, partial(self._answered, check, began))
-            return
-        result: Any
-        try:
-            result = [check.ask(self._request)]
-        except BaseException as failure:
-            result = failure
-        self._answered(check, began, result)
-
-    def _answered(self, check: Check, began: float, result: Any) -> None:
+    def run(self) -> Generator[Wait, Any, ApiError | None]:
+        """Returns None if all checks have accepted the request. A check that has delayed it is asked again."""
         activity = self._call.member.activity
-        activity.plugin_called(check.name, began, check.inline)
-        opinion = self._failed(check, result) if isinstance(result, BaseException) else result[0]
-        if opinion is None:
-            self._accepted += 1
-        elif isinstance(opinion, ApiError):
-            self.error, self.plugin = opinion, check.name
-        else:
-            resume = partial(self._delayed, check, activity.stopwatch())
-            self._call.member.timers.call_after(float(opinion.seconds), resume)
-            return
-        self.advance()
+        while self._accepted < len(self._checks):
+            if self._call.ended:
+                return Canceled()
+            check, began = self._checks[self._accepted], activity.stopwatch()
+            if check.inline:
+                result = _ask_inline(check, self._request)
+            else:
+                result = yield partial(self._port.run, check.name, partial(_ask, check, self._request), check.timeout_s)
+            activity.plugin_called(check.name, began, check.inline)
+            opinion = self._failed(check, result) if isinstance(result, BaseException) else result[0]
+            if opinion is None:
+                self._accepted += 1
+            elif isinstance(opinion, ApiError):
+                self.plugin = check.name
+                return opinion
+            else:
+                began = activity.stopwatch()
+                yield partial(self._delay, float(opinion.seconds))
+                activity.plugin_called(check.name, began, False)
+        return None
 
-    def _delayed(self, check: Check, began: float) -> None:
-        self._call.member.activity.plugin_called(check.name, began, False)
-        self.advance()
+    def _delay(self, delay_s: float, resume: Resume) -> None:
+        self._call.member.timers.call_after(delay_s, partial(resume, None))
 
     def _failed(self, check: Check, failure: BaseException) -> ApiError:
         self._port.failed(check.name, failure)
@@ -116,6 +91,14 @@ class Admission:
                     self._port.failed(check.name, failure)
 
 
-def _on_thread(check: Check, request: Request) -> list[ApiError | Delay | None]:
+def _ask_inline(check: Check, request: Request) -> Any:
+    """Like a job on a thread, it gives an exception as its result."""
+    try:
+        return _ask(check, request)
+    except BaseException as failure:
+        return failure
+
+
+def _ask(check: Check, request: Request) -> list[ApiError | Delay | None]:
     """In a list, to distinguish a returned error from a raised one."""
     return [check.ask(request)]

@@ -106,14 +106,18 @@ class Chain:
 
     def decide(self, principal: Principal, actions: Sequence[Action], done: Callable[[Verdict], None]) -> None:
         """Calls `done` immediately, unless an authorizer has to be asked on a thread."""
-        if len(actions) == 1 and not self.uses_threads:
-            done(self._decide_inline(principal, actions[0]))
-        else:
+        if self.uses_threads:
             _Deciding(self, principal, actions, done, 0).advance()
+        else:
+            done(self.decide_inline(principal, actions))
 
-    def _decide_inline(self, principal: Principal, action: Action) -> Verdict:
-        """The usual case, without the lists of `_Deciding`."""
-        verdict = Verdict()
+    def decide_inline(self, principal: Principal, actions: Sequence[Action]) -> Verdict:
+        """For a chain that uses no threads."""
+        if len(actions) != 1:
+            verdicts: list[Verdict] = []
+            _Deciding(self, principal, actions, verdicts.append, 0).advance()
+            return verdicts[0]
+        action, verdict = actions[0], Verdict()  # the usual case, without the lists of `_Deciding`
         activity = self.member.activity
         for link in self.links:
             began = activity.stopwatch()

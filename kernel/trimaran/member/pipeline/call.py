@@ -22,10 +22,10 @@ from trimaran.api.rpc_spec import RpcSpec
 from trimaran.api.wire import NUMBER_OCTETS, read_length
 from trimaran.member.activity import CallTimer
 from trimaran.member.member import Member
-from trimaran.member.pipeline.access import AccessControl, Authorization
+from trimaran.member.pipeline.access import AccessControl, Query, authorize
 from trimaran.member.pipeline.port import Observers
 from trimaran.member.pipeline.report import CallReport
-from trimaran.member.steps import Resume, Wait
+from trimaran.member.steps import Wait
 from trimaran.mvcc.txn import WriteTxn
 from trimaran.state.auth import MEMBER, NOBODY, Who
 from trimaran.state.entry import Kind
@@ -171,21 +171,17 @@ class ServedCall:
 
     def require(self, needs: Needs) -> Generator[Wait, Any, None]:
         """Authorize something that the request does not show. Raises ApiError."""
-        needs.is_local = True
-        result: Authorization = yield partial(self._authorize, needs)
-        if result.error is not None:
+        ruling = yield from authorize(self.access, Query(self.outer, needs))
+        if ruling.error is not None:
             if self.record is not None:
-                self.record.decided(result.plugin, result.reason, Outcome.DENIED)
-            raise result.error
+                self.record.decided(ruling.plugin, ruling.reason, Outcome.DENIED)
+            raise ruling.error
 
     def require_readable(self, keys: KeyLists) -> Generator[Wait, Any, None]:
         """`require` for keys that the response reveals."""
         needs = self.spec.describe(self.request)
         needs.listed_keys = keys
         return self.require(needs)
-
-    def _authorize(self, needs: Needs, resume: Resume) -> None:
-        Authorization(self.access, self.outer, needs, True, resume).begin()
 
     # For observers.
 

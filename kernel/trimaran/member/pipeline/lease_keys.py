@@ -6,7 +6,7 @@ under, not with the number of keys.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from collections.abc import Generator, Iterable, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -42,8 +42,20 @@ class KeyCover:
         start, end = prefix_range(prefix)
         return Action(self._verb, self._path, start, end)
 
-    def search(self, keys: Sequence[bytes]) -> Generator[Wait, Any, Verdict | None]:
-        """Cover these sorted keys too. Returns the verdict if one of them is denied, or if an authorizer fails."""
+    def include(
+        self, key_lists: Iterable[Sequence[bytes]], *, prefers_prefixes: bool
+    ) -> Generator[Wait, Any, Verdict | None]:
+        """Cover these sorted lists. Returns the verdict if a key is denied, or if an authorizer fails."""
+        for keys in key_lists:
+            if len(self.keys) + len(keys) <= FEW_KEYS and not prefers_prefixes:
+                self.keys += keys
+            elif (denial := (yield from self._search(keys))) is not None:
+                return denial
+            elif b"" in self.prefixes:
+                break
+        return None
+
+    def _search(self, keys: Sequence[bytes]) -> Generator[Wait, Any, Verdict | None]:
         at = 0
         while at < len(keys) and len(self.prefixes) < _PREFIXES_MAX and self._misses < FEW_KEYS:
             key = keys[at]

@@ -1,4 +1,4 @@
-"""The stages for a call whose client sends a stream: each message is decoded and authorized on its own.
+"""A call whose client sends a stream, such as lease renewals. Each message goes through the stages on its own.
 
 Invariant: messages reach the service in order.
 """
@@ -10,10 +10,12 @@ from typing import Any, Final, Protocol
 
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
-from trimaran.api.policy import Outcome
-from trimaran.member.pipeline.access import Authorization
+from trimaran.api.policy import Outcome, Request
+from trimaran.member.pipeline.access import Ruling
 from trimaran.member.pipeline.call import ServedCall
+from trimaran.member.pipeline.stages import Incoming, Stage, Stages, can_skip_stages, validate
 from trimaran.member.quota import FairQuota
+from trimaran.member.steps import Wait, start
 
 #: Bytes of messages that may wait for a decision, in one stream and in all. Each counts with the overhead.
 WAITING_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -32,15 +34,15 @@ class MessageHandler(Protocol):
 class Messages:
     """Implements api.call.StreamHandler. A message that is malformed or denied ends the stream."""
 
-    def __init__(self, call: ServedCall, service: MessageHandler, quota: FairQuota) -> None:
+    def __init__(self, call: ServedCall, service: MessageHandler, quota: FairQuota, stages: Stages) -> None:
         self.call = call
-        #: The message in progress.
-        self.request: Any = None
-        self._service = service
+        self.service = service
+        self.stages = stages
         self._quota = quota
         #: Its first message is the one in progress, if there is one.
         self._waiting: deque[bytes] = deque()
-        self._waiting_bytes = 0
+        #: Their size, and the part of it that the quota knows: most messages are served before that matters.
+        self._waiting_bytes = self._counted_bytes = 0
         self._is_busy = self._is_draining = self._is_half_closed = False
         call.on_end = self.close
         if not call.ended:
@@ -54,53 +56,36 @@ class Messages:
             if call.record is not None:
                 call.record.request_bytes += len(message)
             self._waiting.append(message)
-            self._count(size)
+            self._waiting_bytes += size
             self._drain()
 
     def close(self) -> None:
         self.call.member.activity.streams.pop(self.call, None)
         self._waiting.clear()
-        self._count(-self._waiting_bytes)
-        self.request = None
+        self._waiting_bytes = 0
+        self._count()
 
-    def _count(self, size: int) -> None:
-        self._quota.change(self._waiting_bytes, self._waiting_bytes + size)
-        self._waiting_bytes += size
+    def _count(self) -> None:
+        self._quota.change(self._counted_bytes, self._waiting_bytes)
+        self._counted_bytes = self._waiting_bytes
 
     def on_half_close(self) -> None:
         self._is_half_closed = True
         self._drain()
 
-    def process(self) -> None:
-        """Handle `request`, and call `processed`, immediately or later."""
-        if self.call.access.identifies:
-            self.authorize()
+    def process(self, request: Any) -> None:
+        """Serve one message, and call `processed`, immediately or later."""
+        if can_skip_stages(self.call):
+            validate(self.call, request)
+            self.service.handle(request)
+            self.processed()
         else:
-            self._service.handle(self.request)
-            self.processed()
-
-    def authorize(self) -> None:
-        call = self.call
-        needs = call.spec.describe(self.request)
-        needs.is_local = True  # the messages after it must not wait for a leader
-        Authorization(call.access, call.outer, needs, True, self.authorized).begin()
-
-    def authorized(self, result: Authorization) -> None:
-        call = self.call
-        if result.error is not None:
-            if call.record is not None:
-                leases = result.needs.leases
-                call.record.details = {"ID": str(next(iter(leases)))} if leases else {}
-                call.record.decided(result.plugin, result.reason, Outcome.DENIED)
-            call.abort(result.error)
-        elif not call.ended:
-            self._service.handle(self.request)
-            self.processed()
+            start(self.stages.serve(_Message(self, request)))
 
     def processed(self) -> None:
         if self._waiting:  # unless the call has ended
-            self._count(-len(self._waiting.popleft()) - _OVERHEAD_BYTES)
-        self.request, self._is_busy = None, False
+            self._waiting_bytes -= len(self._waiting.popleft()) + _OVERHEAD_BYTES
+        self._is_busy = False
         self._drain()
 
     def _drain(self) -> None:
@@ -110,18 +95,43 @@ class Messages:
         self._is_draining = True
         try:
             while self._waiting and not self._is_busy and not call.ended:
-                self.request = call.spec.decode(self._waiting[0])
+                request = call.spec.decode(self._waiting[0])
                 if not call.member.activity.longer_than_s:
-                    call.new_report(self.request, len(self._waiting[0])).send(call.member.activity)
+                    call.new_report(request, len(self._waiting[0])).send(call.member.activity)
                 self._is_busy = True
-                self.process()
+                self.process(request)
         except ApiError as error:
             call.abort(error)
         finally:
             self._is_draining = False
+        if self._waiting_bytes != self._counted_bytes:
+            self._count()
         if self._is_half_closed and not self._is_busy and not call.ended:
             self._is_half_closed = False
-            self._service.on_half_close()
+            self.service.on_half_close()
+
+
+class _Message(Incoming):
+    def __init__(self, stream: Messages, request: Any) -> None:
+        self.call, self.request = stream.call, request
+        self._stream = stream
+
+    def to_admit(self) -> Request | None:
+        call = self.call
+        return Request(call.access.callers.principal_or_anonymous(call.outer), call.path, self.describe().actions)
+
+    def handle(self, _ruling: Ruling) -> Wait | None:
+        self._stream.service.handle(self.request)
+        self._stream.processed()
+        return None
+
+    def refuse(self, stage: Stage, error: ApiError, plugin: str = "", reason: str = "") -> None:
+        record = self.call.record
+        if record is not None and stage is Stage.AUTHORIZE:
+            leases = self.describe().leases
+            record.details = {"ID": str(next(iter(leases)))} if leases else {}
+            record.decided(plugin, reason, Outcome.DENIED)
+        self.call.abort(error)
 
 
 class EndedStream:

@@ -20,7 +20,7 @@ from trimaran.hooks.policy import (
     allow,
 )
 from trimaran.member.config import MemberConfig
-from trimaran.member.pipeline.watches import RECHECK_S
+from trimaran.member.pipeline.watch_guard import RECHECK_S
 
 
 @pytest.fixture
