@@ -22,10 +22,9 @@ from trimaran.member.member import Member
 from trimaran.metrics.family import Family, counter, histogram
 from trimaran.order import ConfState, SnapshotMeta
 from trimaran.runtime.config import NEW, NodeConfig
-from trimaran.runtime.engine import Resources
+from trimaran.runtime.engine import EngineOwner, Resources
 from trimaran.runtime.install import replace_state
 from trimaran.runtime.jobs import StoreJobs
-from trimaran.runtime.node import Node
 from trimaran.runtime.start import load_machine, start_member
 from trimaran.runtime.stores import Stores, StoreWork, value_cache_limit
 from trimaran.runtime.system import SYSTEM
@@ -34,7 +33,7 @@ from trimaran.runtime.wrappers import NO_WRAPPERS, Wrappers
 from trimaran.state.dump import MAGIC, dump
 from trimaran.state.machine import Machine
 from trimaran_shared_log.cache import StateCache
-from trimaran_shared_log.core import SharedJobs, SharedOrder
+from trimaran_shared_log.core import ATTEND_S, SharedJobs, SharedOrder
 from trimaran_shared_log.exchange import SharedExchange
 from trimaran_shared_log.initial_state import FirstState
 from trimaran_shared_log.progress import Progress
@@ -63,6 +62,8 @@ class SharedLogEngine:
             log.warning("data_dir_unused", path=str(config.data_dir), next_step="`trimaran migrate` copies its keys")
         if config.state_cache_dir is not None:  # an embedding program may change its working directory
             config = replace(config, state_cache_dir=Path(config.state_cache_dir).absolute())
+        # A member attends at a tick, and the log counts it as dead after a few seconds, whatever its settings.
+        config = replace(config, heartbeat_interval_s=min(config.heartbeat_interval_s, ATTEND_S))
         self._given = config
         return replace(
             config, storage="memory", log_storage="", listen_peer_urls=(), initial_cluster="", initial_cluster_state=NEW
@@ -124,13 +125,13 @@ class SharedLogEngine:
                 order.stop()
             await _close(opened, workers)
 
-    def connect(self, node: Node, _resources: Resources, store_work: StoreWork) -> SharedExchange:
+    def connect(self, node: EngineOwner, _resources: Resources, store_work: StoreWork) -> SharedExchange:
         self._exchange = SharedExchange(node, self._order, store_work, self._cache)
         if self._cache is not None:
             monitor(self._cache, node)
         return self._exchange
 
-    async def repair(self, node: Node, resources: Resources, reason: str) -> None:
+    async def repair(self, node: EngineOwner, resources: Resources, reason: str) -> None:
         """The log has everything, so the member empties its cache and loads the log's snapshot."""
         stores, order = resources.stores, self._order
         order.leave(lambda: None)

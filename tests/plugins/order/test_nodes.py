@@ -13,10 +13,11 @@ from tests.plugins.order.memory import ThreadedLog, plugin_over
 from trimaran.api import errors
 from trimaran.failures import failures_of
 from trimaran.hooks.order import AwayError
+from trimaran.runtime.config import NodeConfig
 from trimaran.runtime.node import NodeError
 from trimaran_client import EmbeddedNode, open_node
 from trimaran_shared_log import start
-from trimaran_shared_log.core import SnapshotPace
+from trimaran_shared_log.core import ATTEND_S, SnapshotPace
 from trimaran_testing.recording import KeptLog
 
 Body = Callable[[EmbeddedNode, EmbeddedNode], Awaitable[None]]
@@ -215,3 +216,10 @@ def test_members_register_again_after_all_entries_were_lost() -> None:
                 await trio.sleep(0.01)
 
     with_two(shared, body, reported)
+
+
+def test_member_with_a_long_heartbeat_interval_attends_every_second() -> None:
+    """The log would count it as dead in between, and give its leadership to another member."""
+    given = NodeConfig(heartbeat_interval_s=10.0, election_timeout_s=50.0)
+    config = start.SharedLogEngine().configure(given, KeptLog()).member()
+    assert (config.heartbeat_s, config.election_s) == (ATTEND_S, 50.0)
