@@ -37,11 +37,19 @@ def is_ttl_lease(lease_id: int) -> bool:
     return lease_id == _lease_id(lease_id >> _HASH_BITS)
 
 
+def _remember(leases: dict[bytes, list[int]], key: bytes, lease_id: int) -> None:
+    leases[key] = [*leases.pop(key, ()), lease_id][-_LEASES_PER_KEY_MAX:]
+    if len(leases) > _KEYS_MAX:
+        del leases[next(iter(leases))]
+
+
 class ExpiringPuts:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
         #: Recent leases by key, for when no response names them: it was lost, or the key was deleted or may not be read.
         self._recent: dict[bytes, list[int]] = {}
+        #: Those of puts that may still be applied.
+        self._unanswered: dict[bytes, list[int]] = {}
 
     async def put(self, request: Put, ttl_s: int) -> PutResult:
         """If the put is rejected, its lease is revoked; if its outcome is unknown, the next put of the key does that."""
@@ -50,6 +58,9 @@ class ExpiringPuts:
         key = encode_key(request.key)
         await anyio.lowlevel.checkpoint_if_cancelled()
         with one_call(self._backend, "put"):
+            # Before the put: a late one may use its lease at the last moment, and then the revocation deletes the key.
+            if unanswered := self._unanswered.pop(key, None):
+                await detached(partial(self._revoke_unused, unanswered))
             lease_id = await detached(partial(self._grant, int(ttl_s)), self._backend.lease_revoke)
             return await self._replace(key, request._replace(lease=lease_id))
 
@@ -67,17 +78,13 @@ class ExpiringPuts:
             if isinstance(error, TypeError) or (isinstance(error, ApiError) and error.retry_safe):
                 await detached(partial(self._revoke_unused, [request.lease]))
             else:
-                self._remember(key, request.lease)
+                _remember(self._unanswered, key, request.lease)
+                _remember(self._recent, key, request.lease)
             raise
         earlier = {*self._recent.pop(key, ()), result.prev_kv.lease if result.prev_kv else 0}
-        self._remember(key, request.lease)
+        _remember(self._recent, key, request.lease)
         await detached(partial(self._revoke_unused, list(filter(is_ttl_lease, earlier))))
         return result if request.prev_kv else result._replace(prev_kv=None)
-
-    def _remember(self, key: bytes, lease_id: int) -> None:
-        self._recent[key] = [*self._recent.pop(key, ()), lease_id][-_LEASES_PER_KEY_MAX:]
-        if len(self._recent) > _KEYS_MAX:
-            del self._recent[next(iter(self._recent))]
 
     async def _put(self, request: Put) -> PutResult:
         try:
