@@ -1,4 +1,4 @@
-"""The kernel runs with the memory storage and Raft while every other package of the repository is blocked."""
+"""The kernel runs with the memory storage, Raft and its upkeep while every other package of the repository is blocked."""
 
 import subprocess
 import sys
@@ -65,9 +65,9 @@ trio.run(main)
 """
 
 
-def test_kernel_runs_with_only_memory_storage_and_raft(tmp_path):
+def test_kernel_runs_with_only_memory_storage_raft_and_upkeep(tmp_path):
     packages = {path.name for path in (REPOSITORY / "plugins").glob("*/trimaran_*")}
-    blocked = sorted(packages - {"trimaran_memory", "trimaran_raft"})
+    blocked = sorted(packages - {"trimaran_memory", "trimaran_raft", "trimaran_upkeep"})
     assert {"trimaran_client", "trimaran_etcd", "trimaran_support"} < set(blocked)
     command = [sys.executable, "-c", PROGRAM, *blocked]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)

@@ -9,10 +9,12 @@ from collections.abc import Iterable, Iterator
 from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
+from pkgutil import resolve_name
 
 import pytest
 
 from tests.build import REPOSITORY
+from tests.project.parts import IMPLEMENTATIONS
 from tests.public import public_names
 
 KERNEL = REPOSITORY / "kernel" / "trimaran"
@@ -34,10 +36,14 @@ INSIDERS = {
     "trimaran_autojoin": _PART,
     "trimaran_maintenance": _PART,
     "trimaran_metrics": _PART,
+    "trimaran_observers": _PART,
+    "trimaran_service_host": _PART,
     "trimaran_shared_log": _PART,
     "trimaran_support.self_signed": _PART,
     "trimaran_tasks": _PART,
+    "trimaran_upkeep": _PART,
     "trimaran_users": _PART,
+    "trimaran_settings.preflight": "opens the plugins as a starting node does",
     "trimaran_testing.sim": "the simulator replaces the node's clock, threads and disk, and checks its internal state",
     "trimaran_snapshot.etcd_database": _FORMATS,
     "trimaran_snapshot.etcd_dump": _FORMATS,
@@ -62,12 +68,13 @@ LIBRARIES = {
         "trimaran_backup", "trimaran_client", "trimaran_encrypted", "trimaran_settings", "trimaran_testing", "trimaran_tools",
     },
     "trimaran_client": {"trimaran_h2", "trimaran_settings", "trimaran_tools"},
-    "trimaran_maintenance": {"trimaran_snapshot"},
+    "trimaran_maintenance": {"trimaran_snapshot", "trimaran_upkeep"},
+    "trimaran_shared_log": {"trimaran_upkeep"},
     "trimaran_tasks": {"trimaran_client", "trimaran_maintenance"},
     "trimaran_testing": {
         "trimaran_backup", "trimaran_client", "trimaran_encrypted", "trimaran_settings", "trimaran_shared_log", "trimaran_tools",
     },
-    "trimaran_tools": {"trimaran_encrypted", "trimaran_shared_log", "trimaran_snapshot"},
+    "trimaran_tools": {"trimaran_encrypted", "trimaran_service_host", "trimaran_shared_log", "trimaran_snapshot"},
 }  # fmt: skip
 WORLD = {
     "anyio", "asyncio", "logging", "os", "pluggy", "random", "select", "signal", "socket", "sqlite3",
@@ -118,6 +125,11 @@ def test_layer_imports_only_lower_layers(layer: str) -> None:
 )
 def test_pure_code_imports_no_io(folder: Path) -> None:
     assert not [(path, name) for path, name in imported(folder) if name.split(".")[0] in WORLD]
+
+
+@pytest.mark.parametrize("duty", ["auto_compaction", "corruption", "promotion", "reach", "space_alarm", "verdict"])
+def test_duty_imports_no_io(duty: str) -> None:
+    assert not [name for name in imports(PLUGINS["trimaran_upkeep"] / f"{duty}.py") if name.split(".")[0] in WORLD]
 
 
 def test_only_its_plugin_and_the_simulator_import_raft() -> None:
@@ -176,6 +188,10 @@ def test_optional_parts_are_those_that_the_kernel_loads() -> None:
     loaded = [target.partition(":")[0] for target in ENTRY_POINTS["trimaran.kernel"].values()]
     parts = [insider for insider, reason in INSIDERS.items() if reason == _PART]
     assert not [part for part in parts if not any(is_below(module, [part]) for module in loaded)]
+
+
+def test_type_of_every_part_is_checked() -> None:
+    assert dict(IMPLEMENTATIONS) == {name: resolve_name(to) for name, to in ENTRY_POINTS["trimaran.kernel"].items()}
 
 
 def test_plugins_have_no_exemptions() -> None:

@@ -1,19 +1,12 @@
-"""The auth plugins of a node. Quick calls run on the loop, password hashing on threads.
-
-Owns the threads that hash and check passwords, and the limit on waiting ones. A check deliberately costs tens of
-milliseconds and tens of megabytes, so it is an easy target for overload.
-"""
+"""The auth plugins of a node. Quick calls run on the loop, password hashing on threads."""
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 import trio
 
-from trimaran.api import errors
 from trimaran.api.call import Call
 from trimaran.api.errors import ApiError, StatusCode, StatusError
 from trimaran.hooks.auth import (
@@ -32,15 +25,11 @@ from trimaran.hooks.loader import PluginError, Plugins, make_options
 from trimaran.hooks.log import Logger
 from trimaran.member.auth_port import AuthPort, NoProviders
 from trimaran.runtime.config import AUTH_CALLERS, AUTH_PASSWORDS, AUTH_TOKENS, ConfigError, NodeConfig
+from trimaran.runtime.optional import Part
 from trimaran.runtime.system import SYSTEM
-from trimaran.runtime.worker import Worker
 
 T = TypeVar("T")
 
-#: Passwords checked concurrently.
-THREADS = 2
-#: Passwords that wait for a thread; further ones get "too many requests". Those whose callers have left are skipped.
-WAITING_MAX = 2_000
 _NO_GROUPS: frozenset[str] = frozenset()
 
 
@@ -57,6 +46,25 @@ class OpenedPlugins(NamedTuple):
     tokens: Tokens
     callers: Sequence[Callers]
     elsewhere: UserPasswords | None = None
+
+
+class PasswordThreads(Protocol):
+    """The methods of AuthPort that are too slow for the loop."""
+
+    def hash(self, password: bytes, done: Callable[[bytes | ApiError], None]) -> None: ...
+    def verify(
+        self,
+        user: str,
+        kept: bytes | None,
+        password: bytes,
+        done: Callable[[bool | ApiError], None],
+        is_cancelled: Callable[[], bool] = ...,
+    ) -> None: ...
+    async def close(self) -> None: ...
+
+
+_OnFailure = Callable[[Exception], ApiError]
+PASSWORDS: Part[Callable[[OpenedPlugins, AuthOwner, Logger, _OnFailure], PasswordThreads]] = Part("passwords")
 
 
 class CombinedTokens:
@@ -99,58 +107,11 @@ class AuthProviders:
         self.tokens_survive = opened.tokens.survives_revisions
         self.tokens_local = isinstance(opened.tokens, LocalTokens)
         self.passwords_elsewhere = opened.elsewhere is not None
-        self._passwords, self._tokens, self._callers, self._elsewhere = opened
+        self._tokens, self._callers = opened.tokens, opened.callers
         self._token_groups = getattr(opened.tokens, "groups_of_token", None)
         self._log = log
-        self._threads = _Threads("auth", turns, self._failed)
-        # Separate threads: another system may take seconds to respond, and stored passwords must not wait for it.
-        self._asking = _Threads("auth-elsewhere", turns, self._failed)
-
-    # On the threads.
-
-    def hash(self, password: bytes, done: Callable[[bytes | ApiError], None]) -> None:
-        self._threads.submit(lambda: self._passwords.hash(password), done)
-
-    def verify(
-        self,
-        user: str,
-        kept: bytes | None,
-        password: bytes,
-        done: Callable[[bool | ApiError], None],
-        is_cancelled: Callable[[], bool] = lambda: False,
-    ) -> None:
-        """Every failure costs one hash check and, with external passwords, one request to their system.
-
-        So timing reveals neither which users exist nor where their passwords are. A password that matches a stored hash is
-        accepted immediately, so it works even while the other system is down.
-        """
-
-        def checked(matches: bool | ApiError) -> None:
-            if matches is False and self._elsewhere is not None:
-                self._asking.submit(partial(self._ask, self._elsewhere, user, kept, password), done, is_cancelled)
-            else:
-                done(matches)
-
-        self._threads.submit(
-            lambda: self._passwords.verify(kept or self._passwords.decoy, password) and bool(kept),
-            checked,
-            is_cancelled,
-        )
-
-    def _ask(self, elsewhere: UserPasswords, user: str, kept: bytes | None, password: bytes) -> bool | ApiError:
-        asked = user, password
-        if kept or not password:
-            # No user has this name. The real one would count as a failure there, and its password is not for others to
-            # see. Many LDAP servers accept an empty one for any user: RFC 4513, 5.1.2.
-            asked = secrets.token_hex(16), secrets.token_hex(16).encode()
-        try:
-            found = elsewhere.verify_user(*asked)
-        except AuthError as error:
-            self._log.error("password_not_checked", reason=str(error))
-            return StatusError(
-                StatusCode.UNAVAILABLE, "trimaran: passwords cannot be checked now; see the member's log"
-            )
-        return found and kept == b"" and bool(password)
+        threads = self._passwords = PASSWORDS.load()(opened, turns, log, self._failed)
+        self.hash, self.verify, self.close = threads.hash, threads.verify, threads.close
 
     def _failed(self, error: Exception) -> StatusError:
         """A bug in a plugin ends the call, not the node.
@@ -159,12 +120,6 @@ class AuthProviders:
         """
         self._log.error("auth_plugin_failed", error=type(error).__name__, next_step="see the plugin's documentation")
         return StatusError(StatusCode.INTERNAL, "trimaran: the auth plugin failed; see the member's log")
-
-    async def close(self) -> None:
-        """Stop the threads. Waiting passwords are no longer checked."""
-        self._threads.closed = self._asking.closed = True
-        await self._threads.close()
-        await self._asking.close()
 
     # On the loop.
 
@@ -223,49 +178,6 @@ class AuthProviders:
         self._tokens.forget_all()
 
 
-class _Threads:
-    """A few threads for calls that block, and a limit for those that wait."""
-
-    def __init__(self, name: str, turns: AuthOwner, failed: Callable[[Exception], ApiError]) -> None:
-        self._name = name
-        self._turns = turns
-        self._failed = failed
-        self._workers: list[Worker] = []
-        self._loads = [0] * THREADS
-        self.closed = False
-
-    def submit(
-        self,
-        job: Callable[[], T | ApiError],
-        done: Callable[[T | ApiError], None],
-        is_cancelled: Callable[[], bool] = lambda: False,
-    ) -> None:
-        if self.closed:
-            done(errors.Stopped())
-            return
-        if sum(self._loads) >= THREADS + WAITING_MAX:
-            done(errors.RequestTooManyRequests())
-            return
-        if not self._workers:  # most nodes never need them
-            self._workers = [SYSTEM.get().worker(self._name, str(n)) for n in range(THREADS)]
-        chosen = self._loads.index(min(self._loads))
-        self._loads[chosen] += 1
-        self._workers[chosen].submit(
-            lambda: errors.Stopped() if self.closed or is_cancelled() else job(), partial(self._finished, chosen, done)
-        )
-
-    def _finished(self, worker: int, done: Callable[[T | ApiError], None], result: T | Exception) -> None:
-        self._loads[worker] -= 1
-        if isinstance(result, Exception) and not isinstance(result, ApiError):
-            result = self._failed(result)
-        self._turns.in_turn(partial(done, result))
-
-    async def close(self) -> None:
-        self.closed = True
-        for worker in self._workers:
-            await worker.close()
-
-
 class ClosedProviders(NoProviders):
     """A placeholder if the default plugins are not installed. There is nothing to close."""
 
@@ -301,6 +213,7 @@ def make_providers(
 
 
 def _open_all(config: NodeConfig, plugins: Plugins, log: Logger) -> OpenedPlugins:
+    PASSWORDS.load()  # if it is missing, that counts as a missing plugin
     opening = _Opening(config, plugins, log)
     tokens = opening.give_tokens(*token_setting(config.auth_token))
     passwords, elsewhere = opening.give_passwords(config.auth_passwords or AUTH_PASSWORDS)

@@ -10,27 +10,39 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Protocol
 
 import trio
 
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
 from trimaran.hooks.order import OrderPlugin
+from trimaran.hooks.storage import LogContents
 from trimaran.member.core import MemberRandomness
 from trimaran.member.member import Member
 from trimaran.order import SnapshotMeta
 from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.exchange import ExchangeOwner
 from trimaran.runtime.host import TrioHost
-from trimaran.runtime.optional import optional_part
+from trimaran.runtime.identity import Identity
+from trimaran.runtime.optional import Part
 from trimaran.runtime.peers import Peers
 from trimaran.runtime.persistence import SnapshotContent
 from trimaran.runtime.stores import Stores, StoreWork
 from trimaran.state.membership import Membership
 
-if TYPE_CHECKING:
-    from trimaran.runtime.node import Node
-    from trimaran.runtime.repair import RepairPolicy
+
+class Repairs(Protocol):
+    """Replaces a member's damaged state by another member's. Methods raise StartupError."""
+
+    async def at_start(self, contents: LogContents, reason: str) -> None: ...
+    async def while_running(self, own: Identity, contents: LogContents, applied: int, reason: str) -> None: ...
+    async def admit(self, reason: str) -> None:
+        """Wait until a member over a shared log may reload its state."""
+        ...
+
+
+REPAIR: Part[Callable[[Resources], Repairs]] = Part("repair")
 
 
 @dataclass(frozen=True)
@@ -44,13 +56,35 @@ class Resources:
     host: TrioHost
     random: MemberRandomness
     plugins: Plugins = field(default_factory=Plugins)
-    make_repairs: Callable[..., Any] = field(default_factory=lambda: optional_part("repair"))
+    make_repairs: Callable[[Resources], Repairs] = field(default_factory=REPAIR.load)
 
     @cached_property
-    def repairs(self) -> RepairPolicy:
-        """Raises PluginError."""
-        policy: RepairPolicy = self.make_repairs(self)
-        return policy
+    def repairs(self) -> Repairs:
+        return self.make_repairs(self)
+
+
+class Recovery(Protocol):
+    """Takes a running member out of service when its state is damaged, and brings it back after the repair."""
+
+    is_enabled: bool
+    is_repairing: bool
+
+    def is_damage(self, error: Exception) -> bool: ...
+    def begin(self, damage: Exception) -> None: ...
+    async def drain(self) -> None: ...
+    def resume(self) -> None: ...
+    async def until_in_service(self) -> None: ...
+
+
+class EngineOwner(ExchangeOwner, Protocol):
+    """The node, as an engine sees it."""
+
+    recovery: Recovery
+
+    def publish_again(self) -> None: ...
+    def order_failed(self, error: Exception) -> None: ...
+    def store_failed(self, which: str, error: Exception) -> None: ...
+    def after(self, seconds: float, work: Callable[[], None]) -> None: ...
 
 
 class PeerExchange(Protocol):
@@ -87,8 +121,8 @@ class Engine(Protocol):
 
     def start(self, resources: Resources, nursery: trio.Nursery) -> AbstractAsyncContextManager[Member]: ...
 
-    def connect(self, node: Node, resources: Resources, store_work: StoreWork, /) -> PeerExchange: ...
+    def connect(self, node: EngineOwner, resources: Resources, store_work: StoreWork, /) -> PeerExchange: ...
 
-    async def repair(self, node: Node, resources: Resources, reason: str, /) -> None:
+    async def repair(self, node: EngineOwner, resources: Resources, reason: str, /) -> None:
         """Give the suspended member a new state, and call `node.recovery.resume`. Raises StartupError."""
         ...

@@ -5,7 +5,7 @@ Sits between the links (peers.py) and the member. Knows no clients and no stores
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Protocol
 
@@ -21,6 +21,7 @@ from trimaran.runtime.greeting import Greeting, GreetingResult, check_greeting
 from trimaran.runtime.host import TrioHost
 from trimaran.runtime.join import encode_roster
 from trimaran.runtime.offers import Received
+from trimaran.runtime.optional import Part
 from trimaran.runtime.peers import Peers
 from trimaran.runtime.repair_files import write_peers
 from trimaran.runtime.rosters import Rosters
@@ -29,8 +30,10 @@ from trimaran.runtime.stores import StoreWork
 from trimaran.runtime.worker import Worker
 from trimaran.state.membership import MemberInfo, Membership
 from trimaran.state.version import Version
-from trimaran_metrics.debug_vars import members_page
-from trimaran_upkeep.repair_link import send_state
+
+_SendState = Callable[[Link, Member, StoreWork, Worker, Callable[[], bool]], Awaitable[None]]
+REPAIR_SOURCE: Part[_SendState] = Part("repair_source")
+MEMBERS_PAGE: Part[Callable[[Membership], Sequence[Mapping[str, Any]]]] = Part("members_page")
 
 
 class ExchangeOwner(Protocol):
@@ -69,6 +72,9 @@ class Exchange:
         self._peers = peers
         self._store_work = store_work
         self._worker = worker
+        self._slowness = owner.host.slowness
+        self._members_page = MEMBERS_PAGE.find()
+        self._send_state = REPAIR_SOURCE.load()
         self._snapshots = Snapshots(owner, consensus, peers, store_work, worker)
         self._is_halted = False
         #: By receiver: the transfer of this member's state for a repair.
@@ -104,8 +110,8 @@ class Exchange:
             if message.snapshot is not None:
                 self._snapshots.send(message)
             else:
-                if message.heartbeat and message.to in member.linked_since:
-                    self._owner.host.slowness.beat(message.to, trio.current_time())
+                if message.heartbeat and message.to in member.linked_since and self._slowness:
+                    self._slowness.beat(message.to, trio.current_time())
                 peers.send(message.to, message, urgent=not message.can_wait)
         for rpc in member.take_rpcs():
             peers.send(rpc.to, rpc)
@@ -176,7 +182,7 @@ class Exchange:
     def page(self, path: str) -> Any:
         if path == "/version":
             return self._owner.version()
-        return members_page(self.members) if path == "/members" else None
+        return self._members_page(self.members) if path == "/members" and self._members_page else None
 
     def decode(self, data: bytes) -> Message | PeerRpc:
         return decode_peer_message(data, self._consensus.decode)
@@ -187,8 +193,8 @@ class Exchange:
             return
         if self._is_halted:
             return
-        if message.answers_heartbeat:
-            self._owner.host.slowness.answered(message.sender, trio.current_time())
+        if message.answers_heartbeat and self._slowness:
+            self._slowness.answered(message.sender, trio.current_time())
         if message.snapshot is not None:
             raise ProtocolError("a snapshot must be sent over its own link")
         self._member.step(message)
@@ -198,7 +204,8 @@ class Exchange:
             self._member.link_up(peer)
         else:
             self._member.link_down(peer)
-            self._owner.host.slowness.forget(peer)
+            if self._slowness:
+                self._slowness.forget(peer)
 
     async def receive_snapshot(self, link: Link, sender: int) -> None:
         if self._owner.installing or self._member.failure is not None:
@@ -210,4 +217,4 @@ class Exchange:
         if receiver in self._repairs:
             self._repairs[receiver].cancel()
         with trio.CancelScope() as self._repairs[receiver]:
-            await send_state(link, self._member, self._store_work, self._worker, lambda: self._owner.installing)
+            await self._send_state(link, self._member, self._store_work, self._worker, lambda: self._owner.installing)

@@ -2,14 +2,31 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import Protocol
+
 import trio
 
 from trimaran.hooks.log import Logger
 from trimaran.order import Role
 from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.optional import Part
 from trimaran.runtime.signal import Signal
 from trimaran.runtime.system import SYSTEM
-from trimaran_metrics.slowness import Slowness
+
+
+class Slowness(Protocol):
+    """Warns about a slow disk, network or processor."""
+
+    def written(self, seconds: float, entries: int, now: float) -> None: ...
+    def beat(self, peer: int, now: float) -> None: ...
+    def answered(self, peer: int, now: float) -> None: ...
+    def ticked(self, late_s: float, now: float, longest: object, longest_s: float) -> bool: ...
+    def forget(self, peer: int) -> None: ...
+    def forget_all(self) -> None: ...
+
+
+SLOWNESS: Part[Callable[[Logger, float, float], Slowness]] = Part("slowness")
 
 
 class TrioHost:
@@ -18,7 +35,8 @@ class TrioHost:
     def __init__(self, config: NodeConfig, log: Logger) -> None:
         self.log = log
         self.signal = Signal()
-        self.slowness = Slowness(log, config.heartbeat_interval_s, config.election_timeout_s)
+        make = SLOWNESS.find()
+        self.slowness = None if make is None else make(log, config.heartbeat_interval_s, config.election_timeout_s)
         self._role_change = trio.Event()
         # Each is called several times per turn, so they are not wrapped in methods.
         self.wake = self.signal.set
@@ -36,7 +54,7 @@ class TrioHost:
         self._role_change.set()
         self._role_change = trio.Event()
         self.log.info("role", role=role.name.lower(), leader=f"{leader:x}", term=term)
-        if role is not Role.LEADER:
+        if role is not Role.LEADER and self.slowness:
             self.slowness.forget_all()
 
     async def wait_for_role_change(self) -> None:

@@ -5,7 +5,7 @@ links.
 
 Order. The log is durable before anything is applied. The state store may lag behind: its batches contain their applied
 index, and the log is kept until the state is synced up to it. Failures. If a store fails, the node ends: nothing is
-retried, all waiting requests get an error, and `run` raises. Only a damaged state is repaired (recovery.py).
+retried, all waiting requests get an error, and `run` raises. Only a damaged state is repaired (engine.Recovery).
 """
 
 from __future__ import annotations
@@ -29,7 +29,6 @@ from trimaran.hooks.loader import PluginError, Plugins, make_options
 from trimaran.hooks.log import Logger
 from trimaran.hooks.order import OrderPlugin
 from trimaran.hooks.pages import Pages, PagesOptions
-from trimaran.hooks.services import ServiceMethod
 from trimaran.hooks.transport import KnownPeer
 from trimaran.member.duties import Publication
 from trimaran.member.incarnation import record_incarnation
@@ -40,41 +39,35 @@ from trimaran.member.version_keeper import VersionKeeper
 from trimaran.member.write_monitor import WriteMonitor
 from trimaran.metrics.family import Family
 from trimaran.metrics.member import MemberMetrics
-from trimaran.order import SnapshotMeta
+from trimaran.order import CoreStatus, SnapshotMeta
 from trimaran.runtime.auth import OpenedPlugins, make_providers, open_plugins
 from trimaran.runtime.config import AUTO, ConfigError, NodeConfig
 from trimaran.runtime.disk_monitor import DiskMonitor
-from trimaran.runtime.engine import Engine, Resources
-from trimaran.runtime.failure import SPLIT_ADVICE, Failures, NodeError, NodeRemovedError
+from trimaran.runtime.engine import REPAIR, Engine, Recovery, Resources
+from trimaran.runtime.exchange import REPAIR_SOURCE
+from trimaran.runtime.failure import Failures, NodeError, NodeRemovedError
 from trimaran.runtime.host import TrioHost
 from trimaran.runtime.identity import warn_if_replaced
 from trimaran.runtime.interface import NodeStatus, Timers
-from trimaran.runtime.optional import optional_part
+from trimaran.runtime.optional import Part
 from trimaran.runtime.peers import Peers
 from trimaran.runtime.persistence import Persistence, SnapshotContent
 from trimaran.runtime.policy import Policies, open_policies
-from trimaran.runtime.services import serve_all
+from trimaran.runtime.services import Services, open_service_host, serve_built_in
 from trimaran.runtime.spool import Spool
 from trimaran.runtime.stalls import StallMonitor
 from trimaran.runtime.start import ConsensusEngine
 from trimaran.runtime.stores import StoreWork, open_stores
 from trimaran.runtime.turn import Turn
+from trimaran.runtime.upkeep import CORRUPTION_CHECK, DUTIES, RECLAIMER
 from trimaran.runtime.waiting import run_steps, wait_for
 from trimaran.state.membership import MemberInfo, Membership
-from trimaran_metrics.debug_vars import raft_status
-from trimaran_service_host.activity import NodeActivity
-from trimaran_service_host.opening import open_services
-from trimaran_upkeep.corruption import Comparison, CorruptionCheck, is_blamed
-from trimaran_upkeep.duties import begin_duties
-from trimaran_upkeep.reclaim import Reclaimer
-from trimaran_upkeep.recovery import DAMAGE, Recovery
 
 #: How long a stop waits until the last proposals (lease checkpoints) are written, in seconds.
 _STOP_S = 5.0
 #: A tick of a busy member may be this late. Any further delay does not count against leases.
 _USUAL_LATENESS_S = 0.1
 _REPAIRING = "the member is repairing its state"
-_OUTVOTED_ADVICE = "these members repair themselves; if a CORRUPT alarm names them, see docs/disaster-recovery.md"
 _QUORUM_ADVICE = "this member waits for a quorum: start the other members"
 
 
@@ -88,6 +81,16 @@ class Tasks(Protocol):
 
 MakeTasks = Callable[["Node", StoreWork], Tasks]
 
+TASKS: Part[Callable[[NodeConfig, Plugins, Logger], MakeTasks]] = Part("tasks")
+RECOVERY: Part[Callable[[Node, Resources, Persistence, Spool], Recovery]] = Part("recovery")
+METRICS: Part[Callable[[Node], Sequence[Family]]] = Part("metrics")
+RAFT_STATUS: Part[Callable[[CoreStatus], Mapping[str, Any]]] = Part("raft_status")
+SHARED_LOG: Part[Callable[[], Engine]] = Part("shared_log")
+AUTO_JOIN: Part[Callable[[], Engine]] = Part("auto_join")
+SELF_SIGNED: Part[Callable[[NodeConfig], NodeConfig]] = Part("self_signed")
+#: These protect the data, so a member does not open its stores without them.
+_REQUIRED = (CORRUPTION_CHECK, RECOVERY, REPAIR, REPAIR_SOURCE, DUTIES, RECLAIMER)
+
 
 class Node(Failures):
     """Created by `open_node`; runs entirely on the trio thread that created it. interface.py has its public part."""
@@ -97,7 +100,7 @@ class Node(Failures):
         resources: Resources,
         engine: Engine,
         member: Member,
-        services: Sequence[ServiceMethod],
+        services: Services | None,
         policies: Policies,
         auth: OpenedPlugins | PluginError,
         make_tasks: MakeTasks | None = None,
@@ -128,17 +131,19 @@ class Node(Failures):
             member.value_reads.read_records = stores.read_records
         self._bug: Exception | None = None
         store_work = StoreWork(stores, Spool(spool_dir, stores.wrappers, host.system), self._persistence)
-        self.recovery = Recovery(self, resources, self._persistence, store_work.files)
+        self.recovery: Recovery = RECOVERY.load()(self, resources, self._persistence, store_work.files)
         self._exchange = engine.connect(self, resources, store_work)
-        self.reclaimer = Reclaimer(member, stores, store_work, self.in_turn)
+        self.reclaimer = RECLAIMER.load()(member, stores, store_work, self.in_turn)
         self.disk = DiskMonitor(member, stores.data_dir, store_work.files, self._files_lost)
         self._policies = policies
         self.pipeline = policies.make_pipeline(member, self._auth, self.arrive)
-        serve_all(self.pipeline, store_work, services)
+        serve_built_in(self.pipeline, store_work)
+        if services is not None:
+            services.serve(self.pipeline)
         self.methods: Mapping[str, Method] = self.pipeline.methods
-        self._collect_metrics: Callable[[Node], Sequence[Family]] = optional_part("metrics")
-        self.corruption = CorruptionCheck(member, repairs=self.recovery.is_enabled)
-        self.corruption.on_round = self._compared
+        self._collect_metrics = METRICS.find()
+        self._raft_status = RAFT_STATUS.find()
+        self.corruption = CORRUPTION_CHECK.load()(member, log, self.recovery.is_enabled)
         self.versions = VersionKeeper(member)
         self.versions.on_change = lambda version: log.info("cluster_version", version=str(version))
         self.writes = WriteMonitor(member, self._writes_changed)
@@ -188,7 +193,8 @@ class Node(Failures):
         }
 
     def raft_status(self) -> Mapping[str, Any]:
-        return raft_status(self.member.order.status())
+        describe = self._raft_status or RAFT_STATUS.load()
+        return describe(self.member.order.status())
 
     def health(self) -> tuple[bool, str]:
         member = self.member
@@ -215,7 +221,8 @@ class Node(Failures):
         return Condition(alarms, member.has_leader, member.is_learner, stopped, self._write_problem(), is_repairing)
 
     def figures(self) -> Sequence[Family]:
-        return [*self._collect_metrics(self), *self._policies.metrics(), *(self.tasks.metrics() if self.tasks else ())]
+        collect = self._collect_metrics or METRICS.load()
+        return [*collect(self), *self._policies.metrics(), *(self.tasks.metrics() if self.tasks else ())]
 
     def follow(self) -> RequestTraces:
         return self.member.start_tracing(time.time_ns)
@@ -276,7 +283,8 @@ class Node(Failures):
         metrics = self.metrics
         metrics.lateness_s.observe(late_s)
         metrics.lateness_max_s = max(metrics.lateness_max_s, late_s)
-        if self.host.slowness.ticked(late_s, now, *self.member.activity.take_longest()) and self.member.is_leader:
+        longest = self.member.activity.take_longest()
+        if self.host.slowness and self.host.slowness.ticked(late_s, now, *longest) and self.member.is_leader:
             metrics.heartbeat_failures += 1
 
     # Used by the turn (turn.TurnOwner).
@@ -298,7 +306,7 @@ class Node(Failures):
         self._signal.set()
 
     def store_failed(self, which: str, error: Exception) -> None:
-        if which == "state" and isinstance(error, DAMAGE):
+        if which == "state" and self.recovery.is_damage(error):
             self.recovery.begin(error)
         else:
             super().store_failed(which, error)
@@ -307,7 +315,8 @@ class Node(Failures):
         return self._exchange.claim(meta)
 
     def log_written(self, took_s: float, entries: int, at: float) -> None:
-        self.host.slowness.written(took_s, entries, at)
+        if self.host.slowness:
+            self.host.slowness.written(took_s, entries, at)
         self.stalls.written(took_s)
 
     def log_truncated(self, index: int) -> None:
@@ -351,21 +360,6 @@ class Node(Failures):
             self.log.error("writes_stalled", reason=problem, next_step=self.engine.stall_advice)
         else:
             self.log.info("writes_resumed")
-
-    def _compared(self, comparison: Comparison) -> None:
-        shown = {
-            "revision": comparison.revision,
-            "not_compared": [f"{member:x}" for member in comparison.silent],
-        }
-        if comparison.is_split:
-            self.log.error("members_differ", corrupt=[], next_step=SPLIT_ADVICE, **shown)
-        elif comparison.corrupt:
-            corrupt = [f"{member:x}" for member in comparison.corrupt]
-            self.log.error("members_differ", corrupt=corrupt, next_step=_OUTVOTED_ADVICE, **shown)
-        elif comparison.silent:
-            self.log.warning("members_not_compared", **shown)
-        else:
-            self.log.info("members_agree", **shown)
 
     # Start and stop.
 
@@ -446,11 +440,11 @@ def _check_frontend(config: NodeConfig, plugins: Plugins) -> None:
 def _engine(config: NodeConfig, order: OrderPlugin) -> Engine:
     make: Callable[[], Engine] = ConsensusEngine
     if not order.open_consensus:
-        make = optional_part("shared_log")
+        make = SHARED_LOG.load()
     elif config.state_cache_dir is not None:
         raise ConfigError(f"--state-cache-dir is for a shared log; with --order {order.name}, use --data-dir")
     elif config.initial_cluster_state == AUTO or config.remove_dead_members_after:
-        make = optional_part("auto_join")
+        make = AUTO_JOIN.load()
     return make()
 
 
@@ -469,19 +463,20 @@ async def open_node(
         import structlog  # imported here: embedders that pass a logger do not need it
 
         log = structlog.get_logger("trimaran", member=config.name)
+    for part in _REQUIRED:
+        part.load()
     order = plugins.order(config.order)
     make_options(order, config.order_options)  # a mistake in them must not leave a data directory behind
     engine = _engine(config, order)
     config = engine.configure(config, log)
-    activity = NodeActivity(config)
-    services = open_services(config, plugins, log, activity)
-    make_tasks = optional_part("tasks")(config, plugins, log) if config.tasks else None
+    services = open_service_host(config, plugins, log)
+    make_tasks = TASKS.load()(config, plugins, log) if config.tasks else None
     async with open_policies(config, plugins, log) as policies:
         warn_if_replaced(config.data_dir, log)
         stores = open_stores(config, plugins, log, to_serve=True)
         try:
             if config.auto_tls or config.peer_auto_tls:
-                config = optional_part("self_signed")(config)
+                config = SELF_SIGNED.load()(config)
             _check_frontend(config, plugins)
             auth = open_plugins(config, plugins, log)
             initial = [KnownPeer(0, url) for urls in config.initial_peer_urls().values() for url in urls]
@@ -489,7 +484,7 @@ async def open_node(
             try:
                 host = TrioHost(config, log)
                 resources = Resources(config, order, stores, peers, host, host.system.random, plugins)
-                async with _running(resources, engine, plugins, auth, services, activity, policies, make_tasks) as node:
+                async with _running(resources, engine, plugins, auth, services, policies, make_tasks) as node:
                     yield node
             finally:
                 peers.close()
@@ -504,8 +499,7 @@ async def _running(
     engine: Engine,
     plugins: Plugins,
     auth: OpenedPlugins | PluginError,
-    services: Sequence[ServiceMethod],
-    activity: NodeActivity,
+    services: Services | None,
     policies: Policies,
     make_tasks: MakeTasks | None,
 ) -> AsyncIterator[Node]:
@@ -515,8 +509,9 @@ async def _running(
             # Data that arrives in a snapshot has been verified already.
             has_old_data = engine.stores_data and member.machine.applied_index > 0
             node = Node(resources, engine, member, services, policies, auth, make_tasks)
-            activity.attach(member, node.frontends, node.figures)
-            begin_duties(member, node.corruption, node.versions)
+            if services is not None:
+                services.attach(member, node.frontends, node.figures)
+            DUTIES.load()(member, node.corruption, node.versions)
             node.writes.start()
             node.reclaimer.start()
             node.disk.start()
@@ -530,7 +525,7 @@ async def _running(
                 node.disk.remember_files()
                 if config.initial_corrupt_check and len(member.machine.members) > 1 and has_old_data:
                     is_large = member.used_bytes > resources.stores.value_cache_bytes  # reading it may take minutes
-                    if is_large and not is_blamed(member):
+                    if is_large and not node.corruption.is_blamed:
                         nursery.start_soon(node.check_own_hash)
                     else:
                         await node.check_own_hash()

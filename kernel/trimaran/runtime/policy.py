@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequenc
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from itertools import pairwise
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 import trio
 
@@ -23,11 +23,12 @@ from trimaran.member.pipeline.admission import Check
 from trimaran.member.pipeline.agreement import DEFAULT_SUMMARY, Agreement
 from trimaran.member.pipeline.authorizers import Chain, Link
 from trimaran.member.pipeline.pipeline import Pipeline, PolicyPlugins
+from trimaran.member.pipeline.port import Observers
 from trimaran.metrics.family import Family, FamilyKind, Sample, checked_family, labelled
 from trimaran.runtime.config import RBAC, NodeConfig
+from trimaran.runtime.optional import Part
 from trimaran.runtime.store_view import MemberStoreView
 from trimaran.runtime.system import SYSTEM
-from trimaran_observers.observers import Arrive, ObserverQueue, ObserverQueues
 
 T = TypeVar("T", Authorizer, AdmissionCheck, Observer)
 
@@ -37,6 +38,28 @@ CALLS_MAX: Final = 10_000
 #: The shortest time between two log lines about failures of one plugin, and the time that `on_close` jobs get.
 _LOG_INTERVAL_S: Final = 1.0
 _CLOSE_S: Final = 5.0
+
+#: Runs work from outside a turn, and then the turn.
+Arrive = Callable[[Callable[[], None]], None]
+
+
+class ObserverQueue(Protocol):
+    """The events that wait for one observer."""
+
+    name: str
+
+    async def close(self) -> None: ...
+
+
+class ObserverHost(Observers, Protocol):
+    """Gives each observer a queue and a thread."""
+
+    @property
+    def problem(self) -> str: ...
+    def open(self, name: str, settings: Observer, log: Logger, arrive: Arrive) -> ObserverQueue: ...
+
+
+OBSERVERS: Part[Callable[[], ObserverHost]] = Part("observers")
 
 
 @asynccontextmanager
@@ -68,7 +91,7 @@ class Policies:
         self._checks: list[Check] = []
         self._queues: list[ObserverQueue] = []
         self.enforces = False
-        self._observers = ObserverQueues([])
+        self._observers: ObserverHost | None = None
         self._chain: Chain | None = None
         self._agreements: list[Agreement] = []
         self._run_outside_turn: Arrive = lambda work: work()
@@ -95,9 +118,10 @@ class Policies:
                     "authorizer_cannot_deny", reason=reason, next_step=f"if it should, list {link.name} first"
                 )
         self._checks = [Check(*each) for each in opened(ADMISSION, config.admission, AdmissionCheck)]
-        for name, observer in opened(OBSERVER, config.observers, Observer):
-            self._queues.append(ObserverQueue(name, observer, self.log, self._arrive))
-        self._observers = ObserverQueues(self._queues)
+        if config.observers:
+            self._observers = OBSERVERS.load()()
+            for name, observer in opened(OBSERVER, config.observers, Observer):
+                self._queues.append(self._observers.open(name, observer, self.log, self._arrive))
         chain = ",".join(link.name for link in self._links) if self.enforces else RBAC
         checks, observers = (",".join(each.name for each in kind) for kind in (self._checks, self._queues))
         self.summary = f"authorization={chain} admission={checks} observers={observers}"
@@ -127,8 +151,7 @@ class Policies:
     def make_pipeline(self, member: Member, auth: AuthPort, arrive: Arrive) -> Pipeline:
         """Call this once. `arrive` runs work from outside a turn, and then the turn."""
         self.store.member, self._run_outside_turn = member, arrive
-        observers = self._observers if self._queues else None
-        plugins = PolicyPlugins(self, self._links, self.enforces, self._checks, observers)
+        plugins = PolicyPlugins(self, self._links, self.enforces, self._checks, self._observers)
         pipeline = Pipeline(member, auth, plugins, self.system.monotonic)
         self._chain = pipeline.access.chain
         self._agreements = [
@@ -148,7 +171,7 @@ class Policies:
     @property
     def problem(self) -> str:
         """Why writes are refused; empty if they are not."""
-        return self._observers.problem
+        return "" if self._observers is None else self._observers.problem
 
     def _arrive(self, work: Callable[[], None]) -> None:
         """The turn sends the responses, also those for which the member itself has nothing to do."""

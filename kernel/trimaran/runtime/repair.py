@@ -1,189 +1,27 @@
-"""The mechanism that replaces a member's damaged state by another member's. The optional part `repair` has the policy.
-
-Only the state is replaced. The log stays, and with it the member's votes and every entry that it has acknowledged, so to
-Raft a repair is a restart. The new state must reach the start of that log: then no write exists only in the old one.
-A damaged or outdated log is never repaired, because it may have been part of the only quorum for an entry.
-"""
+"""What a start needs to know about damage and unfinished repairs. The part `repair` (engine.py) carries them out."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
-from pathlib import Path
-from typing import NamedTuple, Protocol
+from typing import Final
 
-import trio
-
-from trimaran.hooks.log import QuietLog
 from trimaran.hooks.storage import (
     LogContents,
     StorageCorruptError,
-    StorageError,
     StorageForeignError,
-    StorageUnrecognizedError,
 )
-from trimaran.hooks.transport import LinkError
-from trimaran.order import SnapshotMeta
 from trimaran.runtime.engine import Resources
-from trimaran.runtime.failure import SPLIT_ADVICE
-from trimaran.runtime.identity import REPLACE_ADVICE, Identity, read_identity, read_incarnation
-from trimaran.runtime.install import holds, read_state
-from trimaran.runtime.join import ask_each_member
 from trimaran.runtime.repair_files import (
-    has_repair_begun,
-    mark_repairing,
-    read_peers,
     unfinished_repair,
     unmark_repairing,
 )
-from trimaran.runtime.spool import IncomingFile, Spool
 from trimaran.runtime.stores import Stores
-from trimaran.state import meta
-from trimaran.state.dump import DumpError
-from trimaran.state.membership import MemberInfo
-from trimaran_upkeep.recovery import LOG_ADVICE, NO_REPAIR_ADVICE, REPAIR_ADVICE, RESTORE_ADVICE
-from trimaran_upkeep.repair_link import fetch_state
 
-
-class FetchedState(NamedTuple):
-    meta: SnapshotMeta
-    file: IncomingFile
-
-
-class Repair:
-    """One repair of a member of a consensus. Nothing else may use its stores meanwhile. Methods raise StorageError.
-
-    `members` are those of a running member, which has applied the entries up to `applied`. Without them, it is starting.
-    """
-
-    def __init__(
-        self,
-        resources: Resources,
-        own: Identity,
-        contents: LogContents,
-        members: Sequence[MemberInfo] | None = None,
-        applied: int = 0,
-    ) -> None:
-        self.own = own
-        self._resources = resources
-        self._stores = resources.stores
-        self._path = resources.config.data_dir
-        self._contents = contents
-        self._last = contents.start_index + len(contents.entries)
-        self._is_running = members is not None
-        self._members = read_peers(self._path) if members is None else members
-        self._applied = applied
-
-    def _urls(self) -> list[str]:
-        """Those of the other members, as far as they are known."""
-        config = self._resources.config
-        known = [url for each in self._members or () if each.id != self.own.member for url in each.peer_urls]
-        if self._members is not None and not known:
-            return []
-        initial = [url for name, urls in config.initial_peer_urls().items() if name != config.name for url in urls]
-        return list(dict.fromkeys((*known, *initial)))
-
-    @property
-    def is_alone(self) -> bool:
-        return not self._urls()
-
-    async def begin(self, reason: str, prepare: Callable[[], None]) -> None:
-        """From now on, a restart continues the repair. `prepare` may block, and is skipped after such a restart."""
-        if not self._contents.hard_state.term or self._last < self._applied:
-            raise StorageCorruptError(f"{reason}, and the log has lost entries too: {REPLACE_ADVICE}")
-        if self._stores.data_dir is not None and not has_repair_begun(self._path):
-            await self._stores.state_worker.run(prepare)
-            await self._stores.state_worker.run(partial(mark_repairing, self._path, reason))
-
-    async def sources(self) -> list[int]:
-        """The other members. A running member keeps track of them automatically."""
-        peers = self._resources.peers
-        if not self._is_running:
-            peers.attach_to(self.own.member, self.own.cluster, self._members or ())
-            rosters = await ask_each_member(peers, self._urls(), peers.timeout_s, QuietLog())
-            reported = [each for roster in rosters if roster.cluster == self.own.cluster for each in roster.members]
-            self._members = list({each.id: each for each in (*(self._members or ()), *reported)}.values()) or None
-            peers.attach_to(self.own.member, self.own.cluster, self._members or ())
-        return [each.id for each in peers.members if each.id != self.own.member]
-
-    async def fetch(self, source: int, silence_s: float) -> FetchedState:
-        """Also raises LinkError, RemovedError, OutdatedError; NoSpaceError or OSError if the state cannot be stored."""
-        stores, contents = self._stores, self._contents
-        link, witnessed = await self._resources.peers.dial_for_repair(source)
-        try:
-            if witnessed > self._last:
-                reason = (
-                    f"this member has lost log entries: {source:x} saw it apply {witnessed}, but it has {self._last}"
-                )
-                raise StorageCorruptError(f"{reason}: {REPLACE_ADVICE}")
-            spool = Spool(None if stores.data_dir is None else self._path, stores.wrappers, self._resources.host.system)
-            snapshot, file = await fetch_state(link, contents.start_index, silence_s, spool, stores.snapshot_worker)
-        finally:
-            with trio.CancelScope(shield=True):
-                await link.aclose()
-        if snapshot.index < contents.start_index:
-            file.close()
-            raise LinkError(f"{link.remote} sent the state as of entry {snapshot.index}, which this log does not reach")
-        if snapshot.index <= max(contents.hard_state.commit, contents.start_index) and not holds(
-            contents, *snapshot[:2]
-        ):
-            file.close()
-            raise StorageCorruptError(
-                f"this member and {source:x} have diverged at entry {snapshot.index}: {SPLIT_ADVICE}"
-            )
-        return FetchedState(snapshot, file)
-
-    async def replace(self, fetched: FetchedState | None, dispose: Callable[[Sequence[Path]], None]) -> None:
-        """Replace the state durably; None leaves it empty. `dispose` must move or delete the old files, and may block."""
-        await self._stores.state_worker.run(partial(self._replace, fetched, dispose))
-
-    def _replace(self, fetched: FetchedState | None, dispose: Callable[[Sequence[Path]], None]) -> None:
-        try:
-            pairs, revisions = ({}, ()) if fetched is None else read_state(fetched.meta, fetched.file)
-            if fetched is not None:
-                applied = dict(pairs[meta.BUCKET]).get(meta.APPLIED_KEY, meta.encode_applied(0, 0))
-                if meta.decode_applied(applied) != fetched.meta[:2]:
-                    raise DumpError(f"the snapshot is not of entry {fetched.meta.index}: its sender is faulty")
-            self._stores.reopen_state(dispose)
-            self._stores.state.install(pairs, revisions)
-        except (DumpError, OSError) as error:
-            raise StorageError(f"the state in {self._path} cannot be replaced: {error}") from error
-        finally:
-            if fetched is not None:
-                fetched.file.close()
-
-
-class RepairPolicy(Protocol):
-    """The optional part `repair`, made from a node's Resources."""
-
-    async def replace_state(self, repair: Repair, reason: str) -> None:
-        """Carry out the repair. Raises StorageCorruptError to refuse it, and what `repair` raises."""
-        ...
-
-    async def admit(self, reason: str) -> None:
-        """Wait until a member over a shared log may reload its state."""
-        ...
-
-
-async def repair_at_start(resources: Resources, contents: LogContents, reason: str) -> None:
-    """Replace the state of a member that is starting. Raises StorageCorruptError if that is not allowed or possible."""
-    config, peers, damage = resources.config, resources.peers, resources.stores.damage
-    own = read_identity(config.data_dir)
-    repair = None if own is None or config.force_new_cluster else Repair(resources, own, contents)
-    if repair is None or repair.is_alone or not config.auto_repair:
-        advice = RESTORE_ADVICE if repair is None or repair.is_alone else NO_REPAIR_ADVICE
-        if own is None:
-            advice = f"replace it if the cluster has other members. Otherwise {advice}"
-        if interrupted_repair(resources) and not has_repair_begun(config.data_dir):
-            advice = (
-                f"delete the file `repairing` to withdraw the request. If the state is missing or damaged, {advice}"
-            )
-        refusal = StorageUnrecognizedError if isinstance(damage, StorageForeignError) else StorageCorruptError
-        raise refusal(f"{config.data_dir}: {reason}. The member cannot start: {advice}") from damage
-    resources.host.log.error("state_damaged", reason=reason, next_step=REPAIR_ADVICE)
-    peers.incarnation = read_incarnation(config.data_dir)
-    await carry_out(resources, repair, reason)
-    peers.incarnation = 0  # it is checked against the new state
+LOG_ADVICE: Final = (
+    "A log cannot be repaired: replace the member if the cluster has others, and otherwise restore a backup "
+    "(docs/disaster-recovery.md)"
+)
 
 
 async def read_log(stores: Stores, read: Callable[[], LogContents]) -> LogContents:
@@ -213,13 +51,6 @@ def interrupted_repair(resources: Resources) -> str | None:
     if resources.stores.data_dir is None or config.force_new_cluster:
         return None
     return unfinished_repair(config.data_dir)
-
-
-async def carry_out(resources: Resources, repair: Repair, reason: str) -> None:
-    try:
-        await resources.repairs.replace_state(repair, reason)
-    except OSError as error:
-        raise StorageError(f"the repair in {resources.config.data_dir} has failed: {error}") from error
 
 
 async def end_repair(stores: Stores) -> None:

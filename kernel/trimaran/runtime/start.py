@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -28,7 +27,7 @@ from trimaran.member.member import Member
 from trimaran.member.replication import Replication
 from trimaran.order import Consensus, Order
 from trimaran.runtime.config import EXISTING, NEW, ConfigError, NodeConfig
-from trimaran.runtime.engine import Resources
+from trimaran.runtime.engine import EngineOwner, Resources
 from trimaran.runtime.exchange import Exchange
 from trimaran.runtime.identity import (
     REPLACE_ADVICE,
@@ -46,22 +45,16 @@ from trimaran.runtime.join import Place, ask_each_member, find_cluster, place_in
 from trimaran.runtime.new_cluster import alone
 from trimaran.runtime.peers import Peers
 from trimaran.runtime.repair import (
-    Repair,
-    carry_out,
+    LOG_ADVICE,
     end_repair,
     interrupted_repair,
     load_log,
     read_log,
-    repair_at_start,
 )
 from trimaran.runtime.repair_files import INTERRUPTED, unfinished_repair
 from trimaran.runtime.stores import Stores, StoreWork
 from trimaran.state.machine import Machine
 from trimaran.state.membership import MemberInfo, cluster_id, initial_members
-from trimaran_upkeep.recovery import LOG_ADVICE
-
-if TYPE_CHECKING:
-    from trimaran.runtime.node import Node
 
 #: Number of records between two log lines about the progress of loading.
 _PROGRESS_RECORDS = 250_000
@@ -101,7 +94,7 @@ class ConsensusEngine:
             reason = str(stores.damage)
             contents = await read_log(stores, stores.reopen_log)
         began = trio.current_time()
-        await repair_at_start(resources, contents, reason)
+        await resources.repairs.at_start(contents, reason)
         member = await self._load_member(resources, contents)
         member.metrics.repairs += 1
         seconds = round(trio.current_time() - began, 3)
@@ -115,7 +108,7 @@ class ConsensusEngine:
         await end_repair(resources.stores)
         return member
 
-    async def repair(self, node: Node, resources: Resources, reason: str) -> None:
+    async def repair(self, node: EngineOwner, resources: Resources, reason: str) -> None:
         stores, member = resources.stores, node.member
         await self._exchange.hand_over(resources.config.election_timeout_s)
         self._exchange.halt()
@@ -123,7 +116,7 @@ class ConsensusEngine:
         await stores.drain()
         contents = await read_log(stores, stores.reopen_log)
         own, applied = Identity(member.id, member.cluster_id), member.machine.applied_index
-        await carry_out(resources, Repair(resources, own, contents, resources.peers.members, applied), reason)
+        await resources.repairs.while_running(own, contents, applied, reason)
         machine = await load_machine(stores, node.log)
         contents = await stores.log_worker.run(lambda: settle(stores, contents, machine))
         check_contents(contents, machine)
@@ -140,7 +133,7 @@ class ConsensusEngine:
         """
         return None, contents
 
-    def connect(self, node: Node, resources: Resources, store_work: StoreWork) -> Exchange:
+    def connect(self, node: EngineOwner, resources: Resources, store_work: StoreWork) -> Exchange:
         self._exchange = Exchange(node, self._consensus, resources.peers, store_work, resources.stores.snapshot_worker)
         return self._exchange
 

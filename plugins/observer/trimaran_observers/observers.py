@@ -18,6 +18,7 @@ import trio
 from trimaran.api.errors import ApiError, NotRecording
 from trimaran.api.policy import Event, Observer, Outcome
 from trimaran.hooks.log import Logger
+from trimaran.runtime.policy import Arrive
 from trimaran.runtime.system import SYSTEM
 
 #: Events, and bytes of their requests, that may wait. A required observer's queue then still takes the writes in
@@ -32,20 +33,27 @@ BATCH_EVENTS_MAX: Final = 4096
 _RETRY_S: Final = 0.5
 _ALWAYS: Final = (Outcome.DENIED, Outcome.REJECTED)
 
-#: Runs work from outside a turn, and then the turn.
-Arrive = Callable[[Callable[[], None]], None]
-
 
 class ObserverQueues:
-    """Implements member.pipeline.port.Observers."""
+    """Implements trimaran.runtime.policy.ObserverHost."""
 
-    def __init__(self, queues: list[ObserverQueue]) -> None:
-        self._queues = queues
-        self._required = [queue for queue in queues if queue.required]
-        self._awaited = [queue for queue in queues if queue.before_response]
-        self.before_response = bool(self._awaited)
+    def __init__(self) -> None:
+        self._queues: list[ObserverQueue] = []
+        self._required: list[ObserverQueue] = []
+        self._awaited: list[ObserverQueue] = []
+        self.before_response = False
         self.unix_time = SYSTEM.get().unix_time
         self.stopwatch = SYSTEM.get().stopwatch
+
+    def open(self, name: str, settings: Observer, log: Logger, arrive: Arrive) -> ObserverQueue:
+        queue = ObserverQueue(name, settings, log, arrive)
+        self._queues.append(queue)
+        if queue.required:
+            self._required.append(queue)
+        if queue.before_response:
+            self._awaited.append(queue)
+            self.before_response = True
+        return queue
 
     def observe(self, event: Event, size_bytes: int) -> None:
         for queue in self._queues:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import trio
 
@@ -17,7 +17,7 @@ from trimaran.hooks.transport import Link, LinkError
 from trimaran.member.steps import Steps, run
 from trimaran.order import HardState
 from trimaran.runtime.config import AUTO, ConfigError, NodeConfig
-from trimaran.runtime.engine import Resources
+from trimaran.runtime.engine import EngineOwner, Resources
 from trimaran.runtime.exchange import Exchange
 from trimaran.runtime.greeting import Greeting, OutdatedError, Purpose, RemovedError
 from trimaran.runtime.identity import is_marked_removed, mark_removed, read_identity
@@ -32,9 +32,6 @@ from trimaran.state.cluster_version import objection
 from trimaran.state.membership import MemberInfo
 from trimaran_autojoin.admission import PROMOTION, Admission, unproved_claim
 from trimaran_autojoin.protocol import LISTEN_S, ROUND_S, Found, JoinRequest, JoinResponse, Newcomer, Standing
-
-if TYPE_CHECKING:
-    from trimaran.runtime.node import Node
 
 #: The pause between two rounds of requests, the wait at its own URL, and how often a reason to wait is logged.
 _ROUND_PAUSE_S: Final = 0.1
@@ -91,7 +88,7 @@ class AutoJoinEngine(ConsensusEngine):
             contents = await _empty(stores, config.data_dir)
         return place, contents
 
-    def connect(self, node: Node, resources: Resources, store_work: StoreWork) -> Exchange:
+    def connect(self, node: EngineOwner, resources: Resources, store_work: StoreWork) -> Exchange:
         def changed(event: str, member: MemberInfo) -> None:
             node.log.warning(event, peer=f"{member.id:x}", name=member.name, urls=list(member.peer_urls))
 

@@ -11,7 +11,7 @@ from typing import Final
 from trimaran.hooks.log import Logger
 from trimaran.hooks.order import SharedLogError, View
 from trimaran.hooks.storage import StorageError
-from trimaran.runtime.node import Node
+from trimaran.runtime.engine import EngineOwner
 from trimaran.runtime.start import load_machine
 from trimaran.runtime.stores import Stores
 from trimaran.state.machine import Machine
@@ -76,7 +76,7 @@ def _check_machine(machine: Machine, progress: Progress, cluster_id: int) -> Non
         raise StorageError(reason)
 
 
-def monitor(cache: StateCache, node: Node) -> None:
+def monitor(cache: StateCache, node: EngineOwner) -> None:
     """Runs as long as the member. Until a check notices that they are deleted, the open files still return correct results."""
 
     def check() -> None:

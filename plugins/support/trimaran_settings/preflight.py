@@ -16,12 +16,12 @@ from trimaran.runtime.auth import open_plugins, token_setting
 from trimaran.runtime.config import AUTH_CALLERS, AUTH_PASSWORDS, AUTH_TOKENS, AUTO, RBAC, NodeConfig
 from trimaran.runtime.identity import read_identity
 from trimaran.runtime.initial_cluster import checked_initial_cluster
-from trimaran.runtime.optional import optional_part
+from trimaran.runtime.node import SELF_SIGNED, TASKS
 from trimaran.runtime.peers import Peers
 from trimaran.runtime.policy import open_policies
+from trimaran.runtime.services import open_service_host
 from trimaran.runtime.stores import storage_plugins
 from trimaran.runtime.wrappers import open_wrappers
-from trimaran_service_host.opening import open_services
 
 _KINDS: Final = {kind.name: kind for kind in KINDS}
 #: A member may start without these defaults if they cannot be opened.
@@ -71,9 +71,9 @@ async def check_plugins(config: NodeConfig, plugins: Plugins, log: Logger) -> No
     for name in config.observers:
         make_options(plugins.load(_KINDS["observer"], str(name)), config.plugin_options.get(f"observer.{name}", {}))
     open_wrappers(config, plugins, log)
-    open_services(config, plugins, log)
+    open_service_host(config, plugins, log)
     if config.tasks:
-        optional_part("tasks")(config, plugins, log)
+        TASKS.load()(config, plugins, log)
     open_plugins(config, plugins, log)
     async with open_policies(replace(config, observers=()), plugins, log):
         pass
@@ -85,7 +85,7 @@ async def check_plugins(config: NodeConfig, plugins: Plugins, log: Logger) -> No
         Peers(config, plugins, log, initial if config.clustered else (), listen=False).close()
     if config.listen_client_urls and config.auto_tls:
         with TemporaryDirectory() as folder:  # the TLS options can be checked only with a certificate
-            _check_frontend(optional_part("self_signed")(replace(config, data_dir=Path(folder))), plugins)
+            _check_frontend(SELF_SIGNED.load()(replace(config, data_dir=Path(folder))), plugins)
     elif config.listen_client_urls:
         _check_frontend(config, plugins)
 

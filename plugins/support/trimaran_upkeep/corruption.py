@@ -133,6 +133,10 @@ class CorruptionCheck:
             run(self._check())
         self.start()
 
+    @property
+    def is_blamed(self) -> bool:
+        return is_blamed(self._member)
+
     def check_own(self) -> Steps:
         """One round for a member that has just loaded its state. It is repeated in the background if that is not enough.
 

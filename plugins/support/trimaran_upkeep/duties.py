@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+from functools import partial
+
+from trimaran.hooks.log import Logger
 from trimaran.member.member import Member
 from trimaran.member.version_keeper import VersionKeeper
+from trimaran.runtime.failure import SPLIT_ADVICE
+from trimaran.runtime.upkeep import Duty
 from trimaran_upkeep import auto_compaction, reach, space_alarm
 from trimaran_upkeep.corruption import CorruptionCheck
 from trimaran_upkeep.promotion import Promoter
+from trimaran_upkeep.verdict import Comparison
+
+_OUTVOTED_ADVICE = "these members repair themselves; if a CORRUPT alarm names them, see docs/disaster-recovery.md"
 
 
-def begin_duties(member: Member, corruption: CorruptionCheck, versions: VersionKeeper) -> None:
+def begin_duties(member: Member, corruption: Duty, versions: VersionKeeper) -> None:
     """Start the member's periodic tasks."""
     auto_compaction.start(member)
     space_alarm.start(member)
@@ -17,3 +25,26 @@ def begin_duties(member: Member, corruption: CorruptionCheck, versions: VersionK
     Promoter(member).start()
     corruption.start()
     versions.start()
+
+
+def open_corruption_check(member: Member, log: Logger, repairs: bool) -> CorruptionCheck:
+    """A check that logs the result of each round. `repairs`: this member can repair itself."""
+    check = CorruptionCheck(member, repairs=repairs)
+    check.on_round = partial(_log_round, log)
+    return check
+
+
+def _log_round(log: Logger, comparison: Comparison) -> None:
+    shown = {
+        "revision": comparison.revision,
+        "not_compared": [f"{member:x}" for member in comparison.silent],
+    }
+    if comparison.is_split:
+        log.error("members_differ", corrupt=[], next_step=SPLIT_ADVICE, **shown)
+    elif comparison.corrupt:
+        corrupt = [f"{member:x}" for member in comparison.corrupt]
+        log.error("members_differ", corrupt=corrupt, next_step=_OUTVOTED_ADVICE, **shown)
+    elif comparison.silent:
+        log.warning("members_not_compared", **shown)
+    else:
+        log.info("members_agree", **shown)

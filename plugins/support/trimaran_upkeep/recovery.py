@@ -27,10 +27,6 @@ RESTORE_ADVICE: Final = (
     "keep a copy of the data directory, and restore a backup with `trimaran snapshot restore`, from a file or the URL of "
     "a continuous backup (docs/disaster-recovery.md)"
 )
-LOG_ADVICE: Final = (
-    "A log cannot be repaired: replace the member if the cluster has others, and otherwise restore a backup "
-    "(docs/disaster-recovery.md)"
-)
 REPAIR_ADVICE: Final = "the member repairs itself; check its disk"
 NO_REPAIR_ADVICE: Final = "pass --auto-repair to let it fetch the state from another member"
 _RESTART_ADVICE: Final = "start the member again; if its log is in memory, replace it"
@@ -49,6 +45,9 @@ class Recovery:
         self._resources = resources
         self._persistence = persistence
         self._spool = spool
+
+    def is_damage(self, error: Exception) -> bool:
+        return isinstance(error, DAMAGE)
 
     def begin(self, damage: Exception) -> None:
         """Start a repair, unless one is under way. If there can be none, the node ends."""

@@ -1,6 +1,6 @@
 """The policy for repairs: how often a member may repair itself, whom it asks, and what happens to its damaged files.
 
-trimaran.runtime.repair has the mechanism.
+repair.py has the mechanism.
 """
 
 from __future__ import annotations
@@ -15,14 +15,23 @@ import trio
 
 from trimaran.disk.fsync import fsync_dir, replace_file
 from trimaran.disk.space import RESERVE_BYTES, NoSpaceError
+from trimaran.hooks.storage import (
+    LogContents,
+    StorageCorruptError,
+    StorageError,
+    StorageForeignError,
+    StorageUnrecognizedError,
+)
 from trimaran.hooks.transport import LinkError
 from trimaran.runtime.config import AUTO
 from trimaran.runtime.engine import Resources
 from trimaran.runtime.failure import NodeError, NodeRemovedError
 from trimaran.runtime.greeting import DataLostError, OutdatedError, RemovedError
-from trimaran.runtime.identity import REPLACE_ADVICE, mark_removed
-from trimaran.runtime.repair import FetchedState, Repair
-from trimaran.runtime.repair_files import unmark_repairing
+from trimaran.runtime.identity import REPLACE_ADVICE, Identity, mark_removed, read_identity, read_incarnation
+from trimaran.runtime.repair import interrupted_repair
+from trimaran.runtime.repair_files import has_repair_begun, unmark_repairing
+from trimaran_upkeep.recovery import NO_REPAIR_ADVICE, REPAIR_ADVICE, RESTORE_ADVICE
+from trimaran_upkeep.repair import FetchedState, Repair
 from trimaran_upkeep.repair_link import SilentSourceError
 
 #: In the data directory: the files of the last damaged state, and the times of recent repairs.
@@ -50,7 +59,7 @@ def delay_s(recent_repairs: int) -> float:
 
 
 class Repairs:
-    """Implements trimaran.runtime.repair.RepairPolicy. The kernel finds it by its entry point."""
+    """Implements trimaran.runtime.engine.Repairs. The kernel finds it by its entry point."""
 
     def __init__(self, resources: Resources) -> None:
         self._resources = resources
@@ -58,6 +67,36 @@ class Repairs:
         self._path = resources.config.data_dir
         self._times: list[int] = []
         self._logged_at: dict[str, float] = {}
+
+    async def at_start(self, contents: LogContents, reason: str) -> None:
+        """Raises StorageCorruptError if a repair is not allowed or possible."""
+        resources = self._resources
+        config, peers, damage = resources.config, resources.peers, resources.stores.damage
+        own = read_identity(config.data_dir)
+        repair = None if own is None or config.force_new_cluster else Repair(resources, own, contents)
+        if repair is None or repair.is_alone or not config.auto_repair:
+            advice = RESTORE_ADVICE if repair is None or repair.is_alone else NO_REPAIR_ADVICE
+            if own is None:
+                advice = f"replace it if the cluster has other members. Otherwise {advice}"
+            if interrupted_repair(resources) and not has_repair_begun(config.data_dir):
+                advice = (
+                    f"delete the file `repairing` to withdraw the request. If the state is missing or damaged, {advice}"
+                )
+            refusal = StorageUnrecognizedError if isinstance(damage, StorageForeignError) else StorageCorruptError
+            raise refusal(f"{config.data_dir}: {reason}. The member cannot start: {advice}") from damage
+        resources.host.log.error("state_damaged", reason=reason, next_step=REPAIR_ADVICE)
+        peers.incarnation = read_incarnation(config.data_dir)
+        await self._carry_out(repair, reason)
+        peers.incarnation = 0  # it is checked against the new state
+
+    async def while_running(self, own: Identity, contents: LogContents, applied: int, reason: str) -> None:
+        await self._carry_out(Repair(self._resources, own, contents, self._resources.peers.members, applied), reason)
+
+    async def _carry_out(self, repair: Repair, reason: str) -> None:
+        try:
+            await self.replace_state(repair, reason)
+        except OSError as error:
+            raise StorageError(f"the repair in {self._path} has failed: {error}") from error
 
     async def admit(self, reason: str) -> None:
         await self._wait(reason)

@@ -21,13 +21,14 @@ from trimaran.member.pipeline.pipeline import Pipeline
 from trimaran.mvcc.values import UNLIMITED
 from trimaran.raft import Config, ConfState, Entry, HardState, Raft
 from trimaran.runtime.config import NodeConfig
-from trimaran.runtime.services import serve_all
+from trimaran.runtime.services import serve_built_in
 from trimaran.runtime.wrappers import NO_WRAPPERS
 from trimaran.state.machine import Machine
 from trimaran.state.membership import cluster_id, initial_members
 from trimaran_diagnostics.slow_log import SlowLogOptions
 from trimaran_memory.state import MemoryState
 from trimaran_service_host.activity import NodeActivity
+from trimaran_service_host.host import serve_methods
 
 M = TypeVar("M")
 
@@ -112,7 +113,8 @@ def serve(plain, port=None, extra=(), *, auth=None, plugins=None):
     )
     plain.activity.attach(plain.member, (), tuple)
     methods = [*trimaran_concurrency.METHODS, *trimaran_health.METHODS, *diagnostics, *extra]
-    serve_all(plain.pipeline, port or NoPort(), methods)
+    serve_built_in(plain.pipeline, port or NoPort())
+    serve_methods(plain.pipeline, methods)
     plain.methods = plain.pipeline.methods
 
 

@@ -13,11 +13,12 @@ import trio
 from trimaran.api import errors
 from trimaran.hooks.auth import AuthError, AuthOptions, AuthPlugin, Bearer
 from trimaran.hooks.loader import PluginError
-from trimaran.runtime.auth import THREADS, WAITING_MAX, AuthProviders, OpenedPlugins, token_setting
+from trimaran.runtime.auth import AuthProviders, OpenedPlugins, token_setting
 from trimaran.runtime.config import ConfigError, NodeConfig
 from trimaran_client import open_node
 from trimaran_testing.recording import KeptLog
 from trimaran_users import SIGN_INS_MAX
+from trimaran_users.passwords import THREADS, WAITING_MAX
 
 
 class SlowPasswords:
@@ -250,7 +251,7 @@ def test_stop_does_not_wait_for_queued_password_checks() -> None:
         await until(lambda: passwords.at_once == THREADS)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(made.close)
-            await until(lambda: made._threads.closed)
+            await until(lambda: made._passwords._threads.closed)
             passwords.go.set()
         made.verify("u", b"terces", b"secret", answers.append)
 

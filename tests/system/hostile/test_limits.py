@@ -32,7 +32,6 @@ from trimaran.member.services import auth, lease, maintenance, watch
 from trimaran.member.steps import run
 from trimaran.member.timers import CANCELLED_KEPT_MAX, Timers
 from trimaran.mvcc.store import SLICE_KEYS
-from trimaran.runtime import auth as runtime_auth
 from trimaran.runtime import peer, peers
 from trimaran.runtime.wrappers import NO_WRAPPERS
 from trimaran_etcd import frontend, http1
@@ -56,6 +55,7 @@ from trimaran_h2 import frames as f
 from trimaran_h2.frames import ErrorCode, frame
 from trimaran_h2.headers import REMEMBERED_BYTES_MAX, REMEMBERED_MAX
 from trimaran_support import sockets
+from trimaran_users import passwords
 
 LIMITS, COMMON, OPTIONS = Limits(), SharedLimits(), EtcdOptions()
 TOO_MANY = (8, "etcdserver: too many requests")
@@ -82,7 +82,7 @@ ROWS: dict[str, list[float]] = {
     f"Ranges of more than {SLICE_KEYS:,} keys in progress": [member.LONG_READS_MAX],
     "sign-ins in progress": [auth.SIGN_INS_MAX],
     "sign-ins of one user, or from one address, that wait after failures": [auth_attempts.WAITING_MAX],
-    f"passwords that wait for one of the {runtime_auth.THREADS} threads that check them": [runtime_auth.WAITING_MAX],
+    f"passwords that wait for one of the {passwords.THREADS} threads that check them": [passwords.WAITING_MAX],
     "users and addresses whose failed sign-ins are remembered": [auth_attempts.REMEMBERED_MAX],
     "snapshots being read, and defragmentations": [maintenance.SNAPSHOTS_MAX, maintenance.DEFRAGMENTS_MAX],
     "state: keys and leases": [config.QUOTA_BYTES],
