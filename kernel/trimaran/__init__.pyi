@@ -10,7 +10,7 @@ from trimaran.hooks.pages import PagesError as PagesError
 from trimaran.hooks.storage import StorageError as StorageError
 from trimaran.hooks.storage import StorageLockedError as StorageLockedError
 from trimaran.hooks.transport import TransportError as TransportError
-from trimaran.runtime.config import ConfigError as ConfigError
+from trimaran.runtime.base.config import ConfigError as ConfigError
 from trimaran.runtime.failure import NodeError as NodeError
 from trimaran.runtime.failure import NodeRemovedError as NodeRemovedError
 from trimaran_client import Delete as Delete

@@ -18,9 +18,9 @@ from tests.kernel.member.plain import PlainMember
 from tests.plugins.frontend.etcd.peer import HELLO, FakeLog, Peer, message
 from trimaran.api import messages as pb
 from trimaran.raft import HardState, SnapshotMeta
-from trimaran.runtime.jobs import StoreJobs
-from trimaran.runtime.offers import Received
-from trimaran.runtime.persistence import Persistence
+from trimaran.runtime.base.jobs import StoreJobs
+from trimaran.runtime.cluster.offers import Received
+from trimaran.runtime.storage.persistence import Persistence
 from trimaran_etcd.call import CallSession
 from trimaran_etcd.context import CallContext
 from trimaran_etcd.deadlines import DeadlineWheel

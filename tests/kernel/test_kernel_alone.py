@@ -15,7 +15,7 @@ import trio
 from trimaran.api import messages as pb
 from trimaran.api.call import InProcess
 from trimaran.hooks.log import QuietLog
-from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.base.config import NodeConfig
 from trimaran.runtime.node import open_node
 
 

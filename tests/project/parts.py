@@ -19,15 +19,15 @@ import trimaran_upkeep.repair_link
 import trimaran_upkeep.repair_policy
 import trimaran_users
 import trimaran_users.passwords
-from trimaran.runtime.auth import PASSWORDS
-from trimaran.runtime.engine import REPAIR
-from trimaran.runtime.exchange import MEMBERS_PAGE, REPAIR_SOURCE
-from trimaran.runtime.host import SLOWNESS
+from trimaran.runtime.base.host import SLOWNESS
+from trimaran.runtime.base.optional import Part
+from trimaran.runtime.cluster.engine import REPAIR
+from trimaran.runtime.cluster.exchange import MEMBERS_PAGE, REPAIR_SOURCE
+from trimaran.runtime.hosting.auth import PASSWORDS
+from trimaran.runtime.hosting.policy import OBSERVERS
+from trimaran.runtime.hosting.services import AUTH_SERVICE, MAINTENANCE_SERVICE, SERVICES
+from trimaran.runtime.hosting.upkeep import CORRUPTION_CHECK, DUTIES, RECLAIMER
 from trimaran.runtime.node import AUTO_JOIN, METRICS, RAFT_STATUS, RECOVERY, SELF_SIGNED, SHARED_LOG, TASKS
-from trimaran.runtime.optional import Part
-from trimaran.runtime.policy import OBSERVERS
-from trimaran.runtime.services import AUTH_SERVICE, MAINTENANCE_SERVICE, SERVICES
-from trimaran.runtime.upkeep import CORRUPTION_CHECK, DUTIES, RECLAIMER
 
 T = TypeVar("T")
 

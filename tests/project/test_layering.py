@@ -232,5 +232,5 @@ def test_modules_of_the_member_import_each_other_without_a_cycle() -> None:
     graph: dict[str, set[str]] = {}
     for path, name in imported(KERNEL / "member"):
         graph.setdefault(".".join(path.with_suffix("").parts[1:]), set()).update((name, name.rpartition(".")[0]))
-    assert "trimaran.member.core" in graph["trimaran.member.proposals"]
+    assert "trimaran.member.base.core" in graph["trimaran.member.parts.proposals"]
     TopologicalSorter(graph).prepare()

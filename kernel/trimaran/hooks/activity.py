@@ -10,8 +10,8 @@ from collections.abc import Callable, Collection, Generator, Iterator, Mapping, 
 from typing import Any, NamedTuple, Protocol
 
 from trimaran.api.gotext import escaped
-from trimaran.member.activity import OpenWatch as OpenWatch
-from trimaran.member.activity import Waits as Waits
+from trimaran.member.base.activity import OpenWatch as OpenWatch
+from trimaran.member.base.activity import Waits as Waits
 from trimaran.metrics.family import Family
 
 #: Takes a request from a member, which may be this one, and returns the response. It may raise ApiError. In between, it

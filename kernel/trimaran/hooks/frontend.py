@@ -21,9 +21,9 @@ from trimaran.failures import StartupError
 from trimaran.hooks.log import Logger as Logger
 from trimaran.hooks.log import QuietLog as QuietLog
 from trimaran.hooks.pages import Pages
-from trimaran.member.quota import FairQuota as FairQuota
-from trimaran.member.request_trace import RequestTrace as RequestTrace
-from trimaran.member.request_trace import RequestTraces as RequestTraces
+from trimaran.member.base.quota import FairQuota as FairQuota
+from trimaran.member.base.request_trace import RequestTrace as RequestTrace
+from trimaran.member.base.request_trace import RequestTraces as RequestTraces
 from trimaran.metrics.family import Family
 
 #: Version of this interface. A plugin declares the version it was written for; any other is refused when it is loaded.

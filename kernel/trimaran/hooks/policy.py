@@ -39,8 +39,8 @@ from trimaran.api.policy import Verb as Verb
 from trimaran.api.policy import allow as allow
 from trimaran.api.policy import deny as deny
 from trimaran.hooks.log import Logger
-from trimaran.member.pipeline.results import checked_admission as checked_admission
-from trimaran.member.pipeline.results import checked_opinion as checked_opinion
+from trimaran.member.access.results import checked_admission as checked_admission
+from trimaran.member.access.results import checked_opinion as checked_opinion
 from trimaran.metrics.family import Family as Family
 from trimaran.metrics.family import counter as counter
 from trimaran.metrics.family import gauge as gauge

@@ -6,9 +6,9 @@ from functools import partial
 
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
+from trimaran.member.base.steps import Resume
 from trimaran.member.member import Member
-from trimaran.member.peer_rpc import PeerMethod
-from trimaran.member.steps import Resume
+from trimaran.member.parts.peer_rpc_codec import PeerMethod
 
 
 def ask_all(member: Member, method: PeerMethod, body: bytes, timeout_s: float, resume: Resume) -> None:

@@ -23,22 +23,22 @@ from trimaran.api import errors
 from trimaran.api.errors import ApiError
 from trimaran.api.learner_policy import LearnerMode
 from trimaran.api.wire import varint
-from trimaran.member.applier import Applier
-from trimaran.member.config import MemberConfig
-from trimaran.member.core import MemberCore, MemberRandomness
-from trimaran.member.host import MemberHost
-from trimaran.member.leader_requests import LeaderRequests
-from trimaran.member.lease_expiry import LeaseExpiry
-from trimaran.member.log_write import LogWrite
-from trimaran.member.peer_rpc import PeerRpc
-from trimaran.member.peer_rpcs import PeerRpcs
-from trimaran.member.proposals import Proposals
-from trimaran.member.quota import FairQuota, Semaphore
-from trimaran.member.reads import Reads
-from trimaran.member.replication import CHANGING_MEMBERS, LocalLog, Replication
-from trimaran.member.request_trace import COMMIT, PERSIST, RequestTraces
-from trimaran.member.steps import Resume, Wait
-from trimaran.member.value_reads import ValueReads
+from trimaran.member.base.config import MemberConfig
+from trimaran.member.base.core import MemberCore, MemberRandomness
+from trimaran.member.base.host import MemberHost
+from trimaran.member.base.quota import FairQuota, Semaphore
+from trimaran.member.base.request_trace import COMMIT, PERSIST, RequestTraces
+from trimaran.member.base.steps import Resume, Wait
+from trimaran.member.parts.applier import Applier
+from trimaran.member.parts.leader_requests import LeaderRequests
+from trimaran.member.parts.lease_expiry import LeaseExpiry
+from trimaran.member.parts.log_write import LogWrite
+from trimaran.member.parts.peer_rpc_codec import PeerRpc
+from trimaran.member.parts.peer_rpcs import PeerRpcs
+from trimaran.member.parts.proposals import Proposals
+from trimaran.member.parts.reads import Reads
+from trimaran.member.parts.replication import CHANGING_MEMBERS, LocalLog, Replication
+from trimaran.member.parts.value_reads import ValueReads
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.watch import WatchHub
 from trimaran.order import ConfChange, Entry, Message, Order, Role

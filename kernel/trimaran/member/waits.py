@@ -7,10 +7,10 @@ from typing import Any, Final
 
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
+from trimaran.member.base.steps import Resume, Steps, Wait, run
 from trimaran.member.member import Member
-from trimaran.member.peer_rpc import PeerMethod
-from trimaran.member.peer_rpcs import Done
-from trimaran.member.steps import Resume, Steps, Wait, run
+from trimaran.member.parts.peer_rpc_codec import PeerMethod
+from trimaran.member.parts.peer_rpcs import Done
 from trimaran.state.auth import MEMBER, Who
 from trimaran.state.entry import Kind
 

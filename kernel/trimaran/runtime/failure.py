@@ -5,9 +5,9 @@ from __future__ import annotations
 from trimaran.disk.datadir import DataDir
 from trimaran.failures import StartupError
 from trimaran.member.member import Member
-from trimaran.runtime.config import AUTO, NodeConfig
-from trimaran.runtime.host import TrioHost
-from trimaran.runtime.identity import REPLACE_ADVICE, Identity, mark_removed, new_incarnation, write_identity
+from trimaran.runtime.base.config import AUTO, NodeConfig
+from trimaran.runtime.base.host import TrioHost
+from trimaran.runtime.storage.identity import REPLACE_ADVICE, Identity, mark_removed, new_incarnation, write_identity
 
 _FILES_ADVICE = "if the files were moved, move them back; otherwise see docs/disaster-recovery.md"
 _REJOINS = "at its next start it discards its data and joins as a new member"

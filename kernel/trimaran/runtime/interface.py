@@ -14,7 +14,7 @@ from trimaran.hooks.frontend import Frontend, Served
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
 from trimaran.order import Role
-from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.base.config import NodeConfig
 
 
 class NodeStatus(NamedTuple):

@@ -30,37 +30,37 @@ from trimaran.hooks.log import Logger
 from trimaran.hooks.order import OrderPlugin
 from trimaran.hooks.pages import Pages, PagesOptions
 from trimaran.hooks.transport import KnownPeer
-from trimaran.member.duties import Publication
-from trimaran.member.incarnation import record_incarnation
-from trimaran.member.lease_expiry import LEASE_TICK_S, checkpoint_leases
+from trimaran.member.base.request_trace import RequestTraces
+from trimaran.member.duties.incarnation import record_incarnation
+from trimaran.member.duties.publication import Publication
+from trimaran.member.duties.version_keeper import VersionKeeper
+from trimaran.member.duties.write_monitor import WriteMonitor
 from trimaran.member.member import Member
-from trimaran.member.request_trace import RequestTraces
-from trimaran.member.version_keeper import VersionKeeper
-from trimaran.member.write_monitor import WriteMonitor
+from trimaran.member.parts.lease_expiry import LEASE_TICK_S, checkpoint_leases
 from trimaran.metrics.family import Family
 from trimaran.metrics.member import MemberMetrics
 from trimaran.order import CoreStatus, SnapshotMeta
-from trimaran.runtime.auth import OpenedPlugins, make_providers, open_plugins
-from trimaran.runtime.config import AUTO, ConfigError, NodeConfig
-from trimaran.runtime.disk_monitor import DiskMonitor
-from trimaran.runtime.engine import REPAIR, Engine, Recovery, Resources
-from trimaran.runtime.exchange import REPAIR_SOURCE
+from trimaran.runtime.base.config import AUTO, ConfigError, NodeConfig
+from trimaran.runtime.base.host import TrioHost
+from trimaran.runtime.base.optional import Part
+from trimaran.runtime.base.waiting import run_steps, wait_for
+from trimaran.runtime.cluster.engine import REPAIR, Engine, Recovery, Resources
+from trimaran.runtime.cluster.exchange import REPAIR_SOURCE
+from trimaran.runtime.cluster.start import ConsensusEngine
 from trimaran.runtime.failure import Failures, NodeError, NodeRemovedError
-from trimaran.runtime.host import TrioHost
-from trimaran.runtime.identity import warn_if_replaced
+from trimaran.runtime.hosting.auth import OpenedPlugins, make_providers, open_plugins
+from trimaran.runtime.hosting.policy import Policies, open_policies
+from trimaran.runtime.hosting.services import Services, open_service_host, serve_built_in
+from trimaran.runtime.hosting.upkeep import CORRUPTION_CHECK, DUTIES, RECLAIMER
 from trimaran.runtime.interface import NodeStatus, Timers
-from trimaran.runtime.optional import Part
-from trimaran.runtime.peers import Peers
-from trimaran.runtime.persistence import Persistence, SnapshotContent
-from trimaran.runtime.policy import Policies, open_policies
-from trimaran.runtime.services import Services, open_service_host, serve_built_in
-from trimaran.runtime.spool import Spool
-from trimaran.runtime.stalls import StallMonitor
-from trimaran.runtime.start import ConsensusEngine
-from trimaran.runtime.stores import StoreWork, open_stores
+from trimaran.runtime.links.peers import Peers
+from trimaran.runtime.storage.disk_monitor import DiskMonitor
+from trimaran.runtime.storage.identity import warn_if_replaced
+from trimaran.runtime.storage.persistence import Persistence, SnapshotContent
+from trimaran.runtime.storage.spool import Spool
+from trimaran.runtime.storage.stalls import StallMonitor
+from trimaran.runtime.storage.stores import StoreWork, open_stores
 from trimaran.runtime.turn import Turn
-from trimaran.runtime.upkeep import CORRUPTION_CHECK, DUTIES, RECLAIMER
-from trimaran.runtime.waiting import run_steps, wait_for
 from trimaran.state.membership import MemberInfo, Membership
 
 #: How long a stop waits until the last proposals (lease checkpoints) are written, in seconds.

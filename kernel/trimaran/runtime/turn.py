@@ -11,8 +11,8 @@ from typing import Protocol
 
 from trimaran.api import errors
 from trimaran.member.member import Member
-from trimaran.runtime.persistence import Persistence
-from trimaran.runtime.signal import Signal
+from trimaran.runtime.base.signal import Signal
+from trimaran.runtime.storage.persistence import Persistence
 from trimaran.state.entry import EntryError
 from trimaran.state.membership import Membership
 

@@ -1,6 +1,6 @@
 """The cluster's version, which limits the kinds of entries in the log, and the target of a downgrade.
 
-Owns two keys of bucket "meta" and the bodies of two kinds of entries. member/version_keeper.py decides about changes.
+Owns two keys of bucket "meta" and the bodies of two kinds of entries. member/duties/version_keeper.py decides about changes.
 Invariants: entries of a new version are only logged after the step to that version, so every member applies the step
 first; a member that does not understand the new version does not apply the step, and stops.
 Source: etcd server/etcdserver/version/monitor.go, api/membership/cluster.go (behaviour).

@@ -36,10 +36,10 @@ from trimaran.api.messages import (
     AuthUserListRequest,
     AuthUserRevokeRoleRequest,
 )
+from trimaran.member.base.steps import Resume, Steps, Wait
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.pipeline import Handler, Pipeline
 from trimaran.member.services.base import reply_now, run_for, when_current
-from trimaran.member.steps import Resume, Steps, Wait
 from trimaran.member.waits import current, later
 from trimaran.state.auth import HASH_BYTES_MAX, NAME_BYTES_MAX, AuthState
 from trimaran.state.entry import Kind

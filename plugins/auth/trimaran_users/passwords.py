@@ -18,9 +18,9 @@ from trimaran.hooks.auth import (
     UserPasswords,
 )
 from trimaran.hooks.log import Logger
-from trimaran.runtime.auth import AuthOwner, OpenedPlugins
-from trimaran.runtime.system import SYSTEM
-from trimaran.runtime.worker import Worker
+from trimaran.runtime.base.system import SYSTEM
+from trimaran.runtime.base.worker import Worker
+from trimaran.runtime.hosting.auth import AuthOwner, OpenedPlugins
 
 T = TypeVar("T")
 
@@ -31,7 +31,7 @@ WAITING_MAX = 2_000
 
 
 class PasswordChecks:
-    """Implements trimaran.runtime.auth.PasswordThreads. `failed` turns a plugin's exception into the call's error."""
+    """Implements trimaran.runtime.hosting.auth.PasswordThreads. `failed` turns a plugin's exception into the call's error."""
 
     def __init__(
         self, opened: OpenedPlugins, turns: AuthOwner, log: Logger, failed: Callable[[Exception], ApiError]

@@ -17,9 +17,9 @@ from struct import Struct, error
 from typing import Any
 
 from trimaran.api.errors import ApiError, AuthOldRevision, InvalidAuthToken
-from trimaran.member.peer_rpc import PeerMethod
-from trimaran.member.pipeline.access import AccessControl
-from trimaran.member.steps import Resume, Wait
+from trimaran.member.access.authorization import AccessControl
+from trimaran.member.base.steps import Resume, Wait
+from trimaran.member.parts.peer_rpc_codec import PeerMethod
 from trimaran.member.waits import current, serve_peers
 
 #: How long a sign-in waits for members that do not respond, in seconds.

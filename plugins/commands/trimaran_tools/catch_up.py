@@ -22,9 +22,9 @@ from trimaran.mvcc.compaction import Compaction, resume
 from trimaran.mvcc.hash import hash_kv
 from trimaran.mvcc.store import SLICE_RECORDS, KeyValueHash, Store
 from trimaran.mvcc.txn import WriteTxn
-from trimaran.runtime.config import NodeConfig
-from trimaran.runtime.identity import Identity, write_identity
-from trimaran.runtime.stores import open_directory
+from trimaran.runtime.base.config import NodeConfig
+from trimaran.runtime.storage.identity import Identity, write_identity
+from trimaran.runtime.storage.stores import open_directory
 from trimaran.state import leases
 from trimaran.state.membership import initial_members
 from trimaran_tools.state_digest import StateDigest, store_cluster_id

@@ -28,9 +28,9 @@ from trimaran.mvcc import store as mvcc_store
 from trimaran.mvcc.pending import Pending
 from trimaran.mvcc.revision import Revision
 from trimaran.order import EntryKind
-from trimaran.runtime.config import NodeConfig
-from trimaran.runtime.repair_files import INTERRUPTED, unfinished_repair
-from trimaran.runtime.stores import Stores, open_stores
+from trimaran.runtime.base.config import NodeConfig
+from trimaran.runtime.storage.repair_files import INTERRUPTED, unfinished_repair
+from trimaran.runtime.storage.stores import Stores, open_stores
 from trimaran.state import auth, leases, membership, meta
 from trimaran.state.auth import AuthState
 from trimaran.state.cluster_version import TARGET_KEY, VERSION_KEY, ClusterVersion

@@ -12,9 +12,9 @@ from trimaran.hooks.log import QuietLog
 from trimaran.hooks.order import Position, SharedLog, SharedLogError, SharedLogOptions
 from trimaran.hooks.storage import StateSnapshot
 from trimaran.mvcc.revision import Revision
-from trimaran.runtime.config import NodeConfig
-from trimaran.runtime.stores import open_directory
-from trimaran.runtime.wrappers import open_wrappers
+from trimaran.runtime.base.config import NodeConfig
+from trimaran.runtime.storage.stores import open_directory
+from trimaran.runtime.storage.wrappers import open_wrappers
 from trimaran.state import meta
 from trimaran.state.dump import dump
 from trimaran_shared_log.initial_state import FirstState

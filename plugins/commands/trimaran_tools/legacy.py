@@ -1,6 +1,6 @@
 """Internal functions of release 5aff342 that the kernel no longer has, on top of what replaced them.
 
-Only their old import paths (trimaran/moved.txt) lead here. New code uses trimaran.hooks.services and runtime/engine.py.
+Only their old import paths (trimaran/moved.txt) lead here. New code uses trimaran.hooks.services and runtime/cluster/engine.py.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger, QuietLog
 from trimaran.hooks.order import OrderPlugin
 from trimaran.hooks.services import ServiceMethod
-from trimaran.member.core import MemberRandomness
+from trimaran.member.base.core import MemberRandomness
+from trimaran.member.base.steps import Steps
 from trimaran.member.member import Member
 from trimaran.member.services.base import run_for
-from trimaran.member.steps import Steps
 from trimaran.member.waits import current, proposal
-from trimaran.runtime.config import NodeConfig
-from trimaran.runtime.engine import Resources
-from trimaran.runtime.host import TrioHost
-from trimaran.runtime.peers import Peers
-from trimaran.runtime.stores import Stores
+from trimaran.runtime.base.config import NodeConfig
+from trimaran.runtime.base.host import TrioHost
+from trimaran.runtime.cluster.engine import Resources
+from trimaran.runtime.links.peers import Peers
+from trimaran.runtime.storage.stores import Stores
 from trimaran.state.auth import MEMBER
 from trimaran.state.entry import Kind
 from trimaran.state.kv import range_body

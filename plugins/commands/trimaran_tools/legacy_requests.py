@@ -20,8 +20,8 @@ from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.pipeline import Handler, Pipeline
 from trimaran.member.services import cluster, kv, lease, watch
 from trimaran.member.services.base import when_current
-from trimaran.runtime.optional import Part
-from trimaran.runtime.services import AUTH_SERVICE, MAINTENANCE_SERVICE
+from trimaran.runtime.base.optional import Part
+from trimaran.runtime.hosting.services import AUTH_SERVICE, MAINTENANCE_SERVICE
 from trimaran.state.auth import AuthState, Who
 from trimaran.state.auth_checks import check_needs
 from trimaran.state.entry import Kind

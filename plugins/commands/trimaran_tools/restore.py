@@ -22,10 +22,10 @@ from trimaran.hooks.loader import Plugins
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision
 from trimaran.order import ConfState, HardState
-from trimaran.runtime.config import NodeConfig
-from trimaran.runtime.identity import Identity, write_identity
-from trimaran.runtime.initial_cluster import checked_initial_cluster
-from trimaran.runtime.stores import Stores, open_stores
+from trimaran.runtime.base.config import NodeConfig
+from trimaran.runtime.cluster.initial_cluster import checked_initial_cluster
+from trimaran.runtime.storage.identity import Identity, write_identity
+from trimaran.runtime.storage.stores import Stores, open_stores
 from trimaran.state import cluster_version, membership, meta, times
 from trimaran.state.dump import DumpError
 from trimaran.state.entry import SINCE, Kind

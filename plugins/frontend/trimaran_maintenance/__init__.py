@@ -29,12 +29,12 @@ from trimaran.api.messages import (
     StatusRequest,
     StatusResponse,
 )
-from trimaran.member.peer_rpc import PeerMethod
+from trimaran.member.base.steps import Steps
+from trimaran.member.parts.peer_rpc_codec import PeerMethod
+from trimaran.member.parts.replication import MOVING_LEADER
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.pipeline import Handler, Pipeline
-from trimaran.member.replication import MOVING_LEADER
 from trimaran.member.services.base import reply_now, run_for, when_current
-from trimaran.member.steps import Steps
 from trimaran.member.waits import compacted, later
 from trimaran.mvcc.hash import extend_hash
 from trimaran.order import Consensus

@@ -21,14 +21,14 @@ from trimaran.api.policy import Action, Verb
 from trimaran.api.rpc_spec import RpcSpec
 from trimaran.api.wire import varint
 from trimaran.hooks.storage import StateSnapshot, StorageError
+from trimaran.member.base.steps import Steps
 from trimaran.member.member import Member
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.pipeline import Pipeline
 from trimaran.member.services.base import run_for
-from trimaran.member.steps import Steps
 from trimaran.member.waits import current, later
 from trimaran.order import Entry, EntryKind
-from trimaran.runtime.spool import write_dump
+from trimaran.runtime.storage.spool import write_dump
 from trimaran.state import meta
 from trimaran.state.entry import decode_entry
 from trimaran_maintenance import recent_entries

@@ -17,8 +17,8 @@ from trimaran.api import errors
 from trimaran.api.call import Access, OnLearners
 from trimaran.api.errors import ApiError
 from trimaran.api.rpc_spec import RpcSpec
-from trimaran.member.peer_rpc import PeerMethod
-from trimaran.member.peer_rpcs import Done, UnsupportedPeerRpc
+from trimaran.member.parts.peer_rpc_codec import PeerMethod
+from trimaran.member.parts.peer_rpcs import Done, UnsupportedPeerRpc
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.pipeline import Pipeline
 from trimaran_maintenance.store_port import StorePort

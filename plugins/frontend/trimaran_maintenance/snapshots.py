@@ -6,11 +6,11 @@ import hashlib
 
 from trimaran.api import errors
 from trimaran.api.messages import SnapshotResponse
+from trimaran.member.base.steps import Resume, Steps
 from trimaran.member.member import Member
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.services.base import writable
-from trimaran.member.steps import Resume, Steps
-from trimaran.runtime.spool import WriteSnapshot
+from trimaran.runtime.storage.spool import WriteSnapshot
 from trimaran_maintenance.store_port import SnapshotFile, StorePort
 
 #: Bytes of one SnapshotResponse; etcd's snapshotSendBufferSize.

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
-from trimaran.runtime.spool import WriteSnapshot
-from trimaran.runtime.wrappers import Wrappers
+from trimaran.runtime.storage.spool import WriteSnapshot
+from trimaran.runtime.storage.wrappers import Wrappers
 
 #: Passed to `done` if the work failed; the text is a readable message.
 Failure = Exception

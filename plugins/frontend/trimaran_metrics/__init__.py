@@ -20,7 +20,7 @@ from trimaran.build import running_build
 from trimaran.metrics.family import Family, FamilyKind, Sample, counter, gauge, histogram, labelled, named
 from trimaran.metrics.peer import PeerMetrics
 from trimaran.mvcc.values import UNLIMITED
-from trimaran.runtime.peer import QUEUE_MESSAGES_MAX
+from trimaran.runtime.links.peer import QUEUE_MESSAGES_MAX
 from trimaran_support.log_output import dropped_lines
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from typing import Final
 
 from trimaran.hooks.activity import log_text
 from trimaran.hooks.log import Logger
-from trimaran.member.activity import LOG_WRITE
+from trimaran.member.base.activity import LOG_WRITE
 from trimaran.member.pipeline.call import ServedCall
 
 #: Minimum time between two warnings of one kind.

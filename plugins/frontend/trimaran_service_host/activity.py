@@ -11,17 +11,17 @@ from trimaran.api import errors
 from trimaran.api.errors import ApiError
 from trimaran.api.wire import lineage
 from trimaran.hooks.activity import FinishedCall, MemberHandler, OpenConnection, OpenLease, OpenWatch
-from trimaran.member.activity import Listener
+from trimaran.member.base.activity import Listener
+from trimaran.member.base.steps import Resume, Steps
 from trimaran.member.broadcast import ask_all
 from trimaran.member.member import Member
-from trimaran.member.peer_rpc import PeerMethod
+from trimaran.member.parts.peer_rpc_codec import PeerMethod
 from trimaran.member.services.watch import ServedWatch
-from trimaran.member.steps import Resume, Steps
 from trimaran.member.waits import later, serve_peers
 from trimaran.metrics.family import Family
 from trimaran.mvcc.matching import State
-from trimaran.runtime.config import NodeConfig
-from trimaran.runtime.system import SYSTEM
+from trimaran.runtime.base.config import NodeConfig
+from trimaran.runtime.base.system import SYSTEM
 
 #: The link between members allows at least this much.
 MESSAGE_BYTES_MAX: Final = 3 * 1024 * 1024

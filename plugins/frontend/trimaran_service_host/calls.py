@@ -23,10 +23,10 @@ from trimaran.api.policy import Action, Explanation, Principal, Verb
 from trimaran.api.rpc_spec import RpcSpec
 from trimaran.api.services import RPCS, SPECS
 from trimaran.hooks.services import ServiceMethod, Waiting
+from trimaran.member.base.steps import Future, Resume, Steps
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.pipeline import Handler
 from trimaran.member.services.base import run_for, writable
-from trimaran.member.steps import Future, Resume, Steps
 from trimaran.member.waits import later
 from trimaran.mvcc.watch import Watcher
 from trimaran_service_host.activity import ask_members, check_size

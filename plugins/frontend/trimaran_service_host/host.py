@@ -9,14 +9,14 @@ from trimaran.hooks.loader import PluginError, Plugins
 from trimaran.hooks.log import Logger
 from trimaran.hooks.services import ServiceMethod
 from trimaran.member.pipeline.pipeline import Pipeline
-from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.base.config import NodeConfig
 from trimaran_service_host.activity import NodeActivity
 from trimaran_service_host.calls import hosted
 from trimaran_service_host.opening import open_services
 
 
 class ServiceHost:
-    """Implements trimaran.runtime.services.Services. Opens the configured plugins, and raises PluginError."""
+    """Implements trimaran.runtime.hosting.services.Services. Opens the configured plugins, and raises PluginError."""
 
     def __init__(self, config: NodeConfig, plugins: Plugins, log: Logger) -> None:
         activity = NodeActivity(config)

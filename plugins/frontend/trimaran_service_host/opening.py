@@ -13,7 +13,7 @@ from trimaran.api.call import Access, OnLearners
 from trimaran.hooks.loader import PluginError, Plugins, make_options
 from trimaran.hooks.log import Logger
 from trimaran.hooks.services import ServiceMethod, ServicesOptions
-from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.base.config import NodeConfig
 from trimaran_service_host.activity import NodeActivity
 
 _PATH: Final = re.compile(r"/[\w.]+/\w+", re.ASCII)

@@ -18,8 +18,8 @@ import trio
 from trimaran.api.errors import ApiError, NotRecording
 from trimaran.api.policy import Event, Observer, Outcome
 from trimaran.hooks.log import Logger
-from trimaran.runtime.policy import Arrive
-from trimaran.runtime.system import SYSTEM
+from trimaran.runtime.base.system import SYSTEM
+from trimaran.runtime.hosting.policy import Arrive
 
 #: Events, and bytes of their requests, that may wait. A required observer's queue then still takes the writes in
 #: flight, and as many other events again.
@@ -35,7 +35,7 @@ _ALWAYS: Final = (Outcome.DENIED, Outcome.REJECTED)
 
 
 class ObserverQueues:
-    """Implements trimaran.runtime.policy.ObserverHost."""
+    """Implements trimaran.runtime.hosting.policy.ObserverHost."""
 
     def __init__(self) -> None:
         self._queues: list[ObserverQueue] = []

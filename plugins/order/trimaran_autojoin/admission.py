@@ -13,12 +13,12 @@ from trimaran.api.checks import peer_urls
 from trimaran.api.errors import ApiError, LeaderChanged
 from trimaran.api.learner_policy import MANUAL, LearnerMode, LearnerPolicy
 from trimaran.hooks.transport import KnownPeer, canonical, scheme_of
+from trimaran.member.base.steps import Steps, Wait, run
 from trimaran.member.member import Member
-from trimaran.member.peer_rpc import PeerMethod
+from trimaran.member.parts.peer_rpc_codec import PeerMethod
 from trimaran.member.services.cluster import Reconfiguration
-from trimaran.member.steps import Steps, Wait, run
 from trimaran.member.waits import called_at_leader, serve_peers
-from trimaran.runtime.join import encode_roster
+from trimaran.runtime.cluster.join import encode_roster
 from trimaran.state.membership import ChangeKind, MemberChange, MemberInfo, member_id
 from trimaran_autojoin.protocol import JoinRequest, JoinResponse, Standing
 

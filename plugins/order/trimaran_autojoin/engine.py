@@ -14,19 +14,19 @@ from trimaran.api.learner_policy import MANUAL
 from trimaran.hooks.log import Logger
 from trimaran.hooks.storage import LogContents
 from trimaran.hooks.transport import Link, LinkError
-from trimaran.member.steps import Steps, run
+from trimaran.member.base.steps import Steps, run
 from trimaran.order import HardState
-from trimaran.runtime.config import AUTO, ConfigError, NodeConfig
-from trimaran.runtime.engine import EngineOwner, Resources
-from trimaran.runtime.exchange import Exchange
-from trimaran.runtime.greeting import Greeting, OutdatedError, Purpose, RemovedError
-from trimaran.runtime.identity import is_marked_removed, mark_removed, read_identity
-from trimaran.runtime.initial_cluster import checked_initial_cluster
-from trimaran.runtime.join import Place
-from trimaran.runtime.peer import REDIAL_MAX_S
-from trimaran.runtime.peers import Peers
-from trimaran.runtime.start import ConsensusEngine, check_empty
-from trimaran.runtime.stores import Stores, StoreWork
+from trimaran.runtime.base.config import AUTO, ConfigError, NodeConfig
+from trimaran.runtime.cluster.engine import EngineOwner, Resources
+from trimaran.runtime.cluster.exchange import Exchange
+from trimaran.runtime.cluster.initial_cluster import checked_initial_cluster
+from trimaran.runtime.cluster.join import Place
+from trimaran.runtime.cluster.start import ConsensusEngine, check_empty
+from trimaran.runtime.links.greeting import Greeting, OutdatedError, Purpose, RemovedError
+from trimaran.runtime.links.peer import REDIAL_MAX_S
+from trimaran.runtime.links.peers import Peers
+from trimaran.runtime.storage.identity import is_marked_removed, mark_removed, read_identity
+from trimaran.runtime.storage.stores import Stores, StoreWork
 from trimaran.state import membership
 from trimaran.state.cluster_version import objection
 from trimaran.state.membership import MemberInfo

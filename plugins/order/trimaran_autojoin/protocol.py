@@ -12,8 +12,8 @@ from collections.abc import Mapping, Sequence
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from trimaran.runtime.join import Place, decode_roster
-from trimaran.runtime.peer import REDIAL_MAX_S
+from trimaran.runtime.cluster.join import Place, decode_roster
+from trimaran.runtime.links.peer import REDIAL_MAX_S
 from trimaran.state.membership import cluster_id, initial_members
 
 #: How long a newcomer listens before it agrees to bootstrap a cluster. Running members dial it several times meanwhile.

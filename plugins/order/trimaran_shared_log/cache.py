@@ -29,9 +29,9 @@ from trimaran.hooks.storage import (
 from trimaran.hooks.wrapper import ForwardingSnapshot, ForwardingState
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision
-from trimaran.runtime.checked_state import CheckedState
-from trimaran.runtime.config import ConfigError, NodeConfig
-from trimaran.runtime.stores import Stores, storage_options
+from trimaran.runtime.base.config import ConfigError, NodeConfig
+from trimaran.runtime.storage.checked_state import CheckedState
+from trimaran.runtime.storage.stores import Stores, storage_options
 from trimaran.state import meta
 from trimaran_shared_log.cache_directory import CacheDirectory
 from trimaran_shared_log.progress import Progress, decode_progress

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Protocol
 
 from trimaran.hooks.order import AskableLog, PendingCall, SharedLog, View
-from trimaran.runtime.jobs import Jobs
+from trimaran.runtime.base.jobs import Jobs
 
 
 class Poller(Protocol):

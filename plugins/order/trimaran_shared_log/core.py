@@ -30,7 +30,7 @@ from trimaran.hooks.order import (
     chain_of,
 )
 from trimaran.hooks.storage import StateSnapshot, StorageCorruptError
-from trimaran.member.config import MemberConfig
+from trimaran.member.base.config import MemberConfig
 from trimaran.metrics.histogram import Histogram
 from trimaran.order import (
     UNKNOWN,
@@ -47,8 +47,8 @@ from trimaran.order import (
     SnapshotMeta,
     SoftState,
 )
-from trimaran.runtime.jobs import Jobs
-from trimaran.runtime.wrappers import NO_WRAPPERS, Wrappers
+from trimaran.runtime.base.jobs import Jobs
+from trimaran.runtime.storage.wrappers import NO_WRAPPERS, Wrappers
 from trimaran_shared_log.appender import GATHER_THRESHOLD, Appender, MarkRandomness
 from trimaran_shared_log.backoff import Backoff
 from trimaran_shared_log.batch import decode_batch

@@ -16,11 +16,11 @@ from trimaran.api.messages import MemberRemoveRequest
 from trimaran.hooks.log import Logger
 from trimaran.hooks.order import AwayError, Position, SharedLogError
 from trimaran.hooks.storage import StateSnapshot
+from trimaran.member.duties.write_monitor import propose_nothing
 from trimaran.member.member import Member
-from trimaran.member.peer_rpc import PeerRpc, decode_peer_message
-from trimaran.member.write_monitor import propose_nothing
+from trimaran.member.parts.peer_rpc_codec import PeerRpc, decode_peer_message
 from trimaran.order import Message, SnapshotMeta
-from trimaran.runtime.stores import StoreWork
+from trimaran.runtime.storage.stores import StoreWork
 from trimaran.state.entry import Kind
 from trimaran.state.machine import ApplyResult
 from trimaran.state.membership import Membership

@@ -9,7 +9,7 @@ from trimaran.state.machine import Machine
 
 
 class RemoteLog:
-    """Implements trimaran.member.replication.Replication."""
+    """Implements trimaran.member.parts.replication.Replication."""
 
     publish_kind = Kind.ARRIVE
     is_disk_low = False

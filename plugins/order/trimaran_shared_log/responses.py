@@ -8,7 +8,7 @@ from selectors import EVENT_READ, DefaultSelector
 import trio
 
 from trimaran.hooks.order import PendingCall, View
-from trimaran.runtime.worker import Arrivals
+from trimaran.runtime.base.worker import Arrivals
 
 
 class SocketPoller:

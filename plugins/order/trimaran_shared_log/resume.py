@@ -11,9 +11,9 @@ from typing import Final
 from trimaran.hooks.log import Logger
 from trimaran.hooks.order import SharedLogError, View
 from trimaran.hooks.storage import StorageError
-from trimaran.runtime.engine import EngineOwner
-from trimaran.runtime.start import load_machine
-from trimaran.runtime.stores import Stores
+from trimaran.runtime.cluster.engine import EngineOwner
+from trimaran.runtime.cluster.start import load_machine
+from trimaran.runtime.storage.stores import Stores
 from trimaran.state.machine import Machine
 from trimaran_shared_log.cache import StateCache
 from trimaran_shared_log.progress import Progress, objection

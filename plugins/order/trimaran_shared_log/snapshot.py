@@ -11,7 +11,7 @@ from typing import BinaryIO, Final, NamedTuple
 from trimaran.failures import reason_of
 from trimaran.hooks.order import Position, SharedLog
 from trimaran.hooks.storage import StateSnapshot, StorageError
-from trimaran.runtime.wrappers import NO_WRAPPERS, Wrappers
+from trimaran.runtime.storage.wrappers import NO_WRAPPERS, Wrappers
 from trimaran.state.dump import dump
 from trimaran_shared_log.progress import Progress
 

@@ -21,15 +21,15 @@ from trimaran.hooks.order import AwayError, Position, SharedLog, SharedLogError,
 from trimaran.member.member import Member
 from trimaran.metrics.family import Family, counter, histogram
 from trimaran.order import ConfState, SnapshotMeta
-from trimaran.runtime.config import NEW, NodeConfig
-from trimaran.runtime.engine import EngineOwner, Resources
-from trimaran.runtime.install import replace_state
-from trimaran.runtime.jobs import StoreJobs
-from trimaran.runtime.start import load_machine, start_member
-from trimaran.runtime.stores import Stores, StoreWork, value_cache_limit
-from trimaran.runtime.system import SYSTEM
-from trimaran.runtime.worker import Worker
-from trimaran.runtime.wrappers import NO_WRAPPERS, Wrappers
+from trimaran.runtime.base.config import NEW, NodeConfig
+from trimaran.runtime.base.jobs import StoreJobs
+from trimaran.runtime.base.system import SYSTEM
+from trimaran.runtime.base.worker import Worker
+from trimaran.runtime.cluster.engine import EngineOwner, Resources
+from trimaran.runtime.cluster.start import load_machine, start_member
+from trimaran.runtime.storage.install import replace_state
+from trimaran.runtime.storage.stores import Stores, StoreWork, value_cache_limit
+from trimaran.runtime.storage.wrappers import NO_WRAPPERS, Wrappers
 from trimaran.state.dump import MAGIC, dump
 from trimaran.state.machine import Machine
 from trimaran_shared_log.cache import StateCache
@@ -49,7 +49,7 @@ _AGAIN_S = 1.0
 
 
 class SharedLogEngine:
-    """Implements trimaran.runtime.engine.Engine. The kernel finds it by its entry point."""
+    """Implements trimaran.runtime.cluster.engine.Engine. The kernel finds it by its entry point."""
 
     stores_data = False
     stall_advice = "`order_not_reached` names the cause"

@@ -12,16 +12,16 @@ from trimaran.hooks.loader import KINDS, Plugins, installed, make_options
 from trimaran.hooks.log import Logger
 from trimaran.hooks.pages import PagesOptions
 from trimaran.hooks.transport import KnownPeer
-from trimaran.runtime.auth import open_plugins, token_setting
-from trimaran.runtime.config import AUTH_CALLERS, AUTH_PASSWORDS, AUTH_TOKENS, AUTO, RBAC, NodeConfig
-from trimaran.runtime.identity import read_identity
-from trimaran.runtime.initial_cluster import checked_initial_cluster
+from trimaran.runtime.base.config import AUTH_CALLERS, AUTH_PASSWORDS, AUTH_TOKENS, AUTO, RBAC, NodeConfig
+from trimaran.runtime.cluster.initial_cluster import checked_initial_cluster
+from trimaran.runtime.hosting.auth import open_plugins, token_setting
+from trimaran.runtime.hosting.policy import open_policies
+from trimaran.runtime.hosting.services import open_service_host
+from trimaran.runtime.links.peers import Peers
 from trimaran.runtime.node import SELF_SIGNED, TASKS
-from trimaran.runtime.peers import Peers
-from trimaran.runtime.policy import open_policies
-from trimaran.runtime.services import open_service_host
-from trimaran.runtime.stores import storage_plugins
-from trimaran.runtime.wrappers import open_wrappers
+from trimaran.runtime.storage.identity import read_identity
+from trimaran.runtime.storage.stores import storage_plugins
+from trimaran.runtime.storage.wrappers import open_wrappers
 
 _KINDS: Final = {kind.name: kind for kind in KINDS}
 #: A member may start without these defaults if they cannot be opened.

@@ -25,7 +25,7 @@ from trimaran.hooks.transport import PeerTlsFiles
 if TYPE_CHECKING:
     from cryptography import x509
 
-    from trimaran.runtime.config import NodeConfig
+    from trimaran.runtime.base.config import NodeConfig
 
 
 def add_certificates(config: NodeConfig) -> NodeConfig:

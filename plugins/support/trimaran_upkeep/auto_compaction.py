@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from trimaran.api.errors import Compacted
 from trimaran.api.messages import CompactionRequest
-from trimaran.member.config import AutoCompactionMode
+from trimaran.member.base.config import AutoCompactionMode
 from trimaran.state.entry import Kind
 
 if TYPE_CHECKING:

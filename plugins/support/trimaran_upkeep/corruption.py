@@ -19,10 +19,10 @@ from weakref import WeakKeyDictionary
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
 from trimaran.api.messages import AlarmRequest, AlarmType, HashKVResponse
-from trimaran.member.peer_rpc import PeerMethod
+from trimaran.member.base.steps import Future, Resume, Steps, Wait, run
+from trimaran.member.base.timers import Timer
+from trimaran.member.parts.peer_rpc_codec import PeerMethod
 from trimaran.member.services.base import run_slices
-from trimaran.member.steps import Future, Resume, Steps, Wait, run
-from trimaran.member.timers import Timer
 from trimaran.member.waits import installed, later, proposal, serve_peers
 from trimaran.mvcc.errors import CompactedRevision, FutureRevision, StoreReplaced
 from trimaran.mvcc.hash import HashKV

@@ -5,10 +5,10 @@ from __future__ import annotations
 from functools import partial
 
 from trimaran.hooks.log import Logger
+from trimaran.member.duties.version_keeper import VersionKeeper
 from trimaran.member.member import Member
-from trimaran.member.version_keeper import VersionKeeper
 from trimaran.runtime.failure import SPLIT_ADVICE
-from trimaran.runtime.upkeep import Duty
+from trimaran.runtime.hosting.upkeep import Duty
 from trimaran_upkeep import auto_compaction, reach, space_alarm
 from trimaran_upkeep.corruption import CorruptionCheck
 from trimaran_upkeep.promotion import Promoter

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from trimaran.api.errors import ApiError
 from trimaran.api.learner_policy import LearnerMode
-from trimaran.member.peer_rpc import PeerMethod
+from trimaran.member.parts.peer_rpc_codec import PeerMethod
 from trimaran.order import ProgressStatus
 from trimaran.state.membership import ChangeKind, MemberChange, MemberInfo
 

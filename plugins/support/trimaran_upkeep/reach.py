@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from functools import partial
 
+from trimaran.member.base.steps import Steps, run
 from trimaran.member.broadcast import ask_all
 from trimaran.member.member import Member
-from trimaran.member.peer_rpc import PeerMethod
-from trimaran.member.steps import Steps, run
+from trimaran.member.parts.peer_rpc_codec import PeerMethod
 from trimaran.member.waits import later, serve_peers
 from trimaran.order import Consensus
 

@@ -11,10 +11,10 @@ from functools import partial
 from typing import Final
 
 from trimaran.hooks.storage import StoreSize, reclaim
+from trimaran.member.duties.write_monitor import propose_nothing
 from trimaran.member.member import Member
-from trimaran.member.write_monitor import propose_nothing
-from trimaran.runtime.jobs import StoreJobs
-from trimaran.runtime.stores import StoreWork
+from trimaran.runtime.base.jobs import StoreJobs
+from trimaran.runtime.storage.stores import StoreWork
 
 _MIB: Final = 1024 * 1024
 _INTERVAL_S: Final = 1.0

@@ -8,14 +8,14 @@ import trio
 
 from trimaran.failures import StartupError
 from trimaran.hooks.storage import StorageCorruptError, StorageError
-from trimaran.member.steps import Wait
-from trimaran.member.write_monitor import NOTHING
+from trimaran.member.base.steps import Wait
+from trimaran.member.duties.write_monitor import NOTHING
 from trimaran.mvcc.errors import MissingRecord
-from trimaran.runtime.engine import Resources
+from trimaran.runtime.base.waiting import wait_for
+from trimaran.runtime.cluster.engine import Resources
 from trimaran.runtime.failure import SPLIT_ADVICE
-from trimaran.runtime.persistence import Persistence
-from trimaran.runtime.spool import Spool
-from trimaran.runtime.waiting import wait_for
+from trimaran.runtime.storage.persistence import Persistence
+from trimaran.runtime.storage.spool import Spool
 from trimaran_upkeep.corruption import Outvoted
 
 if TYPE_CHECKING:

@@ -22,17 +22,17 @@ from trimaran.hooks.storage import (
 )
 from trimaran.hooks.transport import LinkError
 from trimaran.order import SnapshotMeta
-from trimaran.runtime.engine import Resources
+from trimaran.runtime.cluster.engine import Resources
+from trimaran.runtime.cluster.join import ask_each_member
 from trimaran.runtime.failure import SPLIT_ADVICE
-from trimaran.runtime.identity import REPLACE_ADVICE, Identity
-from trimaran.runtime.install import holds, read_state
-from trimaran.runtime.join import ask_each_member
-from trimaran.runtime.repair_files import (
+from trimaran.runtime.storage.identity import REPLACE_ADVICE, Identity
+from trimaran.runtime.storage.install import holds, read_state
+from trimaran.runtime.storage.repair_files import (
     has_repair_begun,
     mark_repairing,
     read_peers,
 )
-from trimaran.runtime.spool import IncomingFile, Spool
+from trimaran.runtime.storage.spool import IncomingFile, Spool
 from trimaran.state import meta
 from trimaran.state.dump import DumpError
 from trimaran.state.membership import MemberInfo

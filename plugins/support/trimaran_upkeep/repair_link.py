@@ -16,14 +16,14 @@ import trio
 
 from trimaran.hooks.storage import StateSnapshot, StorageError
 from trimaran.hooks.transport import Link, LinkError
+from trimaran.member.base.steps import Future
 from trimaran.member.member import Member
-from trimaran.member.steps import Future
 from trimaran.order import ConfState, SnapshotMeta
-from trimaran.runtime import transfer
-from trimaran.runtime.spool import IncomingFile, Spool, SpooledSnapshot, write_dump
-from trimaran.runtime.stores import StoreWork
-from trimaran.runtime.waiting import wait_for
-from trimaran.runtime.worker import Worker
+from trimaran.runtime.base.waiting import wait_for
+from trimaran.runtime.base.worker import Worker
+from trimaran.runtime.cluster import transfer
+from trimaran.runtime.storage.spool import IncomingFile, Spool, SpooledSnapshot, write_dump
+from trimaran.runtime.storage.stores import StoreWork
 from trimaran_upkeep.corruption import is_blamed
 
 _REQUEST: Final = Struct(">Q")

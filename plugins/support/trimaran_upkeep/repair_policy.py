@@ -23,13 +23,13 @@ from trimaran.hooks.storage import (
     StorageUnrecognizedError,
 )
 from trimaran.hooks.transport import LinkError
-from trimaran.runtime.config import AUTO
-from trimaran.runtime.engine import Resources
+from trimaran.runtime.base.config import AUTO
+from trimaran.runtime.cluster.engine import Resources
+from trimaran.runtime.cluster.repair import interrupted_repair
 from trimaran.runtime.failure import NodeError, NodeRemovedError
-from trimaran.runtime.greeting import DataLostError, OutdatedError, RemovedError
-from trimaran.runtime.identity import REPLACE_ADVICE, Identity, mark_removed, read_identity, read_incarnation
-from trimaran.runtime.repair import interrupted_repair
-from trimaran.runtime.repair_files import has_repair_begun, unmark_repairing
+from trimaran.runtime.links.greeting import DataLostError, OutdatedError, RemovedError
+from trimaran.runtime.storage.identity import REPLACE_ADVICE, Identity, mark_removed, read_identity, read_incarnation
+from trimaran.runtime.storage.repair_files import has_repair_begun, unmark_repairing
 from trimaran_upkeep.recovery import NO_REPAIR_ADVICE, REPAIR_ADVICE, RESTORE_ADVICE
 from trimaran_upkeep.repair import FetchedState, Repair
 from trimaran_upkeep.repair_link import SilentSourceError
@@ -59,7 +59,7 @@ def delay_s(recent_repairs: int) -> float:
 
 
 class Repairs:
-    """Implements trimaran.runtime.engine.Repairs. The kernel finds it by its entry point."""
+    """Implements trimaran.runtime.cluster.engine.Repairs. The kernel finds it by its entry point."""
 
     def __init__(self, resources: Resources) -> None:
         self._resources = resources

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from trimaran.api.messages import AlarmRequest, AlarmType
-from trimaran.member.steps import Steps, run
+from trimaran.member.base.steps import Steps, run
 from trimaran.member.waits import later, proposal
 from trimaran.state.entry import Kind
 

@@ -11,9 +11,9 @@ from functools import partial
 
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
-from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.base.config import NodeConfig
 from trimaran.runtime.node import Node
-from trimaran.runtime.stores import StoreWork
+from trimaran.runtime.storage.stores import StoreWork
 from trimaran_tasks.host import TaskHost
 from trimaran_tasks.opening import open_all
 

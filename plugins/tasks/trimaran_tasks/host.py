@@ -8,7 +8,7 @@ import trio
 
 from trimaran.metrics.family import Family, FamilyKind, checked_family, labelled
 from trimaran.runtime.node import Node
-from trimaran.runtime.stores import StoreWork
+from trimaran.runtime.storage.stores import StoreWork
 from trimaran_tasks.opening import OpenedTask
 from trimaran_tasks.runner import Runner
 from trimaran_tasks.stalls import Stalls

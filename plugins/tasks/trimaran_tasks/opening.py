@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 from trimaran.hooks.loader import TASKS, PluginError, Plugins, make_options
 from trimaran.hooks.log import Logger
 from trimaran.hooks.tasks import RunsOn, Task, TaskFunction, TaskOptions, TaskPlugin
-from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.base.config import NodeConfig
 
 #: A name is part of a user's name and of an option's path, in which dots are separators.
 _NAME: Final = re.compile(r"[\w-]{1,64}")

@@ -9,7 +9,7 @@ from typing import Final
 import trio
 
 from trimaran.api import errors
-from trimaran.runtime.config import RBAC
+from trimaran.runtime.base.config import RBAC
 from trimaran.runtime.node import Node
 
 #: Errors that say what is wrong without a traceback: they come from the cluster or the network, not from a bug.

@@ -18,7 +18,7 @@ from typing import Final
 import trio
 
 from trimaran.hooks.log import Logger
-from trimaran.runtime.system import SYSTEM
+from trimaran.runtime.base.system import SYSTEM
 
 _FRAMES_SHOWN: Final = 8
 _ADVICE: Final = "the member serves nothing meanwhile: move blocking work to a thread, with trio.to_thread.run_sync"

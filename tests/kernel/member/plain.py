@@ -14,15 +14,15 @@ from trimaran.api.call import StreamHandler
 from trimaran.api.services import RPCS
 from trimaran.hooks.log import QuietLog
 from trimaran.hooks.services import ServicesOptions
-from trimaran.member.config import MemberConfig
-from trimaran.member.log_write import LogWrite
+from trimaran.member.base.config import MemberConfig
 from trimaran.member.member import Member
+from trimaran.member.parts.log_write import LogWrite
 from trimaran.member.pipeline.pipeline import Pipeline
 from trimaran.mvcc.values import UNLIMITED
 from trimaran.raft import Config, ConfState, Entry, HardState, Raft
-from trimaran.runtime.config import NodeConfig
-from trimaran.runtime.services import serve_built_in
-from trimaran.runtime.wrappers import NO_WRAPPERS
+from trimaran.runtime.base.config import NodeConfig
+from trimaran.runtime.hosting.services import serve_built_in
+from trimaran.runtime.storage.wrappers import NO_WRAPPERS
 from trimaran.state.machine import Machine
 from trimaran.state.membership import cluster_id, initial_members
 from trimaran_diagnostics.slow_log import SlowLogOptions

@@ -13,9 +13,9 @@ from typing import Any
 from tests.kernel.member.plain import PlainCall, serve
 from trimaran.api.errors import Stopped
 from trimaran.api.learner_policy import LearnerPolicy
-from trimaran.member.config import MemberConfig
+from trimaran.member.base.config import MemberConfig
 from trimaran.member.member import Member
-from trimaran.member.peer_rpc import PeerRpc, decode_peer_message
+from trimaran.member.parts.peer_rpc_codec import PeerRpc, decode_peer_message
 from trimaran.raft import Config, HardState, Message, MessageKind, Raft
 from trimaran.state.entry import Kind
 from trimaran.state.machine import Machine

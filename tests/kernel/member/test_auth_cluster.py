@@ -13,8 +13,8 @@ from tests.kernel.member.plain import PlainCall, serve
 from tests.kernel.member.plain_cluster import PlainCluster, PlainPeer
 from trimaran.api import errors
 from trimaran.api import messages as pb
-from trimaran.member.config import MemberConfig
-from trimaran.member.peer_rpc import PeerMethod, PeerRpc
+from trimaran.member.base.config import MemberConfig
+from trimaran.member.parts.peer_rpc_codec import PeerMethod, PeerRpc
 
 PUT, WATCH = "/etcdserverpb.KV/Put", "/etcdserverpb.Watch/Watch"
 READWRITE = pb.Permission.READWRITE

@@ -18,9 +18,9 @@ from trimaran.api.messages import (
     WatchCreateRequest,
     WatchRequest,
 )
-from trimaran.member import peer_rpcs, reads, replication
-from trimaran.member.config import MemberConfig
-from trimaran.member.peer_rpc import PeerMethod, PeerRpc
+from trimaran.member.base.config import MemberConfig
+from trimaran.member.parts import peer_rpcs, reads, replication
+from trimaran.member.parts.peer_rpc_codec import PeerMethod, PeerRpc
 from trimaran.raft import Message, MessageKind
 
 PUT = "/etcdserverpb.KV/Put"

@@ -8,9 +8,9 @@ from tests.kernel.member.plain_cluster import PlainCluster, PlainPeer
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.messages import AlarmRequest, AlarmType, CompactionRequest, PutRequest, RangeRequest
-from trimaran.member.config import MemberConfig
-from trimaran.member.peer_rpc import PeerMethod, PeerRpc
-from trimaran.member.steps import Steps, run
+from trimaran.member.base.config import MemberConfig
+from trimaran.member.base.steps import Steps, run
+from trimaran.member.parts.peer_rpc_codec import PeerMethod, PeerRpc
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision
 from trimaran.mvcc.store import KeyValueHash

@@ -13,8 +13,8 @@ from trimaran.api.messages import (
     WatchCreateRequest,
     WatchRequest,
 )
-from trimaran.member.config import MemberConfig
-from trimaran.member.peer_rpc import PeerRpc
+from trimaran.member.base.config import MemberConfig
+from trimaran.member.parts.peer_rpc_codec import PeerRpc
 from trimaran.raft import Message, MessageKind
 
 PUT = "/etcdserverpb.KV/Put"

@@ -6,7 +6,7 @@ from tests.kernel.member.plain import PlainMember
 from tests.kernel.member.plain_cluster import PlainCluster
 from trimaran.api import errors
 from trimaran.api.messages import CompactionRequest, LeaseGrantRequest, MemberRemoveRequest, PutRequest
-from trimaran.member.lease_expiry import checkpoint_leases
+from trimaran.member.parts.lease_expiry import checkpoint_leases
 from trimaran.state import meta
 from trimaran.state.cluster_version import Step, encode_version
 from trimaran.state.entry import Kind, encode_expiry, encode_leader_only

@@ -20,8 +20,8 @@ from trimaran.api.messages import (
 )
 from trimaran.api.renewal import parse_renewal
 from trimaran.api.wire import varint
-from trimaran.member.config import MemberConfig
-from trimaran.member.lease_expiry import checkpoint_leases
+from trimaran.member.base.config import MemberConfig
+from trimaran.member.parts.lease_expiry import checkpoint_leases
 from trimaran.state.machine import ApplyResult
 
 GRANT = "/etcdserverpb.Lease/LeaseGrant"

@@ -4,9 +4,9 @@ from random import Random
 
 import pytest
 
-from trimaran.member import replication
-from trimaran.member.config import MemberConfig
-from trimaran.member.replication import LocalLog
+from trimaran.member.base.config import MemberConfig
+from trimaran.member.parts import replication
+from trimaran.member.parts.replication import LocalLog
 from trimaran.order import ConfState, HardState
 from trimaran.raft import Config, Message, MessageKind, Raft
 from trimaran.state.machine import Machine

@@ -6,8 +6,8 @@ from tests.kernel.member.plain import PlainMember
 from tests.kernel.member.plain_cluster import PlainCluster
 from trimaran.api import errors
 from trimaran.api import messages as pb
-from trimaran.member import applier
-from trimaran.member.config import MemberConfig
+from trimaran.member.base.config import MemberConfig
+from trimaran.member.parts import applier
 from trimaran.mvcc.hash import hash_kv
 from trimaran.mvcc.values import UNLIMITED
 from trimaran.order import EntryKind

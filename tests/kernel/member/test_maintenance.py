@@ -26,8 +26,8 @@ from trimaran.api.messages import (
     SnapshotRequest,
     StatusRequest,
 )
-from trimaran.member.config import MemberConfig
-from trimaran.runtime.wrappers import NO_WRAPPERS
+from trimaran.member.base.config import MemberConfig
+from trimaran.runtime.storage.wrappers import NO_WRAPPERS
 from trimaran.state.version import VERSIONS
 
 PUT = "/etcdserverpb.KV/Put"

@@ -18,8 +18,8 @@ from trimaran.api.messages import (
     StatusRequest,
 )
 from trimaran.member import member as member_module
-from trimaran.member import proposals
-from trimaran.member.config import CATCH_UP_ENTRIES, AutoCompactionMode, MemberConfig
+from trimaran.member.base.config import CATCH_UP_ENTRIES, AutoCompactionMode, MemberConfig
+from trimaran.member.parts import proposals
 from trimaran_upkeep import auto_compaction
 
 PUT = "/etcdserverpb.KV/Put"

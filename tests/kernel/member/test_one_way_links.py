@@ -6,7 +6,7 @@ from tests.kernel.member.plain_cluster import PlainCluster
 from trimaran.api.errors import NoLeader
 from trimaran.api.learner_policy import LearnerMode, LearnerPolicy
 from trimaran.api.messages import MemberAddRequest, PutRequest, WatchCreateRequest, WatchRequest
-from trimaran.member.version_keeper import VersionKeeper
+from trimaran.member.duties.version_keeper import VersionKeeper
 from trimaran_upkeep import reach
 
 PUT = "/etcdserverpb.KV/Put"

@@ -25,9 +25,9 @@ from trimaran.api.messages import (
     WatchProgressRequest,
     WatchRequest,
 )
+from trimaran.member.base.timers import Timers
 from trimaran.member.member import NO_LEADER_ELECTIONS, PIECES_PER_TURN
 from trimaran.member.services import watch as watch_module
-from trimaran.member.timers import Timers
 
 PUT = "/etcdserverpb.KV/Put"
 RANGE = "/etcdserverpb.KV/Range"

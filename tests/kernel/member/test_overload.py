@@ -6,7 +6,7 @@ from tests.kernel.member.plain import PlainCall, PlainMember
 from tests.kernel.member.plain_cluster import PlainCluster
 from trimaran.api import errors
 from trimaran.api import messages as pb
-from trimaran.member import proposals
+from trimaran.member.parts import proposals
 from trimaran.raft import Message, MessageKind
 
 PUT, TXN = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Txn"

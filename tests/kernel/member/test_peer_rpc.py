@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from trimaran.api import errors
-from trimaran.member.peer_rpc import PeerMethod, PeerRpc, decode_peer_message
-from trimaran.member.peer_rpcs import _error
+from trimaran.member.parts.peer_rpc_codec import PeerMethod, PeerRpc, decode_peer_message
+from trimaran.member.parts.peer_rpcs import _error
 from trimaran.raft import Message, MessageKind
 
 IDS = st.integers(1, 2**64 - 1)

@@ -19,7 +19,7 @@ from trimaran.api.messages import (
     RangeRequest,
     StatusRequest,
 )
-from trimaran.member.config import MemberConfig
+from trimaran.member.base.config import MemberConfig
 from trimaran.raft import Message, MessageKind
 
 ADD = "/etcdserverpb.Cluster/MemberAdd"

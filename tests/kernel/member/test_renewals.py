@@ -6,8 +6,8 @@ from tests.kernel.member.plain import PlainMember
 from tests.kernel.member.plain_cluster import PlainCluster
 from trimaran.api import errors
 from trimaran.api import messages as pb
-from trimaran.member.config import MemberConfig
-from trimaran.member.peer_rpc import PeerMethod, PeerRpc
+from trimaran.member.base.config import MemberConfig
+from trimaran.member.parts.peer_rpc_codec import PeerMethod, PeerRpc
 from trimaran.raft import Message, MessageKind
 from trimaran.state.entry import Kind
 

@@ -3,9 +3,9 @@
 from tests.kernel.member.plain_cluster import PlainCluster
 from trimaran.api.errors import RequestTooLarge
 from trimaran.api.messages import LeaseGrantRequest
-from trimaran.member import proposals
-from trimaran.member.config import MemberConfig
-from trimaran.runtime.peers import MESSAGE_BYTES_MAX
+from trimaran.member.base.config import MemberConfig
+from trimaran.member.parts import proposals
+from trimaran.runtime.links.peers import MESSAGE_BYTES_MAX
 from trimaran.state.entry import Kind
 
 

@@ -12,9 +12,9 @@ from trimaran.api.call import Access, InProcess
 from trimaran.hooks.loader import PluginError, Plugins
 from trimaran.hooks.log import QuietLog
 from trimaran.hooks.services import ServiceMethod, ServicesPlugin
-from trimaran.member.config import MemberConfig
+from trimaran.member.base.config import MemberConfig
 from trimaran.mvcc.store import SLICE_KEYS
-from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.base.config import NodeConfig
 from trimaran_service_host.opening import open_services
 
 PATH = "/example.Service/Method"

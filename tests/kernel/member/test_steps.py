@@ -6,8 +6,8 @@ from math import inf
 
 import pytest
 
-from trimaran.member.steps import Resume, Steps, run
-from trimaran.member.timers import Timers
+from trimaran.member.base.steps import Resume, Steps, run
+from trimaran.member.base.timers import Timers
 
 
 def test_steps_run_until_they_wait_and_resume_with_the_value() -> None:

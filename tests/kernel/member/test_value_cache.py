@@ -7,7 +7,7 @@ from tests.plugins.frontend.metrics.scraping import scrape
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.hooks.storage import StorageError
-from trimaran.member.value_reads import SHORT_READS_MAX
+from trimaran.member.parts.value_reads import SHORT_READS_MAX
 from trimaran.mvcc.errors import MissingRecord
 from trimaran.mvcc.values import is_stub
 from trimaran.state.machine import Machine

@@ -11,8 +11,8 @@ from tests.kernel.member.plain_cluster import PlainCluster, PlainPeer
 from trimaran.api import errors
 from trimaran.api.messages import DowngradeRequest, StatusRequest
 from trimaran.api.services import RPCS, highest_level
-from trimaran.member.peer_rpc import PeerMethod, PeerRpc, decode_peer_message
-from trimaran.member.version_keeper import VersionKeeper
+from trimaran.member.duties.version_keeper import VersionKeeper
+from trimaran.member.parts.peer_rpc_codec import PeerMethod, PeerRpc, decode_peer_message
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.raft import Message
 from trimaran.state import entry

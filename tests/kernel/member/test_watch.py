@@ -18,7 +18,7 @@ from trimaran.api.messages import (
     WatchProgressRequest,
     WatchRequest,
 )
-from trimaran.member.config import MemberConfig
+from trimaran.member.base.config import MemberConfig
 
 WATCH = "/etcdserverpb.Watch/Watch"
 PUT = "/etcdserverpb.KV/Put"

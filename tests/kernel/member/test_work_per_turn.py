@@ -7,8 +7,8 @@ from tests.kernel.member.plain import PlainCall, PlainMember
 from trimaran.api import messages as pb
 from trimaran.api.long_message import PART_BYTES
 from trimaran.hooks.wrapper import ForwardingState
+from trimaran.member.base.quota import Semaphore
 from trimaran.member.member import DROPPED_MAX
-from trimaran.member.quota import Semaphore
 from trimaran.mvcc.key_counts import KeyCounts
 from trimaran.mvcc.pending import SLICE_BYTES
 from trimaran.mvcc.store import SLICE_KEYS, SLICE_RECORDS

@@ -4,7 +4,7 @@ import pytest
 
 from tests.kernel.member.plain_cluster import PlainCluster
 from trimaran.api.messages import PutRequest
-from trimaran.member.write_monitor import WriteMonitor
+from trimaran.member.duties.write_monitor import WriteMonitor
 from trimaran.raft import MessageKind
 
 PUT = "/etcdserverpb.KV/Put"

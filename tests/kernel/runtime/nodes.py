@@ -11,7 +11,7 @@ from trimaran.hooks.storage import (
     StoragePlugin,
 )
 from trimaran.raft import Entry, HardState
-from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.base.config import NodeConfig
 
 
 def config(folder: Path, storage: str | StoragePlugin = "sqlite", **settings: Any) -> NodeConfig:

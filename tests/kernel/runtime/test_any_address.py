@@ -7,7 +7,7 @@ import trio
 
 from tests.servers import free_port
 from tests.system.durability.nodes import QUIET
-from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.base.config import NodeConfig
 from trimaran.runtime.node import open_node
 
 

@@ -13,8 +13,8 @@ import trio
 from trimaran.api import errors
 from trimaran.hooks.auth import AuthError, AuthOptions, AuthPlugin, Bearer
 from trimaran.hooks.loader import PluginError
-from trimaran.runtime.auth import AuthProviders, OpenedPlugins, token_setting
-from trimaran.runtime.config import ConfigError, NodeConfig
+from trimaran.runtime.base.config import ConfigError, NodeConfig
+from trimaran.runtime.hosting.auth import AuthProviders, OpenedPlugins, token_setting
 from trimaran_client import open_node
 from trimaran_testing.recording import KeptLog
 from trimaran_users import SIGN_INS_MAX

@@ -13,11 +13,11 @@ from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageForeignError
 from trimaran.hooks.transport import KnownPeer, LinkError
 from trimaran.node import check_plugins
-from trimaran.runtime.config import AUTO, NEW, ConfigError, NodeConfig
-from trimaran.runtime.greeting import Greeting, Purpose
-from trimaran.runtime.identity import mark_removed
+from trimaran.runtime.base.config import AUTO, NEW, ConfigError, NodeConfig
+from trimaran.runtime.links.greeting import Greeting, Purpose
 from trimaran.runtime.node import open_node
-from trimaran.runtime.stores import open_directory
+from trimaran.runtime.storage.identity import mark_removed
+from trimaran.runtime.storage.stores import open_directory
 from trimaran_autojoin.admission import unproved_claim
 from trimaran_autojoin.protocol import JoinRequest, JoinResponse, Standing
 

@@ -13,7 +13,7 @@ from tests.seeds import seeds
 from trimaran.hooks.storage import StorageCorruptError
 from trimaran.hooks.wrapper import ForwardingState
 from trimaran.mvcc.revision import Revision
-from trimaran.runtime.checked_state import CheckedState
+from trimaran.runtime.storage.checked_state import CheckedState
 from trimaran.state.checksum_summary import BUCKET, STORED_SINCE
 from trimaran.state.version import Version
 from trimaran_memory.state import MemoryState

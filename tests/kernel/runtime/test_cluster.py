@@ -20,8 +20,8 @@ from trimaran.api.messages import (
     MemberRemoveRequest,
     RangeRequest,
 )
-from trimaran.member import applier
-from trimaran.runtime.config import ConfigError
+from trimaran.member.parts import applier
+from trimaran.runtime.base.config import ConfigError
 from trimaran.runtime.node import Node, open_node
 from trimaran_testing.cluster import LocalCluster, QuietLog, open_cluster
 

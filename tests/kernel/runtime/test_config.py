@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from trimaran.hooks.frontend import TlsFiles
-from trimaran.member.config import QUOTA_BYTES
-from trimaran.runtime.config import ConfigError, NodeConfig
+from trimaran.member.base.config import QUOTA_BYTES
+from trimaran.runtime.base.config import ConfigError, NodeConfig
 from trimaran_client.embedded.opening import make_config
 
 

@@ -18,11 +18,11 @@ from trimaran.hooks.loader import Plugins, make_options
 from trimaran.hooks.storage import StorageOptions
 from trimaran.hooks.wrapper import Wrapper, WrapperPlugin
 from trimaran.mvcc.batch import WriteBatch
+from trimaran.runtime.base.system import SYSTEM, System
 from trimaran.runtime.node import NodeError, open_node
-from trimaran.runtime.spool import IncomingFile, Spool
-from trimaran.runtime.stores import open_stores
-from trimaran.runtime.system import SYSTEM, System
-from trimaran.runtime.wrappers import Wrappers
+from trimaran.runtime.storage.spool import IncomingFile, Spool
+from trimaran.runtime.storage.stores import open_stores
+from trimaran.runtime.storage.wrappers import Wrappers
 from trimaran_testing.cluster import open_cluster
 from trimaran_testing.recording import KeptLog
 
@@ -227,7 +227,7 @@ def test_member_in_memory_needs_no_temporary_directory(tmp_path, monkeypatch):
         async with open_node(settings(tmp_path, storage="memory"), log=QUIET) as node:
             assert await put(node, b"k")
 
-    monkeypatch.setattr("trimaran.runtime.spool.gettempdir", partial(os.stat, tmp_path / "missing"))
+    monkeypatch.setattr("trimaran.runtime.storage.spool.gettempdir", partial(os.stat, tmp_path / "missing"))
     trio.run(main)
 
 

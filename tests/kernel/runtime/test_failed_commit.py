@@ -6,11 +6,11 @@ from tests.kernel.member.plain import PlainMember
 from trimaran.api.messages import PutRequest
 from trimaran.hooks.storage import StorageError
 from trimaran.hooks.wrapper import ForwardingState
-from trimaran.runtime.jobs import StoreJobs
-from trimaran.runtime.persistence import Persistence
-from trimaran.runtime.spool import Spool
-from trimaran.runtime.stores import StoreWork
-from trimaran.runtime.worker import result_of
+from trimaran.runtime.base.jobs import StoreJobs
+from trimaran.runtime.base.worker import result_of
+from trimaran.runtime.storage.persistence import Persistence
+from trimaran.runtime.storage.spool import Spool
+from trimaran.runtime.storage.stores import StoreWork
 
 
 class FailsOnce(ForwardingState):

@@ -8,8 +8,8 @@ import trio
 from tests.kernel.runtime.nodes import config
 from tests.system.durability.nodes import QUIET
 from trimaran.hooks.storage import StorageForeignError
-from trimaran.runtime.config import ConfigError
-from trimaran.runtime.initial_cluster import as_registered, same_urls
+from trimaran.runtime.base.config import ConfigError
+from trimaran.runtime.cluster.initial_cluster import as_registered, same_urls
 from trimaran.runtime.node import open_node
 from trimaran.state.membership import MemberInfo
 from trimaran_client import open_node as open_embedded

@@ -11,12 +11,12 @@ from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageCorruptError
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.raft import ConfChange, ConfChangeKind, Entry, EntryKind, HardState
-from trimaran.runtime.config import ConfigError
-from trimaran.runtime.greeting import Greeting, GreetingResult, Purpose, check_greeting, decode_greeting
-from trimaran.runtime.identity import Identity, read_identity, write_identity
-from trimaran.runtime.join import Roster, decode_roster, encode_roster, place_in
-from trimaran.runtime.new_cluster import alone
-from trimaran.runtime.stores import open_stores
+from trimaran.runtime.base.config import ConfigError
+from trimaran.runtime.cluster.join import Roster, decode_roster, encode_roster, place_in
+from trimaran.runtime.cluster.new_cluster import alone
+from trimaran.runtime.links.greeting import Greeting, GreetingResult, Purpose, check_greeting, decode_greeting
+from trimaran.runtime.storage.identity import Identity, read_identity, write_identity
+from trimaran.runtime.storage.stores import open_stores
 from trimaran.state.machine import Machine
 from trimaran.state.membership import ChangeKind, MemberChange, MemberInfo, Membership
 from trimaran.state.version import VERSIONS, Version

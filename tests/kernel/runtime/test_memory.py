@@ -7,8 +7,8 @@ import trio
 
 from trimaran.hooks.log import QuietLog
 from trimaran.mvcc.values import UNLIMITED
-from trimaran.runtime.config import NodeConfig
-from trimaran.runtime.memory import ASSUMED_BYTES, memory_bytes
+from trimaran.runtime.base.config import NodeConfig
+from trimaran.runtime.base.memory import ASSUMED_BYTES, memory_bytes
 from trimaran.runtime.node import open_node
 
 MIB = 1024 * 1024

@@ -28,7 +28,7 @@ from trimaran.hooks.storage import (
     StorageOptions,
     StoragePlugin,
 )
-from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.base.config import NodeConfig
 from trimaran.runtime.node import NodeError, open_node
 from trimaran_snapshot.bolt import BoltFile
 from trimaran_snapshot.etcd_database import read_parts

@@ -7,7 +7,7 @@ from typing import BinaryIO
 
 from tests.kernel.raft.network import single
 from trimaran.raft import ConfState, Entry, EntryKind, Message, MessageKind, Raft, SnapshotMeta
-from trimaran.runtime.offers import Offers
+from trimaran.runtime.cluster.offers import Offers
 
 CONF = ConfState((1, 2))
 

@@ -7,7 +7,7 @@ import trio
 
 from trimaran.hooks.loader import PluginError
 from trimaran.hooks.log import QuietLog
-from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.base.config import NodeConfig
 from trimaran.runtime.node import open_node
 
 

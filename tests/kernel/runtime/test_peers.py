@@ -10,10 +10,10 @@ import trio
 from trio.testing import MockClock
 
 from trimaran.hooks.transport import LinkError
-from trimaran.member.peer_rpc import PeerMethod, PeerRpc
+from trimaran.member.parts.peer_rpc_codec import PeerMethod, PeerRpc
 from trimaran.metrics.peer import PeerMetrics
 from trimaran.raft import Message, MessageKind
-from trimaran.runtime.peer import PONG, Lane, Peer, Ponger
+from trimaran.runtime.links.peer import PONG, Lane, Peer, Ponger
 
 
 class Taking:

@@ -9,10 +9,10 @@ from tests.kernel.member.plain import PlainCall, PlainMember
 from tests.mocks import NoneMock
 from trimaran.api import errors
 from trimaran.api.messages import PutRequest
-from trimaran.member.config import MemberConfig
-from trimaran.runtime.jobs import StoreJobs
-from trimaran.runtime.persistence import Persistence
-from trimaran.runtime.signal import Signal
+from trimaran.member.base.config import MemberConfig
+from trimaran.runtime.base.jobs import StoreJobs
+from trimaran.runtime.base.signal import Signal
+from trimaran.runtime.storage.persistence import Persistence
 from trimaran.runtime.turn import Turn
 
 

@@ -12,11 +12,11 @@ from trimaran.api.messages import CompactionRequest, PutRequest
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageError, StoreSize
 from trimaran.hooks.wrapper import ForwardingState
-from trimaran.member.config import MemberConfig
-from trimaran.runtime.jobs import StoreJobs
+from trimaran.member.base.config import MemberConfig
+from trimaran.runtime.base.jobs import StoreJobs
 from trimaran.runtime.node import NodeError, open_node
-from trimaran.runtime.spool import Spool
-from trimaran.runtime.stores import StoreWork
+from trimaran.runtime.storage.spool import Spool
+from trimaran.runtime.storage.stores import StoreWork
 from trimaran_upkeep.reclaim import DEFRAGMENT_USED_BYTES_MAX, Reclaimer
 
 MB = 1_000_000

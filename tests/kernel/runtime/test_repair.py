@@ -14,10 +14,10 @@ from trimaran.api.messages import AlarmRequest, AlarmType, PutRequest
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError
 from trimaran.mvcc.batch import WriteBatch
+from trimaran.runtime.base.system import System
 from trimaran.runtime.node import NodeError, open_node
-from trimaran.runtime.spool import IncomingFile
-from trimaran.runtime.stores import open_directory
-from trimaran.runtime.system import System
+from trimaran.runtime.storage.spool import IncomingFile
+from trimaran.runtime.storage.stores import open_directory
 from trimaran.state import meta
 from trimaran.state.entry import Kind
 from trimaran.state.version import VERSIONS

@@ -13,11 +13,11 @@ from tests.servers import free_port
 from tests.system.durability.nodes import call, put
 from trimaran.api import messages as pb
 from trimaran.hooks.transport import PeerTlsFiles
-from trimaran.runtime import transfer
-from trimaran.runtime.config import EXISTING, NodeConfig
-from trimaran.runtime.greeting import Greeting, Purpose, decode_greeting
-from trimaran.runtime.spool import write_dump
-from trimaran.runtime.system import SYSTEM, System
+from trimaran.runtime.base.config import EXISTING, NodeConfig
+from trimaran.runtime.base.system import SYSTEM, System
+from trimaran.runtime.cluster import transfer
+from trimaran.runtime.links.greeting import Greeting, Purpose, decode_greeting
+from trimaran.runtime.storage.spool import write_dump
 from trimaran_nacl.keys import make_key, url_of
 from trimaran_testing.cluster import LocalCluster, LocalNet, open_cluster
 from trimaran_testing.recording import KeptLog
@@ -134,7 +134,7 @@ def test_leader_has_moved_meanwhile_and_takes_long_to_write_a_snapshot(scheme, t
         while members.cluster.leader.member.consensus.first_index < 30:
             await members.ask_leader("/etcdserverpb.KV/Put", pb.PutRequest(key=b"filler"))
 
-    monkeypatch.setattr("trimaran.runtime.stores.write_dump", write_slowly)
+    monkeypatch.setattr("trimaran.runtime.storage.stores.write_dump", write_slowly)
     returns_after(changes, scheme, tmp_path)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import trio
 import trio.testing
 
-from trimaran.runtime.signal import Signal
+from trimaran.runtime.base.signal import Signal
 
 
 async def _count(signal: Signal, wakes: list[None]) -> None:

@@ -28,8 +28,8 @@ from trimaran.api.messages import (
 from trimaran.hooks.frontend import FrontendOptions, FrontendPlugin, Served
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageError, StorageOptions, StoragePlugin
+from trimaran.runtime.base.worker import Worker
 from trimaran.runtime.node import NodeError, open_node
-from trimaran.runtime.worker import Worker
 
 LOCK = "/v3lockpb.Lock/Lock"
 STOPPED = (int(errors.Stopped.code), errors.Stopped.text)

@@ -14,14 +14,14 @@ from tests.system.durability.nodes import QUIET, put, settings
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import LogContents
 from trimaran.hooks.transport import Link, LinkError
-from trimaran.member.steps import Steps, run
+from trimaran.member.base.steps import Steps, run
 from trimaran.raft import ConfState, Entry, EntryKind, HardState, Message, MessageKind, SnapshotMeta
-from trimaran.runtime import transfer
-from trimaran.runtime.install import install, settle
+from trimaran.runtime.base.worker import Worker
+from trimaran.runtime.cluster import transfer
 from trimaran.runtime.node import open_node
-from trimaran.runtime.spool import Spool
-from trimaran.runtime.stores import Stores, open_stores
-from trimaran.runtime.worker import Worker
+from trimaran.runtime.storage.install import install, settle
+from trimaran.runtime.storage.spool import Spool
+from trimaran.runtime.storage.stores import Stores, open_stores
 from trimaran.state.dump import dump
 from trimaran.state.machine import Machine
 from trimaran_testing.local import LocalNet

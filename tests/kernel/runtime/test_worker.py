@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from trimaran.runtime import worker as worker_module
-from trimaran.runtime.worker import Worker
+from trimaran.runtime.base import worker as worker_module
+from trimaran.runtime.base.worker import Worker
 
 
 def here(done: list[str], name: str) -> Callable[[], str]:

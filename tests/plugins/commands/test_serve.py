@@ -12,7 +12,7 @@ import click
 import pytest
 from click.testing import CliRunner, Result
 
-from trimaran.runtime.config import DEFAULT_PEER_URL, NodeConfig
+from trimaran.runtime.base.config import DEFAULT_PEER_URL, NodeConfig
 from trimaran_cli import main
 from trimaran_cli.values import parse_duration, parse_retention
 

@@ -21,7 +21,7 @@ from tests.servers import child_environment, running
 from tests.servers import trimaran as server
 from tests.system.cluster.harness import wait_for
 from trimaran.hooks.storage import StorageForeignError
-from trimaran.runtime.config import ConfigError
+from trimaran.runtime.base.config import ConfigError
 from trimaran_settings.logs import make_logger
 from trimaran_support.log_output import BACKLOG_MAX, LogOutput, drain_outputs, dropped_lines
 from trimaran_testing.recording import KeptLog

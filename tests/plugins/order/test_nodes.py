@@ -13,7 +13,7 @@ from tests.plugins.order.memory import ThreadedLog, plugin_over
 from trimaran.api import errors
 from trimaran.failures import failures_of
 from trimaran.hooks.order import AwayError
-from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.base.config import NodeConfig
 from trimaran.runtime.node import NodeError
 from trimaran_client import EmbeddedNode, open_node
 from trimaran_shared_log import start

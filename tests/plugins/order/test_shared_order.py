@@ -12,7 +12,7 @@ import pytest
 
 from tests.mocks import NoneMock
 from trimaran.hooks.order import AwayError, Position, SharedLogError, TrimmedError
-from trimaran.member.config import MemberConfig
+from trimaran.member.base.config import MemberConfig
 from trimaran.order import UNKNOWN, Role
 from trimaran_shared_log.appender import GATHER_THRESHOLD, Appender
 from trimaran_shared_log.backoff import Backoff

@@ -13,7 +13,7 @@ from tests.plugins.order.memory import ThreadedLog, plugin_over
 from trimaran.api.errors import NoLeader, Stopped
 from trimaran.hooks.order import SharedLogError
 from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError, StorageLockedError
-from trimaran.runtime.config import ConfigError
+from trimaran.runtime.base.config import ConfigError
 from trimaran.runtime.node import NodeError
 from trimaran_client import open_node
 from trimaran_encrypted.cipher import new_key

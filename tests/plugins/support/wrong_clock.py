@@ -8,7 +8,7 @@ from unittest.mock import patch
 import trio
 
 from trimaran import open_node_blocking
-from trimaran.runtime.system import SYSTEM
+from trimaran.runtime.base.system import SYSTEM
 
 
 async def _default_system():

@@ -17,7 +17,7 @@ from tests.servers import free_port
 from tests.system.durability.nodes import call, put
 from trimaran.api.messages import MemberUpdateRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
 from trimaran.hooks.transport import PeerTlsFiles
-from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.base.config import NodeConfig
 from trimaran.runtime.node import Node
 from trimaran_nacl.keys import make_key, url_of
 from trimaran_testing.cluster import LocalCluster

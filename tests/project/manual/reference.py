@@ -14,7 +14,7 @@ from tests.project.manual.metrics import metrics
 from tests.project.manual.python_api import defined_in, described, error_table, exported
 from tests.project.manual.settings import plugin_options, settings
 from tests.project.manual.source import documentation, find
-from trimaran.member.config import MemberConfig
+from trimaran.member.base.config import MemberConfig
 
 FOLDER = REPOSITORY / "docs" / "reference"
 COMMAND = "python -m tests.project.manual.reference"

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import TypeVar
 
-from trimaran.runtime.greeting import Purpose, decode_greeting
+from trimaran.runtime.links.greeting import Purpose, decode_greeting
 from trimaran_support.framing import PREFACE
 
 T = TypeVar("T")

@@ -18,7 +18,7 @@ from trimaran.api.messages import (
     RangeRequest,
     SnapshotRequest,
 )
-from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.base.config import NodeConfig
 from trimaran.runtime.node import Node, open_node
 from trimaran.state.dump import dump
 

@@ -16,7 +16,7 @@ from trimaran.disk.datadir import open_data_dir
 from trimaran.hooks.storage import LogContents
 from trimaran.mvcc.revision import Revision
 from trimaran.raft import Entry, EntryKind, HardState
-from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.base.config import NodeConfig
 from trimaran.state.entry import Kind, encode_entry
 from trimaran_cli import main
 from trimaran_segments.format import HEADER_BYTES

@@ -25,7 +25,7 @@ from tests.system.cluster.harness import cluster_of
 from tests.system.durability.etcd_files import ROOT, fill, observe
 from trimaran.hooks.loader import Plugins
 from trimaran.mvcc.store import KeyValueHash
-from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.base.config import NodeConfig
 from trimaran.state.leases import Lessor
 from trimaran_cli import main
 from trimaran_cli.migration.cutover import MigrationProgress

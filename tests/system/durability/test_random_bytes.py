@@ -12,7 +12,7 @@ from tests.kernel.runtime.contents import by_reads, by_snapshot, commit, record
 from tests.seeds import fault_seed
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageCorruptError, StorageForeignError, StorageOptions
-from trimaran.runtime.checked_state import CheckedState
+from trimaran.runtime.storage.checked_state import CheckedState
 from trimaran.state.checksum_summary import STORED_SINCE
 
 SEED = fault_seed()

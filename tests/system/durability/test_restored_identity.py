@@ -15,7 +15,7 @@ from trimaran.disk.datadir import open_data_dir
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageForeignError
 from trimaran.order import Entry, EntryKind
-from trimaran.runtime.identity import read_identity
+from trimaran.runtime.storage.identity import read_identity
 from trimaran.state.entry import Kind, encode_entry
 from trimaran_backup.recovery import Target, restore_archive
 from trimaran_cli import main

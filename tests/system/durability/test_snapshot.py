@@ -453,7 +453,7 @@ def test_status_hash_depends_on_the_content(saved: Saved, disk: Path) -> None:
 
 
 def test_snapshot_in_progress_leaves_no_file_after_a_crash(disk: Path) -> None:
-    """runtime/stores.py, SpooledSnapshot: after a crash no file is left."""
+    """runtime/storage/stores.py, SpooledSnapshot: after a crash no file is left."""
     config = filled(disk / "data")
 
     async def main() -> list[str]:

@@ -25,15 +25,17 @@ from trimaran.api.messages import (
     WatchCreateRequest,
     WatchRequest,
 )
-from trimaran.member import applier, auth_attempts, config, member, peer_rpcs, proposals, reads
+from trimaran.member import auth_attempts, member
+from trimaran.member.base import config
+from trimaran.member.base.quota import FairQuota, Semaphore
+from trimaran.member.base.steps import run
+from trimaran.member.base.timers import CANCELLED_KEPT_MAX, Timers
+from trimaran.member.parts import applier, peer_rpcs, proposals, reads
 from trimaran.member.pipeline import streams
-from trimaran.member.quota import FairQuota, Semaphore
 from trimaran.member.services import auth, lease, maintenance, watch
-from trimaran.member.steps import run
-from trimaran.member.timers import CANCELLED_KEPT_MAX, Timers
 from trimaran.mvcc.store import SLICE_KEYS
-from trimaran.runtime import peer, peers
-from trimaran.runtime.wrappers import NO_WRAPPERS
+from trimaran.runtime.links import peer, peers
+from trimaran.runtime.storage.wrappers import NO_WRAPPERS
 from trimaran_etcd import frontend, http1
 from trimaran_etcd.context import OVERHEAD_BYTES
 from trimaran_etcd.gateway import mapping

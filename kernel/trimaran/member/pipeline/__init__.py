@@ -1,11 +1,13 @@
-"""The path of every request, whichever way it arrives: decode, validate, authorize, admit, handle, observe.
+"""The path of every request: decode, validate, authorize, admit, handle, observe. Start with stages.py.
 
-pipeline.py      the stages of a call with one request; streams.py and watches.py: of each message of a stream
-call.py          a call as its service sees it, and the event at its end
-access.py        one authorization, by the stored roles or by the chain of authorizer plugins
-authorizers.py   that chain; lease_keys.py asks it about many keys
-admission.py     the admission checks
-results.py       validates what both kinds of plugin return
-agreement.py     compares the plugins of members
-port.py          what all of this needs from the runtime
+version.py      the API level that the served RPCs amount to
+report.py       a finished call, for the slow-request log and `top`
+call.py         a call as its service sees it, and the event at its end
+admission.py    runs the admission checks
+stages.py       the sequence of stages, for all kinds of request
+single.py       a call with one request
+streams.py      each message of a stream, such as a lease renewal
+watch_guard.py  authorizes open watches again when permissions change
+watches.py      each new watch
+pipeline.py     the entry of each RPC
 """

@@ -10,10 +10,10 @@ from trimaran.api.errors import ApiError, Canceled, StatusCode, StatusError
 from trimaran.api.keyrange import prefix_range
 from trimaran.api.policy import AdmissionCheck, Delay, Request
 from trimaran.api.spans import Spans
+from trimaran.member.access.port import PolicyPort
+from trimaran.member.access.results import checked_admission
+from trimaran.member.base.steps import Resume, Wait
 from trimaran.member.pipeline.call import ServedCall
-from trimaran.member.pipeline.port import PolicyPort
-from trimaran.member.pipeline.results import checked_admission
-from trimaran.member.steps import Resume, Wait
 
 
 class Check:

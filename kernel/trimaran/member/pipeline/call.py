@@ -20,12 +20,12 @@ from trimaran.api.needs import KeyLists, Needs, new_tuple
 from trimaran.api.policy import Change, Event, Outcome, Principal, Request
 from trimaran.api.rpc_spec import RpcSpec
 from trimaran.api.wire import NUMBER_OCTETS, read_length
-from trimaran.member.activity import CallTimer
+from trimaran.member.access.authorization import AccessControl, Query, authorize
+from trimaran.member.access.port import Observers
+from trimaran.member.base.activity import CallTimer
+from trimaran.member.base.steps import Wait
 from trimaran.member.member import Member
-from trimaran.member.pipeline.access import AccessControl, Query, authorize
-from trimaran.member.pipeline.port import Observers
 from trimaran.member.pipeline.report import CallReport
-from trimaran.member.steps import Wait
 from trimaran.mvcc.txn import WriteTxn
 from trimaran.state.auth import MEMBER, NOBODY, Who
 from trimaran.state.entry import Kind

@@ -17,21 +17,21 @@ from trimaran.api.needs import CALL, Needs
 from trimaran.api.policy import Change, Event, Outcome, Principal, Request
 from trimaran.api.rpc_spec import RpcSpec
 from trimaran.api.services import SPECS
-from trimaran.member.auth import CallerResolver
-from trimaran.member.auth_port import AuthPort, NoProviders
+from trimaran.member.access.auth_port import AuthPort, NoProviders
+from trimaran.member.access.authorization import AccessControl
+from trimaran.member.access.authorizers import Chain, Link
+from trimaran.member.access.callers import CallerResolver
+from trimaran.member.access.port import Observers, PolicyPort
+from trimaran.member.base.quota import FairQuota
+from trimaran.member.base.steps import start
 from trimaran.member.member import Member
-from trimaran.member.pipeline.access import AccessControl
 from trimaran.member.pipeline.admission import Check
-from trimaran.member.pipeline.authorizers import Chain, Link
 from trimaran.member.pipeline.call import KEY_OVERHEAD_BYTES, CallRecord, ServedCall
-from trimaran.member.pipeline.port import Observers, PolicyPort
 from trimaran.member.pipeline.single import SingleRequest, details_of, principal_of
 from trimaran.member.pipeline.stages import Stages, can_skip_stages, validate
 from trimaran.member.pipeline.streams import WAITING_BYTES_ALL_MAX, EndedStream, Messages
+from trimaran.member.pipeline.version import api_version
 from trimaran.member.pipeline.watches import WatchMessages
-from trimaran.member.quota import FairQuota
-from trimaran.member.steps import start
-from trimaran.member.version import api_version
 from trimaran.state.machine import ApplyResult
 
 #: `handle(call, request)` may raise ApiError, which ends the call. If the client sends a stream, it is `handle(call)`, and

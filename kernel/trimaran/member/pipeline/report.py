@@ -8,7 +8,7 @@ from trimaran.api.messages import WatchRequest
 from trimaran.api.put import PutFields
 from trimaran.api.range import RangeFields
 from trimaran.api.transaction import TxnFields
-from trimaran.member.activity import CallTimer, MemberActivity, Waits
+from trimaran.member.base.activity import CallTimer, MemberActivity, Waits
 
 
 class CallReport:

@@ -13,11 +13,11 @@ from trimaran.api.call import Internal
 from trimaran.api.errors import ApiError
 from trimaran.api.needs import Needs
 from trimaran.api.policy import Outcome, Principal, Request
-from trimaran.member.pipeline.access import Query, Ruling
+from trimaran.member.access.authorization import Query, Ruling
+from trimaran.member.base.steps import Resume, Wait
 from trimaran.member.pipeline.admission import Admission
 from trimaran.member.pipeline.call import CallRecord, ServedCall
 from trimaran.member.pipeline.stages import Incoming, Stage
-from trimaran.member.steps import Resume, Wait
 from trimaran.state.entry import Kind
 from trimaran.state.lease_condition import LeaseCondition
 from trimaran.state.leases import digest

@@ -16,11 +16,11 @@ from trimaran.api.call import Internal
 from trimaran.api.errors import ApiError
 from trimaran.api.needs import Needs
 from trimaran.api.policy import Request
-from trimaran.member.pipeline.access import Query, Ruling, authorize
+from trimaran.member.access.authorization import Query, Ruling, authorize
+from trimaran.member.access.port import PolicyPort
+from trimaran.member.base.steps import Steps, Wait
 from trimaran.member.pipeline.admission import Admission, Check
 from trimaran.member.pipeline.call import ServedCall
-from trimaran.member.pipeline.port import PolicyPort
-from trimaran.member.steps import Steps, Wait
 
 
 class Stage(Enum):

@@ -11,11 +11,11 @@ from typing import Any, Final, Protocol
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
 from trimaran.api.policy import Outcome, Request
-from trimaran.member.pipeline.access import Ruling
+from trimaran.member.access.authorization import Ruling
+from trimaran.member.base.quota import FairQuota
+from trimaran.member.base.steps import Wait, start
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.stages import Incoming, Stage, Stages, can_skip_stages, validate
-from trimaran.member.quota import FairQuota
-from trimaran.member.steps import Wait, start
 
 #: Bytes of messages that may wait for a decision, in one stream and in all. Each counts with the overhead.
 WAITING_BYTES_MAX: Final = 4 * 1024 * 1024

@@ -15,10 +15,10 @@ from trimaran.api.call import AsTask, InProcess
 from trimaran.api.errors import ApiError, StatusCode, StatusError
 from trimaran.api.needs import WATCH, Needs
 from trimaran.api.policy import Action, Event, Outcome, Principal, Request
-from trimaran.member.pipeline.authorizers import Verdict
+from trimaran.member.access.authorizers import Verdict
+from trimaran.member.base.steps import Running, Steps, run
+from trimaran.member.base.timers import Timer
 from trimaran.member.pipeline.call import ServedCall
-from trimaran.member.steps import Running, Steps, run
-from trimaran.member.timers import Timer
 from trimaran.mvcc.watch import Watcher
 from trimaran.state.auth import MEMBER, NOBODY, Rights, Who
 from trimaran.state.auth_checks import check_needs
@@ -57,7 +57,7 @@ class WatchService(Protocol):
 
 
 class WatchGuard:
-    """Ends the watches of one stream that are no longer allowed. Implements auth.Guarded."""
+    """Ends the watches of one stream that are no longer allowed. Implements access.callers.Guarded."""
 
     def __init__(self, call: ServedCall, service: WatchService) -> None:
         self._call = call

@@ -7,13 +7,13 @@ from typing import Any, Final
 from trimaran.api.errors import ApiError
 from trimaran.api.needs import Needs
 from trimaran.api.policy import Outcome, Principal, Request
-from trimaran.member.pipeline.access import Ruling
+from trimaran.member.access.authorization import Ruling
+from trimaran.member.base.quota import FairQuota
+from trimaran.member.base.steps import Wait, start
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.stages import Incoming, Stage, Stages
 from trimaran.member.pipeline.streams import Messages
 from trimaran.member.pipeline.watch_guard import WatchGuard, WatchService, observe_watch
-from trimaran.member.quota import FairQuota
-from trimaran.member.steps import Wait, start
 
 _ANONYMOUS: Final = Principal()
 _OUTCOMES: Final = {Stage.AUTHORIZE: Outcome.DENIED, Stage.ADMIT: Outcome.REJECTED}

@@ -1,1 +1,9 @@
-"""The core services of the etcd v3 API. Each module turns calls into proposals, reads and watches of one member."""
+"""The core services of the etcd v3 API. They turn authorized calls into proposals, reads and watches.
+
+base.py      calls that stay open
+kv.py        ranges, puts, deletes, transactions, compaction
+watch.py     many watches on one stream
+renewals.py  lease renewals between members
+lease.py     grants, revocations, renewals, lookups
+cluster.py   the list of members
+"""

@@ -8,9 +8,9 @@ from typing import Any, Final, Protocol, TypeVar
 
 from trimaran.api import errors
 from trimaran.api.errors import ApiError, StatusCode
+from trimaran.member.base.steps import Resume, Running, Steps, Wait
 from trimaran.member.member import LONG_READS_MAX, Member
 from trimaran.member.pipeline.call import ServedCall
-from trimaran.member.steps import Resume, Running, Steps, Wait
 from trimaran.mvcc.values import ValueRead
 
 _TOO_LARGE: Final = "trimaran: the responses in progress need over half of the member's memory; read the keys in pages"

@@ -23,13 +23,13 @@ from trimaran.api.messages import (
     MemberRemoveRequest,
     MemberUpdateRequest,
 )
+from trimaran.member.base.steps import Future, Steps, Wait
 from trimaran.member.member import Member
-from trimaran.member.peer_rpc import PeerMethod
+from trimaran.member.parts.peer_rpc_codec import PeerMethod
+from trimaran.member.parts.replication import CHANGING_MEMBERS
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.pipeline import Handler
-from trimaran.member.replication import CHANGING_MEMBERS
 from trimaran.member.services.base import run_for, when_current
-from trimaran.member.steps import Future, Steps, Wait
 from trimaran.member.waits import called_at_leader, later, serve_peers
 from trimaran.order import (
     ConfChange,

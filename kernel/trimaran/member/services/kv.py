@@ -17,11 +17,11 @@ from trimaran.api.put import PutFields
 from trimaran.api.range import RangeFields, has_revision_filters, is_default_order
 from trimaran.api.transaction import TxnFields, is_readonly, is_serializable
 from trimaran.api.wire import field_bytes, mod_revision
+from trimaran.member.base.steps import Steps
 from trimaran.member.member import Member
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.pipeline import Handler
 from trimaran.member.services.base import next_slice, run_for, run_slices, when_current, writable
-from trimaran.member.steps import Steps
 from trimaran.member.waits import compacted, installed
 from trimaran.mvcc.errors import StoreReplaced
 from trimaran.mvcc.pace import KEYS_PER_DELETION

@@ -21,14 +21,14 @@ from trimaran.api.messages import (
     LeaseTimeToLiveResponse,
 )
 from trimaran.api.wire import varint
+from trimaran.member.base.steps import Steps, Wait
 from trimaran.member.member import Member
-from trimaran.member.peer_rpc import PeerMethod
+from trimaran.member.parts.peer_rpc_codec import PeerMethod
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.pipeline import Handler
 from trimaran.member.services.base import Open, run_for, when_current
 from trimaran.member.services.renewals import Primary as Primary
 from trimaran.member.services.renewals import Renewals, lead
-from trimaran.member.steps import Steps, Wait
 from trimaran.member.waits import ask_any_leader, later, serve_peers
 from trimaran.mvcc.pace import KEYS_PER_DELETION
 from trimaran.state.cost import LEASE_OVERHEAD

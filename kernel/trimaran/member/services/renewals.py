@@ -14,10 +14,10 @@ from typing import Any, Final
 
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
-from trimaran.member.lease_expiry import CHECKPOINTS_PER_TICK, LEASE_TICK_S
+from trimaran.member.base.steps import Resume, Steps, Wait, run
 from trimaran.member.member import Member
-from trimaran.member.peer_rpc import PeerMethod, decode_numbers, encode_numbers
-from trimaran.member.steps import Resume, Steps, Wait, run
+from trimaran.member.parts.lease_expiry import CHECKPOINTS_PER_TICK, LEASE_TICK_S
+from trimaran.member.parts.peer_rpc_codec import PeerMethod, decode_numbers, encode_numbers
 from trimaran.member.waits import ask_any_leader, current, later, serve_peers
 from trimaran.order import EntryKind
 from trimaran.state.entry import Kind

@@ -19,12 +19,12 @@ from trimaran.api.errors import (
 )
 from trimaran.api.messages import WatchCreateRequest, WatchRequest
 from trimaran.api.wire import read_varint, varint
-from trimaran.member.activity import OpenWatch
+from trimaran.member.base.activity import OpenWatch
+from trimaran.member.base.timers import Timer
 from trimaran.member.member import Member
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.pipeline import Handler
 from trimaran.member.services.base import Open
-from trimaran.member.timers import Timer
 from trimaran.mvcc.watch import Watcher
 
 PATH: Final = "/etcdserverpb.Watch/Watch"

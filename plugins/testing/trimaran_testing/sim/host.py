@@ -26,10 +26,10 @@ from trimaran.hooks.transport import Transport, TransportOptions, TransportPlugi
 from trimaran.hooks.wrapper import WrapperPlugin
 from trimaran.member.member import Member
 from trimaran.order import ConfState, Consensus
-from trimaran.runtime.config import NEW, NodeConfig
+from trimaran.runtime.base.config import NEW, NodeConfig
+from trimaran.runtime.base.system import SYSTEM
+from trimaran.runtime.base.worker import Arrivals, Worker
 from trimaran.runtime.node import Node, open_node
-from trimaran.runtime.system import SYSTEM
-from trimaran.runtime.worker import Arrivals, Worker
 from trimaran.state import checksum_summary, meta
 from trimaran.state.machine import Machine
 from trimaran.state.membership import MemberInfo

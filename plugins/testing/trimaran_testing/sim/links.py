@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from trimaran.hooks.transport import Link, LinkError, TransportOptions
-from trimaran.runtime.greeting import Purpose, decode_greeting
-from trimaran.runtime.signal import Signal
+from trimaran.runtime.base.signal import Signal
+from trimaran.runtime.links.greeting import Purpose, decode_greeting
 
 if TYPE_CHECKING:
     from trimaran_testing.sim.host import Host

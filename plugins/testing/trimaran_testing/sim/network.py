@@ -11,8 +11,8 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from trimaran import raft
-from trimaran.member.peer_rpc import decode_peer_message
-from trimaran.runtime.peer import PING
+from trimaran.member.parts.peer_rpc_codec import decode_peer_message
+from trimaran.runtime.links.peer import PING
 from trimaran_testing.sim.links import Control, Packet, SimulatedLink
 from trimaran_testing.sim.loop import between
 

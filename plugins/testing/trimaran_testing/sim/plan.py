@@ -14,7 +14,7 @@ from random import Random
 from typing import Any
 
 from trimaran.disk.space import RESERVE_BYTES
-from trimaran.member.config import MemberConfig
+from trimaran.member.base.config import MemberConfig
 from trimaran_testing.sim.guard import BOUNDARIES, FAILURES
 from trimaran_testing.sim.loop import SECOND_US
 from trimaran_testing.sim.storage_faults import CALLS, STARTING_CALLS

@@ -15,8 +15,8 @@ from typing import Any
 
 from trimaran.hooks.loader import PluginError, Plugins
 from trimaran.hooks.storage import LogStore, StateStore, StorageOptions, StoragePlugin
-from trimaran.runtime.config import NodeConfig
-from trimaran.runtime.stores import storage_options, storage_plugins
+from trimaran.runtime.base.config import NodeConfig
+from trimaran.runtime.storage.stores import storage_options, storage_plugins
 
 
 class PluginDisk:

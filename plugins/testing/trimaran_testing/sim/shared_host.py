@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from trimaran.hooks.order import OrderPlugin
+from trimaran.runtime.base.worker import Arrivals, Worker
 from trimaran.runtime.node import Node
-from trimaran.runtime.worker import Arrivals, Worker
 from trimaran_shared_log.cache import BUCKET
 from trimaran_shared_log.core import SharedOrder, SnapshotPace
 from trimaran_testing.sim.host import Host

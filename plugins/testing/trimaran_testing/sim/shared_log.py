@@ -14,7 +14,7 @@ from hashlib import sha256
 from typing import Any, Final
 
 from trimaran.hooks.order import AwayError, Batch, ChainedPosition, Position, TrimmedError, View
-from trimaran.runtime.worker import result_of
+from trimaran.runtime.base.worker import result_of
 from trimaran_shared_log.progress import differs
 from trimaran_shared_log.snapshot import LoadedSnapshot
 from trimaran_testing.sim.loop import SECOND_US, between

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
 import trio
 
-from trimaran.runtime.system import System
-from trimaran.runtime.worker import Arrivals, Worker, result_of
+from trimaran.runtime.base.system import System
+from trimaran.runtime.base.worker import Arrivals, Worker, result_of
 from trimaran_testing.sim.loop import SECOND_US, between
 
 if TYPE_CHECKING:

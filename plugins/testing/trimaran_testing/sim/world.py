@@ -17,7 +17,7 @@ from typing import Any
 from trimaran.api.learner_policy import MANUAL, LearnerMode, LearnerPolicy
 from trimaran.hooks.loader import PluginError, Plugins
 from trimaran.hooks.storage import StorageError, StorageForeignError
-from trimaran.runtime.config import AUTO, EXISTING, NEW, ConfigError
+from trimaran.runtime.base.config import AUTO, EXISTING, NEW, ConfigError
 from trimaran.runtime.node import NodeError, NodeRemovedError
 from trimaran.state.membership import MemberInfo, cluster_id, initial_members
 from trimaran_client.requests import Get

@@ -7,10 +7,10 @@ from functools import partial
 import trimaran_rbac
 from tests.kernel.member.plain import serve
 from trimaran.hooks.policy import Authorizer
+from trimaran.member.access.authorizers import Link
 from trimaran.member.pipeline.admission import Check
-from trimaran.member.pipeline.authorizers import Link
 from trimaran.member.pipeline.pipeline import PolicyPlugins
-from trimaran.runtime.store_view import MemberStoreView
+from trimaran.runtime.hosting.store_view import MemberStoreView
 
 
 class ManualPort:

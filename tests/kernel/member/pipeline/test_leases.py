@@ -14,7 +14,7 @@ from trimaran.api import messages as pb
 from trimaran.api.keyrange import prefix_range
 from trimaran.api.spans import Spans
 from trimaran.hooks.policy import AdmissionCheck, Authorizer, Verb, allow
-from trimaran.member.pipeline.lease_keys import FEW_KEYS
+from trimaran.member.access.lease_keys import FEW_KEYS
 from trimaran.state.entry import EntryError, Kind
 from trimaran.state.lease_condition import LeaseCondition, decode_conditional, digest_outside
 from trimaran.state.leases import digest

@@ -25,7 +25,7 @@ from trimaran.hooks.policy import (
     allow,
     gauge,
 )
-from trimaran.runtime import policy
+from trimaran.runtime.hosting import policy
 from trimaran_observers import observers
 from trimaran_testing.cluster import open_cluster
 

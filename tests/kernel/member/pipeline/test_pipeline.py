@@ -45,9 +45,9 @@ from trimaran.hooks.policy import (
     allow,
     deny,
 )
-from trimaran.member.peer_rpc import PeerMethod
+from trimaran.member.access.agreement import COMPARE_S, Agreement
+from trimaran.member.parts.peer_rpc_codec import PeerMethod
 from trimaran.member.pipeline.admission import Check
-from trimaran.member.pipeline.agreement import COMPARE_S, Agreement
 from trimaran.state.auth import MEMBER
 from trimaran.state.entry import decode_entry
 

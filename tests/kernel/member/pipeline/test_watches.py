@@ -19,7 +19,7 @@ from trimaran.hooks.policy import (
     Verb,
     allow,
 )
-from trimaran.member.config import MemberConfig
+from trimaran.member.base.config import MemberConfig
 from trimaran.member.pipeline.watch_guard import RECHECK_S
 
 

@@ -18,7 +18,7 @@ from tests.plugins.client.embedded.nodes import run, settings
 from trimaran.api import errors
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StoragePlugin
-from trimaran.runtime.config import ConfigError
+from trimaran.runtime.base.config import ConfigError
 from trimaran_client import (
     JSON,
     TEXT,

@@ -19,7 +19,7 @@ from tests.plugins.frontend.console.gateway import Gateway, Refused, b64
 from trimaran.api.call import Method
 from trimaran.hooks.loader import PluginError
 from trimaran.hooks.pages import Page, PagesOptions, PagesPlugin
-from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.base.config import NodeConfig
 from trimaran.runtime.node import Node, open_node
 from trimaran_testing.cluster import QuietLog
 

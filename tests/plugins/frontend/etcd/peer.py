@@ -13,7 +13,7 @@ from trimaran.api.call import Call, Method
 from trimaran.api.long_message import LongMessage, reply_long
 from trimaran.hooks.frontend import Condition
 from trimaran.hooks.log import Logger
-from trimaran.member.request_trace import RequestTraces
+from trimaran.member.base.request_trace import RequestTraces
 from trimaran.metrics.family import Family, gauge
 from trimaran_etcd.call import CallSession
 from trimaran_etcd.context import CallContext

@@ -19,7 +19,7 @@ from tests.plugins.frontend.metrics.scraping import DEADLINE_S, read, scrape
 from trimaran.api.call import Method
 from trimaran.hooks.frontend import FrontendError
 from trimaran.metrics.family import Family, gauge
-from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.base.config import NodeConfig
 from trimaran.runtime.node import Node, open_node
 from trimaran_etcd.metrics.calls import CODES, VERSIONS_MAX, CallMetrics
 from trimaran_etcd.metrics.exposition import Exposition

@@ -30,7 +30,7 @@ from trimaran.api.messages import (
     RangeRequest,
 )
 from trimaran.hooks.frontend import FrontendError
-from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.base.config import NodeConfig
 from trimaran.runtime.node import Node, open_node
 from trimaran_etcd import tracing
 from trimaran_testing.cluster import QuietLog, open_cluster

@@ -13,7 +13,7 @@ from click.testing import CliRunner
 
 from tests.build import REPOSITORY
 from trimaran.metrics.family import counter
-from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.base.config import NodeConfig
 from trimaran_cli import main
 from trimaran_cli.checkup import readings, report
 from trimaran_cli.checkup.facts import (

@@ -8,8 +8,8 @@ from tests.kernel.member.plain import PlainMember, serve
 from tests.plugins.observer.diagnostics.nodes import Warnings
 from trimaran.api import messages as pb
 from trimaran.api.policy import AdmissionCheck, Authorizer, allow
+from trimaran.member.access.authorizers import Link
 from trimaran.member.pipeline.admission import Check
-from trimaran.member.pipeline.authorizers import Link
 from trimaran.member.pipeline.pipeline import PolicyPlugins
 from trimaran_diagnostics.slow_log import BURST, REFILL_S, SlowLog, SlowLogOptions
 from trimaran_metrics.slowness import Slowness

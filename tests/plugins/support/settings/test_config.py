@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.base.config import NodeConfig
 from trimaran_cli import main
 from trimaran_cli.settings import SettingOption
 from trimaran_settings.etcd_settings import ALIASES, SECURITY_BLOCKS, SECURITY_KEYS, UNSUPPORTED

@@ -21,8 +21,8 @@ from tests.build import REPOSITORY
 from tests.servers import free_port
 from trimaran.hooks.frontend import TlsFiles
 from trimaran.hooks.option_types import checked
-from trimaran.member.config import MemberConfig
-from trimaran.runtime.config import ConfigError, NodeConfig
+from trimaran.member.base.config import MemberConfig
+from trimaran.runtime.base.config import ConfigError, NodeConfig
 from trimaran_cli import main
 from trimaran_etcd.gateway.site import command_line
 from trimaran_settings import syntax

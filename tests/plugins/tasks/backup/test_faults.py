@@ -26,7 +26,7 @@ from tests.plugins.tasks.backup.live import (
 )
 from tests.system.cluster.harness import wait_for
 from trimaran.api.messages import PutRequest
-from trimaran.runtime.host import TrioHost
+from trimaran.runtime.base.host import TrioHost
 from trimaran_backup import deadlines, directory, urls
 from trimaran_backup.ages import Ages
 from trimaran_backup.catalog import Catalog

@@ -6,7 +6,7 @@ import pytest
 
 from tests.kernel.member.plain import PlainMember
 from tests.system.mutations.inject import Mutation, mutated
-from trimaran.member.peer_rpc import PeerMethod
+from trimaran.member.parts.peer_rpc_codec import PeerMethod
 from trimaran_autojoin.admission import Admission
 from trimaran_autojoin.protocol import Found, JoinRequest, JoinResponse, Newcomer, Standing
 from trimaran_testing.sim.plan import RunSettings, make_plan

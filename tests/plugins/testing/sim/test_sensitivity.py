@@ -56,14 +56,19 @@ BUGS = [
         "is indexed but not stored",
     ),
     (
-        Mutation("an unknown leader stays unknown", "trimaran.runtime.rosters:Rosters._learn", "self.follow()", "pass"),
+        Mutation(
+            "an unknown leader stays unknown",
+            "trimaran.runtime.cluster.rosters:Rosters._learn",
+            "self.follow()",
+            "pass",
+        ),
         lambda plan: len(plan.faults) == 1 and has(plan, "newcomer leads"),
         "liveness",
     ),
     (
         Mutation(
             "the log is truncated during a transfer",
-            "trimaran.member.replication:LocalLog._needed_by_others",
+            "trimaran.member.parts.replication:LocalLog._needed_by_others",
             "index = min(index, has)",
             "pass",
         ),
@@ -130,7 +135,7 @@ BUGS = [
     (
         Mutation(
             "a failed commit is ignored",
-            "trimaran.runtime.persistence:Persistence._start_save",
+            "trimaran.runtime.storage.persistence:Persistence._start_save",
             "except BaseException as error:",
             "except StorageError: pass\n        except BaseException as error:",
         ),
@@ -139,7 +144,10 @@ BUGS = [
     ),
     (
         Mutation(
-            "a stalled leader stays", "trimaran.runtime.stalls:StallMonitor._stalled", "self._hand_over()", "pass"
+            "a stalled leader stays",
+            "trimaran.runtime.storage.stalls:StallMonitor._stalled",
+            "self._hand_over()",
+            "pass",
         ),
         stalls("hung disk"),
         "healthy majority.*still leads",

@@ -1,0 +1,164 @@
+"""Identifies the caller from its token or its connection, and notifies long-lived readers when permissions change.
+
+The permissions themselves are replicated state (state/auth.py), and the pipeline checks them.
+Source: etcd server/auth/store.go, AuthInfoFromCtx (behaviour).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final, Protocol
+
+from trimaran.api.call import AsTask, Call, InProcess
+from trimaran.api.errors import ApiError, AuthOldRevision, InvalidAuthToken, PermissionDenied
+from trimaran.api.policy import Principal
+from trimaran.member.access.auth_port import AuthPort
+from trimaran.member.member import Member
+from trimaran.state.auth import MEMBER, NAME_BYTES_MAX, NOBODY, Who
+
+#: Metadata fields that carry a token: the one of gRPC clients, then the one of HTTP.
+TOKEN_FIELDS: Final = ("token", "authorization")
+_BEARER: Final = "bearer "
+#: A connection's token is verified once per this interval. So it may be accepted this long after its expiry.
+TOKENS_KEPT_S: Final = 0.05
+_NO_GROUPS: Final[frozenset[str]] = frozenset()
+
+
+class Guarded(Protocol):
+    """A long-lived reader, such as a watch stream. It is notified when users or permissions have changed."""
+
+    def auth_changed(self) -> None: ...
+
+
+class _Verified:
+    """A token, and its caller."""
+
+    def __init__(self, field: str, who: Who, principal: Principal) -> None:
+        self.field = field
+        self.who = who
+        self.principal = principal
+
+
+class CallerResolver:
+    """Attributes:
+    port: the auth plugins.
+    voided_at: the auth revision at which all tokens were invalidated.
+    generation: increases whenever users, roles or an authorizer's rules change.
+    """
+
+    def __init__(self, member: Member, port: AuthPort, monotonic: Callable[[], float]) -> None:
+        self.port = port
+        self.voided_at = 0
+        self.generation = 0
+        self._member = member
+        self._monotonic = monotonic
+        self._guarded: dict[Guarded, None] = {}
+        #: The last token of each connection.
+        self._verified: dict[str, _Verified] = {}
+        self._verified_until = 0.0
+
+    def who(self, call: Call) -> Who:
+        """The user of a call. Raises InvalidAuthToken; AuthOldRevision for a token older than the last auth change."""
+        if isinstance(call, InProcess):
+            return MEMBER
+        auth = self._member.machine.auth
+        if not auth.enabled:
+            return NOBODY
+        field = _token_field(call)
+        if field is not None:
+            return self._verify(field, call.peer).who
+        if isinstance(call, AsTask):
+            return MEMBER if call.needs_no_role else Who(_short(call.user), auth.revision)
+        user = self.port.identify(call)
+        return NOBODY if not user else Who(_short(user), auth.revision)
+
+    def principal(self, call: Call) -> Principal:
+        """The caller as plugins see it, whether or not auth is on. Raises like `who`."""
+        if isinstance(call, InProcess):
+            return Principal("", _NO_GROUPS, "embedded", call.peer)
+        field = _token_field(call)
+        if field is not None:
+            return self._verify(field, call.peer).principal
+        if isinstance(call, AsTask):
+            return Principal(call.user, _NO_GROUPS, "task", call.peer)
+        user = self.port.identify(call)
+        if not user:
+            return Principal("", _NO_GROUPS, "none", call.peer)
+        return Principal(_short(user), self.port.groups_of_caller(call), "connection", call.peer)
+
+    def principal_or_anonymous(self, call: Call) -> Principal:
+        """A caller with invalid credentials is anonymous here. Its authorization reports the error."""
+        try:
+            return self.principal(call)
+        except ApiError:
+            return Principal(address=call.peer)
+
+    def token_principal(self, token: str, peer: str) -> Principal:
+        """Raises like `who`."""
+        return self._verify(token, peer).principal
+
+    def _verify(self, field: str, peer: str) -> _Verified:
+        now = self._monotonic()
+        if now >= self._verified_until:
+            self._verified.clear()
+            self._verified_until = now + TOKENS_KEPT_S
+        kept = self._verified.get(peer)
+        if kept is None or kept.field != field:
+            token = field[len(_BEARER) :].strip() if field[: len(_BEARER)].lower() == _BEARER else field
+            who = self._bearer(token)
+            kept = _Verified(field, who, Principal(who.user, self.port.groups_of_token(token), "token", peer))
+            self._verified[peer] = kept
+        return kept
+
+    def _bearer(self, token: str) -> Who:
+        bearer = self.port.resolve(token)
+        if bearer is None or not bearer[0]:
+            raise InvalidAuthToken
+        user, given_at = bearer
+        revision = self._member.machine.auth.revision
+        if self.port.tokens_survive:
+            return Who(_short(user), revision)
+        # Such a token cannot be revoked. So any auth change invalidates it.
+        if given_at < revision:
+            raise AuthOldRevision
+        return Who(_short(user), given_at)
+
+    # Changes of permissions.
+
+    def guard(self, guarded: Guarded) -> None:
+        self._guarded[guarded] = None
+
+    def unguard(self, guarded: Guarded) -> None:
+        self._guarded.pop(guarded, None)
+
+    def auth_changed(self, dead_tokens: Sequence[str | None]) -> None:
+        """Drop the tokens of these users, where None stands for all, and `notify`."""
+        for user in dead_tokens:
+            if user is None:
+                self.voided_at = self._member.machine.auth.revision
+                self.port.forget_all()
+            else:
+                self.port.forget(user)
+        self.notify()
+
+    def notify(self) -> None:
+        """Permissions may have changed. Long-lived readers learn it before they get further events."""
+        self.generation += 1
+        self._verified.clear()
+        for guarded in list(self._guarded):
+            guarded.auth_changed()
+
+
+def _token_field(call: Call) -> str | None:
+    for name in TOKEN_FIELDS:
+        field = call.metadata.get(name)
+        if field is not None:
+            return field
+    return None
+
+
+def _short(user: str) -> str:
+    """Raises PermissionDenied for a name longer than any user's: it would not fit into a log entry."""
+    if len(user) > NAME_BYTES_MAX // 4 and len(user.encode(errors="replace")) > NAME_BYTES_MAX:
+        raise PermissionDenied
+    return user

@@ -1,0 +1,12 @@
+"""What all parts of a member share.
+
+config.py         the member's limits
+timers.py         callbacks by due time
+host.py           what the member needs from the program that runs it
+steps.py          generators for work that waits
+quota.py          limits that clients share
+fair_queue.py     a queue that is fair between clients
+activity.py       where the member's time goes
+request_trace.py  the stages of single requests, for tracing
+core.py           the state that the parts share
+"""

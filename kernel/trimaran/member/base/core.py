@@ -1,0 +1,91 @@
+"""The state that the parts of a member share. They depend on this class, and `Member` (member.py) on them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Protocol
+
+from trimaran.api.errors import ApiError, NoLeader
+from trimaran.member.base.activity import MemberActivity
+from trimaran.member.base.config import MemberConfig
+from trimaran.member.base.host import ManualHost, MemberHost
+from trimaran.member.base.request_trace import RequestTraces
+from trimaran.member.base.timers import Timers
+from trimaran.metrics.member import MemberMetrics
+from trimaran.order import Entry, Order, Role
+from trimaran.state.machine import Machine
+
+
+class MemberRandomness(Protocol):
+    """The only randomness of a member; the simulator passes a seeded one."""
+
+    def randrange(self, stop: int, /) -> int: ...
+    def getrandbits(self, bits: int, /) -> int: ...
+
+
+class MemberCore:
+    """Anyone may read the attributes; only the methods of this class and of `Member` change them."""
+
+    def __init__(
+        self,
+        config: MemberConfig,
+        order: Order,
+        machine: Machine,
+        random: MemberRandomness,
+        now: float,
+        host: MemberHost | None,
+    ) -> None:
+        self.config = config
+        self.id = order.id
+        self.order = order
+        self.machine = machine
+        self.store = machine.store
+        self.metrics: MemberMetrics = machine.metrics
+        self.random = random
+        self.timers = Timers(now)
+        self.host: MemberHost = host or ManualHost(self.timers)
+        self.activity = MemberActivity(self.host.stopwatch)
+        #: Called with the entries that have just been applied, for code that keeps a copy of the log.
+        self.on_applied: Callable[[Sequence[Entry]], None] | None = None
+        #: Traces of single requests; None if requests are never traced.
+        self.traces: RequestTraces | None = None
+        #: Bytes in use at the last measurement of the state store, plus the cost of all proposals since then.
+        self.used_bytes = 0
+        self.stopped: ApiError | None = None
+        #: Why the state must not be used. While it is set, nothing is applied or saved.
+        self.failure: BaseException | None = None
+        #: The response to every request, from a failure until the member has caught up again.
+        self.out_of_service: ApiError | None = None
+        #: Whether its disk hangs. It refuses what would need new entries, but still passes renewals on.
+        self.is_stalled = False
+        #: When each reachable peer became reachable, as reported by the runtime (`link_up`, `link_down`).
+        self.linked_since: dict[int, float] = {}
+        #: When this member last lost a leader.
+        self.leader_lost_at = float("-inf")
+        self._timeout_s = config.request_timeout_s
+
+    def deadline(self) -> float:
+        """When a request that begins now times out."""
+        return self.host.now() + self._timeout_s
+
+    @property
+    def has_leader(self) -> bool:
+        return self.order.leader != 0
+
+    @property
+    def is_leader(self) -> bool:
+        return self.order.role is Role.LEADER
+
+    def fail(self, error: BaseException) -> ApiError:
+        """Stop using the state; the runtime acts on it in the next turn. Returns the error for a request that needed it."""
+        if self.failure is None:
+            self.failure, self.out_of_service = error, NoLeader()  # clients try another member
+            self.host.wake()
+        return NoLeader()
+
+    def reserve(self, added_bytes: int) -> bool:
+        """Count a proposal against the quota. False if it does not fit."""
+        if 0 < self.config.quota_bytes <= self.used_bytes + added_bytes:
+            return False
+        self.used_bytes += added_bytes
+        return True

@@ -1,0 +1,54 @@
+"""What a member needs from the program that runs it: the runtime, the simulator, or a test."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from trimaran.member.base.timers import Timers
+from trimaran.order import Role
+
+
+class MemberHost(Protocol):
+    def wake(self) -> None:
+        """Run a turn soon."""
+        ...
+
+    def now(self) -> float:
+        """The current monotonic time. `Member.timers.now` is that of the last tick, which is long ago after a pause."""
+        ...
+
+    def stopwatch(self) -> float:
+        """Seconds of any clock, to measure durations only: no decision depends on it. Callable from any thread."""
+        ...
+
+    def unix_time_s(self) -> int:
+        """The time of day, used for the times of revisions and to make ids unique, never to order events."""
+        ...
+
+    def role_changed(self, role: Role, leader: int, term: int) -> None:
+        """Called for every change of role or leader."""
+        ...
+
+    def warn(self, event: str, **values: object) -> None:
+        """Log a warning."""
+        ...
+
+
+class ManualHost:
+    """For a member that its owner drives by hand: time advances only with ticks, and events are dropped."""
+
+    def __init__(self, timers: Timers) -> None:
+        self._timers = timers
+
+    def now(self) -> float:
+        return self._timers.now
+
+    def stopwatch(self) -> float:
+        return 0.0
+
+    def unix_time_s(self) -> int:
+        return int(self._timers.now)
+
+    def wake(self) -> None: ...
+    def role_changed(self, role: Role, leader: int, term: int) -> None: ...
+    def warn(self, event: str, **values: object) -> None: ...

@@ -1,0 +1,7 @@
+"""Background work that every member needs. The rest is outside the kernel, in trimaran_upkeep.
+
+publication.py     publishes the member's name and client URLs
+incarnation.py     records its data directory in the membership
+version_keeper.py  raises and lowers the cluster version
+write_monitor.py   notices writes that do not commit
+"""

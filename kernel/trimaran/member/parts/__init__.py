@@ -1,0 +1,14 @@
+"""What a `Member` is made of. Each part knows only `MemberCore`, and the parts listed before it.
+
+replication.py      a consensus or a shared log, behind one interface
+halted.py           stands in for them during a repair
+log_write.py        what the log store writes next
+proposals.py        writes that wait for their outcome
+reads.py            linearizable reads that wait for a quorum
+value_reads.py      reads of evicted values, on another thread
+peer_rpc_codec.py   the methods and the encoding of calls between members
+peer_rpcs.py        makes and serves those calls
+leader_requests.py  entries that only the leader may propose
+lease_expiry.py     the leader's work on leases
+applier.py          applies committed entries
+"""

@@ -1,0 +1,59 @@
+"""Requests that only the leader may make: lease expiries and checkpoints, automatic compactions, version steps, and the
+removal of silent members from a shared log.
+
+Each depends on what the leader knew when it decided. It can reach the log much later: a deposed leader forwards it to
+its successor, and a shared log accepts an abandoned call after newer ones. So it carries its term and a sequence number.
+Invariant: the requests of a term take effect in that term and in the order in which they were made, or not at all.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from trimaran.member.base.core import MemberCore
+from trimaran.member.parts.proposals import Proposals
+from trimaran.state.auth import MEMBER
+from trimaran.state.entry import Kind, encode_leader_only
+from trimaran.state.machine import ApplyResult
+
+
+class LeaderRequests:
+    def __init__(self, member: MemberCore, proposals: Proposals) -> None:
+        self._proposals = proposals
+        self.member = member
+        # The term and sequence number of the last request.
+        self._term = 0
+        self._sequence = 0
+        self._settling = False
+
+    @property
+    def fenced(self) -> bool:
+        """Whether the cluster's version knows such entries. Until then, the requests are logged as ordinary ones."""
+        return self.member.machine.version.allows(Kind.LEADER_ONLY)
+
+    @property
+    def next_sequence(self) -> int:
+        return max(self._sequence, self.member.machine.leader_sequence) + 1
+
+    def propose(self, kind: Kind, body: bytes, done: Callable[[ApplyResult], None]) -> None:
+        """Like `Member.propose`, for a leader. The outcome of a request that came too late is LeaderChanged."""
+        member = self.member
+        if self.fenced:
+            self._term, self._sequence = member.order.term, self.next_sequence
+            kind, body = Kind.LEADER_ONLY, encode_leader_only(self._term, self._sequence, kind, body)
+        self._proposals.add(kind, body, done, 0, MEMBER, b"")
+
+    @property
+    def settled(self) -> bool:
+        """Whether none of this member's earlier requests can still take effect."""
+        member = self.member
+        return self._term != member.order.term or self._sequence <= member.machine.leader_sequence or not self.fenced
+
+    def settle(self) -> None:
+        """Supersede the outstanding requests with one that has no effect."""
+        if not self.settled and not self._settling:
+            self._settling = True
+            self.propose(Kind.LEASE_CHECKPOINT, b"", self._settle_ended)
+
+    def _settle_ended(self, _: ApplyResult) -> None:
+        self._settling = False

@@ -1,0 +1,170 @@
+"""The leader's regular work on leases: revoking expired ones, and saving the remaining time of long ones.
+
+A lease whose time is over is not revoked immediately. The leader first confirms that it could have served a renewal, and asks
+every connected member for the renewals that wait there. So a renewal that has reached any of them in time counts.
+Checkpoints are saved only where the cluster's version can reject a stale one (leader_requests.py). Without them, a
+lease gets its whole TTL again from a new leader.
+Source: etcd server/lease/lessor.go, server/etcdserver/server.go (revokeExpiredLeases; behaviour).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from math import inf
+from typing import Final
+
+from trimaran.api.errors import ApiError
+from trimaran.member.base.steps import Wait
+from trimaran.member.parts.leader_requests import LeaderRequests
+from trimaran.member.parts.peer_rpc_codec import PeerMethod, decode_numbers
+from trimaran.member.parts.peer_rpcs import PeerRpcs
+from trimaran.state.entry import Kind, encode_expiry
+from trimaran.state.leases import checkpoint_request
+from trimaran.state.machine import ApplyResult
+
+#: The longest time between two ticks of the leases, even if the heartbeat interval is longer.
+LEASE_TICK_S: Final = 0.1
+#: Expired leases revoked by one entry. Each entry that is applied proposes the next, and so does a tick without any.
+EXPIRIES_PER_TICK: Final = 100
+#: A lease with more keys expires in an entry of its own, which can be applied in slices.
+_SHARED_ENTRY_KEYS_MAX: Final = 100
+#: Checkpoints in one entry; etcd's maxLeaseCheckpointBatchSize.
+CHECKPOINTS_PER_TICK: Final = 1_000
+
+
+class _Inquiry:
+    """Asks for the renewals that had arrived by `began_at`. Times are the lessor's."""
+
+    def __init__(self, began_at: float) -> None:
+        self.began_at = began_at
+        self.waiting_for: set[int] = set()
+        self.gives_up_at = inf
+
+
+class LeaseExpiry:
+    """`confirm_leadership` and `next_turn` are the member's. `expired` gets the outcome of each entry that it proposes."""
+
+    def __init__(
+        self,
+        requests: LeaderRequests,
+        peer_rpcs: PeerRpcs,
+        confirm_leadership: Wait,
+        next_turn: Wait,
+        expired: Callable[[ApplyResult], None],
+    ) -> None:
+        self._member = requests.member
+        self._requests = requests
+        self._peer_rpcs = peer_rpcs
+        self._confirm_leadership = confirm_leadership
+        self._next_turn = next_turn
+        self._expired = expired
+        self._inquiry: _Inquiry | None = None
+        #: Leases that were due by this time may be revoked.
+        self._cleared_until = -inf
+        #: The entries in flight, and whether one has ended since the last tick.
+        self._in_flight = 0
+        self._has_moved = False
+
+    def tick(self) -> None:
+        """Revoke expired leases and save checkpoints. Call it at every tick of a leader's leases."""
+        requests, lessor = self._requests, self._member.machine.lessor
+        if not take_over_leases(requests):
+            requests.settle()
+            return
+        if self._inquiry is not None and lessor.now >= self._inquiry.gives_up_at:
+            self._conclude(self._inquiry)
+        elif not (self._in_flight and self._has_moved):
+            self._expire()
+        self._has_moved = False
+        if self._inquiry is None and lessor.has_expired():
+            self._inquiry = _Inquiry(lessor.now)
+            self._confirm_leadership(partial(self._ask, self._inquiry))
+        checkpoints = lessor.due_checkpoints(CHECKPOINTS_PER_TICK, requests.next_sequence) if requests.fenced else []
+        if checkpoints:
+            requests.propose(Kind.LEASE_CHECKPOINT, checkpoint_request(checkpoints), _ignore_outcome)
+
+    def _ask(self, inquiry: _Inquiry, error: ApiError | None) -> None:
+        member = self._member
+        if error is not None:
+            self._inquiry = None
+            return
+        # A member that is paused or has just died must not keep leases alive for long.
+        inquiry.gives_up_at = member.machine.lessor.now + member.config.election_s
+        inquiry.waiting_for = {member.id, *member.linked_since}
+        for peer in sorted(member.linked_since):
+            self._peer_rpcs.call(peer, PeerMethod.WAITING_RENEWALS, b"", partial(self._responded, inquiry, peer))
+        self._next_turn(partial(self._heard, inquiry, member.id))  # its own sockets are read first
+
+    def _responded(self, inquiry: _Inquiry, peer: int, response: bytes | ApiError) -> None:
+        """An older release refuses the call, after it has forwarded its renewals."""
+        if isinstance(response, bytes):
+            self._member.machine.lessor.spare(decode_numbers(response))
+        self._heard(inquiry, peer, None)
+
+    def _heard(self, inquiry: _Inquiry, peer: int, _: None) -> None:
+        inquiry.waiting_for.discard(peer)
+        if not inquiry.waiting_for and inquiry is self._inquiry:
+            self._conclude(inquiry)
+
+    def _conclude(self, inquiry: _Inquiry) -> None:
+        self._inquiry, self._cleared_until = None, inquiry.began_at
+        if not self._in_flight:
+            self._expire()
+
+    def _expire(self) -> None:
+        if self._member.is_leader and self._member.failure is None:
+            proposed = expire_leases(self._requests, self._applied, self._cleared_until)
+            self._in_flight += proposed
+
+    def _applied(self, outcome: ApplyResult) -> None:
+        self._in_flight, self._has_moved = self._in_flight - 1, True
+        self._expired(outcome)
+        if outcome.error is None:
+            self._expire()
+
+
+def take_over_leases(requests: LeaderRequests) -> bool:
+    """Let a leader start the lease timers as soon as that is safe. Returns whether they are running.
+
+    It is safe once no older checkpoint or expiry can still take effect: neither one of an earlier term, nor its own
+    from before it lost contact with a shared log.
+    """
+    member = requests.member
+    machine = member.machine
+    if not machine.lessor.primary and machine.applied_term == member.order.term and requests.settled:
+        # Each lease gets an extra election timeout: its client could not renew it during the election.
+        machine.lessor.promote(member.config.election_s)
+    return machine.lessor.primary
+
+
+def expire_leases(requests: LeaderRequests, expired_done: Callable[[ApplyResult], None], until: float = inf) -> int:
+    """Propose to revoke the next leases that were due by `until`. Returns the number of entries."""
+    member = requests.member
+    lessor = member.machine.lessor
+    expired = lessor.expired(EXPIRIES_PER_TICK, until)
+    member.metrics.leases_expired += len(expired)
+    small = [lease for lease in expired if lessor.key_count(lease) <= _SHARED_ENTRY_KEYS_MAX]
+    large = [[lease] for lease in expired if lessor.key_count(lease) > _SHARED_ENTRY_KEYS_MAX]
+    entries = [small, *large] if small else large
+    for leases in entries:
+        requests.propose(Kind.LEASE_EXPIRE, encode_expiry(member.order.term, leases), expired_done)
+    return len(entries)
+
+
+def checkpoint_leases(requests: LeaderRequests, done: Callable[[ApplyResult], None]) -> None:
+    """Save the remaining time of every lease before a planned stop. Calls `done` with the outcome of the last entry."""
+    member = requests.member
+    saves = member.is_leader and requests.fenced
+    checkpoints = member.machine.lessor.checkpoint_all(requests.next_sequence) if saves else []
+    if not checkpoints:
+        done(ApplyResult(member.store.revision, b"", None))
+    # Split: one entry with a hundred thousand leases would delay all others.
+    for start in range(0, len(checkpoints), CHECKPOINTS_PER_TICK):
+        part = checkpoints[start : start + CHECKPOINTS_PER_TICK]
+        last = start + len(part) == len(checkpoints)
+        requests.propose(Kind.LEASE_CHECKPOINT, checkpoint_request(part), done if last else _ignore_outcome)
+
+
+def _ignore_outcome(_: ApplyResult) -> None:
+    """Ignored: a later checkpoint replaces one that has failed."""

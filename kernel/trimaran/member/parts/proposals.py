@@ -1,0 +1,343 @@
+"""Waiting proposals: those not yet given to the order, and those that wait for the outcome of their entries.
+
+Owns their limits and deadlines, and raises the alarm when the space quota is reached.
+
+Every entry delays those behind it in the log. So only a window of clients' requests is in flight, and the others wait here,
+where connections take turns. Small and large requests have a window each: a client that sends little stays fast.
+Invariant: every callback is called exactly once, unless `forget` has removed it.
+Source: etcd server/etcdserver/v3_server.go (processInternalRaftRequestOnce, parseProposeCtxErr), storage/quota.go
+(behaviour).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, Protocol
+
+from trimaran.api import errors
+from trimaran.api.errors import ApiError
+from trimaran.api.messages import AlarmRequest, AlarmType
+from trimaran.member.base.core import MemberCore
+from trimaran.member.base.fair_queue import FairQueue
+from trimaran.order import ProposalDropped
+from trimaran.state.auth import MEMBER, Who
+from trimaran.state.entry import SINCE, Kind, encode_entry
+from trimaran.state.machine import ApplyResult
+from trimaran.state.times import SKEW_MAX_S
+
+#: Proposals that may wait concurrently. Further ones get "too many requests", as in etcd when it is 5,000 entries
+#: behind. Small ones of a connection without a queue are accepted up to twice this limit and the next.
+PROPOSALS_MAX = 20_000
+#: Bytes of proposals that may wait concurrently; the number alone would allow 30 GB. Enough for 42 of the largest. Each
+#: is in memory twice until it is written (here, and in the log's tail).
+PROPOSAL_BYTES_MAX = 64 * 1024 * 1024
+#: No `--max-request-bytes` admits more: an entry that does not fit in a message between members would block the log.
+ENTRY_BYTES_MAX = 256 * 1024 * 1024
+#: Entries that no client sends. The cluster needs them however low this member's `--max-request-bytes` is.
+_INTERNAL: Final = frozenset((Kind.LEADER_ONLY, Kind.LEASE_EXPIRE, Kind.LEASE_CHECKPOINT, Kind.PUBLISH, Kind.ARRIVE))
+#: The cost in flight, in the two windows. A request costs its bytes, the overhead, and more for each key that it visits.
+#: With a round trip of 80 ms, one member can still write 16,000 small values per second, or 25 MB of large ones.
+SMALL_WINDOW_BYTES = 1024 * 1024
+LARGE_WINDOW_BYTES = 2 * 1024 * 1024
+_OVERHEAD_BYTES: Final = 512
+_BYTES_PER_KEY: Final = 32
+#: The highest cost of a small request.
+_SMALL_BYTES: Final = 16 * 1024
+#: With more unsaved records than this, one large request is admitted per tick. A long save would block the log.
+_UNSAVED_BYTES_MAX: Final = 8 * 1024 * 1024
+_WARNING_INTERVAL_S = 600.0
+
+Done = Callable[[ApplyResult], None]
+
+
+class Source(Protocol):
+    """A client's call. Calls with the same address share their turns."""
+
+    @property
+    def address(self) -> str: ...
+
+    @property
+    def is_abandoned(self) -> bool: ...
+
+
+class _Queued:
+    def __init__(self, kind: Kind, body: bytes, done: Done, who: Who, source: Source, cost: int) -> None:
+        self.kind = kind
+        self.body = body
+        self.done = done
+        self.who = who
+        self.source = source
+        self.cost = cost
+
+
+class _Window:
+    def __init__(self, limit: int) -> None:
+        self.limit = limit
+        self.in_flight = 0
+        self.queue: FairQueue[_Queued] = FairQueue()
+        #: When one of its requests was last applied.
+        self.applied_at = float("-inf")
+
+
+class Proposals:
+    def __init__(self, member: MemberCore, first_serial: int) -> None:
+        self._member = member
+        self._serial = first_serial
+        #: Entries not yet given to the order, by request id, in order of arrival.
+        self.entries: dict[int, bytes] = {}
+        #: Requests that wait for their outcome, by request id, in order of arrival: (deadline, bytes, cost, window, callback).
+        self.pending: dict[int, tuple[float, int, int, _Window, Done]] = {}
+        #: Includes the queued requests, which are not pending yet.
+        self.pending_bytes = 0
+        self.queued = 0
+        self._small, self._large = _Window(SMALL_WINDOW_BYTES), _Window(LARGE_WINDOW_BYTES)
+        self.windows = (self._small, self._large)
+        #: Requests up to this id no longer count in a window.
+        self._released_id = first_serial
+        self._may_admit_large = True
+        #: How many of this member's proposals have been applied.
+        self.applied = 0
+        self._alarm_asked = False
+        #: The time for new entries. It is read for the first entry of a turn, and at each tick.
+        self._second = 0
+        self._next_warning_at = 0.0
+
+    def add(
+        self,
+        kind: Kind,
+        body: bytes,
+        done: Done,
+        added_bytes: int,
+        who: Who,
+        head: bytes,
+        source: Source | None = None,
+        keys: int = 0,
+    ) -> None:
+        """See Member.propose. `head` precedes the body in the entry, and does not count against the size limit.
+
+        A request without a `source` is the member's own, and never waits for a window.
+        """
+        cost = 0 if source is None else len(body) + _OVERHEAD_BYTES + keys * _BYTES_PER_KEY
+        error = self._refusal(kind, body, added_bytes, source, cost)
+        if error is not None:
+            done(ApplyResult(self._member.store.revision, b"", error))
+            return
+        body, window = head + body if head else body, self._large if cost > _SMALL_BYTES else self._small
+        if source is None or not ((self.queued and len(window.queue)) or self._is_full(window)):
+            self._propose(kind, body, done, who, cost, window)
+        else:
+            share = min(cost, window.limit)  # otherwise a mass delete would wait for gigabytes of other writes
+            window.queue.push(source.address, share, _Queued(kind, body, done, who, source, cost))
+            self.queued += 1
+            self.pending_bytes += len(body)
+
+    def _is_full(self, window: _Window) -> bool:
+        if window.in_flight >= window.limit:
+            return True
+        if window is self._small or self._may_admit_large:
+            return False
+        return self._member.store.batch.record_bytes > _UNSAVED_BYTES_MAX
+
+    def admit(self) -> None:
+        """Propose the queued requests that fit now. One whose client has given up is never proposed."""
+        for window in self.windows:
+            while len(window.queue) and not self._is_full(window):
+                queued = self._dequeue(window)
+                if queued.source.is_abandoned:
+                    queued.done(ApplyResult(self._member.store.revision, b"", errors.ContextCanceled()))
+                else:
+                    self._propose(queued.kind, queued.body, queued.done, queued.who, queued.cost, window)
+
+    def _dequeue(self, window: _Window) -> _Queued:
+        queued = window.queue.pop()
+        self.queued -= 1
+        self.pending_bytes -= len(queued.body)
+        return queued
+
+    def release_windows(self) -> None:
+        """The requests in flight may be lost, so the queued ones do not wait for them."""
+        self._released_id = self._serial
+        self._small.in_flight = self._large.in_flight = 0
+
+    def _propose(self, kind: Kind, body: bytes, done: Done, who: Who, cost: int, window: _Window) -> None:
+        member, size = self._member, len(body)
+        request_id = self._serial = self._serial + 1
+        self.pending[request_id] = (member.deadline(), size, cost, window, done)
+        self.pending_bytes += size
+        window.in_flight += cost
+        if window is self._large:
+            self._may_admit_large = False
+        if member.traces is not None:
+            member.traces.proposed(request_id)
+        if not self.entries:
+            self._second = self._read_clock()
+        self.entries[request_id] = encode_entry(
+            kind,
+            request_id,
+            body,
+            user=who.user.encode(),
+            auth_revision=who.revision,
+            second=self._second,
+        )
+        member.host.wake()
+
+    def _read_clock(self) -> int:
+        """The time for an entry; 0 if the cluster's version has no times."""
+        member = self._member
+        if not member.machine.version.is_timed:
+            return 0
+        second, last = member.host.unix_time_s(), member.machine.times.last
+        if second < last - SKEW_MAX_S and member.timers.now >= self._next_warning_at:
+            self._next_warning_at = member.timers.now + _WARNING_INTERVAL_S
+            member.host.warn(
+                "clock_behind_revisions",
+                seconds=last - second,
+                next_step="check the clocks of all members: new revisions get a time in the future (docs/undo.md)",
+            )
+        return second
+
+    def _refusal(self, kind: Kind, body: bytes, added_bytes: int, source: Source | None, cost: int) -> ApiError | None:
+        member = self._member
+        if member.stopped is not None:
+            return member.stopped
+        if member.out_of_service is not None:
+            return member.out_of_service
+        if member.is_stalled and source is not None:
+            return errors.NoLeader()  # clients try another member
+        if kind in SINCE and not member.machine.version.allows(kind):
+            return errors.not_before(kind.name, str(SINCE[kind]), str(member.machine.version.current))
+        is_full = len(self.pending) + self.queued >= PROPOSALS_MAX or self.pending_bytes >= PROPOSAL_BYTES_MAX
+        if is_full and not self._is_modest(source, cost):
+            return errors.RequestTooManyRequests()
+        size = len(body)
+        if size > ENTRY_BYTES_MAX or (size > member.config.max_request_bytes and kind not in _INTERNAL):
+            return errors.RequestTooLarge()
+        if added_bytes and not member.reserve(added_bytes):
+            self._raise_quota_alarm()
+            return errors.NoSpace()
+        return None
+
+    def _is_modest(self, source: Source | None, cost: int) -> bool:
+        """Whether the queues of others have filled the limits. They must not shut out this request."""
+        is_small = source is None or (cost <= _SMALL_BYTES and not self._small.queue.has(source.address))
+        fits = len(self.pending) + self.queued < 2 * PROPOSALS_MAX and self.pending_bytes < 2 * PROPOSAL_BYTES_MAX
+        return is_small and fits and self.queued > 0
+
+    def _raise_quota_alarm(self) -> None:
+        member = self._member
+        if self._alarm_asked or member.machine.alarms.no_space:
+            return
+        self._alarm_asked = True
+        member.host.warn(
+            "no_space",
+            used_bytes=member.used_bytes,
+            quota_bytes=member.config.quota_bytes,
+            next_step="see what fills the store (`trimaran usage`), delete keys or compact, then `trimaran alarm disarm`",
+        )
+
+        def raised(_: ApplyResult) -> None:
+            self._alarm_asked = False
+
+        request = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=member.id, alarm=AlarmType.NOSPACE)
+        self.add(Kind.ALARM, request.SerializeToString(), raised, 0, MEMBER, b"")
+
+    def expect(self, size_bytes: int, done: Done) -> int:
+        """A new request id. Calls `done` with the outcome once an entry with this id is applied, or with a Timeout."""
+        self._serial += 1
+        self.pending[self._serial] = (self._member.deadline(), size_bytes, 0, self._small, done)
+        self.pending_bytes += size_bytes
+        return self._serial
+
+    def forget(self, request_id: int) -> None:
+        """Drop a request without calling its `done`."""
+        if request_id in self.pending:
+            self._remove(request_id)
+
+    def settle(self, request_id: int) -> Done | None:
+        """An entry was applied. If it is a pending request, the caller must call the result with its outcome."""
+        if request_id not in self.pending:
+            return None
+        window, done = self._remove(request_id)
+        self.applied += 1
+        window.applied_at = self._member.timers.now
+        if self.queued:
+            self._member.host.wake()
+        return done
+
+    def _remove(self, request_id: int) -> tuple[_Window, Done]:
+        _, size, cost, window, done = self.pending.pop(request_id)
+        self.pending_bytes -= size
+        if request_id > self._released_id:
+            window.in_flight -= cost
+        return window, done
+
+    def hand_over(self) -> None:
+        """Give the waiting entries to the order. Without a leader, or a link to it, they stay here until their timeout."""
+        member = self._member
+        receiver = member.order.forwards_to
+        if receiver and receiver not in member.linked_since:
+            return  # a forwarded proposal would be lost
+        try:
+            member.order.propose(list(self.entries.values()))
+        except ProposalDropped:
+            return
+        self.entries.clear()
+
+    def tick(self, now: float) -> None:
+        """End requests that timed out. Deadlines are in order of arrival.
+
+        Queued requests have no deadline while their window moves. They time out with a request that has blocked it.
+        """
+        self._may_admit_large = True
+        if self.entries:  # they wait for a leader
+            self._second = self._read_clock()
+        timed_out = []
+        for request_id, (deadline, _, cost, window, done) in self.pending.items():
+            if deadline > now:
+                break
+            timed_out.append((request_id, cost, window, done, deadline))
+        member = self._member
+        for request_id, cost, window, done, deadline in timed_out:
+            if request_id not in self.pending:
+                continue  # the callback of an earlier one has stopped the member
+            self.forget(request_id)
+            self.entries.pop(request_id, None)
+            member.metrics.proposals_failed += 1
+            if member.traces is not None:
+                member.traces.forget(request_id)
+            began = deadline - member.config.request_timeout_s
+            error = self._timeout(began)
+            done(ApplyResult(member.store.revision, b"", error))
+            if cost and window.applied_at <= began:
+                member.metrics.proposals_failed += len(window.queue)
+                self._end_queued(window, error)
+
+    def _end_queued(self, window: _Window, error: ApiError) -> None:
+        for queued in [self._dequeue(window) for _ in range(len(window.queue))]:
+            queued.done(ApplyResult(self._member.store.revision, b"", error))
+
+    def _timeout(self, began: float) -> ApiError:
+        """The most likely reason why a request that began at this time got no response."""
+        member = self._member
+        if began <= member.leader_lost_at:
+            return errors.TimeoutDueToLeaderFail()
+        receiver = member.order.forwards_to
+        if receiver and receiver not in member.linked_since:
+            return errors.TimeoutDueToConnectionLost()
+        return errors.Timeout()
+
+    def queues(self) -> dict[str, tuple[int, int]]:
+        """See Member.queues."""
+        return {
+            "proposals": (len(self.pending) + self.queued, PROPOSALS_MAX),
+            "proposal_bytes": (self.pending_bytes, PROPOSAL_BYTES_MAX),
+        }
+
+    def stop(self, error: ApiError) -> None:
+        self._end_queued(self._small, error)
+        self._end_queued(self._large, error)
+        pending, self.pending, self.pending_bytes = self.pending, {}, 0
+        self.entries.clear()
+        self.release_windows()
+        for _, _, _, _, done in pending.values():
+            done(ApplyResult(self._member.store.revision, b"", error))

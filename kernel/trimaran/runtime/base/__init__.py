@@ -1,0 +1,12 @@
+"""Settings, threads and time.
+
+config.py    the node's settings
+optional.py  loads the parts whose code is outside the kernel
+memory.py    how much memory the process may use
+jobs.py      blocking work, as the code that submits it sees it
+worker.py    a thread that runs it
+system.py    threads, the time of day and randomness; the simulator replaces it
+signal.py    wakes one task
+waiting.py   lets a task wait for a member's steps
+host.py      gives a member its clock and its log
+"""

@@ -1,0 +1,62 @@
+"""The host of a member in a node: trio's clock, the signal that starts a turn, and the log."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol
+
+import trio
+
+from trimaran.hooks.log import Logger
+from trimaran.order import Role
+from trimaran.runtime.base.config import NodeConfig
+from trimaran.runtime.base.optional import Part
+from trimaran.runtime.base.signal import Signal
+from trimaran.runtime.base.system import SYSTEM
+
+
+class Slowness(Protocol):
+    """Warns about a slow disk, network or processor."""
+
+    def written(self, seconds: float, entries: int, now: float) -> None: ...
+    def beat(self, peer: int, now: float) -> None: ...
+    def answered(self, peer: int, now: float) -> None: ...
+    def ticked(self, late_s: float, now: float, longest: object, longest_s: float) -> bool: ...
+    def forget(self, peer: int) -> None: ...
+    def forget_all(self) -> None: ...
+
+
+SLOWNESS: Part[Callable[[Logger, float, float], Slowness]] = Part("slowness")
+
+
+class TrioHost:
+    """Implements member.base.host.MemberHost. Create it on the node's trio thread."""
+
+    def __init__(self, config: NodeConfig, log: Logger) -> None:
+        self.log = log
+        self.signal = Signal()
+        make = SLOWNESS.find()
+        self.slowness = None if make is None else make(log, config.heartbeat_interval_s, config.election_timeout_s)
+        self._role_change = trio.Event()
+        # Each is called several times per turn, so they are not wrapped in methods.
+        self.wake = self.signal.set
+        self.now = trio.lowlevel.current_clock().current_time
+        self.system = SYSTEM.get()
+        self.stopwatch = self.system.stopwatch
+
+    def unix_time_s(self) -> int:
+        return int(self.system.unix_time())
+
+    def warn(self, event: str, **values: object) -> None:
+        self.log.warning(event, **values)
+
+    def role_changed(self, role: Role, leader: int, term: int) -> None:
+        self._role_change.set()
+        self._role_change = trio.Event()
+        self.log.info("role", role=role.name.lower(), leader=f"{leader:x}", term=term)
+        if role is not Role.LEADER and self.slowness:
+            self.slowness.forget_all()
+
+    async def wait_for_role_change(self) -> None:
+        """Wait for the next change of role or leader."""
+        await self._role_change.wait()

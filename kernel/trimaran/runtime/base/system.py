@@ -1,0 +1,59 @@
+"""What a node takes from the operating system, besides trio's clock and its plugins: threads, time, randomness
+and the amounts of memory and free disk space.
+
+Like the clock, the system belongs to a trio run. The simulator gives each run its own, and otherwise runs the node
+unchanged. So the kernel must not start a thread, read the time or draw a random number in any other way.
+"""
+
+from __future__ import annotations
+
+import random
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import TypeVar
+
+import trio
+
+from trimaran.disk.space import free_bytes
+from trimaran.runtime.base.memory import memory_bytes
+from trimaran.runtime.base.worker import Arrivals, Worker
+
+T = TypeVar("T")
+
+
+class System:
+    """The real one. Its clocks may be read on any thread."""
+
+    def __init__(self) -> None:
+        self.random: random.Random = random.SystemRandom()
+        self.monotonic: Callable[[], float] = time.monotonic
+        self.unix_time: Callable[[], float] = time.time
+        #: For durations in metrics; no decision depends on it.
+        self.stopwatch: Callable[[], float] = time.perf_counter
+
+    def worker(self, purpose: str, label: str = "", arrivals: Arrivals | None = None) -> Worker:
+        return Worker("-".join(filter(None, ("trimaran", purpose, label))), arrivals)
+
+    async def run_on_thread(self, job: Callable[[], T], limiter: trio.CapacityLimiter | None) -> T:
+        """If the wait is cancelled, the job continues, and keeps its place in the limiter."""
+        return await trio.to_thread.run_sync(job, abandon_on_cancel=True, limiter=limiter)
+
+    def watchdog(self, purpose: str, watch: Callable[[], None]) -> None:
+        """Start a thread that only reports a blocked loop."""
+        threading.Thread(target=watch, name=f"trimaran-{purpose}", daemon=True).start()
+
+    def pause(self, seconds: float, until: threading.Event) -> None:
+        """Block the calling worker."""
+        until.wait(seconds)
+
+    def memory_bytes(self) -> int:
+        return memory_bytes()
+
+    def free_bytes(self, path: Path) -> int:
+        """Raises OSError."""
+        return free_bytes(path)
+
+
+SYSTEM: trio.lowlevel.RunVar[System] = trio.lowlevel.RunVar("trimaran system", default=System())

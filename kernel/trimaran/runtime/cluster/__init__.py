@@ -1,0 +1,14 @@
+"""How a member starts, joins, and catches up with the others.
+
+initial_cluster.py  checks --initial-cluster
+new_cluster.py      --force-new-cluster
+join.py             gets the list of members from a running cluster
+rosters.py          finds members that joined or moved meanwhile
+offers.py           a received snapshot, until it is accepted
+transfer.py         one snapshot over its own link
+snapshots.py        all transfers of a member
+exchange.py         messages and snapshots of a consensus
+engine.py           a consensus or a shared log, behind one interface
+repair.py           damage and unfinished repairs at a start
+start.py            the engine for a consensus, up to the first turn
+"""

@@ -1,0 +1,128 @@
+"""The runtime's side of the two ways to replicate entries, behind one interface.
+
+An engine starts a member and connects it to the others. The one for a consensus is in start.py. The one for a shared log
+is outside the kernel, in trimaran_shared_log. member/parts/replication.py has the member's side.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import Protocol
+
+import trio
+
+from trimaran.hooks.loader import Plugins
+from trimaran.hooks.log import Logger
+from trimaran.hooks.order import OrderPlugin
+from trimaran.hooks.storage import LogContents
+from trimaran.member.base.core import MemberRandomness
+from trimaran.member.member import Member
+from trimaran.order import SnapshotMeta
+from trimaran.runtime.base.config import NodeConfig
+from trimaran.runtime.base.host import TrioHost
+from trimaran.runtime.base.optional import Part
+from trimaran.runtime.cluster.exchange import ExchangeOwner
+from trimaran.runtime.links.peers import Peers
+from trimaran.runtime.storage.identity import Identity
+from trimaran.runtime.storage.persistence import SnapshotContent
+from trimaran.runtime.storage.stores import Stores, StoreWork
+from trimaran.state.membership import Membership
+
+
+class Repairs(Protocol):
+    """Replaces a member's damaged state by another member's. Methods raise StartupError."""
+
+    async def at_start(self, contents: LogContents, reason: str) -> None: ...
+    async def while_running(self, own: Identity, contents: LogContents, applied: int, reason: str) -> None: ...
+    async def admit(self, reason: str) -> None:
+        """Wait until a member over a shared log may reload its state."""
+        ...
+
+
+REPAIR: Part[Callable[[Resources], Repairs]] = Part("repair")
+
+
+@dataclass(frozen=True)
+class Resources:
+    """The resources that are opened before a member starts."""
+
+    config: NodeConfig
+    order: OrderPlugin
+    stores: Stores
+    peers: Peers
+    host: TrioHost
+    random: MemberRandomness
+    plugins: Plugins = field(default_factory=Plugins)
+    make_repairs: Callable[[Resources], Repairs] = field(default_factory=REPAIR.load)
+
+    @cached_property
+    def repairs(self) -> Repairs:
+        return self.make_repairs(self)
+
+
+class Recovery(Protocol):
+    """Takes a running member out of service when its state is damaged, and brings it back after the repair."""
+
+    is_enabled: bool
+    is_repairing: bool
+
+    def is_damage(self, error: Exception) -> bool: ...
+    def begin(self, damage: Exception) -> None: ...
+    async def drain(self) -> None: ...
+    def resume(self) -> None: ...
+    async def until_in_service(self) -> None: ...
+
+
+class EngineOwner(ExchangeOwner, Protocol):
+    """The node, as an engine sees it."""
+
+    recovery: Recovery
+
+    def publish_again(self) -> None: ...
+    def order_failed(self, error: Exception) -> None: ...
+    def store_failed(self, which: str, error: Exception) -> None: ...
+    def after(self, seconds: float, work: Callable[[], None]) -> None: ...
+
+
+class PeerExchange(Protocol):
+    """The traffic between a running member and the others."""
+
+    def send(self) -> None:
+        """Send the member's messages and peer RPCs."""
+        ...
+
+    def follow(self, members: Membership, /) -> None:
+        """Connect to new members, and disconnect from removed ones."""
+        ...
+
+    def claim(self, meta: SnapshotMeta, /) -> SnapshotContent:
+        """Return the snapshot that the order wants to install."""
+        ...
+
+    async def hand_over(self, patience_s: float) -> None:
+        """The member is stopping: let another one lead without waiting for a timeout."""
+        ...
+
+
+class Engine(Protocol):
+    """One for each node. The node calls `configure`, `start` and `connect` once each, in this order."""
+
+    #: Whether the member stores its own copy of the data, which can become corrupt.
+    stores_data: bool
+    #: What an operator should check when writes do not commit.
+    stall_advice: str
+
+    def configure(self, config: NodeConfig, log: Logger) -> NodeConfig:
+        """The configuration without the settings that do not apply."""
+        ...
+
+    def start(self, resources: Resources, nursery: trio.Nursery) -> AbstractAsyncContextManager[Member]: ...
+
+    def connect(self, node: EngineOwner, resources: Resources, store_work: StoreWork, /) -> PeerExchange: ...
+
+    async def repair(self, node: EngineOwner, resources: Resources, reason: str, /) -> None:
+        """Give the suspended member a new state, and call `node.recovery.resume`. Raises StartupError."""
+        ...

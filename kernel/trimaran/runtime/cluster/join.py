@@ -1,0 +1,126 @@
+"""Joining a cluster: the list of members that a cluster sends to a new one, and which of them the new one is.
+
+Source: etcd server/etcdserver/cluster_util.go, api/membership ValidateClusterAndAssignIDs (behaviour).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from struct import Struct, error
+from typing import NamedTuple
+
+import trio
+from google.protobuf.message import DecodeError
+
+from trimaran.api import messages as pb
+from trimaran.hooks.log import Logger
+from trimaran.hooks.transport import LinkError
+from trimaran.runtime.base.config import ConfigError
+from trimaran.runtime.links.greeting import OutdatedError, RemovedError
+from trimaran.runtime.links.peers import Peers
+from trimaran.state.cluster_version import objection
+from trimaran.state.membership import MemberInfo, Membership, member_info
+from trimaran.state.version import Version
+
+#: Interval between attempts, and how long members have to respond in total.
+_ASK_AGAIN_S = 1.0
+ASK_FOR_S = 30.0
+
+_CLUSTER = Struct(">QHHH")  # cluster id, its version
+
+
+class Roster(NamedTuple):
+    cluster: int
+    members: Sequence[MemberInfo]
+    version: Version
+
+
+class Place(NamedTuple):
+    """A joining member's id, and a roster that contains it."""
+
+    member: int
+    roster: Roster
+
+
+def encode_roster(members: Membership, version: Version) -> bytes:
+    listed = pb.MemberListResponse(members=[member.whole() for member in members.all()])
+    return _CLUSTER.pack(members.cluster_id, *version) + listed.SerializeToString()
+
+
+def decode_roster(data: bytes) -> Roster:
+    """Raises ValueError."""
+    try:
+        cluster, *version = _CLUSTER.unpack_from(data)
+        listed = pb.MemberListResponse.FromString(data[_CLUSTER.size :])
+    except (error, DecodeError) as exc:
+        raise ValueError(f"a roster of {len(data)} bytes cannot be decoded: {exc}") from exc
+    return Roster(cluster, [member_info(member) for member in listed.members], Version(*version))
+
+
+async def ask_members(peers: Peers, urls: Sequence[str], log: Logger) -> Roster | None:
+    """The first roster that one of these peer URLs returns; None if none responds."""
+    for url in urls:
+        try:
+            return decode_roster(await peers.ask_roster(url))
+        except (LinkError, RemovedError, OutdatedError, ValueError) as failure:
+            log.info("member_not_asked", url=url, reason=str(failure))
+    return None
+
+
+async def ask_each_member(peers: Peers, urls: Sequence[str], within_s: float, log: Logger) -> list[Roster]:
+    """The rosters that these peer URLs return in time. They are asked concurrently, so one that hangs hides no other."""
+    rosters: list[Roster] = []
+
+    async def ask(url: str) -> None:
+        if roster := await ask_members(peers, [url], log):
+            rosters.append(roster)
+
+    with trio.move_on_after(within_s):
+        async with trio.open_nursery() as nursery:
+            for url in urls:
+                nursery.start_soon(ask, url)
+    return rosters
+
+
+async def find_cluster(peers: Peers, urls: Sequence[str], log: Logger) -> Roster:
+    """Like `ask_members`, with repeated attempts. Raises ConfigError if no member responds within ASK_FOR_S."""
+    with trio.move_on_after(ASK_FOR_S):
+        while True:
+            roster = await ask_members(peers, urls, log)
+            if roster is not None:
+                return roster
+            await trio.sleep(_ASK_AGAIN_S)
+    raise ConfigError(
+        f"no member of --initial-cluster responded at {', '.join(urls) or 'any other URL'} within {ASK_FOR_S:g} s: start "
+        "them first, or use --initial-cluster-state new for a new cluster"
+    )
+
+
+def place_in(roster: Roster, initial: Mapping[str, Sequence[str]], own_name: str) -> MemberInfo:
+    """This member's entry in the roster, found by its peer URLs. Raises ConfigError if roster and settings differ."""
+    if reason := objection(roster.version):
+        raise ConfigError(reason)
+    wanted = {frozenset(member.peer_urls): member for member in roster.members}
+    if len(initial) != len(roster.members):
+        raise ConfigError(
+            f"--initial-cluster names {len(initial)} members, but the cluster has {len(roster.members)}: "
+            f"{_listed(roster)}. Use the line that `member add` printed"
+        )
+    for name, urls in initial.items():
+        if frozenset(urls) not in wanted:
+            raise ConfigError(
+                f"--initial-cluster has {name}={','.join(urls)}, but the cluster has no member with these peer URLs: "
+                f"{_listed(roster)}. Add this member first (`member add`), and use the line that it prints"
+            )
+    own = wanted[frozenset(initial[own_name])]
+    if own.name and own.name != own_name:
+        raise ConfigError(
+            f"the member at {', '.join(own.peer_urls)} has already started as {own.name!r}, but --name is {own_name}"
+        )
+    return own
+
+
+def _listed(roster: Roster) -> str:
+    return ", ".join(
+        f"{member.name or f'({member.id:x}, not started)'}={','.join(member.peer_urls)}" for member in roster.members
+    )

@@ -1,0 +1,423 @@
+"""Starts a member: from its stores or without data, up to its first turn.
+
+Without data there are two cases. The first members of a new cluster all begin with the same state. A member that joins
+begins with no state, and the leader sends it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+
+import trio
+
+from trimaran.hooks.loader import make_options
+from trimaran.hooks.log import Logger
+from trimaran.hooks.order import ConsensusOptions
+from trimaran.hooks.storage import (
+    LogContents,
+    StateStore,
+    StorageCorruptError,
+    StorageError,
+    StorageForeignError,
+    StorageUnrecognizedError,
+)
+from trimaran.member.base.core import MemberRandomness
+from trimaran.member.member import Member
+from trimaran.member.parts.replication import Replication
+from trimaran.order import Consensus, Order
+from trimaran.runtime.base.config import EXISTING, NEW, ConfigError, NodeConfig
+from trimaran.runtime.cluster.engine import EngineOwner, Resources
+from trimaran.runtime.cluster.exchange import Exchange
+from trimaran.runtime.cluster.initial_cluster import as_registered, checked_initial_cluster
+from trimaran.runtime.cluster.join import Place, ask_each_member, find_cluster, place_in
+from trimaran.runtime.cluster.new_cluster import alone
+from trimaran.runtime.cluster.repair import (
+    LOG_ADVICE,
+    end_repair,
+    interrupted_repair,
+    load_log,
+    read_log,
+)
+from trimaran.runtime.links.peers import Peers
+from trimaran.runtime.storage.identity import (
+    REPLACE_ADVICE,
+    Identity,
+    check_not_deleted,
+    check_not_restored,
+    new_incarnation,
+    read_identity,
+    read_incarnation,
+    write_identity,
+)
+from trimaran.runtime.storage.install import settle
+from trimaran.runtime.storage.repair_files import INTERRUPTED, unfinished_repair
+from trimaran.runtime.storage.stores import Stores, StoreWork
+from trimaran.state.machine import Machine
+from trimaran.state.membership import MemberInfo, cluster_id, initial_members
+
+#: Number of records between two log lines about the progress of loading.
+_PROGRESS_RECORDS = 250_000
+#: A state up to this size is loaded with its values. Of a larger one, they are cached when they are first read.
+_LOADED_BYTES_MAX = 64 * 1024 * 1024
+#: How long a member of a new cluster asks the others whether it was started before.
+_ASK_S = 2.0
+#: A single member truncates its log at the start if it has more applied bytes than this: less is not worth two syncs.
+_APPLIED_BYTES_MAX = 1024 * 1024
+
+
+class ConsensusEngine:
+    """Implements engine.Engine for members that agree among themselves."""
+
+    stores_data = True
+    stall_advice = "check the disks and the links between members"
+
+    def configure(self, config: NodeConfig, log: Logger) -> NodeConfig:  # noqa: ARG002
+        return config
+
+    @asynccontextmanager
+    async def start(self, resources: Resources, nursery: trio.Nursery) -> AsyncIterator[Member]:
+        nursery.start_soon(resources.peers.run)
+        yield await self._start_member(resources)
+
+    async def _start_member(self, resources: Resources) -> Member:
+        """Not part of `start`, whose variables would keep the loaded log and state for as long as the node runs."""
+        stores = resources.stores
+        contents = await load_log(resources)
+        reason = interrupted_repair(resources)
+        if reason is None:
+            try:
+                return await self._load_member(resources, contents)
+            except StorageError:
+                if stores.damage is None:
+                    raise
+            reason = str(stores.damage)
+            contents = await read_log(stores, stores.reopen_log)
+        began = trio.current_time()
+        await resources.repairs.at_start(contents, reason)
+        member = await self._load_member(resources, contents)
+        member.metrics.repairs += 1
+        seconds = round(trio.current_time() - began, 3)
+        resources.host.log.info("repair_finished", index=member.machine.applied_index, seconds=seconds)
+        return member
+
+    async def _load_member(self, resources: Resources, contents: LogContents) -> Member:
+        place, contents = await self.find_place(resources, contents)
+        self._consensus, machine = await _load(resources, contents, place)
+        member = await start_member(resources, self._consensus, machine)
+        await end_repair(resources.stores)
+        return member
+
+    async def repair(self, node: EngineOwner, resources: Resources, reason: str) -> None:
+        stores, member = resources.stores, node.member
+        await self._exchange.hand_over(resources.config.election_timeout_s)
+        self._exchange.halt()
+        await node.recovery.drain()
+        await stores.drain()
+        contents = await read_log(stores, stores.reopen_log)
+        own, applied = Identity(member.id, member.cluster_id), member.machine.applied_index
+        await resources.repairs.while_running(own, contents, applied, reason)
+        machine = await load_machine(stores, node.log)
+        contents = await stores.log_worker.run(lambda: settle(stores, contents, machine))
+        check_contents(contents, machine)
+        member.measured(*await stores.state_worker.run(stores.state.size))
+        await end_repair(stores)
+        self._consensus = _open_consensus(resources, member.id, contents, machine)
+        self._exchange.continue_with(self._consensus)
+        member.adopt(machine)
+        node.recovery.resume()
+
+    async def find_place(self, resources: Resources, contents: LogContents) -> tuple[Place | None, LogContents]:  # noqa: ARG002
+        """Where a cluster has just admitted this member, whose stores are then empty; None if its settings and data
+        decide. Also returns the log's contents afterwards, because a log must be loaded only once.
+        """
+        return None, contents
+
+    def connect(self, node: EngineOwner, resources: Resources, store_work: StoreWork) -> Exchange:
+        self._exchange = Exchange(node, self._consensus, resources.peers, store_work, resources.stores.snapshot_worker)
+        return self._exchange
+
+
+async def _load(resources: Resources, contents: LogContents, place: Place | None) -> tuple[Consensus, Machine]:
+    """Load, bootstrap or join.
+
+    Raises StorageError if the stores belong to another member or do not match each other, and ConfigError if the
+    configuration does not match the cluster.
+    """
+    config, stores, peers, random = resources.config, resources.stores, resources.peers, resources.random
+    log = resources.host.log
+    machine = await load_machine(stores, log)
+    if reason := machine.version.objection(machine.version.current):
+        raise StorageForeignError(f"{config.data_dir}: {reason}")
+    if machine.members.cluster_id == 0:
+        if stores.data_dir is not None and unfinished_repair(config.data_dir) is not None:
+            raise StorageForeignError(f"{config.data_dir} has no state: {INTERRUPTED}")
+        check_empty(contents)
+        peers.incarnation = new_incarnation(random)
+        if place is None and config.initial_cluster_state == EXISTING:
+            place = await _added_place(config, peers, log)
+        if place is None:
+            own_id = await _found(config, stores, peers, machine, log)
+        else:
+            own_id = _join(place, stores, peers, machine, log)
+    else:
+        own_id = _own_id(config, stores, machine)
+        contents = await stores.log_worker.run(lambda: settle(stores, contents, machine))
+        if machine.applied_index < contents.start_index:
+            stores.distrust(StorageUnrecognizedError(_misfit(contents, machine)))
+    check_contents(contents, machine)
+    if not peers.incarnation:
+        peers.incarnation = _own_incarnation(config, stores, machine, own_id, random)
+    if config.force_new_cluster:
+        contents = await stores.log_worker.run(lambda: alone(stores.log, contents, machine, own_id))
+        _remember(stores, Identity(own_id, machine.members.cluster_id), peers.incarnation)  # clears a mark of removal
+        log.warning(
+            "cluster_forced", member=f"{own_id:x}", next_step="restart without --force-new-cluster, then `member add`"
+        )
+    if machine.conf_state.members() == (own_id,):
+        contents = await _truncate_applied(contents, machine, stores)
+    return _open_consensus(resources, own_id, contents, machine), machine
+
+
+def _open_consensus(resources: Resources, own_id: int, contents: LogContents, machine: Machine) -> Consensus:
+    config, open_consensus = resources.config, resources.order.open_consensus
+    assert open_consensus is not None, "a shared log has its own engine"
+    options = make_options(resources.order, config.order_options)
+    try:
+        return open_consensus(
+            ConsensusOptions(
+                own_id,
+                contents,
+                machine.conf_state,
+                machine.applied_index,
+                resources.random,
+                config.election_ticks,
+                config.pre_vote,
+                config.initial_election_tick_advance,
+                options,
+            )
+        )
+    except ValueError as error:
+        raise StorageCorruptError(f"the log in {config.data_dir} is inconsistent: {error}") from error
+
+
+async def start_member(
+    resources: Resources, order: Order, machine: Machine, replication: Replication | None = None
+) -> Member:
+    """The last step of any start: log and state are valid and belong together. Only now may data on disk change."""
+    stores, host, config = resources.stores, resources.host, resources.config.member()
+    member = Member(config, order, machine, random=resources.random, now=host.now(), host=host, replication=replication)
+    return await settled(member, stores)
+
+
+async def settled(member: Member, stores: Stores) -> Member:
+    await stores.state_worker.run(stores.state.sync)
+    member.measured(*await stores.state_worker.run(stores.state.size))
+    return member
+
+
+# Without data.
+
+
+async def _found(config: NodeConfig, stores: Stores, peers: Peers, machine: Machine, log: Logger) -> int:
+    """Make an empty machine a member of a new cluster. Returns the member's id."""
+    wanted = await checked_initial_cluster(config)
+    known = read_identity(config.data_dir) if stores.data_dir is not None else None
+    if known is not None:
+        raise ConfigError(
+            f"{config.data_dir} belongs to member {known.member:x} of cluster {known.cluster:x}, but its data is missing. If the "
+            "storage options point to the wrong location, correct them. If the member was about to join the cluster, start it with "
+            "--initial-cluster-state existing. If the data is lost, replace the member or restore a snapshot "
+            "(docs/disaster-recovery.md). For a new cluster, use another --data-dir"
+        )
+    initial = initial_members(wanted, config.initial_cluster_token)
+    own = next(member for member in initial if member.name == config.name)
+    cluster = cluster_id(member.id for member in initial)
+    if len(initial) > 1 and config.initial_cluster_state == NEW:
+        await _check_not_here_before(peers, own, cluster, initial, log)
+    await stores.state_worker.run(lambda: bootstrap(machine, stores.state, initial, cluster))
+    _remember(stores, Identity(own.id, cluster), peers.incarnation)
+    log.info("bootstrapped", cluster_id=f"{cluster:x}", member_id=f"{own.id:x}", members=len(initial))
+    return own.id
+
+
+async def _added_place(config: NodeConfig, peers: Peers, log: Logger) -> Place:
+    """The membership that `member add` has created for this member."""
+    wanted = await checked_initial_cluster(config)
+    others = [url for name, urls in wanted.items() if name != config.name for url in urls]
+    roster = await find_cluster(peers, others, log)
+    own = place_in(roster, await as_registered(wanted, roster.members), config.name)
+    if own.published:
+        raise ConfigError(
+            f"member {own.id:x} ({own.name}) was started before, but its data is missing: {REPLACE_ADVICE}"
+        )
+    return Place(own.id, roster)
+
+
+def _join(place: Place, stores: Stores, peers: Peers, machine: Machine, log: Logger) -> int:
+    roster = place.roster
+    own = next(member for member in roster.members if member.id == place.member)
+    _remember(stores, Identity(own.id, roster.cluster), peers.incarnation)
+    # Not saved in a batch: the state comes with the leader's snapshot.
+    machine.members.cluster_id = roster.cluster
+    peers.attach_to(own.id, roster.cluster, roster.members)
+    log.info("joining", cluster_id=f"{roster.cluster:x}", member_id=f"{own.id:x}", learner=own.is_learner)
+    return own.id
+
+
+async def _check_not_here_before(
+    peers: Peers, own: MemberInfo, cluster: int, initial: Sequence[MemberInfo], log: Logger
+) -> None:
+    """Refuse to start a member of a new cluster if the others know that it has started before: it has lost its data and its votes.
+
+    At the very first start no other member may be up, so silence is accepted: the others check this member's
+    incarnation at every connection. This check also covers a cluster that has not recorded one. Raises ConfigError.
+    Source: etcd server/etcdserver/cluster_util.go isMemberBootstrapped (behaviour).
+    """
+    urls = [url for each in initial if each.id != own.id for url in each.peer_urls]
+    for roster in await ask_each_member(peers, urls, _ASK_S, log):
+        found = next((member for member in roster.members if member.id == own.id), None)
+        unrestored = cluster_id(member.id for member in roster.members)  # a restore derives another ID
+        if roster.cluster != cluster and (found is None or roster.cluster == unrestored):
+            continue
+        if found is None:
+            raise ConfigError(
+                f"member {own.id:x} ({own.name}) has been removed from the cluster: once it has been added again "
+                "(`member add`), start it with --initial-cluster-state existing"
+            )
+        if found.published:
+            raise ConfigError(
+                f"member {own.id:x} ({own.name}) was started before, but its data is missing: {REPLACE_ADVICE}"
+            )
+        if roster.cluster != cluster and unrestored == cluster:
+            raise ConfigError(
+                f"cluster {roster.cluster:x} was restored from a backup, but its member {own.name} has no data: empty "
+                "its data directory, and restore the same snapshot or --to-index as on the others (docs/disaster-recovery.md)"
+            )
+
+
+def _remember(stores: Stores, identity: Identity, incarnation: int) -> None:
+    if stores.data_dir is not None:
+        write_identity(stores.data_dir.path, identity, incarnation)
+
+
+async def load_machine(stores: Stores, log: Logger) -> Machine:
+    is_small = stores.state.size().in_use <= min(stores.value_cache_bytes, _LOADED_BYTES_MAX)
+    machine = Machine(stores.state, stores.value_cache_bytes, load_values=is_small)
+    reported = 0
+    for records in machine.load_slices():
+        if records - reported >= _PROGRESS_RECORDS:
+            reported = records
+            log.info("loading", records=records)
+        await trio.lowlevel.checkpoint()
+    return machine
+
+
+async def _truncate_applied(contents: LogContents, machine: Machine, stores: Stores) -> LogContents:
+    """Truncate the log at the applied index.
+
+    A single member has no followers that need it; this saves memory and later starts.
+    """
+    count = machine.applied_index - contents.start_index
+    if sum(len(entry.data) for entry in contents.entries[:count]) <= _APPLIED_BYTES_MAX:
+        return contents
+    index, term = machine.applied_index, machine.applied_term
+    await stores.state_worker.run(stores.state.sync)  # after the truncation, only the state has these entries
+    await stores.log_worker.run(lambda: stores.log.compact(index, term))
+    return contents._replace(start_index=index, start_term=term, entries=contents.entries[count:])
+
+
+def bootstrap(machine: Machine, state: StateStore, initial: Sequence[MemberInfo], cluster: int) -> None:
+    """Write the first state of a new cluster, durably. Blocks."""
+    machine.bootstrap(initial, cluster)
+    if len(initial) == 1:  # several founders may run different builds
+        machine.version.begin_at_own(machine.store.batch)
+    batch = machine.take_batch()
+    state.commit(batch)
+    state.sync()
+    machine.store.committed(batch)
+
+
+# From existing data.
+
+
+def _own_id(config: NodeConfig, stores: Stores, machine: Machine) -> int:
+    identity = read_identity(stores.data_dir.path) if stores.data_dir is not None else None
+    if identity is not None:
+        own_id, cluster = identity
+    else:
+        wanted: dict[str, Sequence[str]] = {name: tuple(urls) for name, urls in config.initial_peer_urls().items()}
+        initial = initial_members(wanted, config.initial_cluster_token)
+        own_id, cluster = next((m.id for m in initial if m.name == config.name), 0), machine.members.cluster_id
+        if stores.data_dir is not None:
+            check_not_deleted(config.data_dir, machine.members, own_id)
+    if machine.members.is_removed(own_id):
+        raise StorageForeignError(
+            f"member {own_id:x} has been permanently removed from the cluster: move {config.data_dir} aside; to rejoin, it "
+            "must be added again with `member add`"
+        )
+    if own_id not in machine.members or cluster != machine.members.cluster_id:
+        if identity is not None:
+            check_not_restored(config.data_dir)
+        raise StorageForeignError(
+            f"{config.data_dir} belongs to another member of cluster {machine.members.cluster_id:x}: start with the "
+            "--name, --initial-cluster and --initial-cluster-token it was created with, or use another --data-dir; if its "
+            "storage is on a server, use another location there too"
+        )
+    _check_not_another(config, machine, own_id)
+    return own_id
+
+
+def _own_incarnation(
+    config: NodeConfig, stores: Stores, machine: Machine, own_id: int, random: MemberRandomness
+) -> int:
+    """A directory that was restored, or written by an earlier release, gets one now. Raises StorageForeignError."""
+    stored = read_incarnation(stores.data_dir.path) if stores.data_dir is not None else 0
+    own = machine.members.get(own_id)
+    recorded = own.incarnation if own is not None else 0
+    if recorded and not stored and stores.data_dir is not None:
+        check_not_restored(config.data_dir)
+    if stored and machine.members.is_other_incarnation(own_id, stored) and not config.force_new_cluster:
+        raise StorageForeignError(
+            f"{config.data_dir} is not the current data of member {own_id:x}. If only its file `member` was replaced, put "
+            f"the old one back: it holds no data. Otherwise, {REPLACE_ADVICE}"
+        )
+    incarnation = recorded or stored or new_incarnation(random)
+    if incarnation != stored:
+        _remember(stores, Identity(own_id, machine.members.cluster_id), incarnation)
+    return incarnation
+
+
+def _check_not_another(config: NodeConfig, machine: Machine, own_id: int) -> None:
+    """Settings of the first start are ignored later and may have changed. But they must not be another member's."""
+    for member in machine.members.all():
+        if member.id != own_id and member.name == config.name:
+            own = machine.members.get(own_id)
+            raise StorageForeignError(
+                f"{config.data_dir} belongs to member {own_id:x} ({own.name if own else ''}), but --name {config.name} is "
+                f"member {member.id:x}: give each its own --data-dir"
+            )
+
+
+def check_empty(contents: LogContents) -> None:
+    """A joining member may have voted before it received the state, but it cannot have entries."""
+    if contents.entries or contents.start_index:
+        raise StorageForeignError(
+            "the log has entries, but the state store is empty: data is missing, or they belong to different members. "
+            "If the log is this member's own, create an empty file `repairing` in the data directory to fetch the state "
+            "from another member. Otherwise replace the member, or restore a backup if it is alone (docs/disaster-recovery.md)"
+        )
+
+
+def check_contents(contents: LogContents, machine: Machine) -> None:
+    """The log must continue from the applied index without a gap. A state ahead of its log was not written from it."""
+    last = contents.start_index + len(contents.entries)
+    if machine.applied_index < contents.start_index or machine.applied_index > last:
+        raise StorageForeignError(f"{_misfit(contents, machine)}. {LOG_ADVICE}")
+
+
+def _misfit(contents: LogContents, machine: Machine) -> str:
+    return (
+        f"the state store has applied entry {machine.applied_index}, but the log covers positions {contents.start_index} "
+        f"to {contents.start_index + len(contents.entries)}: the two do not belong together"
+    )

@@ -1,0 +1,281 @@
+"""The auth plugins of a node. Quick calls run on the loop, password hashing on threads."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple, Protocol, TypeVar
+
+import trio
+
+from trimaran.api.call import Call
+from trimaran.api.errors import ApiError, StatusCode, StatusError
+from trimaran.hooks.auth import (
+    AuthError,
+    AuthOptions,
+    AuthPlugin,
+    Bearer,
+    Caller,
+    Callers,
+    LocalTokens,
+    Passwords,
+    Tokens,
+    UserPasswords,
+)
+from trimaran.hooks.loader import PluginError, Plugins, make_options
+from trimaran.hooks.log import Logger
+from trimaran.member.access.auth_port import AuthPort, NoProviders
+from trimaran.runtime.base.config import AUTH_CALLERS, AUTH_PASSWORDS, AUTH_TOKENS, ConfigError, NodeConfig
+from trimaran.runtime.base.optional import Part
+from trimaran.runtime.base.system import SYSTEM
+
+T = TypeVar("T")
+
+_NO_GROUPS: frozenset[str] = frozenset()
+
+
+class AuthOwner(Protocol):
+    """The node, as its auth plugins see it."""
+
+    def in_turn(self, job: Callable[[], None]) -> None: ...
+
+
+class OpenedPlugins(NamedTuple):
+    """`elsewhere` has the passwords of users without a stored hash, if a plugin gives them."""
+
+    passwords: Passwords
+    tokens: Tokens
+    callers: Sequence[Callers]
+    elsewhere: UserPasswords | None = None
+
+
+class PasswordThreads(Protocol):
+    """The methods of AuthPort that are too slow for the loop."""
+
+    def hash(self, password: bytes, done: Callable[[bytes | ApiError], None]) -> None: ...
+    def verify(
+        self,
+        user: str,
+        kept: bytes | None,
+        password: bytes,
+        done: Callable[[bool | ApiError], None],
+        is_cancelled: Callable[[], bool] = ...,
+    ) -> None: ...
+    async def close(self) -> None: ...
+
+
+_OnFailure = Callable[[Exception], ApiError]
+PASSWORDS: Part[Callable[[OpenedPlugins, AuthOwner, Logger, _OnFailure], PasswordThreads]] = Part("passwords")
+
+
+class CombinedTokens:
+    """Tokens from elsewhere, and those that this cluster issues to users with a password."""
+
+    def __init__(self, foreign: Tokens, issued: LocalTokens) -> None:
+        self.survives_revisions = foreign.survives_revisions
+        self._foreign = foreign
+        self._issued = issued
+        self._foreign_groups = getattr(foreign, "groups_of_token", None)
+
+    def issue(self, user: str, auth_revision: int) -> str:
+        return self._issued.issue(user, auth_revision)
+
+    def adopt(self, token: str, user: str, auth_revision: int) -> None:
+        self._issued.adopt(token, user, auth_revision)
+
+    def resolve(self, token: str) -> Bearer | None:
+        return self._issued.resolve(token) or self._foreign.resolve(token)
+
+    def groups_of_token(self, token: str) -> frozenset[str]:
+        if self._foreign_groups is None or self._issued.resolve(token):
+            return _NO_GROUPS
+        groups: frozenset[str] = self._foreign_groups(token)
+        return groups
+
+    def forget(self, user: str) -> None:
+        self._issued.forget(user)
+        self._foreign.forget(user)
+
+    def forget_all(self) -> None:
+        self._issued.forget_all()
+        self._foreign.forget_all()
+
+
+class AuthProviders:
+    """Implements the member's AuthPort with open plugins. Create it on the trio thread."""
+
+    def __init__(self, opened: OpenedPlugins, turns: AuthOwner, log: Logger) -> None:
+        self.tokens_survive = opened.tokens.survives_revisions
+        self.tokens_local = isinstance(opened.tokens, LocalTokens)
+        self.passwords_elsewhere = opened.elsewhere is not None
+        self._tokens, self._callers = opened.tokens, opened.callers
+        self._token_groups = getattr(opened.tokens, "groups_of_token", None)
+        self._log = log
+        threads = self._passwords = PASSWORDS.load()(opened, turns, log, self._failed)
+        self.hash, self.verify, self.close = threads.hash, threads.verify, threads.close
+
+    def _failed(self, error: Exception) -> StatusError:
+        """A bug in a plugin ends the call, not the node.
+
+        The client does not get its text, which may quote a password.
+        """
+        self._log.error("auth_plugin_failed", error=type(error).__name__, next_step="see the plugin's documentation")
+        return StatusError(StatusCode.INTERNAL, "trimaran: the auth plugin failed; see the member's log")
+
+    # On the loop.
+
+    def issue(self, user: str, revision: int) -> str:
+        try:
+            return self._tokens.issue(user, revision)
+        except AuthError as error:
+            raise StatusError(StatusCode.FAILED_PRECONDITION, f"trimaran: {error}") from error
+        except Exception as error:
+            raise self._failed(error) from error
+
+    def adopt(self, token: str, user: str, revision: int) -> None:
+        if isinstance(self._tokens, LocalTokens):
+            self._tokens.adopt(token, user, revision)
+
+    def resolve(self, token: str) -> tuple[str, int] | None:
+        try:
+            return self._tokens.resolve(token)
+        except Exception as error:
+            raise self._failed(error) from error
+
+    def identify(self, call: Call) -> str | None:
+        return self._identified(call)[0]
+
+    def _identified(self, call: Call) -> tuple[str | None, Callers | None]:
+        caller = Caller(call.peer, call.common_name, call.metadata)
+        try:
+            for each in self._callers:
+                user = each.identify(caller)
+                if user is not None:
+                    return user, each
+        except Exception as error:
+            raise self._failed(error) from error
+        return None, None
+
+    def groups_of_token(self, token: str) -> frozenset[str]:
+        return self._groups(self._token_groups, token)
+
+    def groups_of_caller(self, call: Call) -> frozenset[str]:
+        find = getattr(self._identified(call)[1], "groups_of_caller", None)
+        return self._groups(find, Caller(call.peer, call.common_name, call.metadata))
+
+    def _groups(self, find: Callable[[T], frozenset[str]] | None, credential: T) -> frozenset[str]:
+        try:
+            groups = _NO_GROUPS if find is None else find(credential)
+            if isinstance(groups, str):
+                raise TypeError("groups must be a frozenset of names")
+            return frozenset(groups)
+        except Exception as error:
+            raise self._failed(error) from error
+
+    def forget(self, user: str) -> None:
+        self._tokens.forget(user)
+
+    def forget_all(self) -> None:
+        self._tokens.forget_all()
+
+
+class ClosedProviders(NoProviders):
+    """A placeholder if the default plugins are not installed. There is nothing to close."""
+
+    async def close(self) -> None:
+        """Does nothing: there are no threads."""
+
+
+def open_plugins(config: NodeConfig, plugins: Plugins, log: Logger) -> OpenedPlugins | PluginError:
+    """Open the configured plugins. Raises ConfigError, PluginError or AuthError for plugins that the configuration
+    names.
+
+    If a default plugin is not installed, its error is returned instead: it only matters if auth is on, which is known
+    later.
+    """
+    try:
+        return _open_all(config, plugins, log)
+    except PluginError as error:
+        if config.auth_token or config.auth_passwords or config.auth_callers:
+            raise
+        return error
+
+
+def make_providers(
+    opened: OpenedPlugins | PluginError, turns: AuthOwner, log: Logger, *, needed: bool
+) -> AuthProviders | ClosedProviders:
+    """Without plugins, signing in fails. If `needed` (auth is on), raises PluginError for missing ones."""
+    if isinstance(opened, OpenedPlugins):
+        return AuthProviders(opened, turns, log)
+    if needed:
+        raise opened
+    log.debug("auth_plugins_missing", reason=str(opened))
+    return ClosedProviders(str(opened))
+
+
+def _open_all(config: NodeConfig, plugins: Plugins, log: Logger) -> OpenedPlugins:
+    PASSWORDS.load()  # if it is missing, that counts as a missing plugin
+    opening = _Opening(config, plugins, log)
+    tokens = opening.give_tokens(*token_setting(config.auth_token))
+    passwords, elsewhere = opening.give_passwords(config.auth_passwords or AUTH_PASSWORDS)
+    wanted = config.auth_callers
+    if wanted is None:
+        wanted = (AUTH_CALLERS,) if config.client_tls.client_cert_auth else ()
+    return OpenedPlugins(passwords, tokens, [opening.give(each, "callers") for each in wanted], elsewhere)
+
+
+class _Opening:
+    def __init__(self, config: NodeConfig, plugins: Plugins, log: Logger) -> None:
+        self._config = config
+        self._plugins = plugins
+        self._log = log
+
+    def give_tokens(self, wanted: str | AuthPlugin, options: Mapping[str, Any]) -> Tokens:
+        plugin = self._plugins.auth(wanted)
+        tokens: Tokens = self.give(plugin, "tokens", options)
+        return tokens if plugin.issues_tokens else CombinedTokens(tokens, self.give(AUTH_TOKENS, "tokens"))
+
+    def give_passwords(self, wanted: str | AuthPlugin) -> tuple[Passwords, UserPasswords | None]:
+        """If the plugin has only passwords that are kept elsewhere, the default one checks the stored hashes."""
+        plugin = self._plugins.auth(wanted)
+        if plugin.open_user_passwords is None:
+            return self.give(plugin, "passwords"), None
+        stored = plugin if plugin.open_passwords is not None else AUTH_PASSWORDS
+        return self.give(stored, "passwords"), self.give(plugin, "user_passwords")
+
+    def give(self, wanted: str | AuthPlugin, what: str, options: Mapping[str, Any] | None = None) -> Any:
+        """The plugin's part of this kind: passwords, tokens or callers."""
+        config = self._config
+        plugin = self._plugins.auth(wanted)
+        opener: Callable[[AuthOptions], Any] | None = getattr(plugin, f"open_{what}")
+        if opener is None:
+            raise ConfigError(
+                f"auth plugin {plugin.name} does not provide {what}: `trimaran plugins` lists what is installed"
+            )
+        table = {**config.plugin_options.get(f"auth.{plugin.name}", {}), **(options or {})}
+        return opener(
+            AuthOptions(
+                data_dir=config.data_dir,
+                log=self._log,
+                now=trio.current_time,
+                unix_time=SYSTEM.get().unix_time,
+                token_ttl_s=config.auth_token_ttl_s,
+                options=make_options(plugin, table),
+            )
+        )
+
+
+def token_setting(setting: str | AuthPlugin) -> tuple[str | AuthPlugin, dict[str, str]]:
+    """Parse `--auth-token` (etcd's syntax, name and options): `jwt,pub-key=...,sign-method=...`. Raises ConfigError."""
+    if isinstance(setting, AuthPlugin):
+        return setting, {}
+    name, *parts = (setting or AUTH_TOKENS).split(",")
+    options: dict[str, str] = {}
+    for part in parts:
+        option, equals, value = part.partition("=")
+        if not (option and equals):
+            raise ConfigError(f"--auth-token has {part!r} after {name}: write name,option=value,option=value")
+        options[option.replace("-", "_")] = value
+    return name, options
+
+
+__all__ = ["AuthPort", "AuthProviders", "ClosedProviders", "make_providers", "open_plugins", "token_setting"]

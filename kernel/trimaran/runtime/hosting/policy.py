@@ -1,0 +1,330 @@
+"""A node's authorizers, admission checks and observers: opens them, gives them threads, and closes them."""
+
+from __future__ import annotations
+
+import inspect
+import traceback
+from collections import Counter, defaultdict
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from itertools import pairwise
+from typing import Any, Final, Protocol, TypeVar
+
+import trio
+
+from trimaran.hooks.loader import ADMISSION, AUTHORIZER, OBSERVER, PluginError, PluginKind, Plugins, make_options
+from trimaran.hooks.log import Logger
+from trimaran.hooks.policy import AdmissionCheck, Authorizer, Observer, StoreView
+from trimaran.member.access.agreement import DEFAULT_SUMMARY, Agreement
+from trimaran.member.access.auth_port import AuthPort
+from trimaran.member.access.authorizers import Chain, Link
+from trimaran.member.access.port import Observers
+from trimaran.member.member import Member
+from trimaran.member.parts.peer_rpc_codec import PeerMethod
+from trimaran.member.pipeline.admission import Check
+from trimaran.member.pipeline.pipeline import Pipeline, PolicyPlugins
+from trimaran.metrics.family import Family, FamilyKind, Sample, checked_family, labelled
+from trimaran.runtime.base.config import RBAC, NodeConfig
+from trimaran.runtime.base.optional import Part
+from trimaran.runtime.base.system import SYSTEM
+from trimaran.runtime.hosting.store_view import MemberStoreView
+
+T = TypeVar("T", Authorizer, AdmissionCheck, Observer)
+
+#: Threads of one authorizer or admission check, and the calls that may run on them or wait for them.
+THREADS: Final = 8
+CALLS_MAX: Final = 10_000
+#: The shortest time between two log lines about failures of one plugin, and the time that `on_close` jobs get.
+_LOG_INTERVAL_S: Final = 1.0
+_CLOSE_S: Final = 5.0
+
+#: Runs work from outside a turn, and then the turn.
+Arrive = Callable[[Callable[[], None]], None]
+
+
+class ObserverQueue(Protocol):
+    """The events that wait for one observer."""
+
+    name: str
+
+    async def close(self) -> None: ...
+
+
+class ObserverHost(Observers, Protocol):
+    """Gives each observer a queue and a thread."""
+
+    @property
+    def problem(self) -> str: ...
+    def open(self, name: str, settings: Observer, log: Logger, arrive: Arrive) -> ObserverQueue: ...
+
+
+OBSERVERS: Part[Callable[[], ObserverHost]] = Part("observers")
+
+
+@asynccontextmanager
+async def open_policies(config: NodeConfig, plugins: Plugins, log: Logger) -> AsyncIterator[Policies]:
+    """Raises PluginError. At the end, observers get the last events."""
+    policies = Policies(log)
+    try:
+        policies.open(config, plugins)
+        yield policies
+    finally:
+        await policies.close()
+
+
+class Policies:
+    """Implements member.access.port.PolicyPort."""
+
+    def __init__(self, log: Logger) -> None:
+        self.log = log
+        self.system = SYSTEM.get()
+        self.store = MemberStoreView()
+        self.summary = DEFAULT_SUMMARY
+        #: The digest of each plugin's rules, if it reports one.
+        self.rules: dict[str, str] = {}
+        self.periodic: list[tuple[str, float, Callable[[], None]]] = []
+        self.closers: list[tuple[str, Callable[[], None]]] = []
+        self.collectors: list[tuple[str, Callable[[], Iterable[Family]]]] = []
+        self._token = trio.lowlevel.current_trio_token()
+        self._links: list[Link] = []
+        self._checks: list[Check] = []
+        self._queues: list[ObserverQueue] = []
+        self.enforces = False
+        self._observers: ObserverHost | None = None
+        self._chain: Chain | None = None
+        self._agreements: list[Agreement] = []
+        self._run_outside_turn: Arrive = lambda work: work()
+        self._nursery: trio.Nursery | None = None
+        self._limiters: defaultdict[str, trio.CapacityLimiter] = defaultdict(partial(trio.CapacityLimiter, THREADS))
+        self._calls: Counter[str] = Counter()
+        self._failures: Counter[str] = Counter()
+        self._logged_at: dict[str, float] = {}
+
+    def open(self, config: NodeConfig, plugins: Plugins) -> None:
+        """Raises PluginError."""
+        self.enforces = list(config.authorization) != [RBAC]
+        opened = partial(self._opened, config, plugins)
+        try:
+            self._links = [Link(*each) for each in opened(AUTHORIZER, config.authorization, Authorizer)]
+        except PluginError as error:
+            if self.enforces:
+                raise
+            self.log.debug("rbac_missing", reason=str(error))  # only `can-i` needs it
+        for before, link in pairwise(self._links):
+            if before.stored_roles:
+                reason = f"{link.name} comes after {before.name}, so it cannot deny what the stored roles allow"
+                self.log.warning(
+                    "authorizer_cannot_deny", reason=reason, next_step=f"if it should, list {link.name} first"
+                )
+        self._checks = [Check(*each) for each in opened(ADMISSION, config.admission, AdmissionCheck)]
+        if config.observers:
+            self._observers = OBSERVERS.load()()
+            for name, observer in opened(OBSERVER, config.observers, Observer):
+                self._queues.append(self._observers.open(name, observer, self.log, self._arrive))
+        chain = ",".join(link.name for link in self._links) if self.enforces else RBAC
+        checks, observers = (",".join(each.name for each in kind) for kind in (self._checks, self._queues))
+        self.summary = f"authorization={chain} admission={checks} observers={observers}"
+
+    def _opened(
+        self, config: NodeConfig, plugins: Plugins, kind: PluginKind, wanted: Sequence[Any], settings: type[T]
+    ) -> Iterator[tuple[str, T]]:
+        for each in wanted:
+            name, given = "", each
+            if isinstance(each, (str, kind.declaration)):
+                plugin: Any = plugins.load(kind, each) if isinstance(each, str) else each
+                name = plugin.name
+                options = make_options(plugin, config.plugin_options.get(f"{kind.name}.{name}", {}))
+                try:
+                    given = plugin.open(_Context(self, name, options))
+                except Exception as error:
+                    raise PluginError(f"{kind.name} plugin {name!r} cannot be opened: {error}") from error
+            result = given if isinstance(given, settings) else settings(given)
+            function = getattr(result, next(iter(settings.__dataclass_fields__)))
+            if not callable(function) or _is_deferred(function) or _is_deferred(type(function).__call__):
+                raise PluginError(
+                    f"{kind.name} {name or each!r}: expected a plain (not async) function or an {settings.__name__}"
+                )
+            _check_arguments(kind, function)
+            yield name or getattr(function, "__name__", type(function).__name__), result
+
+    def make_pipeline(self, member: Member, auth: AuthPort, arrive: Arrive) -> Pipeline:
+        """Call this once. `arrive` runs work from outside a turn, and then the turn."""
+        self.store.member, self._run_outside_turn = member, arrive
+        plugins = PolicyPlugins(self, self._links, self.enforces, self._checks, self._observers)
+        pipeline = Pipeline(member, auth, plugins, self.system.monotonic)
+        self._chain = pipeline.access.chain
+        self._agreements = [
+            Agreement(member, PeerMethod.POLICY, lambda: self.summary, DEFAULT_SUMMARY),
+            Agreement(member, PeerMethod.POLICY_RULES, self._rules_summary, None),
+        ]
+        return pipeline
+
+    def _rules_summary(self) -> str:
+        return "rules=" + ",".join(f"{plugin}:{digest}" for plugin, digest in sorted(self.rules.items()))
+
+    def compare(self) -> None:
+        """Start comparing the plugins and their rules with the leader's."""
+        for agreement in self._agreements:
+            agreement.compare()
+
+    @property
+    def problem(self) -> str:
+        """Why writes are refused; empty if they are not."""
+        return "" if self._observers is None else self._observers.problem
+
+    def _arrive(self, work: Callable[[], None]) -> None:
+        """The turn sends the responses, also those for which the member itself has nothing to do."""
+
+        def with_turn() -> None:
+            work()
+            if self.store.member is not None:
+                self.store.member.host.wake()
+
+        self._run_outside_turn(with_turn)
+
+    def serve(self, nursery: trio.Nursery) -> None:
+        self._nursery = nursery
+        for each in self.periodic:
+            nursery.start_soon(self._repeat, *each)
+
+    async def close(self) -> None:
+        with trio.CancelScope(shield=True):
+            for queue in self._queues:
+                await queue.close()
+            for name, job in reversed(self.closers):
+                if isinstance(error := await self._on_thread(job, _CLOSE_S, None), BaseException):
+                    self.failed(name, error)
+
+    # The port.
+
+    def run(self, plugin: str, job: Callable[[], Any], timeout_s: float, done: Callable[[Any], None]) -> None:
+        member = self.store.member
+        if self._nursery is None or member is None or member.stopped is not None:
+            done(RuntimeError("the member is not running"))
+        elif self._calls[plugin] >= CALLS_MAX:
+            done(RuntimeError(f"{CALLS_MAX} calls are waiting for it"))
+        else:
+            self._calls[plugin] += 1
+            self._nursery.start_soon(self._run, plugin, job, timeout_s, done)
+
+    async def _run(self, plugin: str, job: Callable[[], Any], timeout_s: float, done: Callable[[Any], None]) -> None:
+        result = await self._on_thread(job, timeout_s, self._limiters[plugin])
+        self._calls[plugin] -= 1
+        self._arrive(partial(done, result))
+
+    async def _repeat(self, plugin: str, seconds: float, job: Callable[[], None]) -> None:
+        limiter = trio.CapacityLimiter(1)
+        while True:
+            await trio.sleep(seconds)
+            if isinstance(error := await self._on_thread(job, float("inf"), limiter), BaseException):
+                self.failed(plugin, error)
+
+    async def _on_thread(self, job: Callable[[], Any], timeout_s: float, limiter: trio.CapacityLimiter | None) -> Any:
+        """The result or the exception. A thread that has timed out keeps its slot in the limiter until it returns."""
+
+        def guarded() -> Any:
+            try:
+                return job()
+            except KeyboardInterrupt as error:  # on a thread, only the plugin can have raised it
+                return RuntimeError(repr(error))
+            except BaseException as error:
+                return error
+
+        with trio.move_on_after(timeout_s):
+            return await self.system.run_on_thread(guarded, limiter)
+        return TimeoutError(f"no result within {timeout_s:g} s")
+
+    def failed(self, plugin: str, error: BaseException) -> None:
+        if isinstance(error, KeyboardInterrupt):  # Ctrl-C during an inline function is not the plugin's failure
+            raise error
+        self._failures[plugin] += 1
+        now = self.system.monotonic()
+        if now - self._logged_at.get(plugin, float("-inf")) >= _LOG_INTERVAL_S:
+            self._logged_at[plugin] = now
+            cause = "".join(traceback.format_exception(error)).strip()
+            self.log.error("policy_plugin_failed", plugin=plugin, failures=self._failures[plugin], error=cause)
+
+    def rules_changed(self, plugin: str, switch: Callable[[], None] | None) -> None:
+        def change() -> None:
+            try:
+                if switch is not None:
+                    switch()
+            except BaseException as error:
+                self.failed(plugin, error)
+            if self._chain is not None:
+                self._chain.rules_changed()
+
+        with suppress(trio.RunFinishedError):  # the member has stopped
+            self._token.run_sync_soon(lambda: self._arrive(change))
+
+    def metrics(self) -> Iterator[Family]:
+        if self.enforces or self._checks or self._failures:
+            failures = {each.name: 0 for kind in (self._links, self._checks) for each in kind} | self._failures
+            text = "Times that a plugin raised, timed out or returned an invalid result."
+            yield labelled(FamilyKind.COUNTER, "trimaran_policy_plugin_failures_total", text, "plugin", failures)
+        for kind, name, text, attribute in _OBSERVER_METRICS if self._queues else ():
+            yield labelled(kind, name, text, "observer", {each.name: getattr(each, attribute) for each in self._queues})
+        if self.rules:
+            samples = [Sample(each, 1) for each in sorted(self.rules.items())]
+            text = "The digest of each plugin's rules. It should be the same on all members."
+            yield Family("trimaran_policy_rules_info", FamilyKind.GAUGE, text, ("plugin", "digest"), samples)
+        for plugin, collect in self.collectors:
+            try:
+                families = [checked_family(family) for family in collect()]
+            except BaseException as error:
+                self.failed(plugin, error)
+            else:
+                yield from families
+
+
+def _check_arguments(kind: PluginKind, function: Callable[..., Any]) -> None:
+    wanted = {"authorizer": ("principal", "action"), "admission": ("request",), "observer": ("events",)}[kind.name]
+    try:
+        inspect.signature(function).bind(*wanted)
+    except TypeError as error:
+        raise PluginError(f"{kind.name} {function!r} must take ({', '.join(wanted)}): {error}") from error
+    except ValueError:
+        return  # some built-in functions have no signature
+
+
+def _is_deferred(function: Any) -> bool:
+    """Whether calling it would not run it."""
+    kinds = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
+    return any(is_kind(function) for is_kind in kinds)
+
+
+_OBSERVER_METRICS: Final = (
+    (FamilyKind.GAUGE, "trimaran_observer_queued_events", "Events that wait for an observer.", "waiting"),
+    (FamilyKind.COUNTER, "trimaran_observer_dropped_events_total", "Events that an observer missed.", "dropped"),
+    (FamilyKind.COUNTER, "trimaran_observer_refused_requests_total", "Requests refused for an observer.", "refused"),
+)
+
+
+class _Context:
+    """Implements hooks.policy.PolicyContext."""
+
+    def __init__(self, policies: Policies, name: str, options: Any) -> None:
+        self.options = options
+        self.now = policies.system.monotonic
+        self.log = policies.log
+        self.store: StoreView = policies.store
+        self._policies = policies
+        self._name = name
+
+    def rules_changed(self, switch: Callable[[], None] | None = None) -> None:
+        self._policies.rules_changed(self._name, switch)
+
+    def report_rules(self, digest: str) -> None:
+        self._policies.rules[self._name] = str(digest)
+
+    def every(self, seconds: float, job: Callable[[], None]) -> None:
+        if not seconds > 0:
+            raise ValueError(f"the interval must be positive, not {seconds}")
+        self._policies.periodic.append((self._name, seconds, job))
+
+    def on_close(self, job: Callable[[], None]) -> None:
+        self._policies.closers.append((self._name, job))
+
+    def add_metrics(self, collect: Callable[[], Iterable[Family]]) -> None:
+        self._policies.collectors.append((self._name, collect))

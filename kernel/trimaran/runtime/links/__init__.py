@@ -1,0 +1,7 @@
+"""Connections to the other members, through the transport plugins.
+
+greeting.py  the first message on a link
+witness.py   each peer's progress, which reveals a rolled-back volume
+peer.py      the queues and links for one member
+peers.py     dials and accepts all links
+"""

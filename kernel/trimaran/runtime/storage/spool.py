@@ -1,0 +1,155 @@
+"""Snapshots in temporary files, and the disk space that they may use. The files have no names, so a crash leaves none.
+
+Invariant: no file grows while less than RESERVE_BYTES is free.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import deque
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+from tempfile import gettempdir
+from typing import IO, BinaryIO, Final
+
+from trimaran.disk.paced import paced_temporary_file
+from trimaran.disk.space import RESERVE_BYTES, NoSpaceError, check_space
+from trimaran.hooks.storage import StateSnapshot, StorageError
+from trimaran.runtime.base.jobs import StoreJobs
+from trimaran.runtime.base.system import System
+from trimaran.runtime.storage.wrappers import NO_WRAPPERS, Wrappers
+from trimaran.state.dump import dump
+
+#: Writes a snapshot to a file, a bounded part per step.
+WriteSnapshot = Callable[[StateSnapshot, IO[bytes]], Iterator[None]]
+
+#: A received snapshot is stored in files of at least this size, and of this share of the files before them.
+_PIECE_BYTES_MIN: Final = 2 * 1024 * 1024
+_PIECE_SHARE: Final = 1 / 32
+
+
+class Spool:
+    """A directory for temporary files; None is the system's."""
+
+    def __init__(self, directory: Path | None, wrappers: Wrappers = NO_WRAPPERS, system: System | None = None) -> None:
+        self.directory = directory
+        self.wrappers = wrappers
+        #: The snapshots that wait for their readers.
+        self.outgoing: dict[SpooledSnapshot, None] = {}
+        self._system = system or System()
+
+    def check(self, size: int = 0, reserve: int = RESERVE_BYTES) -> None:
+        """Raises NoSpaceError unless there is space for `size` more bytes; OSError."""
+        directory = self.directory or Path(gettempdir())
+        check_space(directory, self._system.free_bytes(directory), size + reserve, "a snapshot")
+
+    def give_way(self) -> None:
+        """End the outgoing snapshots if the stores have used up half of the reserve. Raises OSError."""
+        try:
+            if self.outgoing:
+                self.check(reserve=RESERVE_BYTES // 2)
+        except NoSpaceError as error:
+            self.end_outgoing(error)
+
+    def end_outgoing(self, error: StorageError) -> None:
+        for snapshot in list(self.outgoing):
+            snapshot.close(error)
+
+
+class SpooledSnapshot:
+    """An outgoing snapshot. In a file, its size is known before it is sent, and a slow reader does not keep a
+    transaction of the store open.
+    """
+
+    def __init__(self, spool: Spool, stores: StoreJobs, in_turn: Callable[[Callable[[], None]], None]) -> None:
+        self.size = 0
+        self._spool = spool
+        self._stores = stores
+        self._in_turn = in_turn
+        self._failure: Exception | None = None
+        self._file: BinaryIO
+
+    def write_blocking(self, snapshot: StateSnapshot, write: WriteSnapshot, expected_bytes: int) -> SpooledSnapshot:
+        """Write the file, and close `snapshot`. Raises StorageError if space is short or the node stops; OSError."""
+        spool = self._spool
+        try:
+            spool.check(expected_bytes)
+            self._file = spool.wrappers.wrap_file(paced_temporary_file(spool.directory, spool.check))
+            try:
+                for _ in write(snapshot, self._file):
+                    if self._stores.closing:
+                        raise StorageError("the node is stopping")
+                self.size = self._file.seek(0, os.SEEK_END)
+                self._file.seek(0)
+            except BaseException:
+                self._file.close()
+                raise
+        finally:
+            snapshot.close()
+        return self
+
+    def read_blocking(self, size: int) -> bytes:
+        """Read on the calling thread. Raises StorageError, OSError."""
+        if self._failure is not None:
+            raise self._failure
+        return self._file.read(size)
+
+    def read(self, size: int, done: Callable[[bytes | Exception], None]) -> None:
+        job = partial(self.read_blocking, size)
+        self._stores.snapshot_worker.submit(job, lambda result: self._in_turn(partial(done, result)))
+
+    def close(self, failure: Exception | None = None) -> None:
+        """Later reads raise `failure`. May be called twice."""
+        if self in self._spool.outgoing:
+            del self._spool.outgoing[self]
+            self._failure = failure
+            self._stores.snapshot_worker.submit(self._file.close, lambda _: None)
+
+
+def write_dump(snapshot: StateSnapshot, file: IO[bytes]) -> Iterator[None]:
+    """The WriteSnapshot for trimaran's own format."""
+    for chunk in dump(snapshot):
+        file.write(chunk)
+        yield
+
+
+class IncomingFile:
+    """A received snapshot, written once and then read once. All methods block.
+
+    It consists of several files, and each is freed when it has been read. So its space is available to the store that
+    installs it, and the disk needs space for one copy, not for two.
+    """
+
+    def __init__(self, spool: Spool) -> None:
+        self.size = 0
+        self._spool = spool
+        self._pieces: deque[BinaryIO] = deque()
+        self._piece_end = 0
+
+    def write(self, data: bytes) -> None:
+        """Raises NoSpaceError, OSError."""
+        spool = self._spool
+        spool.check(len(data))
+        if self.size >= self._piece_end:
+            self._pieces.append(spool.wrappers.temporary_file(spool.directory))
+            self._piece_end = self.size + max(_PIECE_BYTES_MIN, int(self.size * _PIECE_SHARE))
+        self._pieces[-1].write(data)
+        self.size += len(data)
+
+    def rewind(self) -> None:
+        for piece in self._pieces:
+            piece.seek(0)
+
+    def read(self, size: int, /) -> bytes:
+        data = b""
+        while len(data) < size and self._pieces:
+            if more := self._pieces[0].read(size - len(data)):
+                data += more
+            else:
+                self._pieces.popleft().close()
+        return data
+
+    def close(self) -> None:
+        while self._pieces:
+            self._pieces.popleft().close()
