@@ -16,7 +16,7 @@ from trimaran.runtime.interface import Node as Node
 from trimaran.runtime.interface import NodeStatus as NodeStatus
 from trimaran.runtime.interface import Timer as Timer
 from trimaran.runtime.interface import Timers as Timers
-from trimaran.runtime.interface import open_node as open_node
+from trimaran.runtime.opening import open_node as open_node
 from trimaran.runtime.storage.identity import Identity as Identity
 from trimaran.runtime.storage.identity import read_identity as read_identity
 from trimaran.runtime.storage.stores import OpenDirectory as OpenDirectory

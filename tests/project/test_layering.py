@@ -7,7 +7,6 @@ import re
 import tomllib
 from collections.abc import Iterable, Iterator
 from functools import cache
-from graphlib import TopologicalSorter
 from pathlib import Path
 from pkgutil import resolve_name
 
@@ -16,12 +15,28 @@ import pytest
 from tests.build import REPOSITORY
 from tests.project.parts import IMPLEMENTATIONS
 from tests.public import public_names
+from trimaran.moved import current_name
 
 KERNEL = REPOSITORY / "kernel" / "trimaran"
 PLUGINS = {path.name: path for path in sorted((REPOSITORY / "plugins").glob("*/trimaran_*")) if path.is_dir()}
 
 #: Lowest first: a layer may import itself and those before it.
 LAYERS = ("api", "metrics", "order", "raft", "mvcc", "state", "member", "hooks", "disk", "runtime")
+#: Lines of Python; "" is the top level. A commit may raise a budget if it says why the code cannot be a plugin. Never meet
+#: one by cutting docstrings or joining lines.
+LINE_BUDGETS = {
+    "api": 2900,
+    "metrics": 300,
+    "order": 650,
+    "raft": 2600,
+    "mvcc": 3300,
+    "state": 4050,
+    "member": 7550,
+    "hooks": 2650,
+    "disk": 700,
+    "runtime": 7000,
+    "": 300,
+}
 #: The layers without I/O. They must not import WORLD.
 PURE = LAYERS[:7]
 #: Modules of `trimaran` that only give the client and the command line their public paths.
@@ -227,10 +242,28 @@ def test_client_imports_no_server_code() -> None:
             )
 
 
-def test_modules_of_the_member_import_each_other_without_a_cycle() -> None:
-    """Imports that are only for the type checker count too."""
-    graph: dict[str, set[str]] = {}
-    for path, name in imported(KERNEL / "member"):
-        graph.setdefault(".".join(path.with_suffix("").parts[1:]), set()).update((name, name.rpartition(".")[0]))
-    assert "trimaran.member.base.core" in graph["trimaran.member.parts.proposals"]
-    TopologicalSorter(graph).prepare()
+@pytest.mark.parametrize(
+    "package",
+    [path.parent for layer in ("member", "runtime") for path in sorted((KERNEL / layer).rglob("__init__.py"))],
+    ids=lambda path: str(path.relative_to(KERNEL)),
+)
+def test_map_of_a_package_is_complete_and_each_row_imports_only_those_above_it(package: Path) -> None:
+    """Imports inside functions, and those that are only for the type checker, count too."""
+    rows = re.findall(r"(?m)^(\w+)(?:\.py|/)  ", (package / "__init__.py").read_text())
+    contents = [path.stem for path in package.glob("[!_]*.py")] + [p.parent.name for p in package.glob("*/__init__.py")]
+    assert sorted(rows) == sorted(contents)
+    prefix = ".".join(package.relative_to(KERNEL.parent).parts)
+    for path, name in imported(package):
+        row = (REPOSITORY / path).relative_to(package).parts[0].removesuffix(".py")
+        assert not is_below(name, [f"{prefix}.{later}" for later in rows[rows.index(row) + 1 :]]), f"{path}: {name}"
+
+
+def test_kernel_imports_no_module_by_a_former_name() -> None:
+    """That would hide the import from the checks above."""
+    assert not [(path, name) for path, name in imported(KERNEL) if current_name(name) != name and layer_of(name)]
+
+
+@pytest.mark.parametrize("package", [*LAYERS, ""])
+def test_kernel_package_is_within_its_line_budget(package: str) -> None:
+    files = (KERNEL / package).rglob("*.py") if package else KERNEL.glob("*.py")
+    assert sum(len(path.read_text().splitlines()) for path in files) <= LINE_BUDGETS[package]

@@ -11,4 +11,5 @@ failure.py    the failures that end a node
 turn.py       one pass of the loop
 interface.py  the part of a node that programs may rely on
 node.py       assembles all of these, and runs the loop
+opening.py    the public way to run one
 """

@@ -6,13 +6,10 @@ Imports little, so that a command can read its flags before the runtime is loade
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import AbstractAsyncContextManager
 from typing import NamedTuple, Protocol
 
 from trimaran.api.learner_policy import LearnerMode
 from trimaran.hooks.frontend import Frontend, Served
-from trimaran.hooks.loader import Plugins
-from trimaran.hooks.log import Logger
 from trimaran.order import Role
 from trimaran.runtime.base.config import NodeConfig
 
@@ -73,16 +70,3 @@ class Node(Served, Protocol):
     def arrive(self, work: Callable[[], None]) -> None:
         """Like `with_turn`, for a callback outside any trio task. If `work` raises, the node ends with that error."""
         ...
-
-
-def open_node(
-    config: NodeConfig, *, plugins: Plugins | None = None, log: Logger | None = None
-) -> AbstractAsyncContextManager[Node]:
-    """Run a node under trio. The body starts once the member has a leader and its listeners accept calls.
-
-    Raises a StartupError before the body. If a store fails or the member is removed, the body is cancelled and NodeError
-    is raised. Without `log`, events go to structlog.
-    """
-    from trimaran.runtime import node
-
-    return node.open_node(config, plugins=plugins, log=log)
