@@ -41,11 +41,11 @@ from trimaran.metrics.family import Family
 from trimaran.metrics.member import MemberMetrics
 from trimaran.order import CoreStatus, SnapshotMeta
 from trimaran.runtime.base.config import AUTO, ConfigError, NodeConfig
-from trimaran.runtime.base.host import TrioHost
+from trimaran.runtime.base.host import SLOWNESS, TrioHost
 from trimaran.runtime.base.optional import Part
 from trimaran.runtime.base.waiting import run_steps, wait_for
 from trimaran.runtime.cluster.engine import REPAIR, Engine, Recovery, Resources
-from trimaran.runtime.cluster.exchange import REPAIR_SOURCE
+from trimaran.runtime.cluster.exchange import MEMBERS_PAGE, REPAIR_SOURCE
 from trimaran.runtime.cluster.start import ConsensusEngine
 from trimaran.runtime.failure import Failures, NodeError, NodeRemovedError
 from trimaran.runtime.hosting.auth import OpenedPlugins, make_providers, open_plugins
@@ -465,6 +465,8 @@ async def open_node(
         log = structlog.get_logger("trimaran", member=config.name)
     for part in _REQUIRED:
         part.load()
+    if missing := [each.name for each in (METRICS, RAFT_STATUS, SLOWNESS, MEMBERS_PAGE) if each.find() is None]:
+        log.warning("diagnostics_missing", parts=missing, next_step="reinstall trimaran")
     order = plugins.order(config.order)
     make_options(order, config.order_options)  # a mistake in them must not leave a data directory behind
     engine = _engine(config, order)

@@ -134,20 +134,21 @@ def authorize(access: AccessControl, query: Query) -> Generator[Wait, Any, Rulin
     asks_chain = access.enforces and bool(needs.actions) and not isinstance(query.call, Internal)
     reads_lease_keys = needs.leases is not None and (asks_chain or query.wants_lease_keys)
     is_behind = reads_lease_keys and not member.is_current
+    plugin = reason = ""
     while True:
         if is_behind and catch_up is not None:
             error = yield catch_up
             if error is not None:
-                return Ruling(error)
+                return Ruling(error, plugin, reason)
             catch_up = principal = None
         lease_keys = _lease_keys(access, needs) if reads_lease_keys else ()
         if asks_chain:
             ruling = yield from _by_chain(access, query, principal, lease_keys)
         else:
             ruling = _by_roles(access, query, lease_keys)
-        is_behind = ruling.may_be_stale and catch_up is not None and not member.is_current
-        if not is_behind:
+        if not ruling.may_be_stale or catch_up is None or member.is_current:
             return ruling
+        is_behind, plugin, reason = True, ruling.plugin, ruling.reason
 
 
 def _lease_keys(access: AccessControl, needs: Needs) -> _LeaseKeys:

@@ -99,7 +99,7 @@ def run(steps: Steps) -> Running:
 
 def start(steps: Steps) -> None:
     """Like `run`, but it cannot be cancelled, and costs less if the generator never waits."""
-    for wait in steps:
+    for wait in steps:  # only up to its first wait
         arrival = Future()
         wait(arrival.set)
         arrival.wait(Running(steps).advance)

@@ -1,4 +1,4 @@
-"""The path of every request: decode, validate, authorize, admit, handle, observe. Start with stages.py.
+"""The path of every request, from its bytes to its handler and its observers. Start with stages.py.
 
 version.py      the API level that the served RPCs amount to
 report.py       a finished call, for the slow-request log and `top`

@@ -66,7 +66,7 @@ class SingleRequest(Incoming):
         call.timer.caught_up()
         if record is not None and record.principal.method == "none":  # its token may have arrived meanwhile
             record.principal = principal_of(call, record.origin)
-        if record is not None or not call.cancelled:
+        if record is not None or not call.cancelled:  # otherwise its stages end here, because nobody wants the result
             resume(error)
 
     def authorized(self, ruling: Ruling) -> None:
@@ -96,7 +96,7 @@ class SingleRequest(Incoming):
         assert call.record is not None
         return None if self._retry_until > 0 and not call.needs.revokes else call.record.request(call.spec.path)
 
-    def checked(self, admission: Admission) -> None:
+    def take_admission(self, admission: Admission) -> None:
         if self.call.ended:
             admission.finish()
         else:
@@ -123,6 +123,7 @@ class SingleRequest(Incoming):
         return None if call.wrap is None or call.ended else self._until_condition_fails
 
     def _until_condition_fails(self, resume: Resume) -> None:
+        """Entries are applied only after the handler has returned. If the call ends instead, it drops this wait."""
         self.call.retry = partial(self._retry, resume)
 
     def _retry(self, resume: Resume) -> None:

@@ -1,7 +1,7 @@
 """The stages of a request, in order. They are the same for a call, a lease renewal and a new watch.
 
 A new stage is a step in `Stages.serve`, and a member of `Stage`. Subclasses of `Incoming` differ only in how they
-describe a request, pass it on, and report its refusal.
+describe a request, pass it on, and report its refusal by each stage.
 
 While there is nothing to check, a call and a renewal go from `validate` straight to their handler. `can_skip_stages`
 decides that, so a stage that needs neither auth nor a plugin must change it too.
@@ -53,8 +53,8 @@ class Incoming:
         """The request as admission checks see it; None if it has been admitted already."""
         raise NotImplementedError
 
-    def checked(self, admission: Admission) -> None:
-        """The admission has ended. Its `finish` must be called once the request has."""
+    def take_admission(self, admission: Admission) -> None:
+        """The checks have run. Call `admission.finish` when the request ends; by default, that is now."""
         admission.finish()
 
     def handle(self, ruling: Ruling, /) -> Wait | None:
@@ -83,7 +83,7 @@ class Stages:
         if not is_exempt and (unrecorded := _observers_refusal(call, needs)) is not None:
             return incoming.refuse(Stage.REQUIRE_OBSERVERS, unrecorded)
 
-        while True:
+        while True:  # more than once only if a write was not applied, because the keys of its leases had changed
             ruling = yield from authorize(call.access, incoming.query(needs))
             if call.ended:
                 return None
@@ -94,7 +94,7 @@ class Stages:
             if self._checks and needs.actions and not is_exempt and (request := incoming.to_admit()) is not None:
                 admission = Admission(self._port, self._checks, request, call)
                 rejection = yield from admission.run()
-                incoming.checked(admission)
+                incoming.take_admission(admission)
                 if call.ended:
                     return None
                 if rejection is not None:

@@ -1,6 +1,6 @@
 """Authorizes the open watches of a stream again whenever permissions change, and limits the stream's age.
 
-A watch outlives its token, as in etcd, so it is checked as the caller that created it, and not by `authorize`, which
+A watch outlives its token, as in etcd, so it is checked as the stream's latest caller, and not by `authorize`, which
 verifies the call's credentials. It ends when its permission is revoked, or its user is deleted.
 Invariant: from a change of rules until a watch is authorized again, it delivers nothing.
 """
@@ -63,13 +63,13 @@ class WatchGuard:
         self._call = call
         self._access = access = call.access
         self._service = service
-        self._principal = Principal()
+        self.principal = Principal()
         self._who = NOBODY
         #: Whether the principal is a user of the store.
         self._is_stored = False
         # What the watches were last checked against.
         self._rights: Rights | None = None
-        self._generation = access.chain.generation
+        self._chain_generation = access.chain.generation
         self._checking: Running | None = None
         self._recheck: Timer | None = None
         self._expiry: Timer | None = None
@@ -82,22 +82,22 @@ class WatchGuard:
 
     def added(self, principal: Principal, who: Who, *, is_stored: bool, is_outdated: bool) -> None:
         """`is_outdated`: permissions have changed since the authorization of the new watch began."""
-        self._principal, self._who = principal, who
+        self.principal, self._who = principal, who
         self._is_stored = self._is_stored or is_stored
         if is_outdated and not self._call.ended:
-            self._rights, self._generation = None, -1
+            self._rights, self._chain_generation = None, -1  # unlike any real ones, so everything is checked
             self.auth_changed()
 
     def auth_changed(self) -> None:
         access, auth = self._access, self._call.member.machine.auth
-        was_stored, self._is_stored = self._is_stored, auth.user(self._principal.name) is not None
+        was_stored, self._is_stored = self._is_stored, auth.user(self.principal.name) is not None
         if was_stored and not self._is_stored and access.identifies:
             for watcher in self._service.watchers():
                 self._revoke(watcher, errors.PermissionDenied(), "", "the user was deleted")
         if not access.enforces:
             self._check_roles()
-        elif self._generation != access.chain.generation:
-            self._generation = access.chain.generation
+        elif self._chain_generation != access.chain.generation:
+            self._chain_generation = access.chain.generation
             if self._checking is not None:
                 self._checking.cancel()
             self._service.pause()
@@ -131,7 +131,7 @@ class WatchGuard:
         service, verdict = self._service, Verdict()
         for watcher in service.watchers():
             if not verdict.failed:  # otherwise each watch could wait for the timeout
-                verdict = yield partial(self._access.chain.decide, self._principal, [self._action(watcher)])
+                verdict = yield partial(self._access.chain.decide, self.principal, [self._action(watcher)])
             if not verdict.allowed:
                 service.pause()
                 self._revoke(watcher, errors.PermissionDenied(), verdict.plugin, verdict.reason)
@@ -142,7 +142,7 @@ class WatchGuard:
 
     def _revoke(self, watcher: Watcher, error: ApiError, plugin: str = "", reason: str = "") -> None:
         if self._service.revoke(watcher, error):
-            request = Request(self._principal, self._call.path, [self._action(watcher)])
+            request = Request(self.principal, self._call.path, [self._action(watcher)])
             observe_watch(self._call, request, Outcome.DENIED, error.text, plugin, reason)
 
     def caller_verified(self, principal: Principal) -> None:

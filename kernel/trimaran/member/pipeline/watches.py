@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from trimaran.api.errors import ApiError
 from trimaran.api.needs import Needs
-from trimaran.api.policy import Outcome, Principal, Request
+from trimaran.api.policy import Outcome, Request
 from trimaran.member.access.authorization import Ruling
 from trimaran.member.base.quota import FairQuota
 from trimaran.member.base.steps import Wait, start
@@ -15,7 +15,6 @@ from trimaran.member.pipeline.stages import Incoming, Stage, Stages
 from trimaran.member.pipeline.streams import Messages
 from trimaran.member.pipeline.watch_guard import WatchGuard, WatchService, observe_watch
 
-_ANONYMOUS: Final = Principal()
 _OUTCOMES: Final = {Stage.AUTHORIZE: Outcome.DENIED, Stage.ADMIT: Outcome.REJECTED}
 
 
@@ -46,7 +45,7 @@ class _NewWatch(Incoming):
         self.request = request
         callers = call.access.callers
         is_named = call.record is not None or call.access.identifies
-        principal = callers.principal_or_anonymous(call.outer) if is_named else _ANONYMOUS
+        principal = callers.principal_or_anonymous(call.outer) if is_named else stream.guard.principal
         self._stream = stream
         self._needs = needs
         self._asked = Request(principal, call.path, needs.actions)

@@ -198,3 +198,15 @@ def test_new_watches_do_not_extend_a_stream_whose_caller_has_lost_a_group():
         handler.on_message(pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"public")).SerializeToString())
     guarded.plain.run(2)
     assert call.status == (errors.StatusCode.UNAVAILABLE, ANY)
+
+
+def test_watches_of_a_certificate_user_survive_if_one_was_added_while_auth_was_off():
+    guarded = Guarded()
+    guarded.port.identify = lambda _: "reader"
+    guarded.enable()
+    call, handler = watch(guarded, b"k1", user="")
+    guarded.ask("AuthDisable", pb.AuthDisableRequest(), "root")
+    handler.on_message(pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"k2")).SerializeToString())
+    guarded.enable()
+    put(guarded, b"k1", "root")
+    assert story(call) == ["created", "created", b"k1"]
