@@ -20,6 +20,7 @@ from trimaran_cli.ctl.diagnostics import diagnose
 from trimaran_cli.ctl.exits import Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.grammar import flag
+from trimaran_cli.ctl.keyboard import until_quit_key
 from trimaran_cli.ctl.printer import emit, show_json, unsupported
 from trimaran_cli.ctl.printer_keys import printable
 from trimaran_cli.ctl.session import for_long_calls, run, text_of, until_signal
@@ -75,7 +76,7 @@ def top(
 ) -> None:
     """Show which clients, keys and plugins keep the cluster busy.
 
-    The view covers all members, is updated until Ctrl-C, and needs admin permission. WORK/S is the time per second that
+    The view covers all members, is updated until q or Ctrl-C, and needs admin permission. WORK/S is the time per second that
     members spent working on the requests; TIME/S also includes waiting for the quorum, the disk and plugins. With
     `-w json`, each view is one line with all tables, and has counts instead of rates.
     """
@@ -92,6 +93,8 @@ def top(
     patient = replace(for_long_calls(settings), command_timeout=settings.command_timeout + interval)
     if once:
         display.show(run(patient, lambda client: diagnose(client, "Top", request, pb.TopResponse)))
+    elif sys.stdout.isatty():  # in a pipeline, the keyboard may belong to a pager
+        run(patient, lambda client: until_signal(lambda: until_quit_key(lambda: _follow(client, request, display))))
     else:
         run(patient, lambda client: until_signal(lambda: _follow(client, request, display)))
 

@@ -6,6 +6,7 @@ import pty
 import signal
 import subprocess
 import sys
+import termios
 
 import pytest
 
@@ -70,18 +71,27 @@ def test_live_view_survives_a_restart_and_ends_on_ctrl_c(server):
 
 
 @pytest.mark.long
-def test_live_view_redraws_on_a_terminal(server):
+@pytest.mark.parametrize("ending", ["q", signal.SIGINT, signal.SIGTERM])
+def test_live_view_redraws_on_a_terminal_and_restores_it(server, ending):
     ours, theirs = pty.openpty()
+    before = termios.tcgetattr(theirs)
     command = [sys.executable, "-m", "trimaran", "top", "--interval", "100ms", "--endpoints", server.url]
-    with subprocess.Popen(command, stdout=theirs, env=child_environment() | {"TERM": "xterm"}) as top:
-        os.close(theirs)
+    with subprocess.Popen(command, stdin=theirs, stdout=theirs, env=child_environment() | {"TERM": "xterm"}) as top:
         shown = b""
         try:
             while shown.count(b"\x1b[J") < 2:
                 shown += os.read(ours, 4096)
+            assert termios.tcgetattr(theirs) != before
+            if ending == "q":
+                os.write(ours, b"xq")
+            else:
+                top.send_signal(ending)
+            top.wait(60)
         finally:
-            top.terminate()
+            top.kill()
+    assert termios.tcgetattr(theirs) == before
     os.close(ours)
+    os.close(theirs)
     assert b"Per second" in shown.split(b"\x1b[H")[2]
     assert top.returncode == 0
 
