@@ -100,5 +100,5 @@ def main() -> None:
     Start a server:     trimaran serve
     Use it (or etcd):   trimaran put hello world; trimaran get hello
     List the plugins:   trimaran plugins
-    Try a cluster:      trimaran cluster demo
+    Create a cluster:   trimaran cluster init DIRECTORY
     """  # noqa: D301 - click's mark for a paragraph that keeps its lines

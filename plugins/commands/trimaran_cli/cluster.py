@@ -1,4 +1,4 @@
-"""`trimaran cluster demo`: a whole cluster in one process, for trying things out, with a live table of its members."""
+"""The group `trimaran cluster`, and its `demo`: a whole cluster in one process, with a live table of its members."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ from trimaran.hooks.frontend import FrontendError
 from trimaran.hooks.transport import TransportError
 from trimaran.node import Node, NodeConfig
 from trimaran.order import Role
+from trimaran_cli.deployment.commands import init, run
 from trimaran_cli.values import Duration
 from trimaran_testing.cluster import LocalCluster, QuietLog
 from trimaran_testing.local import LocalNet
@@ -33,9 +34,9 @@ DOWNTIME_S = 3.0
 _WIDTH = 110
 
 
-@click.group()
+@click.group(commands=[init, run])
 def cluster() -> None:
-    """Run a demo cluster."""
+    """Create and run a secure cluster, or try a demo."""
 
 
 @cluster.command()

@@ -7,9 +7,9 @@ import os
 import resource
 import signal
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 import click
 import trio
@@ -30,6 +30,12 @@ from trimaran_settings.selection import OptionsReport, check_options
 from trimaran_support.log_output import drain_outputs
 
 _DARWIN_FILES_MAX = 10_240
+
+
+class Launcher(NamedTuple):
+    """The context object of a program that invokes `serve`. `ready` gets a line about the member once it serves clients."""
+
+    ready: Callable[[str], None]
 
 
 @click.command(cls=SettingsCommand, context_settings={"show_default": True})
@@ -98,6 +104,7 @@ def checked_settings(
 
 
 async def _serve(config: NodeConfig, discovery: Discovery, log: Logger) -> None:
+    launcher = click.get_current_context().find_object(Launcher)
     supervisor = Supervisor(os.environ, log)
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
         started, stopping = False, trio.Event()
@@ -126,7 +133,10 @@ async def _serve(config: NodeConfig, discovery: Discovery, log: Logger) -> None:
                         drain_outputs()
                         _greet(node)
                     log.info("ready", urls=urls, version=__version__, build=str(running_build()))
-                    supervisor.ready(f"serving clients on {', '.join(urls)}")
+                    status = f"serving clients on {', '.join(urls)}"
+                    supervisor.ready(status)
+                    if launcher is not None:
+                        launcher.ready(status)
                     await stopping.wait()
                     async with trio.open_nursery() as draining:
                         for frontend in node.frontends:
@@ -145,7 +155,7 @@ def _kept(node: Node) -> str:
 def _greet(node: Node) -> None:
     """Print what runs and what to try next, only on a terminal: programs that collect logs get only JSON."""
     status, config = node.status(), node.config
-    urls = [url for frontend in node.frontends for url in frontend.urls]
+    urls = node.client_urls
     endpoint = "" if DEFAULT_CLIENT_URL in urls or not urls else f" --endpoints {urls[0]}"
     build, member = running_build(), f"member {config.name} ({status.member_id:x})"
     lines = [

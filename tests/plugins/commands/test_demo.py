@@ -8,21 +8,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from tests.servers import free_port
+from tests.plugins.commands.ports import free_ports
 from trimaran_cli import main
-
-
-def free_ports(count: int) -> int:
-    """The first port of a range of ports that were free a moment ago."""
-    while True:
-        first = free_port()
-        try:
-            for port in range(first, first + count):
-                with socket.socket() as probe:
-                    probe.bind(("127.0.0.1", port))
-        except OSError:
-            continue
-        return first
 
 
 def test_demo_elects_a_leader_and_shows_it() -> None:

@@ -20,7 +20,7 @@ from tests.doc_examples import shown
 from tests.servers import REPOSITORY, child_environment, free_port
 
 pytestmark = pytest.mark.long
-PAGE = (REPOSITORY / "docs" / "compose.md").read_text()
+PAGE = (REPOSITORY / "docs" / "compose.md").read_text().partition("## Keys and files")[2]
 
 
 class Guide:

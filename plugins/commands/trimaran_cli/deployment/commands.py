@@ -1,0 +1,127 @@
+"""`trimaran cluster init` and `trimaran cluster run`: their flags, and what they print."""
+
+from __future__ import annotations
+
+import os
+import re
+import socket
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+import click
+import trio
+
+from trimaran.failures import failures_of
+from trimaran_cli.ctl.printer_keys import counted
+from trimaran_cli.deployment.certificates import CERTIFICATE_DAYS
+from trimaran_cli.deployment.contents import cluster_files
+from trimaran_cli.deployment.directory import member_folders, require_empty, shell_word, write_files
+from trimaran_cli.deployment.plan import CA_FOLDER, PROFILE, Member, parse_hosts, plan_members
+from trimaran_cli.deployment.runner import LOG_FILE, Runner
+
+_directory = click.argument("directory", type=click.Path(file_okay=False, path_type=Path))
+
+
+def _backup_location(text: str) -> str:
+    """A path is made absolute, because each member runs in its own folder."""
+    is_s3 = re.fullmatch(r"s3://[\w.-]+(/.*)?", text)
+    if not text or not text.isprintable() or (":/" in text and not is_s3):
+        raise ValueError(f"{text!r} is neither a directory nor s3://BUCKET/PREFIX")
+    return text if is_s3 else str(Path(text).expanduser().absolute())
+
+
+@click.command()
+@_directory
+@click.option(
+    "--hosts",
+    type=parse_hosts,
+    metavar="HOSTS",
+    show_default="three members on this machine",
+    help="Comma-separated DNS names or IP addresses, one for each member.",
+)
+@click.option(
+    "--port",
+    type=click.IntRange(1, 65_000),
+    default=2379,
+    show_default=True,
+    help="Client port; the peer port and other members on the same machine use the ports after it.",
+)
+@click.option(
+    "--backup-url",
+    type=_backup_location,
+    metavar="URL",
+    show_default="DIRECTORY/backup; with --hosts, in each member's folder",
+    help="Shared directory or s3://BUCKET/PREFIX for the continuous backup.",
+)
+def init(directory: Path, hosts: list[str] | None, port: int, backup_url: str | None) -> None:
+    """Create a cluster with TLS, access control and continuous backup.
+
+    Writes the certificates, a folder for each member, and a client profile with root's credential. DIRECTORY must be new
+    or empty: nothing is ever overwritten.
+    """
+    members = plan_members(hosts or (), port)
+    try:
+        require_empty(directory)
+        if not hosts:
+            _require_free_ports(members)
+        write_files(directory, cluster_files(directory, members, backup_url or ("backup" if hosts else "../backup")))
+    except OSError as error:
+        raise click.ClickException(f"cannot create the cluster in {directory}: {error}") from error
+    click.echo(
+        f"Created {counted(len(members), 'member')} in {directory}, with TLS, access control and continuous backup."
+    )
+    click.echo(f"Keep {directory / CA_FOLDER} and {directory / PROFILE.parent} private: their keys give full access.")
+    click.echo(f"Renew the certificates within {CERTIFICATE_DAYS} days: see docs/compose.md#certificates.")
+    if hosts:
+        click.echo("\n".join(_steps_for_hosts(directory, members, backup_url)))
+    else:
+        click.echo(f"Next: trimaran cluster run {shell_word(directory)}")
+
+
+def _require_free_ports(members: Sequence[Member]) -> None:
+    for member in members:
+        for port in (member.client_port, member.peer_port):
+            try:
+                socket.create_server((member.host, port)).close()
+            except OSError as error:
+                raise click.ClickException(
+                    f"cannot listen on {member.host}:{port}: {os.strerror(error.errno or 0)}; "
+                    f"pass the first of {2 * len(members)} free ports as --port"
+                ) from error
+
+
+def _steps_for_hosts(directory: Path, members: Sequence[Member], backup_url: str | None) -> Iterator[str]:
+    if not backup_url:
+        yield "Warning: the backup is on the leader's own disk. Set backup-url to shared storage in each member.toml."
+    yield "Next: copy each folder to its machine, and run it there. The first start waits for all members."
+    for each in members:
+        target = f"'[{each.host}]:'" if ":" in each.host else f"{each.host}:"
+        yield f"  scp -rp {shell_word(directory / each.folder)} {target}    # there: trimaran cluster run {each.name}"
+    yield f"Then, here: {_first_use(directory)}"
+
+
+def _first_use(directory: Path) -> str:
+    return f". {shell_word(directory / PROFILE)} && trimaran doctor"
+
+
+@click.command()
+@_directory
+def run(directory: Path) -> None:
+    """Run the members in DIRECTORY as processes, until Ctrl-C or SIGTERM.
+
+    DIRECTORY was created by `trimaran cluster init`, or is one member's folder from it. The data is kept. Members take
+    their settings only from their member.toml, not from variables.
+    """
+    try:
+        folders = member_folders(directory)
+        logs = directory / LOG_FILE if folders == [directory] else directory / "*" / LOG_FILE
+        click.echo(f"Starting {counted(len(folders), 'member')}, logging to {logs}. Stop with Ctrl-C.")
+        step = f" In another terminal: {_first_use(directory)}" if (directory / PROFILE).exists() else ""
+        trio.run(Runner(folders, f"Ready.{step}").run)
+    except OSError as error:
+        raise click.ClickException(str(error)) from error
+    except BaseExceptionGroup as group:
+        known, rest = group.split((click.ClickException, OSError))
+        if known is None or rest is not None:
+            raise
+        raise click.ClickException(str(failures_of(known)[0])) from group

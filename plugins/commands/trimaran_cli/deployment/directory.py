@@ -1,0 +1,81 @@
+"""Writes the directory of a new cluster, and finds the members in an existing one.
+
+Invariants: no existing file is changed, and every file is private from its creation. The functions raise OSError and
+ClickException.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+import click
+
+from trimaran.disk.datadir import make_dirs
+from trimaran.disk.fsync import fsync_dir, fsync_file
+from trimaran_cli.deployment.plan import CA_FOLDER, CONFIG_FILE, HOSTS_FOLDER
+
+#: Exists until all other files are on disk.
+_INCOMPLETE: Final = "init-incomplete"
+
+
+def shell_word(path: Path) -> str:
+    return shlex.quote(f"./{path}" if str(path).startswith("-") else str(path))
+
+
+def require_empty(directory: Path) -> None:
+    _require_complete(directory)
+    if directory.exists() and set(os.listdir(directory)) - {"lost+found"}:
+        step = "choose a new or empty directory"
+        if _members_in(directory):
+            step = f"start its cluster with: trimaran cluster run {shell_word(directory)}"
+        raise click.ClickException(f"{directory} is not empty, so nothing was written; {step}")
+
+
+def write_files(directory: Path, files: Mapping[Path, str]) -> None:
+    make_dirs(directory)
+    try:
+        (directory / CA_FOLDER).mkdir(mode=0o700)  # of several concurrent commands, only one gets past this
+    except FileExistsError:
+        raise click.ClickException(f"another command has just initialized {directory}; nothing was written") from None
+    _create(directory / _INCOMPLETE, "")
+    for path, text in files.items():
+        _create(directory / path, text)
+    (directory / _INCOMPLETE).unlink()
+    fsync_dir(directory)
+
+
+def member_folders(directory: Path) -> list[Path]:
+    """`directory` is a cluster's, or one member's."""
+    _require_complete(directory)
+    if folders := _members_in(directory):
+        return folders
+    step = f"create a cluster with: trimaran cluster init {shell_word(directory)}"
+    if (directory / HOSTS_FOLDER).is_dir():
+        step = f"copy each folder in {directory / HOSTS_FOLDER} to its machine, and run it there"
+    raise click.ClickException(f"{directory} has no member to run on this machine; {step}")
+
+
+def _members_in(directory: Path) -> list[Path]:
+    if (directory / CONFIG_FILE).exists():
+        return [directory]
+    return sorted(path.parent for path in directory.glob(f"*/{CONFIG_FILE}"))
+
+
+def _require_complete(directory: Path) -> None:
+    if (directory / _INCOMPLETE).exists():
+        raise click.ClickException(
+            f"`trimaran cluster init` has not finished in {directory}; if it was interrupted, empty the directory and repeat it"
+        )
+
+
+def _create(path: Path, text: str) -> None:
+    make_dirs(path.parent)
+    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+        file.write(text.encode(errors="surrogateescape"))
+        file.flush()
+        fsync_file(file.fileno())
+    fsync_dir(path.parent)

@@ -1,0 +1,75 @@
+"""The members of a new cluster: their names, addresses and folders. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Final
+
+CONFIG_FILE: Final = "member.toml"
+PROFILE: Final = Path("client/env")
+CA_FOLDER: Final = Path("ca")
+#: Holds the folders of members that run on other machines, so that `cluster run` does not start them here.
+HOSTS_FOLDER: Final = Path("hosts")
+LOOPBACK: Final = "127.0.0.1"
+_LOCAL_MEMBERS: Final = 3
+_MEMBERS_MAX: Final = 9
+_LABEL: Final = re.compile("[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    name: str
+    folder: Path
+    host: str
+    client_port: int
+
+    @property
+    def peer_port(self) -> int:
+        return self.client_port + 1
+
+    @property
+    def listen_host(self) -> str:
+        """A machine often resolves its own name to a loopback address, so a named member listens on all addresses."""
+        try:
+            return str(ip_address(self.host))
+        except ValueError:
+            return LOOPBACK if self.host == "localhost" else "0.0.0.0"  # noqa: S104 - both ports require a certificate
+
+
+def url(host: str, port: int) -> str:
+    return f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"
+
+
+def plan_members(hosts: Sequence[str], port: int) -> list[Member]:
+    """Without hosts, the members are local. Members on the same host get consecutive ports."""
+    parent = HOSTS_FOLDER if hosts else Path()
+    hosts = hosts or [LOOPBACK] * _LOCAL_MEMBERS
+    return [
+        Member(f"m{at + 1}", parent / f"m{at + 1}", host, port + 2 * hosts[:at].count(host))
+        for at, host in enumerate(hosts)
+    ]
+
+
+def parse_hosts(text: str) -> list[str]:
+    """Raises ValueError."""
+    hosts = [_host(each.strip().lower()) for each in text.split(",")]
+    if len(hosts) > _MEMBERS_MAX:
+        raise ValueError(f"got {len(hosts)} hosts; list at most {_MEMBERS_MAX}")
+    return hosts
+
+
+def _host(text: str) -> str:
+    try:
+        address = ip_address(text.removeprefix("[").removesuffix("]"))
+    except ValueError:
+        labels = text.removesuffix(".").split(".")
+        if len(text) > 253 or labels[-1].isdigit() or not all(map(_LABEL.fullmatch, labels)):
+            raise ValueError(f"{text!r} is not a DNS name or an IP address; omit any scheme or port") from None
+        return ".".join(labels)
+    if address.is_unspecified or address.is_multicast or "%" in text:
+        raise ValueError(f"{text!r} is not an address that other machines can connect to")
+    return str(address)
