@@ -3,6 +3,8 @@
 from typing import TypeVar
 
 import trimaran_autojoin.engine
+import trimaran_callers.clients
+import trimaran_frontend_host.host
 import trimaran_maintenance
 import trimaran_metrics
 import trimaran_metrics.debug_vars
@@ -27,7 +29,17 @@ from trimaran.runtime.hosting.auth import PASSWORDS
 from trimaran.runtime.hosting.policy import OBSERVERS
 from trimaran.runtime.hosting.services import AUTH_SERVICE, MAINTENANCE_SERVICE, SERVICES
 from trimaran.runtime.hosting.upkeep import CORRUPTION_CHECK, DUTIES, RECLAIMER
-from trimaran.runtime.node import AUTO_JOIN, METRICS, RAFT_STATUS, RECOVERY, SELF_SIGNED, SHARED_LOG, TASKS
+from trimaran.runtime.node import (
+    AUTO_JOIN,
+    CALLER_CLIENT,
+    FRONTENDS,
+    METRICS,
+    RAFT_STATUS,
+    RECOVERY,
+    SELF_SIGNED,
+    SHARED_LOG,
+    TASKS,
+)
 
 T = TypeVar("T")
 
@@ -39,8 +51,10 @@ def typed(part: Part[T], implementation: T) -> tuple[str, object]:
 IMPLEMENTATIONS = [
     typed(AUTH_SERVICE, trimaran_users.handlers),
     typed(AUTO_JOIN, trimaran_autojoin.engine.AutoJoinEngine),
+    typed(CALLER_CLIENT, trimaran_callers.clients.frontend_client),
     typed(CORRUPTION_CHECK, trimaran_upkeep.duties.open_corruption_check),
     typed(DUTIES, trimaran_upkeep.duties.begin_duties),
+    typed(FRONTENDS, trimaran_frontend_host.host.FrontendHost),
     typed(MAINTENANCE_SERVICE, trimaran_maintenance.handlers),
     typed(MEMBERS_PAGE, trimaran_metrics.debug_vars.members_page),
     typed(METRICS, trimaran_metrics.node_metrics),

@@ -49,6 +49,8 @@ _RELEASED = "only keeps released internals importable"
 #: The modules and packages that may use the kernel's internals, each with its reason.
 INSIDERS = {
     "trimaran_autojoin": _PART,
+    "trimaran_callers": _PART,
+    "trimaran_frontend_host": _PART,
     "trimaran_maintenance": _PART,
     "trimaran_metrics": _PART,
     "trimaran_observers": _PART,
@@ -82,10 +84,13 @@ LIBRARIES = {
     "trimaran_cli": {
         "trimaran_backup", "trimaran_client", "trimaran_encrypted", "trimaran_settings", "trimaran_testing", "trimaran_tools",
     },
+    "trimaran_callers": {"trimaran_client"},
     "trimaran_client": {"trimaran_h2", "trimaran_settings", "trimaran_tools"},
     "trimaran_maintenance": {"trimaran_snapshot", "trimaran_upkeep"},
+    "trimaran_service_host": {"trimaran_callers", "trimaran_client"},
+    "trimaran_settings": {"trimaran_frontend_host"},
     "trimaran_shared_log": {"trimaran_upkeep"},
-    "trimaran_tasks": {"trimaran_client", "trimaran_maintenance"},
+    "trimaran_tasks": {"trimaran_callers", "trimaran_client", "trimaran_maintenance"},
     "trimaran_testing": {
         "trimaran_backup", "trimaran_client", "trimaran_encrypted", "trimaran_settings", "trimaran_shared_log", "trimaran_tools",
     },

@@ -13,6 +13,7 @@ raises, it has a bug: only its own call ends with an error.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
 
@@ -70,6 +71,14 @@ class Served(Protocol):
     methods: Mapping[str, Method]
     max_request_bytes: int
     log: Logger
+
+    def client(self, peer: str, *, token: str = "", common_name: str = "") -> AbstractAsyncContextManager[Any]:
+        """Open a `trimaran.client.Client` that acts as the caller at the address `peer`, until the block ends.
+
+        The member verifies `token`, but trusts `common_name`: pass only the name in a certificate that you have verified
+        against `trusted_ca_file`. Without credentials, the caller is anonymous.
+        """
+        ...
 
     def at_turn_end(self, flush: Callable[[], None]) -> None:
         """Register `flush`, which is called when the member has produced responses outside the frontend's own calls."""

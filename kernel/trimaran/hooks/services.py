@@ -1,9 +1,8 @@
 """The services plugin interface: adds RPCs to a member. Lock, Election and gRPC's health service are such plugins.
 
-A handler is a generator, or a plain function if it never waits.
-It runs on the member's thread, so it must not block; it waits only by `yield from` on the
-methods of its `ServiceCall`. It returns the response message, or None if the method is streaming. If the client goes
-away or the member stops, the generator is closed where it waits, and its `finally` blocks run.
+A handler runs on the member's thread, so it must not block. It returns the response message, or None if the method is
+streaming. An async function gets an `AsyncServiceCall`, and is cancelled if the client goes away or the member stops.
+A generator or plain function gets a `ServiceCall`, waits only by `yield from` on its methods, and is closed instead.
 
 A service has no replicated state of its own. It uses the store through the etcd API, with its caller's permissions.
 
@@ -13,7 +12,7 @@ fails, with INTERNAL. An exception from `open`, such as a ValueError for its opt
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
@@ -37,7 +36,7 @@ Waiting = Generator[Any, Any, T]
 
 
 class ServiceCall(Protocol):
-    """One call of a service, as its handler sees it."""
+    """One call of a service, as a generator sees it."""
 
     @property
     def metadata(self) -> Mapping[str, str]: ...
@@ -105,6 +104,27 @@ class ServiceCall(Protocol):
         ...
 
 
+class AsyncServiceCall(Protocol):
+    """One call of a service, as an async handler sees it. `ServiceCall` describes the members other than `client`."""
+
+    @property
+    def client(self) -> Any:
+        """A `trimaran.client.Client` that acts as the caller. It is closed when the handler ends."""
+        ...
+
+    @property
+    def metadata(self) -> Mapping[str, str]: ...
+
+    @property
+    def principal(self) -> Principal: ...
+
+    async def authorize(self, action: Action, principal: Principal | None = None) -> Explanation: ...
+
+    async def send(self, message: Message) -> None: ...
+
+    async def ask_members(self, name: str, request: bytes, timeout_s: float) -> Mapping[int, bytes | ApiError]: ...
+
+
 @dataclass(frozen=True, slots=True)
 class ServiceMethod:
     """One RPC, whose client sends a single message.
@@ -117,7 +137,10 @@ class ServiceMethod:
 
     path: str
     request: type[Message]
-    handle: Callable[[ServiceCall, Any], Waiting[Message | None] | Message]
+    handle: (
+        Callable[[ServiceCall, Any], Waiting[Message | None] | Message]
+        | Callable[[AsyncServiceCall, Any], Awaitable[Message | None]]
+    )
     streaming: bool = False
     access: Access = Access.ROOT
     on_learners: OnLearners = OnLearners.NONE

@@ -6,10 +6,10 @@ base/         settings, threads and time
 storage/      the disk
 links/        connections to the other members
 cluster/      starting, joining and catching up
+interface.py  the part of a node that programs may rely on
 hosting/      opens and calls plugins
 failure.py    the failures that end a node
 turn.py       one pass of the loop
-interface.py  the part of a node that programs may rely on
 node.py       assembles all of these, and runs the loop
 opening.py    the public way to run one
 """

@@ -61,6 +61,11 @@ class Node(Served, Protocol):
     frontends: list[Frontend]
 
     @property
+    def client_urls(self) -> Sequence[str]:
+        """The URLs of the frontend that serves `listen_client_urls`, with the actual ports."""
+        ...
+
+    @property
     def timers(self) -> Timers: ...
 
     def status(self) -> NodeStatus:

@@ -14,8 +14,8 @@ import itertools
 import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import asynccontextmanager
-from functools import partial
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import cached_property, partial
 from typing import Any, Protocol
 
 import trio
@@ -24,11 +24,10 @@ from trimaran.api import errors
 from trimaran.api.call import Method
 from trimaran.api.learner_policy import LearnerMode
 from trimaran.api.messages import AlarmType
-from trimaran.hooks.frontend import Condition, Frontend, FrontendOptions, FrontendPlugin
+from trimaran.hooks.frontend import Condition, Frontend
 from trimaran.hooks.loader import PluginError, Plugins, make_options
 from trimaran.hooks.log import Logger
 from trimaran.hooks.order import OrderPlugin
-from trimaran.hooks.pages import Pages, PagesOptions
 from trimaran.hooks.transport import KnownPeer
 from trimaran.member.base.request_trace import RequestTraces
 from trimaran.member.duties.incarnation import record_incarnation
@@ -37,6 +36,7 @@ from trimaran.member.duties.version_keeper import VersionKeeper
 from trimaran.member.duties.write_monitor import WriteMonitor
 from trimaran.member.member import Member
 from trimaran.member.parts.lease_expiry import LEASE_TICK_S, checkpoint_leases
+from trimaran.member.pipeline.pipeline import Pipeline
 from trimaran.metrics.family import Family
 from trimaran.metrics.member import MemberMetrics
 from trimaran.order import CoreStatus, SnapshotMeta
@@ -79,8 +79,19 @@ class Tasks(Protocol):
     def metrics(self) -> Iterable[Family]: ...
 
 
-MakeTasks = Callable[["Node", StoreWork], Tasks]
+class Frontends(Protocol):
+    """The host of a node's frontends (hooks/frontend.py), an optional part. Making it checks their settings."""
 
+    def open(self, node: Node) -> None: ...
+    def close(self) -> None: ...
+
+
+MakeTasks = Callable[["Node", StoreWork], Tasks]
+#: Takes the caller's peer, metadata and common name.
+OpenClient = Callable[["Node", Pipeline, str, Mapping[str, str], str], AbstractAsyncContextManager[Any]]
+
+FRONTENDS: Part[Callable[[NodeConfig, Plugins], Frontends]] = Part("frontends")
+CALLER_CLIENT: Part[OpenClient] = Part("caller_client")
 TASKS: Part[Callable[[NodeConfig, Plugins, Logger], MakeTasks]] = Part("tasks")
 RECOVERY: Part[Callable[[Node, Resources, Persistence, Spool], Recovery]] = Part("recovery")
 METRICS: Part[Callable[[Node], Sequence[Family]]] = Part("metrics")
@@ -139,7 +150,7 @@ class Node(Failures):
         self.pipeline = policies.make_pipeline(member, self._auth, self.arrive)
         serve_built_in(self.pipeline, store_work)
         if services is not None:
-            services.serve(self.pipeline)
+            services.serve(self.pipeline, self)
         self.methods: Mapping[str, Method] = self.pipeline.methods
         self._collect_metrics = METRICS.find()
         self._raft_status = RAFT_STATUS.find()
@@ -158,6 +169,10 @@ class Node(Failures):
     @property
     def timers(self) -> Timers:
         return self.member.timers
+
+    @property
+    def client_urls(self) -> Sequence[str]:
+        return self.frontends[0].urls if self.config.listen_client_urls else ()
 
     def status(self) -> NodeStatus:
         member, order = self.member, self.member.order
@@ -183,6 +198,13 @@ class Node(Failures):
         return self._persistence.installing
 
     # Used by frontends (hooks.frontend.Served).
+
+    def client(self, peer: str, *, token: str = "", common_name: str = "") -> AbstractAsyncContextManager[Any]:
+        return self._open_client(self, self.pipeline, peer, {"token": token} if token else {}, common_name)
+
+    @cached_property
+    def _open_client(self) -> OpenClient:
+        return CALLER_CLIENT.load()
 
     def version(self) -> Mapping[str, str]:
         member = self.member
@@ -366,7 +388,7 @@ class Node(Failures):
     async def publish(self) -> None:
         """Wait until a leader is known and has committed, and this member's name and URLs are published."""
         published = trio.Event()
-        urls = list(self.config.advertise_client_urls) or [url for front in self.frontends for url in front.urls]
+        urls = self.config.advertise_client_urls or self.client_urls
         info = MemberInfo(self.member.id, self.config.name, (), tuple(urls), policy=self.config.learner_policy)
         self._publication = Publication(
             self.member,
@@ -396,22 +418,6 @@ class Node(Failures):
     async def close_auth(self) -> None:
         await self._auth.close()
 
-    def open_pages(self, plugins: Plugins) -> list[Pages]:
-        """Open the configured pages plugins. Raises PagesError, PluginError."""
-        opened: list[Pages] = []
-        for name in self.config.pages:
-            plugin = plugins.pages(name)
-            options = make_options(plugin, self.config.plugin_options.get(f"pages.{plugin.name}", {}))
-            opened.append(plugin.open(PagesOptions(opened[-1].methods if opened else self.methods, options)))
-        return opened
-
-    def open_frontend(self, plugins: Plugins) -> Frontend:
-        """Bind the configured client listeners. Raises FrontendError, PagesError, PluginError."""
-        plugin = plugins.frontend(self.config.frontend)
-        frontend = plugin.open(self, _frontend_options(self.config, plugin, self.open_pages(plugins)))
-        self.frontends.append(frontend)
-        return frontend
-
     async def stop(self) -> None:
         """Save the remaining time of leases and everything applied, then end waiting requests with "server stopped"."""
         with trio.move_on_after(_STOP_S):
@@ -422,19 +428,6 @@ class Node(Failures):
         self._signal.set()
         self.flush_state()
         await wait_for(self._persistence.when_saved)
-
-
-def _frontend_options(config: NodeConfig, plugin: FrontendPlugin, pages: Sequence[Pages] = ()) -> FrontendOptions:
-    values = config.plugin_options.get(f"frontend.{plugin.name}", {})
-    return FrontendOptions(list(config.listen_client_urls), config.client_tls, make_options(plugin, values), pages)
-
-
-def _check_frontend(config: NodeConfig, plugins: Plugins) -> None:
-    """Raises FrontendError or PluginError before the member starts, for errors that would appear later."""
-    if config.listen_client_urls:
-        plugin = plugins.frontend(config.frontend)
-        if plugin.check is not None:
-            plugin.check(_frontend_options(config, plugin))
 
 
 def _engine(config: NodeConfig, order: OrderPlugin) -> Engine:
@@ -479,14 +472,15 @@ async def open_node(
         try:
             if config.auto_tls or config.peer_auto_tls:
                 config = SELF_SIGNED.load()(config)
-            _check_frontend(config, plugins)
+            serves_clients = config.listen_client_urls or len(config.frontends) > 1
+            frontends = FRONTENDS.load()(config, plugins) if serves_clients else None
             auth = open_plugins(config, plugins, log)
             initial = [KnownPeer(0, url) for urls in config.initial_peer_urls().values() for url in urls]
             peers = Peers(config, plugins, log, initial if config.clustered else ())
             try:
                 host = TrioHost(config, log)
                 resources = Resources(config, order, stores, peers, host, host.system.random, plugins)
-                async with _running(resources, engine, plugins, auth, services, policies, make_tasks) as node:
+                async with _running(resources, engine, frontends, auth, services, policies, make_tasks) as node:
                     yield node
             finally:
                 peers.close()
@@ -499,7 +493,7 @@ async def open_node(
 async def _running(
     resources: Resources,
     engine: Engine,
-    plugins: Plugins,
+    frontends: Frontends | None,
     auth: OpenedPlugins | PluginError,
     services: Services | None,
     policies: Policies,
@@ -520,8 +514,8 @@ async def _running(
             if peers.incarnation:
                 record_incarnation(member, peers.incarnation, lambda: log.info("incarnation_recorded"))
             try:
-                if config.listen_client_urls:
-                    node.open_frontend(plugins)
+                if frontends is not None:
+                    frontends.open(node)
                 nursery.start_soon(node.run)
                 await node.publish()
                 node.disk.remember_files()
@@ -547,8 +541,8 @@ async def _running(
             finally:
                 member.stop(errors.Stopped())
                 node.close_persistence()
-                for frontend in node.frontends:
-                    frontend.close()
+                if frontends is not None:
+                    frontends.close()
                 with trio.CancelScope(shield=True):
                     await node.close_auth()
     except BaseExceptionGroup as group:

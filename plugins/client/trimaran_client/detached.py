@@ -6,11 +6,12 @@ It runs in a task of its own, so the cancellation is not delayed. The task ends 
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from concurrent.futures import Future
-from contextvars import copy_context
+from contextlib import asynccontextmanager
+from contextvars import ContextVar, copy_context
 from math import inf
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import anyio
 
@@ -22,6 +23,8 @@ from trimaran_client.timeouts import CALL_DEADLINE
 T = TypeVar("T")
 
 _LOG: Final = logging.getLogger("trimaran.client")
+#: The ends of the clean-ups that are running for the enclosing `finishing_clean_ups` block.
+_CLEAN_UPS: Final[ContextVar[set[anyio.Event] | None]] = ContextVar("CLEAN_UPS", default=None)
 
 
 async def detached(call: Callable[[], Awaitable[T]], undo: Callable[[T], Awaitable[None]] | None = None) -> T:
@@ -49,8 +52,32 @@ async def detached(call: Callable[[], Awaitable[T]], undo: Callable[[T], Awaitab
     try:
         await ended.wait()
     except anyio.get_cancelled_exc_class():
-        spawn(clean_up, lambda: None, copy_context())
+        _start_clean_up(clean_up)
         raise
     if not outcome.done():  # the loop is ending
         raise ClientClosed
     return outcome.result()
+
+
+def _start_clean_up(clean_up: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    running, ended = _CLEAN_UPS.get(), anyio.Event()
+    if running is not None:
+        running -= {each for each in running if each.is_set()}
+        running.add(ended)
+    spawn(clean_up, ended.set, copy_context())
+
+
+@asynccontextmanager
+async def finishing_clean_ups(timeout_s: float) -> AsyncIterator[None]:
+    """At the end of the block, wait until its cancelled calls have been undone. For a client that is about to close."""
+    running: set[anyio.Event] = set()
+    outer = _CLEAN_UPS.get()
+    _CLEAN_UPS.set(running)
+    try:
+        yield
+    finally:
+        _CLEAN_UPS.set(outer)
+        if running:
+            with anyio.move_on_after(timeout_s, shield=True):
+                while running:
+                    await running.pop().wait()

@@ -75,15 +75,16 @@ class HandlerCall:
         self._member = call.member
         self._method = method
         self._methods = methods
-        self._call = call
+        self.served = call
         self._not_started = ""
         self.metadata = call.metadata
 
     def run(self, request: Any) -> Steps:
         """Handlers are resumed in the middle of the member's turn, which their exceptions must not interrupt."""
         method = self._method
+        handle: Callable[..., object] = method.handle
         try:
-            response = yield from self._drive(method.handle(self, request))
+            response = yield from self.drive(handle(self, request))
             self._check_waited()
             if method.streaming and response is not None:
                 raise TypeError("a streaming handler must `send` its responses, and return None")
@@ -99,9 +100,9 @@ class HandlerCall:
             self._member.host.warn("service_failed", rpc=method.path, error=cause)
             raise StatusError(StatusCode.INTERNAL, f"{method.path} failed; the member's log has the cause") from error
         if method.streaming:
-            self._call.finish()
+            self.served.finish()
         else:
-            self._call.reply(data)
+            self.served.reply(data)
 
     def _encoded(self, response: Message) -> bytes:
         declared = self._method.response
@@ -114,7 +115,8 @@ class HandlerCall:
             raise TypeError(f"the method is declared read_only, but its request to {inner.path} is not a read")
         return inner
 
-    def _drive(self, handler: object) -> Steps:
+    def drive(self, handler: object) -> Steps:
+        """A handler's generator as the kernel's steps."""
         if not isinstance(handler, Generator):
             return handler  # it had nothing to wait for
         value = None
@@ -131,6 +133,9 @@ class HandlerCall:
                     yield self._member.next_turn
         finally:
             handler.close()
+
+    def wait(self, wait: Callable[[Resume], None]) -> Waiting[Any]:
+        return (yield _Wait(wait))
 
     def _tracked(self, name: str, steps: Waiting[T]) -> Waiting[T]:
         """`steps`, such that it is noticed if the handler never runs them."""
@@ -153,7 +158,7 @@ class HandlerCall:
 
     @property
     def principal(self) -> Principal:
-        return self._call.access.callers.principal_or_anonymous(self._call.outer)
+        return self.served.access.callers.principal_or_anonymous(self.served.outer)
 
     def authorize(self, action: Action, principal: Principal | None = None) -> Waiting[Explanation]:
         return self._tracked("authorize", self._authorize(action, principal or self.principal))
@@ -161,7 +166,7 @@ class HandlerCall:
     def _authorize(self, action: Action, principal: Principal) -> Waiting[Explanation]:
         if not isinstance(action, Action) or not isinstance(principal, Principal):
             raise TypeError("`authorize` takes an Action and a Principal, from trimaran.hooks.policy")
-        verdict = yield _Wait(partial(self._call.access.explain, principal, action))
+        verdict = yield _Wait(partial(self.served.access.explain, principal, action))
         return Explanation(verdict.allowed, verdict.plugin, verdict.reason)
 
     def header(self, revision: int) -> ResponseHeader:
@@ -202,13 +207,13 @@ class HandlerCall:
     def clean_up(self, message: Message) -> None:
         def ended(result: bytes | ApiError) -> None:
             if isinstance(result, ApiError) and not self.stopping:
-                self._member.host.warn("service_clean_up_failed", rpc=self._call.path, error=result.text)
+                self._member.host.warn("service_clean_up_failed", rpc=self.served.path, error=result.text)
 
-        self._permitted(_CleanUpCall(self._call, message)).start(self._methods, ended)
+        self._permitted(_CleanUpCall(self.served, message)).start(self._methods, ended)
 
     def _request(self, message: Message) -> Waiting[Any]:
         while True:
-            inner = self._permitted(_inner_call(self._call, message))
+            inner = self._permitted(_inner_call(self.served, message))
             try:
                 result = yield _Wait(partial(inner.start, self._methods))
             finally:
@@ -218,15 +223,15 @@ class HandlerCall:
             if not isinstance(result, AuthOldRevision) or not isinstance(message, RangeRequest):
                 raise result
             # Any auth change fails a read of several turns. Repeat it, as clients do, unless the token is void now.
-            if self._call.is_identified:
-                self._call.access.callers.principal(self._call.outer)
+            if self.served.is_identified:
+                self.served.access.callers.principal(self.served.outer)
 
     def _wait_for_change(self, key: bytes, range_end: bytes, after: int, deletes_only: bool) -> Waiting[None]:
         if not isinstance(key, bytes) or not isinstance(range_end, bytes):
             raise TypeError("key and range_end must be bytes")
         member, sink, needs = self._member, _Wakeup(), Needs(self._method.path)
         needs.add(Verb.WATCH, key, range_end)
-        yield from _waits(self._call.require(needs))
+        yield from _waits(self.served.require(needs))
         start = max(int(after), 0) + 1
         watcher = member.hub.add(
             0, key, range_end, start, want_prev_kv=False, no_put=deletes_only, no_delete=False, sink=sink
@@ -240,8 +245,8 @@ class HandlerCall:
     def _send(self, message: Message) -> Waiting[None]:
         if not self._method.streaming:
             raise TypeError("`send` is only for a method that is declared with streaming=True")
-        has_space = self._call.send(self._encoded(message))
-        yield _Wait((lambda resume: resume(None)) if has_space else writable(self._call))
+        has_space = self.served.send(self._encoded(message))
+        yield _Wait((lambda resume: resume(None)) if has_space else writable(self.served))
 
     def _sleep(self, seconds: float) -> Waiting[None]:
         if not seconds >= 0:
@@ -257,6 +262,11 @@ def _waits(steps: Steps) -> Waiting[None]:
             value = yield _Wait(steps.send(value))
 
 
+def inherited_metadata(call: ServedCall) -> Mapping[str, str]:
+    """For a service's requests. Its own call was checked for a leader; a later request waits for the next one."""
+    return {key: value for key, value in call.metadata.items() if key != "hasleader"}
+
+
 class _InnerCall(OnBehalf):
     """A unary call of the member's own methods, with the credentials of `outer`. Implements api.call.Call."""
 
@@ -266,8 +276,7 @@ class _InnerCall(OnBehalf):
         self.rpc = _UNARY[type(message)]
         self.path = self.rpc.path
         self.origin = outer
-        # The outer call was checked for a leader. A later request of it waits for the next one.
-        self.metadata: Mapping[str, str] = {key: value for key, value in outer.metadata.items() if key != "hasleader"}
+        self.metadata = inherited_metadata(outer)
         self.peer = outer.peer
         self.common_name = outer.outer.common_name
         self.cancelled = False

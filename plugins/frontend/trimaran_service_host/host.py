@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import replace
+from inspect import iscoroutinefunction
 
 from trimaran.hooks.loader import PluginError, Plugins
 from trimaran.hooks.log import Logger
 from trimaran.hooks.services import ServiceMethod
 from trimaran.member.pipeline.pipeline import Pipeline
 from trimaran.runtime.base.config import NodeConfig
+from trimaran.runtime.hosting.services import ServingNode
 from trimaran_service_host.activity import NodeActivity
 from trimaran_service_host.calls import hosted
 from trimaran_service_host.opening import open_services
@@ -23,8 +25,16 @@ class ServiceHost:
         self._methods = open_services(config, plugins, log, activity)
         self.attach = activity.attach
 
-    def serve(self, pipeline: Pipeline) -> None:
-        serve_methods(pipeline, self._methods)
+    def serve(self, pipeline: Pipeline, node: ServingNode) -> None:
+        serve_methods(pipeline, [_as_generator(node, pipeline, each) for each in self._methods])
+
+
+def _as_generator(node: ServingNode, pipeline: Pipeline, method: ServiceMethod) -> ServiceMethod:
+    if not any(map(iscoroutinefunction, (method.handle, type(method.handle).__call__))):
+        return method
+    from trimaran_service_host.async_calls import AsyncHandler  # imports the client, which few members need
+
+    return replace(method, handle=AsyncHandler(node, pipeline, method))
 
 
 def serve_methods(pipeline: Pipeline, services: Iterable[ServiceMethod]) -> None:

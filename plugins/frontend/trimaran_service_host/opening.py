@@ -54,5 +54,5 @@ def _check(method: ServiceMethod, taken: Container[str]) -> None:
         raise ValueError(f"the response of {path} must be a protobuf message class")
     if not isinstance(method.access, Access) or not isinstance(method.on_learners, OnLearners):
         raise ValueError(f"{path} needs members of Access and OnLearners, from trimaran.api.call")  # noqa: TRY004
-    if inspect.iscoroutinefunction(method.handle) or inspect.isasyncgenfunction(method.handle):
-        raise ValueError(f"the handler of {path} cannot be async: use `yield from` in place of `await`")
+    if inspect.isasyncgenfunction(method.handle):
+        raise ValueError(f"the handler of {path} cannot be an async generator: use `await call.send(...)`, not `yield`")

@@ -123,7 +123,14 @@ class NodeSettings(_PythonOnly, total=False):
         OnePlugin[StoragePlugin], Help("Plugin that stores the Raft log.", shown="depends on --storage")
     ]
     wrappers: Annotated[PluginList[WrapperPlugin], Help("Comma-separated storage wrappers, such as encrypted.")]
-    frontend: Annotated[OnePlugin[FrontendPlugin], Help("Plugin that serves clients.")]
+    frontend: Annotated[
+        str | FrontendPlugin | Sequence[str | FrontendPlugin],
+        syntax.ONE_OR_MORE_PLUGINS,
+        Help(
+            "Comma-separated plugins that serve clients. The first listens on --listen-client-urls, and each other "
+            "one on its option listen_urls."
+        ),
+    ]
     pages: Annotated[
         PluginList[PagesPlugin], Help("Comma-separated plugins that serve web pages on the client port; '' for none.")
     ]

@@ -10,9 +10,10 @@ from dataclasses import asdict
 from typing import Any, Final
 
 from trimaran.node import NodeConfig
+from trimaran_frontend_host.selection import selected_frontends
 
 #: A transport with another scheme may use the certificates.
-_WITHOUT_TLS: Final = ("http:", "unix:", "tcp:", "nacl:")
+WITHOUT_TLS: Final = ("http:", "unix:", "tcp:", "nacl:")
 _CLIENT_RULES: Final = ("client_crl_file", "client_cert_allowed_cn", "client_cert_allowed_hostname")
 #: Fields of PeerTlsFiles whose flag is not --peer-FIELD.
 _PEER_FLAGS: Final = {
@@ -29,7 +30,8 @@ def ignored_certificates(config: NodeConfig) -> list[str]:
     client |= {name: frontend.get(name) for name in _CLIENT_RULES}
     peer = {f"peer_{_PEER_FLAGS.get(name, name)}": value for name, value in asdict(config.peer_tls).items()}
     peer["peer_auto_tls"] |= config.peer_auto_tls
-    client_urls = [*config.listen_client_urls, *_urls(frontend.get("listen_client_http_urls"))]
+    client_urls = [url for each in selected_frontends(config) for url in each.urls]
+    client_urls += _urls(frontend.get("listen_client_http_urls"))
     return [*_lines("client", client_urls, client), *_lines("peer", config.listen_peer_urls, peer)]
 
 
@@ -45,5 +47,5 @@ def _lines(side: str, urls: Iterable[str], settings: Mapping[str, Any]) -> list[
     return [
         f"{flags} for the {side} URL {url}, which does not use TLS or check certificates: use https://"
         for url in urls
-        if flags and url.startswith(_WITHOUT_TLS)
+        if flags and url.startswith(WITHOUT_TLS)
     ]

@@ -22,6 +22,7 @@ from trimaran.runtime.node import SELF_SIGNED, TASKS
 from trimaran.runtime.storage.identity import read_identity
 from trimaran.runtime.storage.stores import storage_plugins
 from trimaran.runtime.storage.wrappers import open_wrappers
+from trimaran_frontend_host.selection import Selected, selected_frontends
 
 _KINDS: Final = {kind.name: kind for kind in KINDS}
 #: A member may start without these defaults if they cannot be opened.
@@ -43,8 +44,8 @@ def selected_plugins(config: NodeConfig, plugins: Plugins, kind: str) -> list[An
     chosen: dict[str, Any] = {
         "wrapper": config.wrappers,
         "order": [config.order],
-        "frontend": [config.frontend] if config.listen_client_urls else [],
-        "pages": config.pages if config.listen_client_urls else [],
+        "frontend": [each.plugin for each in selected_frontends(config)],
+        "pages": config.pages if selected_frontends(config) else [],
         "services": [*config.default_services, *config.services],
         "authorizer": config.authorization,
         "admission": config.admission,
@@ -83,23 +84,26 @@ async def check_plugins(config: NodeConfig, plugins: Plugins, log: Logger) -> No
     if order.open_consensus is not None and not config.peer_auto_tls:
         initial = [KnownPeer(0, url) for urls in config.initial_peer_urls().values() for url in urls]
         Peers(config, plugins, log, initial if config.clustered else (), listen=False).close()
-    if config.listen_client_urls and config.auto_tls:
+    if selected_frontends(config) and config.auto_tls:
         with TemporaryDirectory() as folder:  # the TLS options can be checked only with a certificate
-            _check_frontend(SELF_SIGNED.load()(replace(config, data_dir=Path(folder))), plugins)
-    elif config.listen_client_urls:
-        _check_frontend(config, plugins)
+            _check_frontends(SELF_SIGNED.load()(replace(config, data_dir=Path(folder))), plugins)
+    elif selected_frontends(config):
+        _check_frontends(config, plugins)
 
 
-def _check_frontend(config: NodeConfig, plugins: Plugins) -> None:
+def _check_frontends(config: NodeConfig, plugins: Plugins) -> None:
     for pages in map(plugins.pages, config.pages):
         pages.open(PagesOptions({}, make_options(pages, config.plugin_options.get(f"pages.{pages.name}", {}))))
-    plugin = plugins.frontend(config.frontend)
-    values = config.plugin_options.get(f"frontend.{plugin.name}", {})
-    make_options(plugin, values)
-    uses_files = config.client_tls.cert_file and any(
-        url.startswith(("https", "unixs")) for url in config.listen_client_urls
-    )
-    if plugin.check is not None and uses_files:
-        # The member may be running, so the certificates are tried on a free port.
-        others = {name: value for name, value in values.items() if not name.startswith("listen")}
-        plugin.check(FrontendOptions(["https://127.0.0.1:0"], config.client_tls, make_options(plugin, others)))
+    for each in selected_frontends(config):
+        plugin, values = each.load(plugins)
+        make_options(plugin, values)
+        # A plugin with its own `listen_urls` would bind them.
+        if plugin.check is not None and "listen_urls" not in values and (urls := _trial_urls(each)):
+            others = {name: value for name, value in values.items() if not name.startswith("listen")}
+            plugin.check(FrontendOptions(urls, config.client_tls, make_options(plugin, others)))
+
+
+def _trial_urls(frontend: Selected) -> list[str]:
+    """The member may be running, so schemes and certificates are tried on a free port."""
+    schemes = {url.partition(":")[0].replace("unixs", "https") for url in frontend.urls} - {"unix", "http"}
+    return [f"{scheme}://127.0.0.1:0" for scheme in sorted(schemes)]

@@ -7,8 +7,9 @@ from typing import Any, Final, NamedTuple
 from trimaran.hooks.loader import KINDS, PluginError, Plugins, installed, make_options
 from trimaran.hooks.log import Logger
 from trimaran.node import ConfigError, NodeConfig, is_required_at_start, selected_plugins
+from trimaran_frontend_host.selection import selected_frontends
 from trimaran_settings.model import BACKUP
-from trimaran_settings.plain_listeners import ignored_certificates
+from trimaran_settings.plain_listeners import WITHOUT_TLS, ignored_certificates
 from trimaran_settings.syntax import suggestion
 
 _KINDS: Final = {kind.name: kind for kind in KINDS}
@@ -74,7 +75,17 @@ def check_options(config: NodeConfig, plugins: Plugins) -> OptionsReport:
                 make_options(plugins.load(_KINDS[kind], plugin) if isinstance(plugin, str) else plugin, options)
             except PluginError as error:
                 report.invalid.append(str(error))
+    _check_certificate_rules(config)
     return report
+
+
+def _check_certificate_rules(config: NodeConfig) -> None:
+    """Another frontend gets the certificates but not these rules, so it would accept a revoked certificate."""
+    rules = [name for name in _PROTECTING_OPTIONS if config.plugin_options.get("frontend.etcd", {}).get(name)]
+    for each in selected_frontends(config):
+        if rules and each.name != "etcd" and not all(url.startswith(WITHOUT_TLS) for url in each.urls):
+            flag = rules[0].replace("_", "-")
+            raise ConfigError(f"--{flag} would have no effect on the frontend {each.name}: remove one of the two")
 
 
 def _report_unused(config: NodeConfig, table: str, report: OptionsReport) -> None:
@@ -86,7 +97,7 @@ def _report_unused(config: NodeConfig, table: str, report: OptionsReport) -> Non
     else:
         found, why = report.invalid, f"no such plugin is installed.{suggestion(name, known)}"
     text = f"the options of {table} ({', '.join(options) or 'none'}) have no effect: {why}"
-    restricts_clients = kind == "frontend" and config.listen_client_urls
+    restricts_clients = kind == "frontend" and selected_frontends(config)
     if (
         kind in _PROTECTING_KINDS
         or table == BACKUP

@@ -144,6 +144,12 @@ def _plugins(value: Any) -> tuple[Any, ...]:
     return tuple(each for part in parts for each in (_plugins(part) if isinstance(part, str) else [part]))
 
 
+def _one_or_more_plugins(value: Any) -> Any:
+    """A single plugin is not put in a tuple."""
+    plugins = _plugins(value)
+    return plugins[0] if len(plugins) == 1 else plugins
+
+
 def _urls(value: Any) -> tuple[str, ...]:
     is_list = isinstance(value, Iterable) and not isinstance(value, str)
     urls = tuple(url.strip() for url in map(_text, value) if url.strip()) if is_list else _plugins(_text(value))
@@ -208,6 +214,7 @@ DIRECTORY: Final = Syntax("DIRECTORY", _path)
 FILE_MODE: Final = Syntax("MODE", _file_mode)
 PLUGIN: Final = Syntax("PLUGIN", _plugin)
 PLUGINS: Final = Syntax("PLUGINS", _plugins, format=_text)
+ONE_OR_MORE_PLUGINS: Final = Syntax("PLUGINS", _one_or_more_plugins, format=_text)
 URLS: Final = Syntax("URLS", _urls, format=_text)
 OPTIONS: Final = Syntax("NAME=VALUE", _options, repeated=True)
 #: Text as for etcd, or seconds or revisions as a number. A file's numbers count as text.

@@ -40,8 +40,6 @@ HALF_OPEN_MAX: Final = 256
 #: A connection breaks if sent data is not acknowledged for this long (milliseconds). So a machine that disappears is
 #: noticed. On Linux this also affects a peer that does not read, so it is long enough for a slow disk.
 _USER_TIMEOUT_MS: Final = 30_000
-#: The scheme for Unix sockets: unix:///run/a.sock, or unix://a.sock in the working directory.
-
 _BACKLOG: Final = 128
 #: Pause after an accept that failed for lack of file descriptors or memory.
 _ACCEPT_PAUSE_S: Final = 0.1
@@ -77,7 +75,9 @@ def address_of(host: str, port: int) -> str:
 
 
 class SocketTransport:
-    """`dialed` and `accepted` may raise LinkError, OSError and trio's stream errors. This class limits their time.
+    """A Transport over TCP or Unix sockets. You supply the two functions that turn a connection into a link.
+
+    `dialed` and `accepted` may raise LinkError, OSError and trio's stream errors. This class limits their time.
 
     `before_host` is inserted between scheme and host in `urls`, such as "KEY@".
     """

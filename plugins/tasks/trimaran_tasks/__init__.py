@@ -1,7 +1,7 @@
 """Runs a member's tasks (trimaran.hooks.tasks). An optional part of the kernel, loaded only if tasks are configured.
 
 opening.py opens the plugins, host.py attaches them to a node, and runner.py starts, restarts and cancels one task.
-calls.py gives a run its identity, and stalls.py finds tasks that block the loop.
+stalls.py finds tasks that block the loop.
 """
 
 from __future__ import annotations

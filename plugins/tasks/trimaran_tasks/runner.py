@@ -14,10 +14,10 @@ import trio
 
 from trimaran.hooks.tasks import RunsOn, Task
 from trimaran.runtime.node import Node
+from trimaran_callers.calls import Caller, CallerCalls
 from trimaran_client.client import Client
 from trimaran_client.embedded.backend import EmbeddedBackend
-from trimaran_client.embedded.calls import EmbeddedCalls
-from trimaran_tasks.calls import close_calls, open_calls
+from trimaran_support.journal import READ_PATH, SNAPSHOT_PATH
 from trimaran_tasks.opening import OpenedTask
 from trimaran_tasks.reports import Reports
 from trimaran_tasks.stalls import Stalls
@@ -35,7 +35,7 @@ _STUCK_ADVICE: Final = (
 
 
 class _Run:
-    def __init__(self, calls: EmbeddedCalls) -> None:
+    def __init__(self, calls: CallerCalls) -> None:
         self.calls = calls
         #: Shielded, so that a Cancelled never leaves the run together with the task's own errors.
         self.scope = trio.CancelScope(shield=True)
@@ -55,6 +55,13 @@ class Runner:
         self._leader_only = opened.plugin.runs_on is RunsOn.ONE_MEMBER
         self.reads_log = opened.plugin.reads_log
         self._node = node
+        self._caller = Caller(
+            "in-process",
+            task_user=self.reports.user,
+            # The operator has configured it to copy this member's data, and enabling auth must not end that.
+            paths_without_role=(READ_PATH, SNAPSHOT_PATH) if self.reads_log else (),
+            on_error=self.reports.call_failed,
+        )
         self._stalls = stalls
         self._is_stopping = False
         self._is_stuck = False
@@ -136,7 +143,7 @@ class Runner:
             delay_s = min(2 * delay_s, LONGEST_DELAY_S)
 
     async def _run_once(self, task: Task, limit_s: float = math.inf) -> BaseException | None:
-        run = _Run(open_calls(self._node, self.reports.user, self.reports.call_failed, reads_log=self.reads_log))
+        run = _Run(CallerCalls(self._node, self._node.pipeline, self._caller))
         with self._stalls.watching():
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._call, task, run, name=self.reports.user)
@@ -147,7 +154,7 @@ class Runner:
                     await self._wait_for_grace(run)
                 finally:  # if the node itself is cancelled, no call would get a response, so there is no grace period
                     run.scope.cancel()
-                    close_calls(run.calls)
+                    run.calls.close()
                     with trio.CancelScope(shield=True):
                         await self._wait_for_end(run)
         return run.error
@@ -157,7 +164,7 @@ class Runner:
         self._stalls.adopt(self.name)
         try:
             with run.scope:
-                await task(Client(EmbeddedBackend(run.calls)))
+                await task(Client(EmbeddedBackend(run.calls.calls)))
         except BaseException as error:
             if BaseExceptionGroup("", [error]).subgroup(KeyboardInterrupt) is not None:
                 raise

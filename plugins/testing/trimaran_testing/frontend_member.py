@@ -7,7 +7,7 @@ them.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, NoReturn
 
 from trimaran.api import messages as pb
 from trimaran.api.call import Call, Method
@@ -68,6 +68,10 @@ class FakeMember:
     def _watch(self, call: Call) -> _Watch:
         self.calls.append(call)
         return _Watch(self, call)
+
+    def client(self, peer: str, *, token: str = "", common_name: str = "") -> NoReturn:  # noqa: ARG002
+        """Raises TypeError: a client needs a real member."""
+        raise TypeError("FakeMember has no store: test a frontend that uses `client` with trimaran.open_node")
 
     def at_turn_end(self, flush: Callable[[], None]) -> None:
         self._flushes.append(flush)

@@ -273,7 +273,7 @@ async def is_async(call, request):
         ([ServiceMethod("/v3lockpb.Lock/Lock", BytesValue, write)], "another plugin"),
         ([ServiceMethod("example.Service/Method", BytesValue, write)], "not a gRPC path"),
         ([ServiceMethod(PATH, write, BytesValue)], "protobuf message class"),
-        ([ServiceMethod(PATH, BytesValue, is_async)], "cannot be async"),
+        ([ServiceMethod(PATH, BytesValue, is_async)], "cannot be an async generator"),
         ([ServiceMethod(PATH, BytesValue, write, access="user")], "Access"),
         ([ServiceMethod(PATH, BytesValue, write, on_learners=True)], "OnLearners"),
         (None, "not iterable"),

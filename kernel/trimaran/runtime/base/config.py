@@ -89,14 +89,15 @@ class NodeConfig(SharedSettings):
     `plugin_options` is {"storage.sqlite": {...}, "frontend.etcd": {...}}: one table per plugin.
     `auth_token` is a plugin's name, optionally followed by its options, as in etcd's `--auth-token`.
     `auth_callers` None: the default plugin if clients must have certificates, otherwise none.
-    `listen_client_urls` empty: no frontend, for embedding. `listen_peer_urls` empty: no other member can join.
+    `listen_client_urls` empty: the first frontend is off. `listen_peer_urls` empty: no other member can join.
     """
 
     name: str = DEFAULT_NAME
     data_dir: Path = Path("default.trimaran")
     storage: str | StoragePlugin = "sqlite"
     log_storage: str | StoragePlugin = ""
-    frontend: str | FrontendPlugin = "etcd"
+    #: One or several. The first listens on `listen_client_urls`, and each other one on its option `listen_urls`.
+    frontend: str | FrontendPlugin | Sequence[str | FrontendPlugin] = "etcd"
     #: Pages plugins that the frontend serves to browsers. Empty: no pages.
     pages: Sequence[str | PagesPlugin] = (PAGES,)
     listen_client_urls: Sequence[str] = (DEFAULT_CLIENT_URL,)
@@ -216,6 +217,10 @@ class NodeConfig(SharedSettings):
         members = self.initial_peer_urls()
         if len(members) > 1 and not self.listen_peer_urls:
             raise ConfigError(f"--initial-cluster names {len(members)} members, so --listen-peer-urls is required")
+
+    @property
+    def frontends(self) -> Sequence[str | FrontendPlugin]:
+        return [self.frontend] if isinstance(self.frontend, str | FrontendPlugin) else self.frontend
 
     @property
     def order_options(self) -> Mapping[str, Any]:

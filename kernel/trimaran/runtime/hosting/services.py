@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Protocol
 
@@ -14,13 +14,18 @@ from trimaran.member.services import cluster, kv, lease, watch
 from trimaran.metrics.family import Family
 from trimaran.runtime.base.config import NodeConfig
 from trimaran.runtime.base.optional import Part
+from trimaran.runtime.interface import Node
 from trimaran.runtime.storage.stores import StoreWork
+
+
+class ServingNode(Node, Protocol):
+    def start_soon(self, task: Callable[..., Awaitable[None]], *args: object) -> None: ...
 
 
 class Services(Protocol):
     """The host of a node's services plugins (hooks/services.py)."""
 
-    def serve(self, pipeline: Pipeline) -> None: ...
+    def serve(self, pipeline: Pipeline, node: ServingNode) -> None: ...
     def attach(self, member: Member, frontends: Sequence[object], metrics: Callable[[], Sequence[Family]]) -> None: ...
 
 

@@ -40,14 +40,17 @@ class EmbeddedCalls:
         reads: the number of reads so far; every READS_PER_YIELDth lets other tasks run.
     """
 
-    def __init__(self, node: Node, methods: Mapping[str, Method] | None = None, *, takes_turns: bool = True) -> None:
-        """`methods` replace the node's. Without `takes_turns`, the member's turn never runs inside a caller's task."""
+    def __init__(
+        self, node: Node, adapt: Callable[[Method], Method] | None = None, *, takes_turns: bool = True
+    ) -> None:
+        """`adapt` wraps each method. Without `takes_turns`, the member's turn never runs inside a caller's task."""
         self.node = node
         self.closed: ApiError | None = None
         self.open: set[LocalCall] = set()
         self.holds: set[LeaseKeeper] = set()
         self.reads = 0
-        self._methods = node.methods if methods is None else methods
+        self._methods = node.methods
+        self._adapt = adapt
         self._takes_turns = takes_turns
         self.with_turn = node.with_turn
         self.arrive = node.arrive
@@ -105,7 +108,7 @@ class EmbeddedCalls:
         """Raises StatusError (UNIMPLEMENTED) for an unknown path, as a gRPC server does."""
         found = self._methods.get(path)
         if found is not None:
-            return found
+            return found if self._adapt is None else self._adapt(found)
         service, slash, method = path.removeprefix("/").rpartition("/")
         if not slash:
             raise errors.malformed_method(path)

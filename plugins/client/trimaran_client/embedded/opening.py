@@ -40,8 +40,8 @@ class EmbeddedNode(Client):
 
     @property
     def client_urls(self) -> tuple[str, ...]:
-        """The URLs for other processes, with the actual ports; empty without listeners."""
-        return tuple(url for frontend in self.node.frontends for url in frontend.urls)
+        """The first frontend's URLs, with the actual ports; empty without listeners."""
+        return tuple(self.node.client_urls)
 
 
 class LibraryLog:
@@ -127,8 +127,9 @@ async def _run_node(plugins: Plugins | None, log: Logger | None, settings: NodeS
             # No write may be acknowledged after the backup's last upload. A cancelled node makes no such upload.
             if "backup" in config.tasks and trio.current_effective_deadline() > trio.current_time():
                 with trio.CancelScope(shield=True):
-                    for frontend in node.frontends:
-                        await frontend.drain()
+                    async with trio.open_nursery() as draining:
+                        for frontend in node.frontends:
+                            draining.start_soon(frontend.drain)
 
 
 @contextmanager

@@ -45,6 +45,7 @@ SAMPLES = {
     syntax.FILE_MODE: "0660",
     syntax.PLUGIN: "sample",
     syntax.PLUGINS: "one,two",
+    syntax.ONE_OR_MORE_PLUGINS: "one,two",
     syntax.URLS: "http://10.0.0.1:1,http://10.0.0.2:2",
     syntax.OPTIONS: "storage.lmdb.map_bytes=7",
     syntax.RETENTION: "2",
