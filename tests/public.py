@@ -62,6 +62,12 @@ def public_names():
     return frozenset(path for entry in ENTRIES for path in expand(entry))
 
 
+def modules_and_single_names():
+    """Every public module, and the names that are public although their module is not."""
+    modules = {path for path in public_names() if ismodule(value := resolve(path)) and value.__name__ == path}
+    return sorted(modules | {entry.removesuffix(".*") for entry in ENTRIES})
+
+
 def expand(entry):
     """The full paths of the modules and names that an entry covers."""
     path = entry.removesuffix(".*")

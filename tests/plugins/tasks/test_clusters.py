@@ -125,7 +125,7 @@ async def test_one_member_task_does_not_run_while_the_database_is_down():
 def example(tmp_path, monkeypatch):
     """The names that the page's example defines."""
     monkeypatch.chdir(tmp_path)
-    [source] = re.findall(r"```python\n(.*?)```", (REPOSITORY / "docs/plugins/tasks.md").read_text(), re.DOTALL)
+    source, _ = re.findall(r"```python\n(.*?)```", (REPOSITORY / "docs/plugins/tasks.md").read_text(), re.DOTALL)
     names = {}
     exec(source, names)
     return names

@@ -45,7 +45,7 @@ def exported(package: str, stub: str = "__init__.pyi") -> Definitions:
 def defined_in(module: str) -> Definitions:
     """The public names that a module defines itself, without former names and undocumented constants."""
     own = [each for each in find(module).members.values() if not each.is_alias and not each.name.startswith("_")]
-    own = [each for each in own if "name in earlier releases" not in documentation(each)]
+    own = [each for each in own if not each.is_module and "name in earlier releases" not in documentation(each)]
     return [each for each in own if not each.is_attribute or documentation(each) or not each.name.isupper()]
 
 

@@ -38,6 +38,21 @@ _INTERFACES = {
     "commands": (["commands"], ["trimaran_cli.api", *(f"trimaran_cli.api.{name}" for name in ("run", "Settings", "Failed"))]),
 }  # fmt: skip
 
+#: The pages for the public modules that have no place on another page: title, introduction and packages.
+_LIBRARIES = {
+    "support.md": (
+        "Helpers for plugins",
+        "Sockets, message framing, TLS files and durable writes.",
+        ("trimaran_support", "trimaran.disk"),
+    ),
+    "api.md": ("The etcd API", "Its messages, errors and checks, and the table of RPCs.", ("trimaran.api",)),
+    "kernel.md": (
+        "Other public modules",
+        "Plugin loading, and the types of the log, the state and the metrics.",
+        ("trimaran",),
+    ),
+}
+
 
 def pages() -> dict[str, str]:
     """The text of each page, by its path below docs/reference/."""
@@ -94,7 +109,32 @@ def pages() -> dict[str, str]:
             _testing(),
         ),
     }
-    return found | {f"hooks/{name}.md": _interface(name) for name in _INTERFACES}
+    found |= {f"hooks/{name}.md": _interface(name) for name in _INTERFACES}
+    for name, (title, introduction, packages) in _LIBRARIES.items():
+        paths = [path for path in _without_heading(found.values()) if path.startswith(packages)]
+        found[name] = _page(title, introduction, (block for path in paths for block in _library(path)))
+    return found
+
+
+def _without_heading(texts: Iterable[str]) -> list[str]:
+    headings = {name for text in texts for name in re.findall(r"(?m)^##? `(.*)`$", text)}
+    return [path for path in public.modules_and_single_names() if path not in headings]
+
+
+def _library(path: str) -> Iterator[str]:
+    """Like `_module`, with the module's docstring and a list of its other public names."""
+    if interface := public.INTERFACES.get(path):
+        yield from (f"## `{path}`", f"Implements {code(interface)}.")
+        return
+    is_generated = path == "trimaran.api.messages"  # etcd documents its messages, so they are only listed
+    heading, *blocks = [f"## `{path}`"] if is_generated else _module(path)
+    yield heading
+    if find(path).is_module:
+        yield prose(documentation(find(path)))
+        names = {name.removeprefix(f"{path}.") for name in public.expand(path)} - {path}
+        if others := sorted(names - {each.name for each in defined_in(path) if not is_generated}):
+            yield f"{'Also exports' if blocks else 'Exports'} {_codes(others)}."
+    yield from blocks
 
 
 _CLIENT = (
