@@ -82,7 +82,8 @@ LIBRARIES = {
     "trimaran_etcd": {"trimaran_h2"},
     # The `trimaran` program itself: the command line of all these packages, and the host of command plugins.
     "trimaran_cli": {
-        "trimaran_backup", "trimaran_client", "trimaran_encrypted", "trimaran_settings", "trimaran_testing", "trimaran_tools",
+        "trimaran_backup", "trimaran_client", "trimaran_diagnostics", "trimaran_encrypted", "trimaran_settings",
+        "trimaran_testing", "trimaran_tools",
     },
     "trimaran_callers": {"trimaran_client"},
     "trimaran_client": {"trimaran_h2", "trimaran_settings", "trimaran_tools"},

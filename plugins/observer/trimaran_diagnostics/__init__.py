@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 from trimaran.api import messages as pb
@@ -10,12 +11,16 @@ from trimaran.api.call import Access, OnLearners
 from trimaran.hooks import hookimpl
 from trimaran.hooks.services import ServiceMethod, ServicesOptions, ServicesPlugin
 from trimaran_diagnostics.describing import Descriptions
+from trimaran_diagnostics.health import Health
 from trimaran_diagnostics.leases import Leases
 from trimaran_diagnostics.listing import Listings
 from trimaran_diagnostics.slow_log import SlowLog, SlowLogOptions
 from trimaran_diagnostics.top import Top
+from trimaran_diagnostics.trends import Trends
 
 SERVICE: Final = "/trimaran.Diagnostics/"
+#: Only for the console of the same release.
+_CONSOLE: Final = "/trimaran.Console/"
 
 
 def _open(given: ServicesOptions) -> Sequence[ServiceMethod]:
@@ -24,7 +29,14 @@ def _open(given: ServicesOptions) -> Sequence[ServiceMethod]:
         raise ValueError("it needs the activity of a member")
     slow_log = SlowLog(given.options, given.log, activity.now)
     activity.observe(slow_log.call_ended, slow_log.longer_than_s)
-    listings = Listings(activity)
+    listings, descriptions = Listings(activity), Descriptions(activity)
+    report = partial(
+        ServiceMethod,
+        request=pb.DescribeRequest,
+        response=pb.MemberDescription,
+        on_learners=OnLearners.ALL,
+        read_only=True,
+    )
     return [
         ServiceMethod(SERVICE + name, request, handle, access=Access.ROOT, on_learners=OnLearners.ALL)
         for name, request, handle in (
@@ -32,8 +44,11 @@ def _open(given: ServicesOptions) -> Sequence[ServiceMethod]:
             ("Connections", pb.ConnectionsRequest, listings.connections),
             ("Watches", pb.WatchesRequest, listings.watches),
             ("Leases", pb.LeasesRequest, Leases(activity).handle),
-            ("Describe", pb.DescribeRequest, Descriptions(activity).handle),
+            ("Describe", pb.DescribeRequest, descriptions.handle),
         )
+    ] + [
+        report(_CONSOLE + "Health", handle=Health(activity, descriptions).handle, access=Access.ROOT),
+        report(_CONSOLE + "Trends", handle=Trends(activity).handle, access=Access.USER),
     ]
 
 

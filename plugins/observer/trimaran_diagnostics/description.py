@@ -1,4 +1,4 @@
-"""What a member tells `trimaran doctor` about itself: measurements and settings. The command has the rules.
+"""What a member tells `trimaran doctor` about itself: measurements and settings. checkup/ has the rules.
 
 Runs on the member's thread. It reads the certificate files, as a new TLS connection does, and no other file.
 Invariant: of a setting that can hold a secret, such as a plugin's option or a URL, only the presence is reported.
@@ -68,7 +68,7 @@ class CounterHistory:
         while self._readings and now - self._readings[0][0] > RECENT_S:
             self._readings.popleft()
         if not self._readings or now - self._readings[-1][0] >= REMEMBER_EVERY_S:
-            self._readings.append((now, list(_lines(activity.metrics(), _COUNTERS))))
+            self._readings.append((now, list(metric_lines(activity.metrics(), _COUNTERS))))
 
     def oldest(self, now: float) -> dict[str, Any] | None:
         recent = ({"age_s": now - at, "metrics": lines} for at, lines in self._readings if now - at <= RECENT_S)
@@ -79,12 +79,14 @@ def describe(activity: Activity, history: CounterHistory | None = None) -> dict[
     """JSON values, without secrets."""
     config, families = activity.config, activity.metrics()
     # The metric has one observation for each heartbeat interval since the member started.
-    ticks = sum(value for name, _, value in _lines(families, {"trimaran_loop_lateness_seconds"}) if "_count" in name)
+    ticks = sum(
+        value for name, _, value in metric_lines(families, {"trimaran_loop_lateness_seconds"}) if "_count" in name
+    )
     return {
         "name": config.name,
         "time": activity.unix_time(),
         "uptime_s": ticks * config.heartbeat_interval_s,
-        "metrics": list(_lines(families, _METRICS)),
+        "metrics": list(metric_lines(families, _METRICS)),
         "earlier": None if history is None else history.oldest(activity.now()),
         "settings": _settings(activity),
         "is_compacting": config.auto_compaction_retention > 0,
@@ -94,7 +96,7 @@ def describe(activity: Activity, history: CounterHistory | None = None) -> dict[
     }
 
 
-def _lines(families: Iterable[Any], names: Iterable[str]) -> Iterator[Line]:
+def metric_lines(families: Iterable[Any], names: Iterable[str]) -> Iterator[Line]:
     for family in families:
         for labels, value in family.samples if family.name in names else ():
             named = dict(zip(family.labels, labels, strict=True))

@@ -1,1 +1,1 @@
-"""The parts of `trimaran doctor`: `survey` collects `facts` from a cluster, and `rules` turns them into findings."""
+"""The parts of `trimaran doctor` that survey a cluster and print the report. trimaran_diagnostics.checkup has the rules."""

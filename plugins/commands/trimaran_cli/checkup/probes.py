@@ -16,10 +16,10 @@ from typing import Final, NamedTuple
 import h11
 import trio
 
-from trimaran_cli.checkup.facts import Certificate, Clock
-from trimaran_cli.checkup.readings import Metrics
 from trimaran_client.remote.dialling import describe_error
 from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
+from trimaran_diagnostics.checkup.facts import Certificate, Clock
+from trimaran_diagnostics.checkup.readings import Metrics
 
 #: With `--metrics extensive`, etcd sends about 1 MB.
 _BODY_BYTES_MAX: Final = 32 * 1024 * 1024

@@ -9,9 +9,9 @@ import json
 from collections.abc import Iterator, Sequence
 
 from trimaran.api.gotext import escaped
-from trimaran_cli.checkup.facts import Facts
-from trimaran_cli.checkup.rules import Finding
 from trimaran_cli.ctl.printer_keys import counted
+from trimaran_diagnostics.checkup.facts import Facts
+from trimaran_diagnostics.checkup.rules import Finding
 
 #: Each with the name of its check.
 Findings = Sequence[tuple[str, Finding]]
@@ -38,7 +38,7 @@ def _lines(facts: Facts, findings: Findings) -> Iterator[str]:
 
 def as_json(facts: Facts, findings: Findings) -> str:
     """Only ASCII, which also escapes the control characters that JSON allows."""
-    listed = [{"check": check, **each._asdict(), "severity": each.severity.name.lower()} for check, each in findings]
+    listed = [each.as_json(check) for check, each in findings]
     members = [{"id": f"{each.id:x}", "name": each.name, "responded": True} for each in facts.members]
     members += [{"id": f"{each.id:x}", "name": each.name, "responded": False} for each in facts.absent]
     value = {"healthy": not findings, "findings": listed, "members": members, "not_checked": facts.unchecked}

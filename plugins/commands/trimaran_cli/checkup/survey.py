@@ -13,7 +13,7 @@ from base64 import b64encode
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Final, TypeVar
+from typing import TypeVar
 
 import trio
 from google.protobuf.struct_pb2 import Struct
@@ -21,18 +21,24 @@ from google.protobuf.struct_pb2 import Struct
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, StatusCode
 from trimaran.api.gotext import escaped
-from trimaran_cli.checkup import probes, readings
-from trimaran_cli.checkup.facts import Absent, Alarm, Certificate, Facts, Listener, Member, Reading
+from trimaran_cli.checkup import probes
 from trimaran_cli.checkup.visits import Visit, Visitor, reason_of
 from trimaran_cli.ctl.exits import EXIT_BAD_CONNECTION, Failed
 from trimaran_cli.ctl.session import call
+from trimaran_diagnostics.checkup import readings
+from trimaran_diagnostics.checkup.facts import (
+    ANY_KEY,
+    INTERVAL_S,
+    Absent,
+    Alarm,
+    Certificate,
+    Facts,
+    Listener,
+    Member,
+    Reading,
+)
 
 T = TypeVar("T")
-
-#: Between the two readings: long enough for a healthy member to apply what was committed at the first.
-_INTERVAL_S: Final = 1.0
-#: No role is expected to name this key, so a user who can read it is assumed to have read access to all keys.
-_ANY_KEY: Final = b"\x01trimaran-doctor"
 
 
 @dataclass(slots=True)
@@ -74,7 +80,7 @@ class Survey:
             await _gather([partial(self._list_members, entry), partial(self._describe, entry.url)])
         self._add_visited(each for each in given if each.cluster_id in (entry.cluster_id, 0))
         await _gather(partial(self._find, each) for each in self._subjects.values() if not each.readings)
-        await _gather([partial(trio.sleep, _INTERVAL_S), partial(self._list_alarms, entry)])
+        await _gather([partial(trio.sleep, INTERVAL_S), partial(self._list_alarms, entry)])
         await self._read_again(entry.url)
         return self._summary(given, self._own_certificates(cert_file))
 
@@ -188,7 +194,7 @@ class Survey:
         """One member answers for all: if their authorizers differ, that is a finding of its own."""
         question = Struct()
         question.update({"verb": "read", "rpc": "/etcdserverpb.KV/Range", "anonymous": True})
-        question["key"] = b64encode(_ANY_KEY).decode()
+        question["key"] = b64encode(ANY_KEY).decode()
         path, backend = "/trimaran.Authorization/CanI", self._visitor.client.backend
         try:
             answer = Struct.FromString(await backend.call(path, question.SerializeToString(), endpoint=url))
@@ -220,7 +226,7 @@ class Survey:
 
     async def _try_anonymously(self, subject: _Subject, url: str) -> None:
         try:
-            subject.allows_anonymous = await self._visitor.allows_anonymous(url, _ANY_KEY)
+            subject.allows_anonymous = await self._visitor.allows_anonymous(url, ANY_KEY)
         except ApiError as error:
             self._unchecked.append((f"anonymous access to {_label(subject)}", reason_of(error)))
 

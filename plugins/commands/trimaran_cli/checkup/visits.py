@@ -19,14 +19,15 @@ import trio
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
-from trimaran_cli.checkup import probes, readings
-from trimaran_cli.checkup.facts import Alarm, Certificate, Reading
+from trimaran_cli.checkup import probes
 from trimaran_cli.ctl.flags import Settings
 from trimaran_cli.ctl.session import call, connected, for_long_calls, text_of
 from trimaran_client.remote.backend import RemoteBackend
 from trimaran_client.remote.certificates import client_context
 from trimaran_client.remote.connecting import RemoteClient, connect
 from trimaran_client.remote.failures import ConnectionLost, NotSent
+from trimaran_diagnostics.checkup import readings
+from trimaran_diagnostics.checkup.facts import Alarm, Certificate, Reading
 
 #: After a failed Status, /metrics gets this long in addition to the dial timeout.
 _GRACE_S: Final = 0.5

@@ -5,14 +5,14 @@ from __future__ import annotations
 import click
 
 from trimaran_cli.checkup import report
-from trimaran_cli.checkup.facts import Facts
-from trimaran_cli.checkup.rules import CHECKS, examine
 from trimaran_cli.checkup.survey import Survey
 from trimaran_cli.checkup.visits import client_for, visiting
 from trimaran_cli.ctl.exits import EXIT_ERROR, bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.printer import emit, unsupported
 from trimaran_cli.ctl.session import run_trio
+from trimaran_diagnostics.checkup.facts import Facts
+from trimaran_diagnostics.checkup.rules import CHECKS, examine
 
 
 @command("doctor")

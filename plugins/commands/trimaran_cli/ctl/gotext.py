@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 
 from trimaran.api.gotext import quote as quote
+from trimaran_support.sizes import size as size
 
 _UNESCAPES = {"a": 7, "b": 8, "f": 12, "n": 10, "r": 13, "t": 9, "v": 11, "\\": 92, "'": 39, '"': 34}
 _ESCAPE = re.compile(r"\\(?:x([0-9a-fA-F]{2})|([0-7]{3})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|(.))", re.DOTALL)
@@ -58,9 +59,9 @@ def duration(seconds: float) -> str:
     nanoseconds = round(seconds * 1e9)
     if nanoseconds == 0:
         return "0s"
-    for unit, size in (("ns", 1), ("µs", 10**3), ("ms", 10**6)):
-        if nanoseconds < size * 1000:
-            return _decimal(nanoseconds, size) + unit
+    for unit, scale in (("ns", 1), ("µs", 10**3), ("ms", 10**6)):
+        if nanoseconds < scale * 1000:
+            return _decimal(nanoseconds, scale) + unit
     minutes, rest = divmod(nanoseconds, 60 * 10**9)
     hours, minutes = divmod(minutes, 60)
     text = _decimal(rest, 10**9) + "s"
@@ -77,16 +78,3 @@ def _decimal(number: int, unit: int) -> str:
 
 def boolean(value: bool) -> str:
     return "true" if value else "false"
-
-
-def size(size_bytes: int) -> str:
-    """In decimal units with two digits, as etcdctl prints sizes."""
-    number, unit = float(size_bytes), "B"
-    for larger in ("kB", "MB", "GB", "TB", "PB", "EB"):
-        if number < 1000:
-            break
-        number, unit = number / 1000, larger
-    if unit == "B":
-        return f"{size_bytes} B"
-    number = int(number * 10 + 0.5) / 10
-    return f"{number:.0f} {unit}" if number >= 10 else f"{number:.1f} {unit}"

@@ -108,7 +108,7 @@ async function post(path, body, signal, metadata) {
   for (const [name, value] of Object.entries(metadata)) headers[`grpc-metadata-${name}`] = value;
   try {
     return await fetch(`/v3/${path}`, {
-      method: "POST", headers, body, signal, cache: "no-store", credentials: "omit", redirect: "error",
+      method: "POST", headers, body, signal, cache: "no-store", credentials: "same-origin", redirect: "error",
     });
   } catch (error) {
     if (error.name === "AbortError") throw error;

@@ -18,9 +18,18 @@ export class Unavailable extends Error {
 }
 
 /** Like `call`, but may also reject with Unavailable. */
-export async function diagnose(method, request, signal) {
+export function diagnose(method, request, signal) {
+  return ask(`diagnostics/${method}`, request, signal);
+}
+
+/** One of the JSON documents that the service makes for the console. Rejects like `diagnose`. */
+export async function report(name, signal) {
+  return JSON.parse((await ask(`services/trimaran.Console/${name}`, {}, signal)).json);
+}
+
+async function ask(path, request, signal) {
   try {
-    return await call(`diagnostics/${method}`, request, { signal });
+    return await call(path, request, { signal });
   } catch (error) {
     if (error.code === PERMISSION_DENIED) throw new Unavailable(error.message, "This view needs admin permission: log in as root.");
     if (error.code === NOT_FOUND || error.code === UNIMPLEMENTED || error.message.startsWith("HTTP 404")) {

@@ -12,12 +12,30 @@ export function h(tag, attributes = {}, ...children) {
   return element;
 }
 
+/** On a phone, a table with more columns shows each row as a block of labelled values. */
+const NARROW_COLUMNS_MAX = 3;
+
 /** A table in a scrollable box. Columns are names, or {name, number: true}. `row` makes the rows. */
 export function table(caption, columns, rows) {
   const heads = columns.map((column) =>
     h("th", { scope: "col", class: column.number ? "number" : null }, column.name ?? column));
+  const body = h("tbody", {}, rows);
+  const label = () => labelCells(body, heads);
+  label();
+  new MutationObserver(label).observe(body, { childList: true });
   return h("div", { class: "scroll", tabindex: "0", role: "region", "aria-label": caption },
-    h("table", {}, h("caption", {}, caption), h("thead", {}, h("tr", {}, heads)), h("tbody", {}, rows)));
+    h("table", { class: columns.length > NARROW_COLUMNS_MAX ? "wide" : null },
+      h("caption", {}, caption), h("thead", {}, h("tr", {}, heads)), body));
+}
+
+function labelCells(body, heads) {
+  for (const each of body.querySelectorAll("tr:not(:has([data-label]))")) {
+    let at = 0;
+    for (const cell of each.cells) {
+      if (cell.colSpan === 1) cell.dataset.label = heads[at]?.textContent ?? "";
+      at += cell.colSpan;
+    }
+  }
 }
 
 /** A row: each cell is a child, {number: child}, or {span, child} for several columns. */

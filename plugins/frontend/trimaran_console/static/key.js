@@ -3,7 +3,7 @@
 import { call } from "./api.js";
 import { fromBase64, shown, toBase64, toHex, typed, untyped } from "./bytes.js";
 import { diff } from "./diff.js";
-import { button, count, h, hex, row, table } from "./dom.js";
+import { button, count, counted, h, hex, row, table } from "./dom.js";
 import { History } from "./history.js";
 import { guarded } from "./problem.js";
 import { revertPanel } from "./revert.js";
@@ -41,7 +41,7 @@ function valueOf(kv) {
   return [
     facts({
       "Created at": count(kv.create_revision), "Changed at": count(kv.mod_revision), Version: count(kv.version),
-      Lease: kv.lease ? hex(kv.lease) : "none", Size: `${count(value.length)} bytes`,
+      Lease: kv.lease ? hex(kv.lease) : "none", Size: counted(value.length, "byte"),
     }),
     h("div", { class: "bar" }, h("label", {}, "Value", form)), box];
 }
@@ -73,7 +73,7 @@ async function historyOf(place, history, signal) {
     (await timesOf(added.map(({ revision }) => revision), signal)).forEach((time, at) => { added[at].time = time; });
     from = Math.min(from, entries.length - 1);
     place.replaceChildren(h("h3", {}, "History"),
-      table(`${entries.length} changes${history.more ? " so far" : ""}`,
+      table(`${counted(entries.length, "change")}${history.more ? " so far" : ""}`,
         ["From", "To", { name: "Revision", number: true }, "Time", "What", { name: "Version", number: true }, "Value"],
         entries.map(entryRow)),
       h("div", { class: "bar" }, history.more ? button("Older", () => guarded(difference, "History", more)) : ""),

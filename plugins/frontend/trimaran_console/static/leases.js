@@ -3,7 +3,7 @@
 import { call } from "./api.js";
 import { fromBase64, shown } from "./bytes.js";
 import { Unavailable, client, diagnose } from "./diagnostics.js";
-import { button, count, h, hex, link, row, table } from "./dom.js";
+import { button, count, counted, h, hex, link, row, table } from "./dom.js";
 import { poll } from "./polling.js";
 import { guarded } from "./problem.js";
 
@@ -33,7 +33,7 @@ export function leases(place, { signal, write, show }) {
     const rows = living.map(leaseRow);
     const many = list.length > PAGE;
     body.replaceChildren(
-      table(`${count(list.length)} leases${many ? `, from ${count(first + 1)}` : ""}`,
+      table(`${counted(list.length, "lease")}${many ? `, from ${count(first + 1)}` : ""}`,
         ["Lease", "Lives", { name: "Granted", number: true }, "Keys", ...(holders ? ["Client"] : []), ""], rows),
       many ? h("div", { class: "bar" },
         button("Previous", () => turn(-PAGE), { disabled: first === 0 }),
@@ -78,7 +78,7 @@ export function leases(place, { signal, write, show }) {
   }
 
   async function revoke(life, keys) {
-    if (!confirm(`Revoke lease ${hex(life.ID)}, and delete its ${keys} keys?`)) return;
+    if (!confirm(`Revoke lease ${hex(life.ID)}, and delete its ${counted(keys, "key")}?`)) return;
     await guarded(notice, "Revoke", async () => {
       notice.replaceChildren();
       await call("lease/revoke", { ID: life.ID });

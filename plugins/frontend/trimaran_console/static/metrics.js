@@ -1,6 +1,7 @@
 // Metrics: reads this member's /metrics, and computes changes between two readings.
 
 import { ApiError } from "./api.js";
+import { Unavailable, report } from "./diagnostics.js";
 
 const LINE = /^(\w+)(?:\{(.*)\})? (\S+)$/;
 
@@ -8,14 +9,28 @@ const LINE = /^(\w+)(?:\{(.*)\})? (\S+)$/;
 export async function readMetrics(signal) {
   let response;
   try {
-    response = await fetch("/metrics", { signal, cache: "no-store", credentials: "omit", redirect: "error" });
+    response = await fetch("/metrics", { signal, cache: "no-store", credentials: "same-origin", redirect: "error" });
   } catch (error) {
     if (error.name === "AbortError") throw error;
     throw new ApiError(0, "this member is not responding");
   }
   if (!response.ok) throw new ApiError(0, `HTTP ${response.status} for /metrics`);
+  return parsed(await response.text());
+}
+
+/** The readings that the member has kept, as {age_ms, metrics}, oldest first; none if it does not offer them. */
+export async function earlierMetrics(signal) {
+  try {
+    return (await report("Trends", signal)).map(({ age_s, text }) => ({ age_ms: age_s * 1000, metrics: parsed(text) }));
+  } catch (error) {
+    if (error instanceof Unavailable) return [];
+    throw error;
+  }
+}
+
+function parsed(text) {
   const found = {};
-  for (const line of (await response.text()).split("\n")) {
+  for (const line of text.split("\n")) {
     const [, name, labels = "", value] = line.match(LINE) ?? [];
     if (name) (found[name] ??= []).push({ labels, value: Number(value) });
   }
@@ -37,6 +52,8 @@ export function quantile(before, after, name, part, wanted = /(?:)/) {
       buckets.set(bound, (buckets.get(bound) ?? 0) + sign * value);
     }
   }
+  // Earlier readings have the count instead of the last bucket.
+  buckets.set(Infinity, total(after, `${name}_count`, wanted) - total(before, `${name}_count`, wanted));
   const bounds = [...buckets].sort(([one], [other]) => one - other);
   const all = bounds.at(-1)?.[1] ?? 0;
   if (all <= 0) return null;

@@ -1,60 +1,78 @@
-// Overview: charts of the last minutes: requests, latency, size, lag, watches, leases, leader changes.
+// Overview: the cluster's health, and charts of the last minutes: requests, latency, size, lag, watches, leases, leader changes.
 
 import { call } from "./api.js";
 import { chart } from "./charts.js";
-import { count, h, hex, size } from "./dom.js";
+import { count, counted, h, hex, size } from "./dom.js";
+import { health } from "./health.js";
 import { status } from "./members.js";
-import { quantile, readMetrics, total } from "./metrics.js";
-import { poll } from "./polling.js";
+import { earlierMetrics, quantile, readMetrics, total } from "./metrics.js";
+import { pause, poll } from "./polling.js";
 import { guarded } from "./problem.js";
 import { BYTES, COUNT, RATE, SECONDS } from "./units.js";
 
 const PAUSE_MS = 2000;
+/** The least time between two readings from which a rate is computed. */
+const GAP_MS = 250;
 /** How long readings are kept, also while another view is shown. */
 const KEPT_MS = 5 * 60_000;
 const readings = [];
 
-const READS = /grpc_method="(Range|RangeStream)"/;
-const WRITES = /grpc_method="(Put|DeleteRange|Txn)"/;
+const READS = /kind="read"/;
+const WRITES = /kind="write"/;
 const CALLS = /grpc_type="unary"/;
 const DURATION = "trimaran_request_duration_seconds";
 
 export function overview(place, { signal }) {
   const body = h("div", {}, h("p", { class: "quiet" }, "Reading…"));
-  place.append(body);
+  place.append(health(signal), body);
+  let opening = true;
   poll(() => guarded(body, "Overview", async () => {
+    if (opening) await addEarlier(signal);
+    opening = false;
     readings.push(await read(signal));
     while (readings.at(-1).at - readings[0].at > KEPT_MS) readings.shift();
     body.replaceChildren(leaderLine(readings.at(-1)), h("div", { class: "charts" }, charts()));
   }), PAUSE_MS, signal);
 }
 
+/** Fill the time in which this view was not open. A rate needs two readings, so this ends with a fresh one. */
+async function addEarlier(signal) {
+  for (const { age_ms, metrics } of await earlierMetrics(signal)) {
+    const at = performance.now() - age_ms;
+    const isNew = !readings.length || at > readings.at(-1).at + GAP_MS;
+    if (isNew && age_ms > GAP_MS) readings.push({ at, time: Date.now() - age_ms, metrics, lags: {} });
+  }
+  const metrics = await readMetrics(signal);
+  readings.push({ at: performance.now(), time: Date.now(), metrics, lags: {} });
+  await pause(GAP_MS, signal);
+}
+
 async function read(signal) {
   const [metrics, { members = [], header }] = await Promise.all([readMetrics(signal), call("cluster/member/list", {}, { signal })]);
+  const [at, time] = [performance.now(), Date.now()];
   const statuses = await Promise.all(members.map((member) => status(member, signal)));
   const commit = Math.max(...statuses.map((each) => Number(each.raftIndex ?? 0)));
   const lags = Object.fromEntries(members.map((member, at) =>
     [member.name || hex(member.ID), statuses[at].error ? null : commit - Number(statuses[at].raftAppliedIndex ?? 0)]));
   const own = statuses[members.findIndex((member) => member.ID === header.member_id)] ?? {};
   const leader = members.find((member) => member.ID === own.leader);
-  return { at: performance.now(), time: Date.now(), metrics, lags, leader: leader && (leader.name || hex(leader.ID)) };
+  return { at, time, metrics, lags, leader: leader && (leader.name || hex(leader.ID)) };
 }
 
 function leaderLine({ leader, metrics }) {
   const summary = leader ? ["Leader is ", h("strong", {}, leader), "."]
     : [h("strong", { class: "bad" }, "There is no leader."), " Writes and linearizable reads wait for one."];
-  const keys = count(total(metrics, "etcd_debugging_mvcc_keys_total"));
+  const keys = counted(total(metrics, "etcd_debugging_mvcc_keys_total"), "key");
   const revision = count(total(metrics, "etcd_debugging_mvcc_current_revision"));
-  return h("p", { id: "leader", role: "status" }, summary, ` ${keys} keys at revision ${revision}.`);
+  return h("p", { id: "leader", role: "status" }, summary, ` ${keys} at revision ${revision}.`);
 }
 
 /** A value for each reading. Values that need two readings are missing for the first. */
 const each = (value) => readings.map(({ metrics }) => value(metrics));
 const between = (value) => readings.map((now, at) => (at ? value(readings[at - 1], now) : null));
-const handled = ({ metrics }, wanted) => total(metrics, "grpc_server_handled_total", wanted);
 /** Counters start from zero again when the member restarts. */
-const rate = (wanted) => between((before, now) =>
-  (Math.max(0, handled(now, wanted) - handled(before, wanted)) * 1000) / (now.at - before.at));
+const rate = (name, wanted) => between((before, now) => (name in before.metrics
+  ? (Math.max(0, total(now.metrics, name, wanted) - total(before.metrics, name, wanted)) * 1000) / (now.at - before.at) : null));
 const latency = (name, part, wanted) => between((before, now) => quantile(before.metrics, now.metrics, name, part, wanted));
 
 const percent = new Intl.NumberFormat("en", { style: "percent", maximumFractionDigits: 1 });
@@ -68,11 +86,12 @@ function charts() {
   const times = readings.map(({ time }) => time);
   return [
     chart({ title: "Requests", times, unit: RATE,
-      series: [{ name: "reads", values: rate(READS) }, { name: "writes", values: rate(WRITES) }, { name: "all calls", values: rate(CALLS) }] }),
+      series: [{ name: "reads", values: rate(`${DURATION}_count`, READS) }, { name: "writes", values: rate(`${DURATION}_count`, WRITES) },
+        { name: "all calls", values: rate("grpc_server_handled_total", CALLS) }] }),
     chart({ title: "Latency", times, unit: SECONDS,
       series: [
-        { name: "reads p99", values: latency(DURATION, 0.99, /kind="read"/) },
-        { name: "writes p99", values: latency(DURATION, 0.99, /kind="write"/) },
+        { name: "reads p99", values: latency(DURATION, 0.99, READS) },
+        { name: "writes p99", values: latency(DURATION, 0.99, WRITES) },
         { name: "log write p99", values: latency(logWrites, 0.99) },
         { name: "log write p50", values: latency(logWrites, 0.5) }] }),
     chart({ title: "State size", times, unit: BYTES,

@@ -2,7 +2,7 @@
 
 import { call } from "./api.js";
 import { equal, fromBase64, prefixEnd, shown } from "./bytes.js";
-import { h, row, table } from "./dom.js";
+import { counted, h, row, table } from "./dom.js";
 import { guarded } from "./problem.js";
 
 /** How many roles and users are requested at the same time. */
@@ -54,7 +54,7 @@ async function all(names, ask) {
 }
 
 function userTable(names, details) {
-  return table(`${names.length} users`, ["User", "Roles"],
+  return table(counted(names.length, "user"), ["User", "Roles"],
     names.map((name, at) => row([named(name), (details[at].roles ?? []).flatMap((role, n) => [n ? ", " : "", named(role)])],
       { "data-user": name })));
 }
@@ -67,7 +67,7 @@ function roleTable(roles, details) {
       : permissions.map((each) => row([named(role), String(each.permType ?? "READ").toLowerCase(), keysOf(each)],
         { "data-role": role }));
   });
-  return table(`${roles.length} roles`, ["Role", "May", "Keys"], rows);
+  return table(counted(roles.length, "role"), ["Role", "May", "Keys"], rows);
 }
 
 /** Names are untrusted text, like keys. */

@@ -17,12 +17,13 @@ from tests.system.cluster.harness import Cluster, cluster_of
 from trimaran import connect_blocking
 
 IMAGES = REPOSITORY / "docs" / "images"
+OVERVIEW = REPOSITORY / "docs" / "figures" / "console.png"
 WIDTH, HEIGHT = 1080, 420
 
 
 def main() -> None:
     IMAGES.mkdir(exist_ok=True)
-    with tempfile.TemporaryDirectory() as folder, cluster_of(3, memory=True) as cluster:
+    with tempfile.TemporaryDirectory() as folder, cluster_of(3, "--backup-url", f"{folder}/backup") as cluster:
         gateway = Gateway(f"http://{cluster.members[cluster.followers()[0]].address}")
         furnish(gateway)
         with running_browser(Path(folder) / "browser") as browser:
@@ -42,14 +43,14 @@ def main() -> None:
 
 
 def save(page: Page, name: str) -> None:
-    path = IMAGES / f"console-{name}.png"
+    path = OVERVIEW if name == "overview" else IMAGES / f"console-{name}.png"
     path.write_bytes(page.screenshot())
     print(f"{path.relative_to(REPOSITORY)}: {path.stat().st_size // 1024} KiB")  # noqa: T201
 
 
 def show_overview(page: Page, gateway: Gateway) -> None:
     """After a minute of requests at a changing rate."""
-    page.resize(WIDTH, 800)
+    page.resize(1280, 620)
     page.click("Overview", "nav button")
     readings = "document.querySelector('.chart .line')?.getAttribute('d').split(' ').length"
     written = 0
@@ -57,7 +58,9 @@ def show_overview(page: Page, gateway: Gateway) -> None:
         written += 1
         for _ in range(written % 60):
             gateway.put(b"/flags/beta", b"on")
-    page.until_text("Leader is")
+            gateway.get(b"/flags/beta")
+            gateway.get(b"motd")
+    page.until_text("The backup was updated")
     save(page, "overview")
     page.resize(WIDTH, HEIGHT)
 

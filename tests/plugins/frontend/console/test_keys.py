@@ -184,7 +184,7 @@ def test_compacted_revisions_are_excluded_from_the_slider_with_a_notice(
         page = open_page(server.url, "keys")
         page.until(f"document.querySelector('input[type=range]').min === '{compacted}'")
         page.click("old", "main button")
-        page.until_text("1 changes", ".panel")
+        page.until_text("1 change\n", ".panel")
         page.until_text("kept through the compaction", ".panel tbody")
         # Another client compacts while the page is open: the page shows the server's error, and what to do.
         slide(page, compacted)

@@ -38,8 +38,16 @@ def test_every_view_fits_a_phone_without_horizontal_scrolling(member: Server, op
     )
     if view == "keys":
         page.click("k" * 20, "main button")
-        page.until_text("1 changes", ".panel")
+        page.until_text("1 change\n", ".panel")
+    if view == "watch":
+        page.click("Watch", "form button")
+        page.until_text("Watching, from revision")
+        Gateway(member.url).put(b"w" * 400, b"v" * 4000)
+        page.until("document.querySelector('td[data-label]') !== null")
+    if view == "top":
+        page.until("document.querySelector('td') !== null")
     assert page.run("document.documentElement.scrollWidth") <= 360
+    assert page.run("[...document.querySelectorAll('.scroll')].every((box) => box.scrollWidth <= box.clientWidth)")
 
 
 @pytest.mark.parametrize("view", VIEWS)
@@ -52,7 +60,7 @@ def test_every_control_has_a_name(member: Server, open_page: Opener, view: str) 
     )
     if view == "keys":
         page.click("motd", "main button")
-        page.until_text("1 changes", ".panel")
+        page.until_text("1 change\n", ".panel")
     roles = {
         "button",
         "textbox",

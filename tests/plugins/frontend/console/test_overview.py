@@ -49,7 +49,7 @@ def test_request_latency_is_shown_with_the_default_metrics(member: Server, gatew
 
 def test_readings_are_kept_while_another_view_is_shown(member: Server, open_page: Opener) -> None:
     page = open_page(member.url, "overview")
-    points = "document.querySelector('[aria-label^=\"State size\"] .line')?.getAttribute('d').split(' ').length"
+    points = "document.querySelector('[aria-label^=\"Member lag\"] .line')?.getAttribute('d').split(' ').length"
     page.until(f"{points} >= 2")
     page.click("Leases", "nav button")
     page.until("!document.querySelector('.chart')")
@@ -87,3 +87,11 @@ def test_the_root_redirects_browsers_but_not_programs(member: Server, open_page:
     assert page.run("location.pathname") == "/console"
     with pytest.raises(urllib.error.HTTPError, match="404"):
         urllib.request.urlopen(f"{member.url}/")
+
+
+def test_charts_show_requests_from_before_the_page_opened(member: Server, gateway: Gateway, open_page: Opener) -> None:
+    wait_for("a reading", lambda: gateway.call("services/trimaran.Console/Trends")["json"] != "[]" or None)
+    gateway.put(b"k", b"v")
+    page = open_page(member.url)
+    page.until_text("1 key at revision")
+    assert page.run("document.querySelector('[aria-label^=Latency] .line-1').getAttribute('d')")

@@ -45,7 +45,7 @@ def choose(page: Page, name: str, value: str) -> None:
 
 
 def test_a_read_only_console_names_a_hot_key_as_text(member: Server, gateway: Gateway, open_page: Opener) -> None:
-    page = open_page(member.url, "top", width=360)
+    page = open_page(member.url, "top", width=770)
     keys = "document.querySelector(\"[aria-label='Keys by requests']\")"
 
     def pause_when_shown() -> bool | None:

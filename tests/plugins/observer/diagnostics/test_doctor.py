@@ -42,7 +42,7 @@ LOAD = ("--skip", "syncs")
 @pytest.fixture
 def no_interval(monkeypatch: pytest.MonkeyPatch) -> None:
     """Only members that follow another need the time between the readings."""
-    monkeypatch.setattr(survey, "_INTERVAL_S", 0.0)
+    monkeypatch.setattr(survey, "INTERVAL_S", 0.0)
 
 
 without_followers = pytest.mark.usefixtures("no_interval")

@@ -15,8 +15,10 @@ from tests.build import REPOSITORY
 from trimaran.metrics.family import counter
 from trimaran.runtime.base.config import NodeConfig
 from trimaran_cli import main
-from trimaran_cli.checkup import readings, report
-from trimaran_cli.checkup.facts import (
+from trimaran_cli.checkup import report
+from trimaran_diagnostics import description
+from trimaran_diagnostics.checkup import readings
+from trimaran_diagnostics.checkup.facts import (
     Absent,
     Alarm,
     Backup,
@@ -29,9 +31,8 @@ from trimaran_cli.checkup.facts import (
     Member,
     Reading,
 )
-from trimaran_cli.checkup.readings import Metrics, from_description, from_metrics
-from trimaran_cli.checkup.rules import CHECKS, examine
-from trimaran_diagnostics import description
+from trimaran_diagnostics.checkup.readings import Metrics, from_description, from_metrics
+from trimaran_diagnostics.checkup.rules import CHECKS, examine
 from trimaran_diagnostics.description import CounterHistory, describe
 
 NOW, DAY = 1_800_000_000, 86400

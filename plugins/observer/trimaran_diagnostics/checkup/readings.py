@@ -11,10 +11,17 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
-from prometheus_client.parser import text_string_to_metric_families
-
 from trimaran.api import messages as pb
-from trimaran_cli.checkup.facts import SLOW_SYNC_S, Backup, Certificate, Clock, Counters, Earlier, Listener, Reading
+from trimaran_diagnostics.checkup.facts import (
+    SLOW_SYNC_S,
+    Backup,
+    Certificate,
+    Clock,
+    Counters,
+    Earlier,
+    Listener,
+    Reading,
+)
 
 #: A failing backup is tried again within this time.
 _BACKUP_RETRY_S = 600
@@ -30,6 +37,8 @@ class Metrics:
     @classmethod
     def parse(cls, text: str) -> Metrics:
         """Raises ValueError. Skips the RPCs' metrics, which are most of etcd's and slow to parse."""
+        from prometheus_client.parser import text_string_to_metric_families  # members do not need it
+
         kept = "\n".join(line for line in text.split("\n") if line.startswith(("etcd_", "trimaran_", "process_")))
         families = text_string_to_metric_families(kept)
         return cls((each.name, each.labels, each.value) for family in families for each in family.samples)

@@ -10,8 +10,17 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from trimaran_cli.checkup.facts import RECENT_S, SLOW_SYNC_S, Certificate, Counters, Earlier, Facts, Member, Reading
-from trimaran_cli.ctl.gotext import size
+from trimaran_diagnostics.checkup.facts import (
+    RECENT_S,
+    SLOW_SYNC_S,
+    Certificate,
+    Counters,
+    Earlier,
+    Facts,
+    Member,
+    Reading,
+)
+from trimaran_support.sizes import size
 
 _LAG_ENTRIES: Final = 5000
 _LEADER_CHANGES: Final = 5
@@ -40,6 +49,9 @@ class Finding(NamedTuple):
     summary: str
     evidence: str
     next_step: str
+
+    def as_json(self, check: str) -> dict[str, str]:
+        return {"check": check, **self._asdict(), "severity": self.severity.name.lower()}
 
 
 def examine(facts: Facts, skipped: Collection[str] = ()) -> list[tuple[str, Finding]]:

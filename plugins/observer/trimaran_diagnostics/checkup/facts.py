@@ -15,6 +15,10 @@ from urllib.parse import urlsplit
 SLOW_SYNC_S: Final = 0.256
 #: Older events are not reported.
 RECENT_S: Final = 900.0
+#: Between the two readings: long enough for a healthy member to apply what was committed at the first.
+INTERVAL_S: Final = 1.0
+#: No role is expected to name this key, so a user who can read it is assumed to have read access to all keys.
+ANY_KEY: Final = b"\x01trimaran-doctor"
 
 
 class Counters(NamedTuple):
@@ -79,7 +83,7 @@ class Alarm(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """A member's state at one moment. `at` is the command's monotonic clock; `counters` count from the member's start."""
+    """A member's state at one moment. `at` is the reader's monotonic clock; `counters` count from the member's start."""
 
     at: float = 0.0
     version: str = ""

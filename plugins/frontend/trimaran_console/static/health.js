@@ -1,0 +1,50 @@
+// Health: the findings of `trimaran doctor`, and the state of the backup. The member applies the rules.
+
+import { Unavailable, plain, report } from "./diagnostics.js";
+import { counted, h } from "./dom.js";
+import { poll } from "./polling.js";
+import { guarded } from "./problem.js";
+
+const PAUSE_MS = 10_000;
+
+/** An element that updates itself until `signal`, or until the member refuses the call. */
+export function health(signal) {
+  const place = h("div", { id: "health" }, h("p", { class: "quiet" }, "Checking the cluster…"));
+  let refused = false;
+  poll(() => refused || guarded(place, "Health", async () => {
+    try {
+      place.replaceChildren(...parts(await report("Health", signal)));
+    } catch (error) {
+      if (!(error instanceof Unavailable)) throw error;
+      refused = true;
+      place.replaceChildren(h("p", { class: "quiet" }, `Problems and backup are not shown (${error.message}). ${error.advice}`));
+    }
+  }), PAUSE_MS, signal);
+  return place;
+}
+
+function parts({ findings, members, not_checked, backup }) {
+  const summary = findings.length ? h("strong", { class: "bad" }, `${counted(findings.length, "problem")} found.`)
+    : h("strong", { class: "good" }, `No problems found${not_checked.length ? " in what could be checked" : ""} on ${counted(members, "member")}.`);
+  return [h("p", {}, summary, " ", plain(backupState(backup))), ...findings.map(finding),
+    ...not_checked.map((text) => h("p", { class: "quiet" }, "Not checked: ", plain(text)))];
+}
+
+function finding({ check, severity, summary, evidence, next_step }) {
+  return h("div", { class: `finding ${severity}` },
+    h("strong", {}, `${severity.toUpperCase()}: `, plain(summary)), ` [${check}]`,
+    h("div", {}, "Evidence: ", plain(evidence)), h("div", {}, "Next: ", plain(next_step)));
+}
+
+function backupState(backup) {
+  if (!backup) return "Continuous backup is off: set --backup-url to turn it on.";
+  if (!backup.member) return "The backup is configured, but no leader reports that it is running.";
+  const failures = backup.has_failed ? " Recent attempts have failed." : "";
+  if (backup.age_s === null) return `The backup has not been updated by ${backup.member} yet.${failures}`;
+  return `The backup was updated ${age(backup.age_s)} ago by ${backup.member}.${failures}`;
+}
+
+function age(seconds) {
+  const [unit, length] = [["day", 86400], ["hour", 3600], ["minute", 60]].find(([, each]) => seconds >= 2 * each) ?? ["second", 1];
+  return counted(Math.max(0, Math.round(seconds / length)), unit);
+}

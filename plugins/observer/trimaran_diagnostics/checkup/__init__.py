@@ -1,0 +1,1 @@
+"""The pure parts of `trimaran doctor`, which the console shares: readings, facts and rules."""
