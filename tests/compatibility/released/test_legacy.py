@@ -4,6 +4,8 @@ import random
 from importlib import import_module
 
 import trio
+from trimaran.runtime.config import NodeConfig
+from trimaran.runtime.stores import open_stores
 
 from tests.kernel.member.plain import PlainCall, PlainMember
 from tests.plugins.order.memory import ThreadedLog, plugin_over
@@ -11,8 +13,6 @@ from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import QuietLog
-from trimaran.runtime.config import NodeConfig
-from trimaran.runtime.stores import open_stores
 
 lock, election, health, waiting = (
     import_module(f"trimaran.member.services.{name}") for name in ("lock", "election", "health", "waiting")
