@@ -36,8 +36,24 @@ def test_readme_commands_print_what_it_shows(tmp_path: Path) -> None:
             )
 
 
+def test_readme_composition_encrypts_and_audits_a_write(tmp_path: Path) -> None:
+    add_key, serve = (line.split() for line in blocks("README.md", "sh")[-1].replace("\\\n", "").splitlines())
+    assert python(tmp_path, "-m", *add_key).returncode == 0
+    with running(trimaran(tmp_path, *serve[2:])) as server:
+        assert python(tmp_path, "-m", "trimaran", "put", "a-key", "a-value", "--endpoints", server.url).stdout == "OK\n"
+    assert "a-key" in (tmp_path / "audit.log").read_text()
+    stored = [path.read_bytes() for path in (tmp_path / "composed").rglob("*") if path.is_file()]
+    assert stored
+    assert not any(b"a-value" in content for content in stored)
+
+
+def test_readme_starts_a_cluster_with_the_commands_that_the_manual_tests() -> None:
+    readme, manual = blocks("README.md", "sh")[-2], blocks("docs/compose.md", "sh")[0]
+    assert re.sub(" *#.*", "", readme) == re.sub(" *#.*", "", manual)
+
+
 def test_readme_programs_do_what_their_last_comment_says(tmp_path: Path) -> None:
-    embedding, plugin = blocks("README.md", "python")
+    plugin, embedding = blocks("README.md", "python")
     assert python(tmp_path, "-c", embedding).stdout == embedding.rpartition("# ")[2]
     assert python(tmp_path, "-c", plugin).stderr.endswith(plugin.rpartition("# raises: ")[2])
 
