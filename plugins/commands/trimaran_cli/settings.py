@@ -303,6 +303,20 @@ def take_file(
     return file.plugin_options
 
 
+def warn_of_unused_member_settings(ctx: click.Context) -> None:
+    """A file without `[members]` may describe the old member, so a new one takes only its plugins from it."""
+    file: ConfigFile | None = ctx.meta.get(_FILE)
+    if file is None:
+        return
+    unset = (name for name in sorted(_OF_NEW_MEMBER) if ctx.get_parameter_source(name) is ParameterSource.DEFAULT)
+    if flags := [f"--{SETTINGS[name].key}" for name in unset if SETTINGS[name].key in file.values]:
+        click.echo(
+            f"Warning: using the defaults of {', '.join(flags)}, not the values in the configuration file. "
+            "To use those values, pass them as flags.",
+            err=True,
+        )
+
+
 def _needs_member(ctx: click.Context) -> bool:
     """A file that only a variable names may be meant for another command, unless this one creates a member."""
     names = {param.name for param in ctx.command.params}

@@ -35,6 +35,8 @@ def test_every_command_opens_the_configured_storage_backend(tmp_path: Path) -> N
         assert moved.exit_code == 0, moved.output
     restored = run("snapshot", "restore", tmp_path / "saved", "--data-dir", tmp_path / "new", "--config-file", file)
     assert restored.exit_code == 0, restored.output
+    for result in (moved, restored):
+        assert "using the defaults of --name, not the values in the configuration file" in result.stderr
     for data in (tmp_path / "server" / "data", tmp_path / "moved", tmp_path / "new"):
         assert (data / "log-1.mdb").exists()
         checked = run("check", data, "--config-file", file)
