@@ -142,10 +142,14 @@ def _backup_interval_s(activity: Activity) -> float:
     return float(_options(activity, "tasks.backup").get("interval_s", 0))
 
 
-def _client_urls(activity: Activity) -> list[str]:
+def _client_urls(activity: Activity) -> Iterator[str]:
+    """Those of all frontends."""
     config = activity.config
-    more = _options(activity, "frontend.etcd").get("listen_client_http_urls", ())
-    return [*config.listen_client_urls, *(map(str.strip, more.split(",")) if isinstance(more, str) else more)]
+    yield from config.listen_client_urls
+    others = [(_name(each), "listen_urls") for each in config.frontends[1:]]
+    for frontend, option in [("etcd", "listen_client_http_urls"), *others]:
+        urls = _options(activity, f"frontend.{frontend}").get(option, ())
+        yield from map(str.strip, urls.split(",")) if isinstance(urls, str) else map(str, urls)
 
 
 def _client_listeners(activity: Activity) -> Iterator[dict[str, Any]]:

@@ -32,6 +32,7 @@ from trimaran.hooks.wrapper import ForwardingLog, Wrapper, WrapperPlugin
 from trimaran_cli import main
 from trimaran_cli.checkup import survey
 from trimaran_cli.ctl.doctor import doctor
+from trimaran_support.tcp_frontend import tcp_frontend
 
 pytestmark = pytest.mark.long
 
@@ -233,6 +234,14 @@ def test_authorizer_plugin_protects_a_public_client_port(tmp_path: Path) -> None
         with node(tmp_path / str(len(prefix)), url.replace("127.0.0.1", "0.0.0.0"), **settings):
             report = Report(url)
         assert (list(report.found), report.not_checked) == (checks, "")
+
+
+@without_followers
+def test_public_port_of_a_second_frontend_is_reported(tmp_path: Path) -> None:
+    url, public = f"http://127.0.0.1:{servers.free_port()}", "tcp://0.0.0.0:0"
+    options = {"frontend.second": {"listen-urls": f"tcp://127.0.0.1:0, {public}"}}
+    with node(tmp_path, url, frontend=["etcd", tcp_frontend("second", "", pytest.fail)], plugin_options=options):
+        assert f"no password or certificate at {public} (default)" in Report(url).found["listeners"]
 
 
 def faulty_disk(delay) -> WrapperPlugin:
