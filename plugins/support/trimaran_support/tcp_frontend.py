@@ -196,7 +196,7 @@ class _Frontend:
             await connection.serve(self._handle)
         except* ConnectionEndedError:
             log.debug("connection_ended", frontend=self._name, peer=connection.peer)
-        except* Exception:
+        except* (Exception, SystemExit):
             log.warning("connection_failed", frontend=self._name, peer=connection.peer, error=traceback.format_exc())
         finally:
             self._connections.discard(connection)

@@ -14,6 +14,8 @@ from trimaran_support.sockets import host_and_port
 
 async def handle(served, connection):
     while line := await connection.read_line():
+        if line == b"exit":
+            raise SystemExit
         if line != b"watch":
             await connection.send(await connection.read(int(line)))
             continue
@@ -43,7 +45,9 @@ async def is_closed(stream):
         return True
 
 
-@pytest.mark.parametrize("data", [b"bug\n", b"-1\n", b"9999999\n", bytes(3_000_000)], ids=lambda data: str(data[:4]))
+@pytest.mark.parametrize(
+    "data", [b"bug\n", b"exit\n", b"-1\n", b"9999999\n", bytes(3_000_000)], ids=lambda data: str(data[:4])
+)
 @under_trio
 async def test_bad_request_closes_only_its_connection(data, monkeypatch):
     monkeypatch.setattr(tcp_frontend, "CLIENT_TIMEOUT_S", 600)
@@ -53,7 +57,7 @@ async def test_bad_request_closes_only_its_connection(data, monkeypatch):
             assert await is_closed(stream)
         async with sending(node, b"1\r\nx") as stream:
             assert await stream.receive_some() == b"x"
-    assert bool(log.of("connection_failed")) == (data == b"bug\n")
+    assert bool(log.of("connection_failed")) == (data in (b"bug\n", b"exit\n"))
 
 
 @under_trio
