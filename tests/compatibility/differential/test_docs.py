@@ -21,6 +21,7 @@ def test_the_docs_list_exactly_the_known_divergences() -> None:
 
 
 def test_every_rpc_is_served_and_the_docs_name_the_services() -> None:
-    assert served_paths(PlainMember().methods) == {*RPCS, REENCRYPT_PATH, STATUS_PATH}
+    console = {"/trimaran.Console/Health", "/trimaran.Console/Trends"}
+    assert served_paths(PlainMember().methods) == {*RPCS, *console, REENCRYPT_PATH, STATUS_PATH}
     named = re.findall(r"`([a-z][\w.]+\.[A-Z]\w+)`", PAGE.split("## The API")[1].split("\n## ")[0])
     assert set(named) == SERVICES
