@@ -133,6 +133,19 @@ async def test_watch_ends_when_its_permission_is_revoked(way):
             await run(work, token=token)
 
 
+@under_trio
+async def test_watch_ends_at_the_maximum_age_of_streams(way):
+    async def work(client):
+        async with client.watch("own/k") as events:
+            await anext(events)
+
+    async with way.open(auth_stream_max_age="1s") as (root, run):
+        token = await log_in(root)
+        with pytest.raises(errors.StatusError) as raised:
+            await run(work, token=token)
+        assert raised.value.code is errors.StatusCode.UNAVAILABLE
+
+
 async def until_no_leases(root):
     while await root.leases():
         await trio.sleep(0.01)
