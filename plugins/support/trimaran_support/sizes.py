@@ -1,4 +1,4 @@
-"""Sizes in bytes, as text for people."""
+"""Formats a byte count with a decimal unit, such as 1.5 MB."""
 
 
 def size(size_bytes: int) -> str:
