@@ -146,6 +146,7 @@ HOT = (
     "trimaran_etcd/h2/stream.py",
     "trimaran_etcd/h2web.py",
     "trimaran_etcd/metrics/calls.py",
+    "trimaran_etcd/poll.py",
     "trimaran_etcd/wire.py",
     "trimaran_memory/state.py",
     "trimaran_memory/table.py",
@@ -189,6 +190,9 @@ COLD = (
 
 #: Keeps the C compiler from looking for faults in code that no person wrote, which takes a fifth of its time.
 _C_FLAGS = ["-Wno-all", "-w"]
+if sys.platform == "linux":
+    # Compiled functions call each other, and Python, without the indirection that would allow replacing them.
+    _C_FLAGS += ["-fvisibility=hidden", "-fno-plt"]
 #: Memory of mypy, and of one run of the C compiler, rounded up: with less than both, C files are compiled one at a time.
 _MYPY_BYTES = 700 << 20
 _C_COMPILER_BYTES = 200 << 20

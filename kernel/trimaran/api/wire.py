@@ -21,29 +21,24 @@ _INT64_MAX: Final = (1 << 63) - 1
 NUMBER_OCTETS: Final = 9
 
 
-def _encode_varint(n: int) -> bytes:
-    out = bytearray()
-    while n > 0x7F:
-        out.append(n & 0x7F | 0x80)
-        n >>= 7
-    out.append(n)
-    return bytes(out)
-
-
 # Precomputed for one or two bytes: lengths, versions and the revisions of a small store (0.7 MB, saves a third of the
 # time).
 _SHORT: Final = (*(bytes((n,)) for n in range(0x80)), *(bytes((n & 0x7F | 0x80, n >> 7)) for n in range(0x80, 0x4000)))
+#: Two bytes that more will follow (0.7 MB).
+_CONTINUED: Final = tuple([bytes((n & 0x7F | 0x80, n >> 7 | 0x80)) for n in range(0x4000)])
 
 
 def varint(n: int) -> bytes:
     """An int64 or uint64 as a base-128 varint; a negative number as its two's complement."""
     if 0 <= n < 0x4000:
         return _SHORT[n]
-    if 0 < n < 0x200000:
-        return (n & 0x7F | (n & 0x3F80) << 1 | (n >> 14) << 16 | 0x8080).to_bytes(3, "little")
     if 0 < n < 0x10000000:
-        return (n & 0x7F | (n & 0x3F80) << 1 | (n & 0x1FC000) << 2 | (n >> 21) << 24 | 0x808080).to_bytes(4, "little")
-    return _encode_varint(n % _UINT64)
+        return _CONTINUED[n & 0x3FFF] + _SHORT[n >> 14]
+    n, start = n % _UINT64, b""
+    while n >= 0x4000:
+        start += _CONTINUED[n & 0x3FFF]
+        n >>= 14
+    return start + _SHORT[n]
 
 
 def field_bytes(number: int, payload: bytes) -> bytes:
@@ -119,7 +114,10 @@ def read_length(data: bytes, at: int, bytes_max: int = 3) -> tuple[int, int]:
 
     For unchecked data. With NUMBER_OCTETS it reads any number that is not negative.
     """
-    end, n, shift = len(data), 0, 0
+    end = len(data)
+    if at < end and data[at] < 0x80:
+        return data[at], at + 1
+    n = shift = 0
     while at < end and shift < 7 * bytes_max:
         byte = data[at]
         at += 1

@@ -7,22 +7,28 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Sequence
+from math import inf
 
 
 class Histogram:
     """`counts[i]` values were at most `bounds[i]` and above the previous bound; the last count has no upper bound."""
 
-    __slots__ = ("bounds", "counts", "sum")
+    __slots__ = ("_at", "_high", "_low", "bounds", "counts", "sum")
 
     def __init__(self, bounds: Sequence[float]) -> None:
         """`bounds` must ascend."""
         self.bounds = tuple(bounds)
         self.counts = [0] * (len(self.bounds) + 1)
         self.sum = 0.0
+        # The bucket of the last value, and its bounds: the next value is usually similar.
+        self._at, self._low, self._high = 0, 0.0, 0.0
 
     def observe(self, value: float) -> None:
-        bounds = self.bounds
-        self.counts[0 if bounds and value <= bounds[0] else bisect_left(bounds, value)] += 1
+        if not self._low < value <= self._high:
+            bounds = self.bounds
+            at = self._at = bisect_left(bounds, value)
+            self._low, self._high = bounds[at - 1] if at else -inf, bounds[at] if at < len(bounds) else inf
+        self.counts[self._at] += 1
         self.sum += value
 
 

@@ -22,6 +22,7 @@ _HEADER: Final = Struct(">BBQQH")  # version, kind, request id, auth revision, l
 _HEADER_BYTES: Final = _HEADER.size
 _TIMED_HEADER: Final = Struct(">BBQQHQB")  # the same with the kind TIMED, then the second and the request's kind
 _TIMED_HEADER_BYTES: Final = _TIMED_HEADER.size
+_unpack_request_id: Final = Struct(">2xQ").unpack_from
 _EXPIRY: Final = Struct(">QI")  # term of the proposing leader, number of leases
 _LEASE_ID: Final = Struct(">q")
 _LEADER_ONLY: Final = Struct(">QQB")  # term of the proposing leader, sequence number, kind
@@ -141,7 +142,8 @@ def request_id_of(payload: bytes) -> int:
     """The request id of a payload, which must not be empty. Raises EntryError."""
     if len(payload) < _HEADER_BYTES:
         raise EntryError(f"entry of {len(payload)} bytes, shorter than its header of {_HEADER_BYTES}")
-    return int(_HEADER.unpack_from(payload)[2])
+    request_id: int = _unpack_request_id(payload)[0]
+    return request_id
 
 
 def kind_of(payload: bytes) -> int:

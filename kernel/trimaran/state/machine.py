@@ -38,7 +38,7 @@ from trimaran.mvcc.view import RevisionView
 from trimaran.order.types import ConfState
 from trimaran.state import alarms, auth, cluster_version, kv, leases, membership, meta, times, txn
 from trimaran.state.alarms import Alarms
-from trimaran.state.auth import AuthState, Who
+from trimaran.state.auth import NOBODY, AuthState, Who
 from trimaran.state.auth_checks import check_needs
 from trimaran.state.cluster_version import NO_VERSION, ClusterVersion, decode_step, decode_version
 from trimaran.state.cost import txn_cost
@@ -108,6 +108,8 @@ class Machine:
         self._recorded_index = 0
         self._changes: list[WriteTxn] = []
         self._expired: list[tuple[int, Sequence[bytes], int]] = []
+        #: The user of the last entry that was checked, encoded and decoded.
+        self._last_user, self._last_who = b"", NOBODY
         self._compactions: deque[Compaction] = deque()
         self._handlers: dict[Kind, Callable[[LoggedRequest, bool], Body]] = {
             Kind.PUT: self._put,
@@ -386,9 +388,12 @@ class Machine:
 
     def _authorize(self, logged: LoggedRequest, describe: Describe, request: Any) -> None:
         """Check the stored roles again: they may have changed since the request was proposed."""
-        found = Needs("")
-        describe(found, request)
-        check_needs(self.auth, self.lessor, _who(logged), found)
+        if logged.user != self._last_user or logged.auth_revision != self._last_who.revision:
+            self._last_user, self._last_who = logged.user, _who(logged)
+        if not self.auth.is_free(self._last_who):
+            found = Needs("")
+            describe(found, request)
+            check_needs(self.auth, self.lessor, self._last_who, found)
 
     def _put(self, logged: LoggedRequest, answered: bool) -> bytes:
         self._refuse(Kind.PUT, adds_data=True)

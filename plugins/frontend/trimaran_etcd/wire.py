@@ -36,7 +36,7 @@ from trimaran_etcd.options import EtcdOptions
 from trimaran_etcd.poll import READ, WRITE, Poll
 from trimaran_etcd.timeouts import Wait, timeouts_s
 from trimaran_h2.connection import Piece
-from trimaran_h2.frames import PREFACE, ErrorCode
+from trimaran_h2.frames import PREFACE, ErrorCode, ping_frame
 from trimaran_h2.headers import Fields
 from trimaran_support.certificate_names import subject_of
 
@@ -52,10 +52,35 @@ FLUSH_ROUNDS_MAX: Final = 4
 PIECE_BYTES_MIN: Final = 4096
 #: While calls wait for memory, stalled clients are looked for at this interval.
 EVICTION_INTERVAL_S: Final = 0.25
+#: Far below any client's timeout for a ping.
+ACK_WAIT_S: Final = 0.1
+_ACK_START: Final = ping_frame(bytes(8), ack=True)[:-8]
 #: A first line that is not an HTTP/1 request line. etcd also closes the connection then.
 _FOREIGN_LINE: Final = re.compile(rb"(?![^ \n]+ [^ \n]+ HTTP/1\.[0-9]\r?\n)[^\n]*\n")
 #: The waits of an HTTP/2 connection that any complete frame ends. A constant, because every read checks it.
 _ENDED_BY_INPUT: Final[tuple[Wait, ...]] = (Wait.HANDSHAKE, Wait.HEADERS, Wait.PING)
+
+
+class HeldAcks:
+    """The connections whose acknowledgement of a ping waits for other output, for at most ACK_WAIT_S.
+
+    Go clients send a ping with most requests. An immediate acknowledgement would double the writes of a member whose
+    responses wait for its peers.
+    """
+
+    def __init__(self, calls: CallContext) -> None:
+        self.tick = 0
+        self._calls = calls
+        self._wires: dict[ClientWire, None] = {}
+
+    def add(self, wire: ClientWire) -> None:
+        self._wires[wire] = None
+        if not self.tick:
+            self._calls.set_deadline(self, ACK_WAIT_S)
+
+    def expire(self, now: float) -> None:  # noqa: ARG002 - the wheel's protocol
+        while self._wires:
+            self._wires.popitem()[0].release_ack()
 
 
 class FrontendState:
@@ -66,6 +91,7 @@ class FrontendState:
         "calls",
         "dirty",
         "handshakes",
+        "held_acks",
         "limits",
         "on_end",
         "parse",
@@ -94,6 +120,7 @@ class FrontendState:
         self.handshakes = handshakes or poll
         self.calls = calls
         self.wheel = calls.wheel
+        self.held_acks = HeldAcks(calls)
         self.timeouts_s = timeouts_s(options)
         self.limits: Limits = options.connection_limits()
         self.usage = SharedUsage(options.common, calls.clock)
@@ -151,6 +178,7 @@ class ClientWire:
         "_common_name",
         "_ended",
         "_half_closed",
+        "_held_ack",
         "_http1",
         "_http1_seen",
         "_may_be_plain",
@@ -193,7 +221,7 @@ class ClientWire:
         self._http1: Http1Connection | None = None
         self._http1_seen = (0, "head")
         self._common_name = ""
-        self._sniffed = b""
+        self._sniffed = self._held_ack = b""
         self._unsent: Sequence[Piece] | None = None
         self._poll = shared.poll if tls is None else shared.handshakes
         # The oldest handshake goes first. If all took turns, a storm would make every one of them time out.
@@ -285,7 +313,7 @@ class ClientWire:
                 self._tls = None
                 self._end_handshake()
         http2 = self.http2
-        progress_before = -1 if http2 is None else http2.progress
+        progress_before, stream_before = (-1, -1) if http2 is None else (http2.progress, http2.last_stream_id)
         if self._tls is not None:
             if not self._receive_tls(data, now):
                 return False
@@ -293,14 +321,30 @@ class ClientWire:
             http2.receive(data, now)
         else:
             self._first(data, now)
-        # Control frames alone can go with the responses of this turn: Go clients send a ping with most requests.
+        # Control frames alone can go with the responses of this turn.
         if http2 is None or http2.progress != progress_before:
             self._shared.flush()
+        elif http2.last_stream_id != stream_before:
+            self._hold_ack(http2)
         self._after_read(now)
         if self._must_pause and not self._broken:
             self._paused = True
             self._watch()
         return True
+
+    def _hold_ack(self, http2: Connection[RequestHead]) -> None:
+        """A request has arrived. If the only output acknowledges a ping, it can go with the response."""
+        ack = http2.out[0] if len(http2.out) == 1 and not self._held_ack else None
+        if isinstance(ack, bytes) and ack.startswith(_ACK_START):
+            self._held_ack = ack
+            http2.out.clear()
+            http2.out_bytes -= len(ack)
+            self._shared.held_acks.add(self)
+
+    def release_ack(self) -> None:
+        ack, self._held_ack = self._held_ack, b""
+        if ack and self.http2 is not None and not self.http2.failed and not self._broken:
+            self.http2.write(ack)
 
     @property
     def _must_pause(self) -> bool:
@@ -328,7 +372,8 @@ class ClientWire:
                 self._end_handshake()
         if tls.ready and not refused:
             plain = tls.read()
-        self._send(tls.take_output())
+        if output := tls.take_output():
+            self._send(output)
         if plain:
             if self.http2 is not None:
                 self.http2.receive(plain, now)
@@ -464,6 +509,8 @@ class ClientWire:
 
     def _taken(self, http2: Connection[RequestHead]) -> Sequence[Piece]:
         """The collected output for the socket: long pieces unchanged, short ones joined."""
+        if self._held_ack:
+            self.release_ack()
         if http2.table_size_pending:
             http2.announce_table_size()
         out = http2.out

@@ -177,8 +177,8 @@ def record_bytes(body_bytes: int) -> int:
 
 
 def encode_record(seed: int, offset: int, sequence: int, body: bytes) -> bytes:
-    record = _RECORD.pack(_checksum(seed, offset, sequence, body), len(body), sequence) + body
-    return record.ljust(record_bytes(len(body)), b"\0")
+    head = _RECORD.pack(_checksum(seed, offset, sequence, body), len(body), sequence)
+    return b"".join((head, body, bytes(record_bytes(len(body)) - len(head) - len(body))))
 
 
 def _checksum(seed: int, offset: int, sequence: int, body: bytes) -> int:

@@ -10,8 +10,8 @@ from mmap import mmap
 from typing import Final
 
 BLOCK_BYTES: Final = 4096
-#: Size of the memory that is kept between writes; a longer write uses its own.
-_KEPT_BYTES: Final = 256 * 1024
+#: Size of the memory that is kept between writes; a longer write uses its own. Unused pages cost nothing.
+_KEPT_BYTES: Final = 4 * 1024 * 1024
 
 
 class Tail:
@@ -28,9 +28,12 @@ class Tail:
 
         Valid until the next call.
         """
-        content = self._last + record
-        self._last = content[len(content) - len(content) % BLOCK_BYTES :]
-        size = -(-len(content) // BLOCK_BYTES) * BLOCK_BYTES
+        start = len(self._last)
+        end = start + len(record)
+        size = end + -end % BLOCK_BYTES
         memory = self._memory if size <= _KEPT_BYTES else mmap(-1, size)
-        memory[:size] = content.ljust(size, b"\0")
+        memory[:start] = self._last
+        memory[start:end] = record
+        memory[end:size] = bytes(size - end)
+        self._last = memory[end - end % BLOCK_BYTES : end]
         return memoryview(memory)[:size]

@@ -12,7 +12,7 @@ import json
 import os
 from collections.abc import Callable, Sequence
 from struct import Struct
-from typing import Any, Final
+from typing import Any, Final, Protocol, runtime_checkable
 
 import trio
 
@@ -23,8 +23,8 @@ PREFACE: Final = b"trimaran-peer 1\n"
 READ_BYTES: Final = 256 * 1024
 #: Frames are joined to sends of about this size; larger ones would only use more memory.
 SEND_BYTES: Final = 256 * 1024
-#: The most that `send_now` sends: a socket that is not full accepts this much completely.
-NOW_BYTES: Final = 16 * 1024
+#: The most that `send_now` accepts. What does not fit into the socket is sent by the next `send`.
+NOW_BYTES: Final = 1024 * 1024
 #: How long `aclose` may take to notify the other side if buffers are full.
 FAREWELL_S: Final = 0.05
 
@@ -36,6 +36,21 @@ _LENGTH = Struct(">I")
 
 class HttpRequestServed(LinkError):
     """The connection carried an HTTP request, which has been served."""
+
+
+@runtime_checkable
+class SealingStream(Protocol):
+    """A stream that encrypts without waiting, so that its link can use `send_now`. Optional for transports.
+
+    Attributes:
+        carrier: the socket that carries the ciphertext.
+    """
+
+    carrier: trio.SocketStream
+
+    def seal(self, data: bytes) -> bytes:
+        """The ciphertext, which the caller must send before any other. Raises trio.BrokenResourceError."""
+        ...
 
 
 class StreamLink:
@@ -62,9 +77,13 @@ class StreamLink:
         self.received_bytes = 0
         self._stream = stream
         self._socket = stream.socket if isinstance(stream, trio.SocketStream) else None
+        self._seal = stream.seal if isinstance(stream, SealingStream) else None
+        self._carrier = stream.carrier if isinstance(stream, SealingStream) else stream
         self._message_bytes_max = message_bytes_max
         self._buffer = bytearray(received)
+        self._may_have_frames = True
         self._no_more_sends = ""
+        #: Bytes for the carrier.
         self._owed = b""
         self._closed = False
 
@@ -116,24 +135,35 @@ class StreamLink:
         return bool(self._owed or self._no_more_sends)
 
     def send_now(self, messages: Sequence[bytes]) -> bool:
-        """Only for a plain socket: a stream that encrypts may have to wait."""
-        if self.owes or self._socket is None:
+        """Only for a socket or a `SealingStream`: any other stream may have to wait."""
+        carrier = self._carrier
+        if self._owed or self._no_more_sends or self._closed or not isinstance(carrier, trio.SocketStream):
             return False
-        data = b"".join([part for message in messages for part in (_LENGTH.pack(len(message)), message)])
-        if len(data) > min(NOW_BYTES, self._message_bytes_max):  # so no single message is too long either
+        if sum(map(len, messages)) > min(NOW_BYTES, self._message_bytes_max):  # so no single message is too long either
             return False
+        parts: list[bytes] = []
+        for message in messages:
+            parts += (_LENGTH.pack(len(message)), message)
+        data = b"".join(parts)
+        if self._seal is not None:
+            try:
+                data = self._seal(data)
+            except trio.BrokenResourceError as error:
+                self._no_more_sends = f"the link broke: {_reason(error)}"
+                return False
         try:
-            sent = os.write(self._socket.fileno(), data)
-        except OSError:  # the socket is full, or broken
-            return False
-        self._owed = data[sent:]
+            self._owed = data[os.write(carrier.socket.fileno(), data) :]
+        except OSError:  # the socket is full, or broken, which `send` reports
+            self._owed = data
         return True
 
     async def send(self, messages: Sequence[bytes]) -> None:
         self._check_sizes(messages)
+        if self._no_more_sends:
+            raise LinkError(f"{self.remote}: {self._no_more_sends}")
         if self._owed:
             owed, self._owed = self._owed, b""
-            await self._send(owed)
+            await self._send(owed, self._carrier)
         parts: list[bytes] = []
         size = 0
         for message in messages:
@@ -148,23 +178,27 @@ class StreamLink:
             await trio.lowlevel.checkpoint()
 
     async def receive(self) -> list[bytes]:
-        if self._buffer:
-            # Complete frames may already be here. Then nothing below is a checkpoint.
+        if self._may_have_frames:  # they came with the handshake, and nothing below would be a checkpoint
             await trio.lowlevel.checkpoint()
-        while True:
-            messages = self._whole_frames()
-            if messages:
+            self._may_have_frames = False
+            if messages := self._whole_frames():
                 return messages
-            if not await self._read():
-                if self._buffer:
-                    raise LinkError(f"{self.remote} closed the link in the middle of a message")
-                return []
+        while await self._read():
+            if messages := self._whole_frames():
+                return messages
+        if self._buffer:
+            raise LinkError(f"{self.remote} closed the link in the middle of a message")
+        return []
 
     async def aclose(self) -> None:
         if self._closed:
             await trio.lowlevel.checkpoint()
             return
         self._closed = True
+        if self.owes:  # a closing record must not follow an incomplete one
+            with trio.CancelScope(shield=True):
+                await trio.aclose_forcefully(self._stream)
+            return
         # Shielded: a stopping node cancels its links, and the other members must see an orderly close.
         with trio.CancelScope(shield=True, deadline=trio.current_time() + FAREWELL_S):
             try:
@@ -210,19 +244,19 @@ class StreamLink:
 
     async def _read(self) -> bool:
         try:
-            data = await (self._stream.receive_some(READ_BYTES) if self._socket is None else _read_socket(self._socket))
+            data = await (self._stream.receive_some(READ_BYTES) if self._socket is None else read_socket(self._socket))
         except (trio.BrokenResourceError, trio.ClosedResourceError, OSError) as error:
             raise self._broke(error) from error
         self._buffer += data
         self.received_bytes += len(data)
         return bool(data)
 
-    async def _send(self, data: bytes) -> None:
+    async def _send(self, data: bytes, stream: trio.abc.Stream | None = None) -> None:
         if self._no_more_sends:
             raise LinkError(f"{self.remote}: {self._no_more_sends}")
         self._no_more_sends = "an earlier send did not complete, so the link is no longer usable"
         try:
-            await self._stream.send_all(data)
+            await (stream or self._stream).send_all(data)
         except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
             raise self._broke(error) from error
         self._no_more_sends = ""
@@ -233,17 +267,21 @@ class StreamLink:
         return LinkError(f"{self.remote}: the link broke: {_reason(error)}")
 
 
-async def _read_socket(sock: trio.socket.SocketType) -> bytes:
-    """Wait for data and receive it. trio's own `recv` first tries to read, which usually fails here."""
+async def read_socket(sock: trio.socket.SocketType) -> bytes:
+    """Like `SocketStream.receive_some`, but waits first: on a link, trio's attempt to read at once usually fails."""
     while True:
         fd = sock.fileno()
         if fd < 0:
             raise trio.ClosedResourceError
         await trio.lowlevel.wait_readable(fd)
+        if sock.fileno() != fd:  # closed after it became readable; another file may have its number by now
+            continue
         try:
             return os.read(fd, READ_BYTES)
         except BlockingIOError:
             continue  # woken without data
+        except OSError as error:
+            raise trio.BrokenResourceError from error
 
 
 def _reason(error: BaseException) -> str:

@@ -66,7 +66,9 @@ class TlsPipe:
     def read(self) -> bytes:
         """All received plaintext, after the handshake."""
         pieces: list[bytes] = []
-        while not self.closed and self.failure is None:
+        incoming = self._incoming
+        # OpenSSL does not read ahead, and each call returns a whole record. Without input, it would only raise.
+        while (incoming.pending or incoming.eof) and not self.closed and self.failure is None:
             try:
                 piece = self._object.read(RECORD_BYTES_MAX)
             except ssl.SSLWantReadError:

@@ -14,15 +14,16 @@ import trio
 
 from trimaran_nacl.noise import NoiseError
 from trimaran_nacl.records import Opener, RecordKind, Sealer
+from trimaran_support.framing import READ_BYTES as READ_BYTES
+from trimaran_support.framing import read_socket
 
-READ_BYTES: Final = 256 * 1024
 #: A link that is used at this age ends itself. The next handshake makes new keys that do not depend on old ones. The
 #: age is checked when data is sent or received: a deadline on each wait would cost more than encrypting a heartbeat.
 LINK_AGE_S_MAX: Final = 24 * 3600.0
 
 
 class SecureStream(trio.abc.Stream):
-    """At most one task reads and one writes.
+    """A framing.SealingStream. At most one task reads and one writes.
 
     `check` raises NoiseError once the other side's key belongs to no member any more. Then nothing more is sent or
     read.
@@ -31,7 +32,7 @@ class SecureStream(trio.abc.Stream):
     def __init__(
         self, stream: trio.SocketStream, sealer: Sealer, opener: Opener, check: Callable[[], None] = lambda: None
     ) -> None:
-        self._stream = stream
+        self.carrier = stream
         self._sealer = sealer
         self._opener = opener
         self._check = check
@@ -39,21 +40,25 @@ class SecureStream(trio.abc.Stream):
         self._silent = False
         self._closed = False
 
-    async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+    def seal(self, data: bytes | bytearray | memoryview) -> bytes:
         self._check_still_valid()
+        return self._sealer.seal(bytes(data), trio.current_time())
+
+    async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+        sealed = self.seal(data)
         was_silent, self._silent = self._silent, True
-        await self._stream.send_all(self._sealer.seal(bytes(data), trio.current_time()))
+        await self.carrier.send_all(sealed)
         self._silent = was_silent
 
     async def wait_send_all_might_not_block(self) -> None:
-        await self._stream.wait_send_all_might_not_block()
+        await self.carrier.wait_send_all_might_not_block()
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:  # noqa: ARG002 - returns all available data
         if self._opener.closed:
             await trio.lowlevel.checkpoint()
             return b""
         while True:
-            data = await self._stream.receive_some(READ_BYTES)
+            data = await read_socket(self.carrier.socket)
             if data:
                 self._check_still_valid()
             plaintext = self._open(data)
@@ -74,9 +79,9 @@ class SecureStream(trio.abc.Stream):
         try:
             if not self._silent and not self._closed:
                 self._closed = True
-                await self._stream.send_all(self._sealer.mark(RecordKind.CLOSE))
+                await self.carrier.send_all(self._sealer.mark(RecordKind.CLOSE))
         finally:
-            await trio.aclose_forcefully(self._stream)
+            await trio.aclose_forcefully(self.carrier)
 
     def _check_still_valid(self) -> None:
         try:

@@ -14,17 +14,18 @@ from typing import Any, Final
 
 import trio
 
+from trimaran_support.framing import read_socket
 from trimaran_support.tls_files import TlsPipe
 
 _READ_BYTES: Final = 256 * 1024
 
 
 class TlsStream(trio.abc.Stream):
-    """Call `shake_hands` first; it must succeed."""
+    """A framing.SealingStream. Call `shake_hands` first; it must succeed."""
 
     def __init__(self, stream: trio.SocketStream, context: ssl.SSLContext, server_name: str | None = None) -> None:
         """With a server name this is the dialing side, which verifies that name."""
-        self._stream = stream
+        self.carrier = stream
         self._pipe = TlsPipe(context, server_name)
 
     @property
@@ -44,24 +45,26 @@ class TlsStream(trio.abc.Stream):
             await self._flush()
             if pipe.ready:
                 return
-            pipe.feed(await self._stream.receive_some(_READ_BYTES))
+            pipe.feed(await self.carrier.receive_some(_READ_BYTES))
 
-    async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+    def seal(self, data: bytes | bytearray | memoryview) -> bytes:
         try:
-            sealed = self._pipe.send(data)
+            return self._pipe.send(data)
         except ssl.SSLError as error:
             raise trio.BrokenResourceError from error
-        await self._stream.send_all(sealed)
+
+    async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+        await self.carrier.send_all(self.seal(data))
 
     async def wait_send_all_might_not_block(self) -> None:
-        await self._stream.wait_send_all_might_not_block()
+        await self.carrier.wait_send_all_might_not_block()
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:  # noqa: ARG002 - returns all available data
         pipe = self._pipe
         while not (data := pipe.read()) and not pipe.closed:
             if pipe.failure is not None:
                 raise trio.BrokenResourceError from pipe.failure
-            pipe.feed(await self._stream.receive_some(_READ_BYTES))
+            pipe.feed(await read_socket(self.carrier.socket))
         return data
 
     async def aclose(self) -> None:
@@ -69,9 +72,9 @@ class TlsStream(trio.abc.Stream):
             self._pipe.close()
             await self._flush()
         finally:
-            await trio.aclose_forcefully(self._stream)
+            await trio.aclose_forcefully(self.carrier)
 
     async def _flush(self) -> None:
         data = self._pipe.take_output()
         if data:
-            await self._stream.send_all(data)
+            await self.carrier.send_all(data)

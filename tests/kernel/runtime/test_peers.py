@@ -9,11 +9,15 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from trimaran.hooks.loader import Plugins
 from trimaran.hooks.transport import LinkError
 from trimaran.member.parts.peer_rpc_codec import PeerMethod, PeerRpc
 from trimaran.metrics.peer import PeerMetrics
+from trimaran.node import NodeConfig
 from trimaran.raft import Message, MessageKind
 from trimaran.runtime.links.peer import PONG, Lane, Peer, Ponger
+from trimaran.runtime.links.peers import WAIT_S, Peers
+from trimaran_testing.recording import KeptLog
 
 
 class Taking:
@@ -132,3 +136,25 @@ def test_link_that_breaks_while_it_is_being_closed_does_not_end_the_member():
 
     scope = None
     assert trio.run(main) == (True, False)
+
+
+def test_a_deferred_message_goes_with_an_urgent_one_or_after_its_own_wait(tmp_path):
+    async def main():
+        peers = Peers(NodeConfig(data_dir=tmp_path), Plugins(), KeptLog(), (), listen=False)
+        peer = peers._peers[2] = Peer(peers, 2, ())
+        peer._main.open(link := Taking())
+
+        async def sent_after(urgent, waits):
+            if urgent is not None:
+                peers.send(2, Message(MessageKind.APPEND, to=2, sender=1), urgent=urgent)
+                peers.flush()
+            await trio.sleep(waits * WAIT_S)
+            return len(link.sent)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(peers._send_waiting)
+            steps = [(False, 0.6), (True, 0), (False, 0.6), (None, 0.6), (False, 1.1)]
+            assert [await sent_after(*step) for step in steps] == [0, 2, 2, 3, 4]
+            nursery.cancel_scope.cancel()
+
+    trio.run(main, clock=MockClock(autojump_threshold=0))

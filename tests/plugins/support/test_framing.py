@@ -152,7 +152,7 @@ def test_send_now_delivers_complete_messages_in_order_however_full_the_socket_is
     trio.run(test)
 
 
-def test_an_encrypting_stream_does_not_support_send_now() -> None:
+def test_a_stream_without_a_socket_does_not_support_send_now() -> None:
     async def test() -> None:
         link = await fed([])
         assert not link.send_now([b"message"])

@@ -347,7 +347,7 @@ def test_a_tls_link_that_ends_without_close_notify_is_truncated(tmp_path: Path) 
             await dialed.send([b"whole"])
             assert await accepted.receive() == [b"whole"]
             secure = dialed._stream  # type: ignore[attr-defined] # the end that no code of ours makes
-            await secure._stream.aclose()
+            await secure.carrier.aclose()
             with pytest.raises(LinkError, match="the link broke"):
                 await accepted.receive()
 

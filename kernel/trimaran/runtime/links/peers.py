@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
+from math import inf
 from typing import Any, Protocol
 
 import trio
@@ -32,7 +33,6 @@ from trimaran.member.parts.peer_rpc_codec import PeerRpc
 from trimaran.metrics.peer import PeerMetrics
 from trimaran.order import LogDivergedError, LogLostError, Message, ProtocolError
 from trimaran.runtime.base.config import AUTO, ConfigError, NodeConfig
-from trimaran.runtime.base.signal import Signal
 from trimaran.runtime.links.greeting import (
     DataLostError,
     Greeting,
@@ -149,7 +149,9 @@ class Peers:
         self.stranger_urls: deque[str] = deque(maxlen=_STRANGERS_MAX)
         self._peers: dict[int, Peer] = {}
         self._unflushed: dict[Peer, None] = {}
-        self._not_urgent = Signal()
+        #: Its deadline moves with the non-urgent messages, so it does not expire while urgent ones take them along.
+        self._timer = trio.CancelScope()
+        self._is_timer_stale = False
         #: By member id, for every member that was ever connected.
         self.metrics: dict[int, PeerMetrics] = {}
         self._accepted: dict[trio.CancelScope, Greeting] = {}
@@ -257,22 +259,26 @@ class Peers:
             self._unflushed[peer] = None
         elif peer.due_at is None:
             peer.due_at = trio.current_time() + WAIT_S
-            self._not_urgent.set()
+            self._is_timer_stale = True
 
     async def _send_waiting(self) -> None:
         while True:
-            await self._not_urgent.wait()
-            while due := [peer.due_at for peer in self._peers.values() if peer.due_at is not None]:
-                await trio.sleep_until(min(due))
-                now = trio.current_time()
-                for peer in list(self._peers.values()):
-                    if peer.due_at is not None and peer.due_at <= now:
-                        peer.flush()
+            with trio.CancelScope(deadline=self._next_due()) as self._timer:
+                await trio.sleep_forever()
+            now = trio.current_time()
+            for peer in list(self._peers.values()):
+                if peer.due_at is not None and peer.due_at <= now:
+                    peer.flush()
+
+    def _next_due(self) -> float:
+        return min([peer.due_at for peer in self._peers.values() if peer.due_at is not None], default=inf)
 
     def flush(self) -> None:
         """Send the queued messages to each peer, immediately if the link allows it."""
         while self._unflushed:
             self._unflushed.popitem()[0].flush()
+        if self._is_timer_stale:
+            self._is_timer_stale, self._timer.deadline = False, self._next_due()
 
     # Links that this member dials.
 

@@ -379,17 +379,14 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
                 raise ConnectionViolation(ErrorCode.PROTOCOL_ERROR, "bad client preface")
             self._preface_seen = True
             at = len(PREFACE)
-        unpack = FRAME_HEAD.unpack_from
         streams = self.streams
         window_bytes = self.limits.stream_window_bytes
         end = len(data)
-        word: int  # declared, so that compiled code does not check the types
-        flags: int
-        stream_id: int
         while end - at >= 9:
-            word, flags, stream_id = unpack(data, at)
-            length = word >> 8
-            kind = word & 0xFF
+            # Compiled, this is several times as fast as `struct`. The reserved bit of the stream is ignored (4.1).
+            length = data[at] << 16 | data[at + 1] << 8 | data[at + 2]
+            kind, flags = data[at + 3], data[at + 4]
+            stream_id = (data[at + 5] & 0x7F) << 24 | data[at + 6] << 16 | data[at + 7] << 8 | data[at + 8]
             if length > FRAME_BYTES_DEFAULT:  # we never allow larger ones
                 raise ConnectionViolation(ErrorCode.FRAME_SIZE_ERROR, f"frame of {length} bytes")
             start = at + 9
@@ -397,8 +394,6 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
             if stop > end:
                 break
             at = stop
-            if stream_id > STREAM_ID_MAX:
-                stream_id &= STREAM_ID_MAX  # the reserved bit is ignored (4.1)
             if not self.established and (kind != SETTINGS or flags & ACK):
                 raise ConnectionViolation(ErrorCode.PROTOCOL_ERROR, "first frame is not SETTINGS")
             if self._block is not None and (kind != CONTINUATION or stream_id != self._block_stream_id):

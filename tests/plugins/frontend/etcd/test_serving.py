@@ -388,3 +388,20 @@ def test_many_idle_connections_leave_nothing_behind() -> None:
             assert len(frontend._wheel) == 0
 
     run(main)
+
+
+@pytest.mark.parametrize("rpc", ["Later", "Unary"])
+def test_a_ping_beside_a_request_is_acknowledged_once_with_or_without_a_response(rpc):
+    async def main():
+        async with serving(EchoMember()) as frontend, connected(frontend) as client:
+            await client.send(client.peer.request(1))
+            await client.end_of(1)
+            for stream_id in (3, 5):
+                ping = f.ping_frame(stream_id.to_bytes(8), ack=False)
+                await client.send(ping + client.peer.request(stream_id, path=f"/test.Echo/{rpc}"))
+                await client.until(lambda frame: frame.kind == f.PING)
+            await client.send(client.peer.request(7))
+            await client.end_of(7)
+            assert [int.from_bytes(each.payload) for each in client.seen if each.kind == f.PING] == [3, 5]
+
+    run(main)
