@@ -116,6 +116,8 @@ class Server:
     directory: Path
     tls: ssl.SSLContext | None = None
     environment: dict[str, str] = field(default_factory=dict)
+    #: The port of --listen-client-http-urls, if there is one.
+    http_port: int | None = None
     process: subprocess.Popen[bytes] | None = field(default=None, init=False)
 
     @property
@@ -200,13 +202,14 @@ class Server:
 
     def healthy(self) -> bool:
         host = self.address.rpartition(":")[0] if self.tls is None else "localhost"
-        connection = http.client.HTTPConnection(host, self.port, timeout=5)
+        port = self.http_port or self.port
+        connection = http.client.HTTPConnection(host, port, timeout=5)
         try:
             if self.tls is not None:
                 # Wrapped before it connects: `ssl` leaks a socket that a starting server has already reset.
                 connection.sock = self.tls.wrap_socket(socket.socket(), server_hostname=host)
                 connection.sock.settimeout(5)
-                connection.sock.connect((host, self.port))
+                connection.sock.connect((host, port))
             connection.request("GET", "/health")
             answer = connection.getresponse()
             body = json.loads(answer.read())

@@ -41,21 +41,24 @@ def members(kind: str, program: list[str], folder: Path, *flags: str) -> list[Se
 
 
 @contextmanager
-def started(servers: list[Server]) -> Iterator[tuple[Server, Server]]:
+def started(
+    servers: list[Server], credentials: grpc.ChannelCredentials | None = None
+) -> Iterator[tuple[Server, Server]]:
     """(leader, a follower) of a cluster that runs until the end of the block."""
     try:
         with ThreadPoolExecutor(len(servers)) as threads:
             list(threads.map(Server.start, servers))
-        lead = leader(servers)
+        lead = leader(servers, credentials)
         yield lead, next((server for server in servers if server is not lead), lead)
     finally:
         for server in servers:
             server.kill()
 
 
-def leader(servers: list[Server]) -> Server:
+def leader(servers: list[Server], credentials: grpc.ChannelCredentials | None = None) -> Server:
     for server in servers:
-        with grpc.insecure_channel(server.address) as channel:
+        address = server.address
+        with grpc.secure_channel(address, credentials) if credentials else grpc.insecure_channel(address) as channel:
             status = StatusResponse.FromString(channel.unary_unary("/etcdserverpb.Maintenance/Status")(b""))
         if status.leader == status.header.member_id:
             return server

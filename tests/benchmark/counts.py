@@ -1,8 +1,8 @@
 """`python -m tests.benchmark.counts`: instructions and calls of a request on the hot path.
 
 Counts Python's instructions (opcodes) and calls into C for each unit of work. These are counts and not seconds, so a
-busy machine gives the same result. They are stored in counts.json for each Python version, and test_counts.py fails if
-one has grown by more than a tenth. `--record` stores the current counts, to be reviewed as a diff.
+busy machine gives the same result. They are stored in counts.json for each Python version, and those of the last
+release in counts-released.json. `--record` stores the current counts, to be reviewed as a diff.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from typing import Any
 
 import click
 
+from tests.benchmark import cluster_counts
 from tests.benchmark.hotpath import HotPath, Lane
 from trimaran.api.messages import (
     Compare,
@@ -31,9 +32,8 @@ from trimaran.api.messages import (
 )
 
 RECORD = Path(__file__).with_name("counts.json")
+RELEASED = RECORD.with_name("counts-released.json")
 VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
-#: The growth of a count at which the test fails.
-GROWTH_MAX = 0.10
 
 _VALUE = b"v" * 256
 _MANY = 100
@@ -157,10 +157,14 @@ WORKS |= {
     for access in ("auth", "policy")
     for name in (f"Put, {_MANY} at a time", f"Range, {_MANY} at a time", "Lease renewal", "New watch")
 }
+NAMES = [*WORKS, *cluster_counts.WORKS]
 
 
 def measure(name: str) -> dict[str, float]:
     """Opcodes and C calls for one unit of work, each on a fresh member that has done this work twice before."""
+    if name in cluster_counts.WORKS:
+        with tempfile.TemporaryDirectory() as folder:
+            return cluster_counts.measure(name, Path(folder))
     return {
         what: _measured(WORKS[name], name.partition("; ")[2], counter)
         for what, counter in (("opcodes", count_opcodes), ("c_calls", count_c_calls))
@@ -194,8 +198,8 @@ def _fill(lane: Lane) -> None:
         lane.send(lane.unary(_TXN, TxnRequest(success=ops)))
 
 
-def recorded() -> dict[str, Counts]:
-    found: dict[str, Counts] = json.loads(RECORD.read_text())
+def recorded(path: Path = RECORD) -> dict[str, Counts]:
+    found: dict[str, Counts] = json.loads(path.read_text())
     return found
 
 
@@ -204,11 +208,11 @@ def recorded() -> dict[str, Counts]:
 def main(record: bool) -> None:
     """Show the cost of each kind of work, and the stored count."""
     kept = recorded() if RECORD.exists() else {}
-    found = {name: measure(name) for name in WORKS}
+    found = {name: measure(name) for name in NAMES}
     for name, counts in found.items():
         before = kept.get(VERSION, {}).get(name, {})
         shown = [f"{value:9.1f} {what} ({before.get(what, 'new')} recorded)" for what, value in counts.items()]
-        click.echo(f"{name:40} {'  '.join(shown)}")
+        click.echo(f"{name:48} {'  '.join(shown)}")
     if record:
         kept[VERSION] = found
         RECORD.write_text(json.dumps(dict(sorted(kept.items())), indent=1) + "\n")

@@ -63,11 +63,11 @@ def rows(
 
 
 def filling(tool: Path, work: GoWork, server: Server, seconds: float) -> Callable[[], Result]:
-    first = _run(tool, work, server, max(1, _CALIBRATION_REQUESTS // work.each))
-    return partial(_run, tool, work, server, max(1, round(first.rate * seconds / work.each)))
+    first = run_tool(tool, work, server, max(1, _CALIBRATION_REQUESTS // work.each))
+    return partial(run_tool, tool, work, server, max(1, round(first.rate * seconds / work.each)))
 
 
-def _run(tool: Path, work: GoWork, server: Server, count: int) -> Result:
+def run_tool(tool: Path, work: GoWork, server: Server, count: int) -> Result:
     clients = work.shape.connections * work.shape.streams
     command = [str(tool), *work.words, work.total, str(count), "--endpoints", server.url]
     command += ["--conns", str(work.shape.connections), "--clients", str(clients)]

@@ -1,4 +1,4 @@
-"""No hot path has grown by more than a tenth since its counts were recorded: instructions and calls, not seconds."""
+"""Limits the growth of the hot paths, since their counts were recorded and since the last release."""
 
 from __future__ import annotations
 
@@ -6,25 +6,36 @@ import pytest
 
 from tests.benchmark import counts
 
+SINCE_RECORDED_MAX = 1.05
+SINCE_RELEASE_MAX = 1.10
+#: Further growth that was accepted since the last release, by the start of a workload's name. A release empties this.
+#: Writes pass the windows that keep clients fair, and are applied in slices.
+ACCEPTED = {("Put", "opcodes"): 1.13, ("Put", "c_calls"): 1.18, ("Txn", "c_calls"): 1.19}
+
 
 @pytest.mark.source  # compiled modules have no bytecode to count
-@pytest.mark.parametrize("name", counts.WORKS)
+@pytest.mark.parametrize("name", counts.NAMES)
 def test_a_hot_path_matches_its_recorded_cost(name: str) -> None:
     kept = counts.recorded().get(counts.VERSION)
     if kept is None:
         pytest.skip(f"no counts of Python {counts.VERSION}: python -m tests.benchmark.counts --record")
     found = counts.measure(name)
+    released = counts.recorded(counts.RELEASED).get(counts.VERSION, {}).get(name, found)
     for what, value in found.items():
-        limit = kept[name][what] * (1 + counts.GROWTH_MAX)
-        assert value <= limit, (
+        assert value <= kept[name][what] * SINCE_RECORDED_MAX, (
             f"{name} takes {value} {what}, {kept[name][what]} are recorded: make it cheaper, or write down why and run "
             "python -m tests.benchmark.counts --record"
         )
+        assert value or not kept[name][what], f"the {what} of {name} are no longer counted"
+        limit = ACCEPTED.get((name.partition(",")[0], what), SINCE_RELEASE_MAX)
+        assert value <= released[what] * limit, f"{name} takes {value} {what}, and {released[what]} in the last release"
 
 
 def test_every_recorded_workload_is_counted() -> None:
     for kept in counts.recorded().values():
-        assert set(kept) == set(counts.WORKS)
+        assert set(kept) == set(counts.NAMES)
+    for released in counts.recorded(counts.RELEASED).values():
+        assert set(released) <= set(counts.NAMES)
 
 
 def test_a_larger_workload_has_higher_counts() -> None:
