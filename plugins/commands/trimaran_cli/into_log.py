@@ -8,11 +8,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-import click
-
 from trimaran.hooks.loader import Plugins, make_options
 from trimaran.node import ConfigError, NodeConfig
-from trimaran_cli.settings import warn_of_unused_member_settings
 from trimaran_settings.plugin_options import merged
 from trimaran_tools.fill_log import fill_log, open_new_log
 
@@ -27,8 +24,6 @@ def target_directory(flags: Mapping[str, Any]) -> Iterator[Path | None]:
     if plugins.order(flags["order"]).open_shared_log is None:
         if flags["order_option"]:  # they may be a database's, without its --order
             make_options(plugins.order(flags["order"]), dict(flags["order_option"]))
-        if (ctx := click.get_current_context(silent=True)) and not flags.get("dest_endpoints"):
-            warn_of_unused_member_settings(ctx)
         yield None
         return
     if flags["data_dir"]:

@@ -24,6 +24,7 @@ from trimaran_cli.ctl.flags import Settings, command, credentials
 from trimaran_cli.ctl.grammar import flag
 from trimaran_cli.ctl.session import connected, for_stored_values, run_trio
 from trimaran_cli.new_member import new_member_flags
+from trimaran_cli.settings import warn_of_unused_member_settings
 from trimaran_cli.values import Duration
 
 if TYPE_CHECKING:
@@ -113,6 +114,8 @@ class MigrateCommand:
                         "choose one destination: --data-dir (a new directory), --order postgresql (a new cluster) "
                         "or --dest-endpoints (a running cluster)"
                     )
+                if into:
+                    warn_of_unused_member_settings(click.get_current_context(), into_log=made is not None)
                 work: Callable[[], Awaitable[Migrated | Copied]] = partial(self._move, into) if into else self._copy
                 moved = run_trio(work)
         except ConfigError as error:

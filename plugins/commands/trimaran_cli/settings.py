@@ -303,13 +303,20 @@ def take_file(
     return file.plugin_options
 
 
-def warn_of_unused_member_settings(ctx: click.Context) -> None:
-    """A file without `[members]` may describe the old member, so a new one takes only its plugins from it."""
+def warn_of_unused_member_settings(ctx: click.Context, *, into_log: bool) -> None:
+    """A file without `[members]` may describe the old member, so a new one takes only its plugins from it.
+
+    `into_log`: the new cluster is created in a shared log, where a member's name, directories and URLs do not matter.
+    """
     file: ConfigFile | None = ctx.meta.get(_FILE)
     if file is None:
         return
-    unset = (name for name in sorted(_OF_NEW_MEMBER) if ctx.get_parameter_source(name) is ParameterSource.DEFAULT)
-    if flags := [f"--{SETTINGS[name].key}" for name in unset if SETTINGS[name].key in file.values]:
+    names = ["order_option"] if into_log else [*sorted(_OF_NEW_MEMBER), "order", "order_option"]
+    unset = (name for name in names if ctx.get_parameter_source(name) is ParameterSource.DEFAULT)
+    defaults = {SETTINGS[name].key: ctx.params[name] for name in unset}
+    if flags := [
+        f"--{key}" for key, default in defaults.items() if file.values.get(key) not in (None, "", [], default)
+    ]:
         click.echo(
             f"Warning: using the defaults of {', '.join(flags)}, not the values in the configuration file. "
             "To use those values, pass them as flags.",

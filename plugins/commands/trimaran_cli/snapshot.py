@@ -23,6 +23,7 @@ from trimaran_cli.ctl.progress import counting
 from trimaran_cli.into_log import target_directory
 from trimaran_cli.new_member import new_member_flags
 from trimaran_cli.offline import OfflineCommand
+from trimaran_cli.settings import warn_of_unused_member_settings
 from trimaran_cli.snapshot_save import key_file_flag, save
 from trimaran_cli.snapshot_source import SnapshotSource, local_file
 from trimaran_cli.values import TimeType
@@ -138,6 +139,7 @@ def restore(
         raise click.UsageError("--mark-compacted requires a positive --bump-revision, for example 1000000000")
     try:
         with target_directory(flags) as made:
+            warn_of_unused_member_settings(click.get_current_context(), into_log=made is not None)
             config = NodeConfig(
                 name=flags["name"],
                 data_dir=made or flags["data_dir"] or Path(f"{flags['name']}.trimaran"),

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
+import pytest
 from click.testing import CliRunner, Result
 
 from tests.servers import running, trimaran
@@ -51,3 +53,18 @@ def test_every_command_opens_the_configured_storage_backend(tmp_path: Path) -> N
     file.write_text(SETTINGS.replace("1073741824", '"much"'))
     wrong = run("check", tmp_path / "new", "--config-file", file)
     assert "map_bytes is 'much'; it must be a whole number" in wrong.output
+
+
+@pytest.mark.parametrize(
+    ("settings", "warnings"),
+    [
+        ('order = "postgresql"\norder-option = ["schema=other"]', ["--order, --order-option"]),
+        ('name = "default"\norder = "raft"\nwal-dir = ""\ndata-dir = "overridden"', []),
+    ],
+)
+def test_restore_warns_of_unused_settings_that_would_make_a_difference(tmp_path: Path, settings, warnings) -> None:
+    file = tmp_path / "trimaran.toml"
+    file.write_text(settings)
+    result = run("snapshot", "restore", tmp_path / "missing", "--data-dir", tmp_path / "new", "--config-file", file)
+    assert "does not exist" in result.stderr
+    assert re.findall("using the defaults of (.*), not", result.stderr) == warnings
