@@ -6,7 +6,7 @@ from collections.abc import Callable, Generator, Iterable
 from itertools import islice
 from typing import Any, Final, TypeVar
 
-from google.protobuf.message import Message
+from google.protobuf.message import DecodeError, Message
 
 from trimaran.api.errors import ApiError, StatusCode, StatusError, Timeout, TimeoutDueToConnectionLost
 from trimaran.api.keyrange import KeyRange
@@ -35,21 +35,42 @@ def serve(activity: Activity, name: str, kind: type[M], handle: Callable[[M], Sl
 
 
 def ask(
-    call: ServiceCall, activity: Activity, name: str, request: Message, response: M, timeout_s: float = RESPONSE_S
+    call: ServiceCall,
+    activity: Activity,
+    name: str,
+    request: Message,
+    response: M,
+    timeout_s: float = RESPONSE_S,
+    is_valid: Callable[[int, M], bool] = lambda _member, _part: True,
 ) -> Waiting[list[M]]:
-    """The parts of the members that have responded. Sets the header and the `members` of `response`."""
+    """The parts of the members that have responded. Sets the header and the `members` of `response`.
+
+    A part that cannot be decoded, or that `is_valid` rejects, becomes the error of its member.
+    """
     results = yield from call.ask_members(name, request.SerializeToString(), timeout_s)
+    decoded = {member: _decoded(type(response), each) for member, each in results.items() if isinstance(each, bytes)}
+    parts = {member: part for member, part in decoded.items() if part is not None and is_valid(member, part)}
     merged: Any = response
     merged.header.CopyFrom(call.header(activity.revision))
     del merged.members[:]
     names = activity.members()
     for member in sorted(results, key=lambda member: (names.get(member, ""), member)):
         result = results[member]
-        error = _REASONS.get(type(result), result.text) if isinstance(result, ApiError) else ""
+        if isinstance(result, ApiError):
+            error = _REASONS.get(type(result), result.text)
+        else:
+            error = "" if member in parts else "its response has an unknown format"
         merged.members.add(
             ID=member, name=names.get(member, ""), error=error, has_responded=type(result) not in _REASONS
         )
-    return [type(response).FromString(each) for each in results.values() if isinstance(each, bytes)]
+    return list(parts.values())
+
+
+def _decoded(kind: type[M], data: bytes) -> M | None:
+    try:
+        return kind.FromString(data)
+    except DecodeError:
+        return None
 
 
 def bounded(name: str, value: int, default: int, most: int) -> int:

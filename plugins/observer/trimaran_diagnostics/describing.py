@@ -26,7 +26,7 @@ class Descriptions:
         """A member has read its clock at some time between the request and the last response."""
         activity, response = self._activity, pb.DescribeResponse()
         asked_at, began = activity.unix_time(), activity.now()
-        parts = yield from ask(call, activity, _DESCRIBE, request, response)
+        parts = yield from ask(call, activity, _DESCRIBE, request, response, is_valid=_describes)
         error_s = (activity.now() - began) / 2
         for each in (each for part in parts for each in part.descriptions):
             fields = json.loads(each.json)
@@ -41,3 +41,12 @@ class Descriptions:
         yield 0.0
         text = json.dumps(describe(self._activity, self._history) | {_READ_AT: read_at})
         return pb.DescribeResponse(descriptions=[pb.MemberDescription(member_id=self._activity.member_id, json=text)])
+
+
+def _describes(member_id: int, part: pb.DescribeResponse) -> bool:
+    """Checks only what `Descriptions.handle` uses: the other fields may be those of another release."""
+    try:
+        (description,) = part.descriptions
+        return description.member_id == member_id and isinstance(json.loads(description.json)[_READ_AT], int | float)
+    except (LookupError, TypeError, ValueError):
+        return False

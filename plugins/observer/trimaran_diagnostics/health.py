@@ -40,10 +40,14 @@ class Health:
         response = yield from self._descriptions.handle(call, request)
         last, unchecked = self._readings(response)
         anonymous = yield from call.authorize(_READ_ANY_KEY, Principal())
+        own = last.get(self._activity.member_id, Reading())
+        lacks_database = own.order != "raft" and own.has_leader is False
         members, absent = [], []
         for each in response.members:
             if reading := last.get(each.ID):
                 members.append(Member(each.ID, _name(each), first.get(each.ID, reading), reading, anonymous.allowed))
+            elif not each.has_responded and lacks_database:
+                unchecked.append(f"member {_name(each)} (members reach each other through the database)")
             elif not each.has_responded:
                 absent.append(Absent(each.ID, _name(each), each.error, has_started=bool(each.name)))
             elif each.error:

@@ -50,7 +50,7 @@ class Metrics:
         return next((int(value) for _, value in self.samples(name)), None)
 
     def label(self, name: str, label: str) -> str:
-        return next((labels.get(label, "") for labels, _ in self.samples(name)), "")
+        return next((_text(labels.get(label, "")) for labels, _ in self.samples(name)), "")
 
 
 def from_metrics(metrics: Metrics, at: float, member_time: float) -> Reading:
@@ -135,11 +135,13 @@ def from_description(text: str, at: float) -> tuple[Reading, list[str]]:
     try:
         fields = json.loads(text)
         return _described(fields, at), [each["error"] for each in fields["certificates"] if "error" in each]
-    except (LookupError, TypeError, ValueError) as error:
+    except (AttributeError, LookupError, OverflowError, TypeError, ValueError) as error:
         raise ValueError(f"its description has an unknown format ({error!r})") from error
 
 
 def _described(fields: Mapping[str, Any], at: float) -> Reading:
+    if not math.isfinite(fields["time"]):
+        raise ValueError("the time is not finite")
     reading, earlier = from_metrics(Metrics(fields["metrics"]), at, fields["time"]), fields["earlier"]
     counters = _counters(Metrics(earlier["metrics"])) if earlier else None
     backup = reading.backup
@@ -153,13 +155,19 @@ def _described(fields: Mapping[str, Any], at: float) -> Reading:
         earlier=None if counters is None else Earlier(float(earlier["age_s"]), counters),
         clock=Clock(float(fields["clock_offset_s"]), float(fields["clock_error_s"])),
         backup=backup and backup._replace(interval_s=float(fields["backup_interval_s"])),
-        settings={**reading.settings, **fields["settings"]},
+        settings={**reading.settings, **{name: _text(value) for name, value in fields["settings"].items()}},
         certificates=[
             Certificate(f"of {each['source']}", float(each["valid_from"]), float(each["valid_until"]))
             for each in fields["certificates"]
             if "error" not in each
         ],
         listeners=[
-            Listener(each["side"], each["url"]) for each in fields["listeners"] if not each["needs_credentials"]
+            Listener(each["side"], _text(each["url"])) for each in fields["listeners"] if not each["needs_credentials"]
         ],
     )
+
+
+def _text(value: object) -> str:
+    if not isinstance(value, str):
+        raise TypeError(f"expected a string, not {type(value).__name__}")
+    return value

@@ -23,6 +23,7 @@ from click.testing import CliRunner, Result
 import trimaran
 from tests import servers
 from tests.build import python_path
+from tests.plugins.frontend.console.gateway import Gateway
 from tests.plugins.order.cluster import cluster_over
 from tests.plugins.order.server import one_postgres
 from tests.system.cluster.client import Client
@@ -374,8 +375,12 @@ def test_cluster_on_postgresql_is_healthy_until_its_database_stops() -> None:
         database.kill()
         wait_for("the outage is noticed", lambda: not any(cluster.client(n).status().leader for n in cluster.names))
         found = Report(addresses(cluster, "m1")).found
+        console = Gateway(f"http://{cluster.members['m1'].address}")
+        health = json.loads(console.call("services/trimaran.Console/Health")["json"])
     assert list(found) == ["leader"]
     assert "critical: the database is unavailable to m1, m2" in found["leader"]
+    assert [each["check"] for each in health["findings"] if each["check"] not in LOAD] == ["leader"]
+    assert health["not_checked"] == ["member m2 (members reach each other through the database)"]
 
 
 @without_followers
