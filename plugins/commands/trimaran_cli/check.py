@@ -56,7 +56,12 @@ def check() -> None:
     """
 
 
-@click.command(_DATA_DIR, context_settings={"show_default": True})
+class _Unnamed(click.Command):
+    def format_usage(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        formatter.write_usage((ctx.parent or ctx).command_path, " ".join(self.collect_usage_pieces(ctx)))
+
+
+@click.command(_DATA_DIR, cls=_Unnamed, context_settings={"show_default": True})
 @click.argument("data_dir", type=click.Path(exists=True, file_okay=False, path_type=Path))
 @data_flags
 @member_name_flag

@@ -100,3 +100,9 @@ def test_profile_quotes_its_path(tmp_path, shell):
     script = '. "$1/client/env"; cd /; cat "$ETCDCTL_KEY"'
     key = subprocess.check_output([shell, "-euc", script, shell, folder.name], cwd=tmp_path)
     assert key == (folder / "client/root.key").read_bytes()
+
+
+def test_git_ignores_the_keys(tmp_path):
+    assert init(tmp_path / "new").exit_code == 0
+    subprocess.run(["git", "init", "-q"], cwd=tmp_path, check=True)
+    assert subprocess.check_output(["git", "status", "--porcelain"], cwd=tmp_path) == b""

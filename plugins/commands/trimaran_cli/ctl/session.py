@@ -35,7 +35,7 @@ _MESSAGE_BYTES_MAX = 2**31 - 1
 
 #: The remedy for each error whose etcd message does not give one.
 _NEXT: tuple[tuple[type[ApiError], str], ...] = (
-    (NotSent, "check --endpoints (or ETCDCTL_ENDPOINTS) and that a server is listening: trimaran endpoint status"),
+    (NotSent, "check --endpoints (or ETCDCTL_ENDPOINTS), that a server is listening, and whether it needs TLS"),
     (ConnectionLost, "the request may have been applied: check before you retry"),
     (errors.UserEmpty, "pass --user NAME, or the --cert or --auth-jwt-token that the cluster's policy requires"),
     (errors.AuthFailed, "check --user and its password"),

@@ -41,6 +41,7 @@ def cluster_files(directory: Path, members: Sequence[Member], backup_url: str) -
     label, token = secrets.token_hex(4), secrets.token_hex(16)
     clients, peers = Authority(f"trimaran {label} client CA"), Authority(f"trimaran {label} peer CA")
     files = {
+        Path(".gitignore"): "# This directory contains private keys and data.\n*\n",
         **_pair(CA_FOLDER / "ca", clients.own),
         **_pair(CA_FOLDER / "peer-ca", peers.own),
         **_pair(PROFILE.parent / "root", clients.issue("root", [CLIENT])),
