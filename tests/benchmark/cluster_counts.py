@@ -34,7 +34,7 @@ WORKS = {
     "Three members: Put, one": ("http", _PUT, _SMALL, 1),
     "Three members, TLS: Put, one": ("https", _PUT, _SMALL, 1),
     "Three members, TLS: Put, 10 at a time": ("https", _PUT, _SMALL, 10),
-    "Three members, TLS: Put of 8 KB": ("https", _PUT, _LARGE, 1),
+    "Three members, TLS: Put of 8 KB, 3 at a time": ("https", _PUT, _LARGE, 3),
     "Three members, TLS: Range, 10 at a time": ("https", _RANGE, pb.RangeRequest(key=b"key"), 10),
     "Three members, TLS: lease renewal, 10 at a time": ("https", *_RENEWAL, 10),
 }

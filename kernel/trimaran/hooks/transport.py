@@ -96,7 +96,7 @@ class PromptLink(Protocol):
     owes: bool
 
     def send_now(self, messages: Sequence[bytes]) -> bool:
-        """Accept all messages or none. False if this would have to wait, or fails; `send` then reports the error."""
+        """Accept all messages or none. Returns whether it did. Never waits or raises: the next `send` reports an error."""
         ...
 
 

@@ -108,8 +108,9 @@ def _make(files: TlsFiles, rules: TlsRules, protocols: list[str], log: Logger) -
     context.set_alpn_protocols(protocols)
     if files.trusted_ca_file or files.client_cert_auth:
         context.verify_mode = ssl.CERT_REQUIRED
-        # Tickets that contain a client's certificate take a quarter of a handshake, and etcd's Go client never resumes.
-        context.num_tickets = 0
+        # OpenSSL's two tickets take a quarter of such a handshake. Without any, a client that uses Nagle's algorithm
+        # would wait for a delayed ACK before its first request.
+        context.num_tickets = 1
     elif rules.client_crl_file or rules.client_cert_allowed_hostname or rules.client_cert_allowed_cn:
         raise TlsFileError(
             "--client-crl-file, --client-cert-allowed-hostname and --client-cert-allowed-cn need --trusted-ca-file"

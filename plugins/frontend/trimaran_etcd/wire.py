@@ -345,6 +345,7 @@ class ClientWire:
         ack, self._held_ack = self._held_ack, b""
         if ack and self.http2 is not None and not self.http2.failed and not self._broken:
             self.http2.write(ack)
+            self.http2.out.insert(0, self.http2.out.pop())  # before the acknowledgements of later pings
 
     @property
     def _must_pause(self) -> bool:

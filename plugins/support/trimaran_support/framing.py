@@ -162,8 +162,8 @@ class StreamLink:
         if self._no_more_sends:
             raise LinkError(f"{self.remote}: {self._no_more_sends}")
         if self._owed:
-            owed, self._owed = self._owed, b""
-            await self._send(owed, self._carrier)
+            await self._send(self._owed, self._carrier)
+            self._owed = b""
         parts: list[bytes] = []
         size = 0
         for message in messages:
@@ -195,7 +195,7 @@ class StreamLink:
             await trio.lowlevel.checkpoint()
             return
         self._closed = True
-        if self.owes:  # a closing record must not follow an incomplete one
+        if self._owed:  # a closing record must not follow an incomplete one
             with trio.CancelScope(shield=True):
                 await trio.aclose_forcefully(self._stream)
             return

@@ -445,6 +445,22 @@ def test_a_link_expires_after_a_day(cluster: Cluster) -> None:
     trio.run(test, clock=clock)
 
 
+def test_an_expired_link_is_closed_with_a_close_record(cluster):
+    async def test():
+        server, _ = cluster.listening()
+        async with serving(server) as links:
+            dialed = await cluster.dialing().dial(server.urls[0], b"hello")
+            accepted = await links.receive()
+            dialed._stream._ends_at = trio.current_time()
+            assert not dialed.send_now([b"too late"])
+            with pytest.raises(LinkError, match="24 h old"):
+                await dialed.send([b"too late"])
+            await dialed.aclose()
+            assert await accepted.receive() == []
+
+    trio.run(test, clock=trio.testing.MockClock())
+
+
 def test_a_link_changes_its_keys_every_hour(cluster: Cluster) -> None:
     async def test() -> None:
         server, _ = cluster.listening()

@@ -322,3 +322,9 @@ def test_a_renewed_key_that_was_unreadable_is_read_again(
             os.chmod(files.key_file, 0o600)
     assert shake_hands(tls.layer(), context).certificate != before
     assert log.events == ["client_tls_files_unreadable", "client_tls_files_reloaded"]
+
+
+def test_a_mutual_handshake_ends_with_a_session_ticket(authority, files):
+    side = shake_hands(port(files).layer(), client(authority, authority.issue_cert("client.example")))
+    side.read()
+    assert side._object.session.has_ticket

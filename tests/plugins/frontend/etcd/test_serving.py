@@ -405,3 +405,19 @@ def test_a_ping_beside_a_request_is_acknowledged_once_with_or_without_a_response
             assert [int.from_bytes(each.payload) for each in client.seen if each.kind == f.PING] == [3, 5]
 
     run(main)
+
+
+def test_pings_are_acknowledged_in_order():
+    async def main():
+        member = EchoMember()
+        async with serving(member) as frontend, connected(frontend) as client:
+            await client.send(client.peer.request(1))
+            await client.end_of(1)
+            await client.send(f.ping_frame(b"1" * 8, ack=False) + client.peer.request(3, path="/test.Echo/Later"))
+            while not member.waiting:
+                await trio.testing.wait_all_tasks_blocked()
+            await client.send(f.ping_frame(b"2" * 8, ack=False))
+            for payload in (b"1" * 8, b"2" * 8):
+                assert (await client.until(lambda frame: frame.kind == f.PING)).payload == payload
+
+    run(main)
