@@ -114,7 +114,9 @@ def prepared(case: Case, tool: Path, folder: Path, etcd_program: str = "", site:
     else:
         members = cluster.trio("etcd" if etcd_program else cluster.OURS, etcd_program, folder)
     if site:
-        members = [replace(member, environment={"PYTHONPATH": str(site.absolute())}) for member in members]
+        members = [
+            replace(member, kind=str(site), environment={"PYTHONPATH": str(site.absolute())}) for member in members
+        ]
     work, credentials = case.work, None
     if case.tls:
         certificates = Certificates(folder)
