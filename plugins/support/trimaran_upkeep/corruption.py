@@ -199,7 +199,7 @@ class CorruptionCheck:
             self._is_in_majority, self._is_unconfirmed, self._owes_agreement = True, False, False
         elif member.id in agreeing and len(agreeing) > 1:
             voters = [each.id for each in member.machine.members.voters()]
-            # If a member differs in its digest, the keys have not been compared.
+            # If a member differs in its digest, the keys may not have been compared.
             self._is_in_majority = 2 * len(agreeing.intersection(voters)) > len(voters) and not comparison.corrupt
             self._is_unconfirmed = self._is_suspect
         self._owes_agreement |= bool(comparison.corrupt)

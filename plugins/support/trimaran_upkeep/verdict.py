@@ -65,9 +65,21 @@ def conclude(
 
 
 def _comparable(fingerprints: Mapping[int, Fingerprint]) -> Mapping[int, Hashable]:
-    """Digests can always be compared; hashes of keys only if they were made after the same compaction."""
-    if len({each.digest for each in fingerprints.values()}) > 1:
-        return {member: each.digest for member, each in fingerprints.items()}
+    """Digests can always be compared. Members with the same digest still differ if their keys do."""
+    digests = dict.fromkeys(each.digest for each in fingerprints.values())
+    values: dict[int, Hashable] = {}
+    for digest in digests:
+        group = {member: each for member, each in fingerprints.items() if each.digest == digest}
+        hashes = _comparable_keys(group)
+        if len(digests) == 1 or len(set(hashes.values())) > 1:
+            values.update({member: (digest, keys) for member, keys in hashes.items()})
+        else:  # a compaction during the round must not delay the verdict on a digest
+            values.update(dict.fromkeys(group, digest))
+    return values
+
+
+def _comparable_keys(fingerprints: Mapping[int, Fingerprint]) -> Mapping[int, Hashable]:
+    """Hashes of keys can be compared only if they were made after the same compaction."""
     hashes = {member: each.keys for member, each in sorted(fingerprints.items()) if each.keys is not None}
     common = [revision for revision, _ in Counter(keys[0] for keys in hashes.values()).most_common(1)]
     return {member: keys for member, keys in hashes.items() if keys[0] in common}

@@ -281,3 +281,21 @@ def test_majority_is_counted_among_all_voters(digests, voters, corrupt, is_split
     fingerprints = {member: Fingerprint(digest, (-1, 0)) for member, digest in digests.items()}
     comparison = conclude(10, fingerprints, {*digests, *voters}, voters)
     assert (comparison.corrupt, comparison.is_split) == (corrupt, is_split)
+
+
+@pytest.mark.parametrize("count", [3, 5])
+def test_members_with_different_keys_do_not_count_as_one_majority(count):
+    """Otherwise a repair could copy the wrong keys, which would then outvote the only intact member."""
+    cluster = filled(count, repairs=True)
+    first, second = cluster.followers[:2]
+    DIVERGENCES["lease"](first)
+    DIVERGENCES["value"](second)
+    compare(cluster, cluster.leader, 1.0)
+    expected = ({}, [0]) if count == 3 else ({first.id: True, second.id: True}, [])
+    assert (failed(cluster), alarms(cluster.leader)) == expected
+
+
+@pytest.mark.parametrize("keys", [None, (4, 9)])
+def test_compaction_during_a_round_does_not_split_the_majority(keys):
+    fingerprints = {1: Fingerprint(5, (-1, 0)), 2: Fingerprint(5, keys), 3: Fingerprint(6, None)}
+    assert conclude(10, fingerprints, fingerprints, fingerprints) == Comparison(10, (3,), ())
