@@ -119,6 +119,24 @@ def test_snapshot_has_only_the_buckets_that_were_written():
         by_snapshot(CheckedState(inner))
 
 
+@pytest.mark.parametrize("last_step", ["start", "commit", "install"])
+@pytest.mark.parametrize("lost", ["the last commit", "all pairs"])
+def test_snapshot_of_a_consistent_state_fails_unless_it_is_the_one_that_was_written(lost, last_step):
+    inner = MemoryState()
+    state = CheckedState(inner)
+    commit(state, [record(2)], version=STORED_SINCE)
+    older = by_snapshot(inner)
+    commit(state, [record(3)])
+    if last_step == "start":
+        state = CheckedState(inner)
+        by_reads(state)
+    elif last_step == "install":
+        state.install(*by_reads(state))
+    inner.install(*(older if lost == "the last commit" else ({}, [record(2), record(3)])))
+    with pytest.raises(StorageCorruptError, match="last written"):
+        by_snapshot(state)
+
+
 class WithoutValues(ForwardingState):
     def index_records(self, start, limit):
         return [Revision(*each.fields()[:-1], b"") for each in self.inner.revisions(start, limit)]

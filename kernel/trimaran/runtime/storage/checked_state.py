@@ -75,12 +75,15 @@ class CheckedState:
         self._unread: tuple[int, int] | None = (0, 0)
         #: Whether the store has the checksums, and whether its cluster version needs them.
         self._has_checksums = self._needs_checksums = False
+        #: The encoded summary that the store must have; None if it has none, or after a failed write.
+        self._written: bytes | None = None
 
     def _open(self) -> None:
         if not self._is_open:
             found = read_checksums(self.inner.scan, always=self._always)
             self._reset(*(found or (Summary(), RecordChecksums((), 0))))
             self._has_checksums = found is not None
+            self._written = None if found is None else self._summary.encode()
             self._note_version(dict(self._scan(meta.BUCKET)).get(VERSION_KEY))
             self._is_open = True
 
@@ -184,7 +187,9 @@ class CheckedState:
             checked.revisions, checked.dropped = batch.revisions, batch.dropped
             checked.record_bytes = batch.record_bytes
             checked.pairs = {**batch.pairs, **({BUCKET: changes} if (changes := self._changes()) else {})}
+            self._written = None
             self.inner.commit(checked)
+            self._written = changes.get(KEY)
             self._stored, self._has_checksums = self._records.last, self._needs_checksums
 
     def _prepare(self, batch: WriteBatch) -> None:
@@ -233,11 +238,13 @@ class CheckedState:
         version = dict(content.pairs.get(meta.BUCKET, ())).get(VERSION_KEY)
         checksums = {BUCKET: content.checksums()} if self._always or needs_checksums(version) else {}
         with self._writing, self.noting_damage():
+            self._written = None
             self.inner.install({**content.pairs, **checksums}, content.passing(revisions))
             with self._lock:
                 self._reset(content.summary, content.records)
             self._buckets, self._unread, self._is_open = content.buckets, None, True
             self._has_checksums = content.has_checksums
+            self._written = content.summary.encode() if content.has_checksums else None
             self._note_version(version)
             if checksums and not content.has_checksums:
                 self.sync()
@@ -254,8 +261,8 @@ class CheckedState:
             start = _after(records, start)
 
     def snapshot(self) -> StateSnapshot:
-        with self.noting_damage():
-            return _CheckedSnapshot(self.inner.snapshot(), self, always=self._always)
+        with self._writing, self.noting_damage():
+            return _CheckedSnapshot(self.inner.snapshot(), self, self._written, always=self._always)
 
     def size(self) -> StoreSize:
         with self.noting_damage():
@@ -333,13 +340,23 @@ class _Installation:
 
 
 class _CheckedSnapshot:
-    """Uses the checksums in the snapshot itself. Missing data shows only at the end of an iteration."""
+    """Uses the checksums in the snapshot itself, whose summary must be `written` if that is known.
 
-    def __init__(self, inner: StateSnapshot, state: CheckedState, *, always: bool) -> None:
+    Missing data shows only at the end of an iteration.
+    """
+
+    def __init__(self, inner: StateSnapshot, state: CheckedState, written: bytes | None, *, always: bool) -> None:
         self._inner = inner
         self._state = state
-        self._read = partial(read_checksums, inner.scan, always=always)
+        self._written = written
+        self._always = always
         self._summaries: list[Summary | None] = []
+
+    def _read(self) -> tuple[Summary, RecordChecksums] | None:
+        found = read_checksums(self._inner.scan, always=self._always)
+        if self._written is not None and (found is None or found[0].encode() != self._written):
+            raise ChecksumError("the stored checksums are not those that were last written")
+        return found
 
     @contextmanager
     def _reading(self) -> Iterator[Summary | None]:
