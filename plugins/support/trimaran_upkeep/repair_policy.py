@@ -185,7 +185,9 @@ class Repairs:
 
     def _delete_kept(self) -> None:
         for folder in (self._path / KEPT, self._path / _MOVING):
-            if folder.exists():
+            if folder.is_symlink() or folder.is_file():
+                folder.unlink()
+            elif folder.exists():
                 shutil.rmtree(folder)
 
     def _set_aside(self, needed_bytes: int, files: Sequence[Path]) -> None:

@@ -351,6 +351,18 @@ async def test_empty_marker_file_requests_a_new_repair(tmp_path, is_missing):
 
 
 @under_trio
+async def test_link_in_place_of_the_damaged_files_does_not_prevent_a_repair(tmp_path):
+    async with filled(tmp_path) as cluster:
+        await cluster.stop("m2")
+        overwrite(tmp_path / "m2")
+        (tmp_path / "moved" / "earlier").mkdir(parents=True)
+        (tmp_path / "m2" / KEPT).symlink_to(tmp_path / "moved")
+        await cluster.start("m2")
+        assert await value_at(cluster, "m2") == VALUE
+        assert (tmp_path / "moved" / "earlier").exists()
+
+
+@under_trio
 async def test_damaged_files_are_deleted_if_the_disk_is_nearly_full(tmp_path, monkeypatch):
     async with filled(tmp_path) as cluster:
         await cluster.stop("m2")
