@@ -210,10 +210,18 @@ def visited_keys(store: Store, request: TxnFields) -> int:
             if isinstance(op, TxnFields):
                 count += visited_keys(store, op)
             elif isinstance(op, RangeFields):
-                count += store.live_count(op.key, op.range_end) if op.range_end and not kv.read_limit(op) else 0
+                count += _read_keys(store, op) if op.range_end else 0
             elif op is not None and not isinstance(op, PutFields) and op.range_end:
                 count += store.live_count(op.key, op.range_end) * KEYS_PER_DELETION
     return count
+
+
+def _read_keys(store: Store, request: RangeFields) -> int:
+    """At an older revision, the count may need every key of the range, even the deleted ones."""
+    if request.revision > 0:
+        return store.index.known_count(request.key, None if request.range_end == b"\0" else request.range_end)
+    count = store.live_count(request.key, request.range_end)
+    return min(count, kv.read_limit(request) or count)
 
 
 def read_steps(store: Store, lessor: Lessor, request: TxnFields, header: Header) -> Generator[Pause, None, bytes]:

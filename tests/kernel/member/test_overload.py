@@ -119,3 +119,18 @@ def test_stalled_member_still_removes_the_key_of_a_lock_waiter_that_has_gone():
     waiter.cancel()
     cluster.run(0.3)
     assert list(leader.member.store.index.live) == [b"l/1"]
+
+
+@pytest.mark.parametrize(
+    ("options", "queued"), [({"limit": 1}, 0), ({"limit": 999}, 2), ({"limit": 1, "revision": 2}, 2)]
+)
+def test_limited_range_in_a_write_counts_the_keys_that_it_may_visit(monkeypatch, options, queued):
+    monkeypatch.setattr(proposals, "LARGE_WINDOW_BYTES", 1)
+    plain = PlainMember()
+    for n in range(600):
+        put(plain, "filler", key=b"k%d" % n)
+    plain.settle()
+    read = pb.RequestOp(request_range=pb.RangeRequest(key=b"k", range_end=b"l", **options))
+    for _ in range(3):
+        plain.start(TXN, pb.TxnRequest(success=[read, pb.RequestOp(request_put=pb.PutRequest(key=b"x"))]))
+    assert plain.member.proposals.queued == queued
