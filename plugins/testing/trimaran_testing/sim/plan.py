@@ -645,7 +645,7 @@ class _StorageFaults:
 
     def _older_state(self, member: int, at_us: int, storm: Round) -> None:
         until_us = self._later(at_us, storm)
-        self._add(at_us, until_us, "older state", member, STOPPED)
+        self._add(at_us, until_us, "older state", member, STOPPED if until_us % 2 else 0)
         self._afterwards(member, until_us, storm)
 
     def _afterwards(self, member: int, damaged_us: int, storm: Round) -> None:
