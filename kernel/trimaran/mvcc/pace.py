@@ -46,3 +46,14 @@ def to_end(slices: Generator[object, None, T]) -> T:
         except StopIteration as done:
             result: T = done.value
             return result
+
+
+def pauses_only(slices: Generator[object, None, T]) -> Generator[None, None, T]:
+    """The same slices, without the values that they yield."""
+    while True:
+        try:
+            next(slices)
+        except StopIteration as done:
+            result: T = done.value
+            return result
+        yield

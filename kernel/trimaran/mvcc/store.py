@@ -366,7 +366,7 @@ class Store:
 
     def _is_live(self, revision: int) -> bool:
         """Whether nothing was written since, so that the live keys are the visible ones."""
-        return revision == self.revision and not self.is_hiding
+        return revision == self.revision and (self._txn is None or not self._txn.changed)
 
     def _single(self, key: bytes, revision: int, count_only: bool, current: int) -> RangeResult:
         seen: bytes | Position | None = self.peek(key) if revision == current else self.index.at(key, revision)

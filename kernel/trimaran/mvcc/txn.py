@@ -36,6 +36,10 @@ class WriteTxn:
         self.metrics = store.metrics
 
     @property
+    def store(self) -> Store:
+        return self._store
+
+    @property
     def changed(self) -> bool:
         return bool(self.records)
 

@@ -18,7 +18,7 @@ from trimaran.api.range import RangeFields
 from trimaran.api.transaction import TxnFields
 from trimaran.api.wire import field_bytes, varint
 from trimaran.mvcc.errors import CompactedRevision
-from trimaran.mvcc.pace import KEYS_PER_DELETION, SLICE_KEYS, Pace, to_end
+from trimaran.mvcc.pace import KEYS_PER_DELETION, SLICE_KEYS, Pace, pauses_only, to_end
 from trimaran.mvcc.store import Store
 from trimaran.mvcc.txn import WriteTxn
 from trimaran.state import compare, kv
@@ -123,7 +123,9 @@ def execute_slices(txn: WriteTxn, chosen: Plan, read: bool, pace: Pace) -> Gener
         elif isinstance(op, RangeFields):
             if not read:
                 continue
-            if op.range_end:
+            if op.range_end and op.revision > 0:
+                body = yield from _read_older(txn.store, op, pace)
+            elif op.range_end:
                 body = yield from kv.range_slices(txn, op, pace)
             else:
                 body = kv.range_body(txn, op)
@@ -138,6 +140,14 @@ def execute_slices(txn: WriteTxn, chosen: Plan, read: bool, pace: Pace) -> Gener
         if pace.ends_slice(_KEYS_PER_OPERATION):
             yield
     return b"".join(parts)
+
+
+def _read_older(store: Store, request: RangeFields, pace: Pace) -> Generator[None, None, bytes]:
+    """A Range at a revision before the open transaction. Its evicted values are read on this thread."""
+    if pace.ends_slice(_read_keys(store, request)):  # for its count
+        yield
+    message = yield from pauses_only(range_message(store, request, lambda _: b"", pace))
+    return message.joined()
 
 
 def read_body(store: Store, lessor: Lessor, request: TxnFields) -> bytes:

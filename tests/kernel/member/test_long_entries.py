@@ -232,3 +232,19 @@ def test_waiting_membership_change_is_not_applied_on_top_of_a_newer_snapshot(mon
     cluster.down.clear()
     cluster.run(1.0)
     assert (slow.member.consensus.conf, slow.member.store.revision) == (leader.member.consensus.conf, 65)
+
+
+@pytest.mark.parametrize("options", [{}, {"limit": 1}, {"count_only": True}])
+def test_write_reads_an_older_revision_in_slices(options):
+    plain = Filled(cache_bytes=1)
+    plain.machine.pace.slice_keys = 5 * KEYS
+    read = pb.RangeRequest(**ALL, revision=plain.before, **options)
+    expected = plain.call(KV + "Range", read)
+    call = plain.start(KV + "Txn", pb.TxnRequest(success=[DELETE, *[pb.RequestOp(request_range=read)] * 40]))
+    for _ in range(5):
+        plain.turn()
+    assert call.status is None
+    plain.settle()
+    found = call.answer.responses[-1].response_range
+    assert (found.kvs, found.count, found.more) == (expected.kvs, KEYS, expected.more)
+    assert found.header.revision == plain.before + 1
