@@ -5,7 +5,6 @@ import threading
 import pytest
 import trio
 
-from tests.kernel.runtime.test_cluster import others
 from tests.kernel.state.world import World
 from tests.system.durability.nodes import call
 from trimaran.api import messages as pb
@@ -63,9 +62,8 @@ def test_snapshot_brings_auth_and_negative_leases_during_a_defragmentation(stora
 
     async def main():
         async with open_cluster(3, tmp_path, storage=storage) as cluster, trio.open_nursery() as nursery:
-            name = others(cluster, cluster.leader)[0]
-            node = cluster.nodes[name]
-            cluster.net.isolate(name, others(cluster, node))
+            name, node = next(each for each in cluster.nodes.items() if each[1] is not cluster.leader)
+            cluster.net.isolate(name, [other for other in cluster.nodes if other != name])
             for rpc, request in (
                 ("Lease/LeaseGrant", pb.LeaseGrantRequest(ID=-7, TTL=3600)),
                 ("KV/Put", pb.PutRequest(key=b"leased", value=b"value", lease=-7)),
