@@ -30,7 +30,7 @@ LINE_BUDGETS = {
     "order": 650,
     "raft": 2600,
     "mvcc": 3300,
-    "state": 4050,
+    "state": 4100,
     "member": 7550,
     "hooks": 2650,
     "disk": 700,

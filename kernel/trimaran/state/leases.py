@@ -26,7 +26,8 @@ from typing import Final, NamedTuple
 from trimaran.api import messages as pb
 from trimaran.api.errors import LeaseExist, LeaseNotFound, LeaseTTLTooLarge
 from trimaran.mvcc.batch import WriteBatch
-from trimaran.state.entry import Kind, decode_entry, kind_of
+from trimaran.order.types import Entry, EntryKind
+from trimaran.state.entry import Kind, decode_entry, decode_expiry, decode_leader_only, kind_of
 
 BUCKET: Final = "leases"
 DIGEST_BYTES: Final = 32
@@ -44,6 +45,9 @@ _KEY: Final = Struct(">Q")  # the id as an unsigned number; clients may use nega
 _VALUE: Final = Struct(">qq")  # granted TTL, remaining TTL (0: not checkpointed), seconds
 _ID_MASK: Final = (1 << 64) - 1
 _POSITIVE_MASK: Final = (1 << 63) - 1
+_ENDING_KINDS: Final = frozenset(
+    map(int, (Kind.LEASE_REVOKE, Kind.LEASE_REVOKE_IF, Kind.LEASE_EXPIRE, Kind.LEADER_ONLY))
+)
 
 
 class NotPrimaryError(Exception):
@@ -128,14 +132,21 @@ def digest(keys: Iterable[bytes]) -> bytes:
     return sha256(b"".join([_KEY.pack(len(key)) + key for key in sorted(keys)])).digest()
 
 
-def revoked_by(payload: bytes) -> int:
-    """The lease that a client's entry may revoke; 0 for none."""
-    kind = kind_of(payload)
-    if kind not in (Kind.LEASE_REVOKE, Kind.LEASE_REVOKE_IF):
-        return 0
-    body = decode_entry(payload).body
-    lease: int = pb.LeaseRevokeRequest.FromString(body if kind == Kind.LEASE_REVOKE else body[DIGEST_BYTES:]).ID
-    return lease
+def ended_by(entries: Iterable[Entry]) -> set[int]:
+    """The leases that these entries may revoke or expire."""
+    ended: set[int] = set()
+    for entry in entries:
+        if entry.kind is not EntryKind.NORMAL or kind_of(entry.data) not in _ENDING_KINDS:
+            continue
+        logged = decode_entry(entry.data)
+        kind, body = logged.kind, logged.body
+        if kind is Kind.LEADER_ONLY:
+            _, _, kind, body = decode_leader_only(body)
+        if kind is Kind.LEASE_EXPIRE:
+            ended.update(decode_expiry(body)[1])
+        elif kind in (Kind.LEASE_REVOKE, Kind.LEASE_REVOKE_IF):
+            ended.add(pb.LeaseRevokeRequest.FromString(body if kind is Kind.LEASE_REVOKE else body[DIGEST_BYTES:]).ID)
+    return ended
 
 
 def prepare_grant(request: pb.LeaseGrantRequest, min_ttl_s: int, random_id: int) -> pb.LeaseGrantRequest:

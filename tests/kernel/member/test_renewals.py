@@ -138,3 +138,21 @@ def test_lease_whose_expiry_is_stuck_delays_no_other_renewal_of_its_batch():
     assert (stuck.status, [each.TTL for each in other.messages]) == (None, [6])
     cluster.run(15.0)
     assert (stuck.status[1], cluster.leader.member.machine.lessor.get(1).holds) == (errors.Timeout.text, 0)
+
+
+@pytest.mark.parametrize("end", ["expiry", "revocation"])
+def test_leader_that_lags_does_not_shorten_a_lease_that_reuses_an_id(end):
+    cluster = PlainCluster()
+    grant(cluster, 1, ttl_s=2)
+    cluster.lost = lambda _, to, sent: isinstance(sent, Message) and sent.kind is MessageKind.APPEND
+    follower = cluster.followers[0]
+    if end == "expiry":
+        cluster.run(2.5)
+    else:
+        follower.start(LEASE + "LeaseRevoke", pb.LeaseRevokeRequest(ID=1))
+    again = follower.start(LEASE + "LeaseGrant", pb.LeaseGrantRequest(ID=1, TTL=600))
+    cluster.run(4.0)
+    cluster.lost = lambda *_: False
+    cluster.run(5.0)
+    assert again.status == (0, "")
+    assert [(each.ttl, each.remaining) for each in follower.member.machine.lessor.all()] == [(600, 0)]

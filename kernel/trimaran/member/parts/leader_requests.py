@@ -8,17 +8,20 @@ Invariant: the requests of a term take effect in that term and in the order in w
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from trimaran.member.base.core import MemberCore
 from trimaran.member.parts.proposals import Proposals
+from trimaran.order import Entry
 from trimaran.state.auth import MEMBER
 from trimaran.state.entry import Kind, encode_leader_only
 from trimaran.state.machine import ApplyResult
 
 
 class LeaderRequests:
-    def __init__(self, member: MemberCore, proposals: Proposals) -> None:
+    def __init__(self, member: MemberCore, proposals: Proposals, ahead: Callable[[], Sequence[Entry]]) -> None:
+        #: The entries that are not applied yet, and are known to precede a new request.
+        self.ahead = ahead
         self._proposals = proposals
         self.member = member
         # The term and sequence number of the last request.

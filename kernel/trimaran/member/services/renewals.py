@@ -19,9 +19,8 @@ from trimaran.member.member import Member
 from trimaran.member.parts.lease_expiry import CHECKPOINTS_PER_TICK, LEASE_TICK_S
 from trimaran.member.parts.peer_rpc_codec import PeerMethod, decode_numbers, encode_numbers
 from trimaran.member.waits import ask_any_leader, current, later, serve_peers
-from trimaran.order import EntryKind
 from trimaran.state.entry import Kind
-from trimaran.state.leases import Checkpoint, LeaseExpiringError, NotPrimaryError, checkpoint_request, revoked_by
+from trimaran.state.leases import Checkpoint, LeaseExpiringError, NotPrimaryError, checkpoint_request, ended_by
 from trimaran.state.version import Version
 
 #: Leases in one peer RPC.
@@ -128,7 +127,7 @@ class Primary:
         entries = member.unapplied(index)
         if entries is None:
             return [_NEEDS_LOG] * len(leases)
-        revoked = {revoked_by(entry.data) for entry in entries if entry.kind is EntryKind.NORMAL}
+        revoked = ended_by(entries)
         return [self._renew(lease) if lease in lessor and lease not in revoked else _NEEDS_LOG for lease in leases]
 
     def _renew_all(self, leases: list[int]) -> Generator[Wait, Any, list[int]]:
