@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import ssl
-from collections.abc import Container, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -58,7 +58,7 @@ class ClientPipe(TlsPipe):
 
     __slots__ = ("_revoked", "_rules")
 
-    def __init__(self, context: ssl.SSLContext, rules: TlsRules, revoked: Container[int]) -> None:
+    def __init__(self, context: ssl.SSLContext, rules: TlsRules, revoked: Renewed[frozenset[int]]) -> None:
         """`revoked` are the serial numbers of revoked certificates."""
         super().__init__(context)
         self._rules = rules
@@ -68,7 +68,7 @@ class ClientPipe(TlsPipe):
         """Why the client is refused after the handshake, or "" if it is accepted."""
         rules = self._rules
         allowed = rules.client_cert_allowed_cn or None, rules.client_cert_allowed_hostname or None
-        return refusal("client", self.certificate, self._revoked, *allowed)
+        return refusal("client", self.certificate, self._revoked.get(), *allowed)
 
 
 def describe_tls_error(failure: ssl.SSLError) -> str:
@@ -81,21 +81,21 @@ def describe_tls_error(failure: ssl.SSLError) -> str:
 class ClientTls:
     """Creates the TLS object for each new connection. Raises TlsFileError."""
 
-    __slots__ = ("_made", "_rules")
+    __slots__ = ("_context", "_revoked", "_rules")
 
     def __init__(self, files: TlsFiles, rules: TlsRules, protocols: list[str], log: Logger) -> None:
         self._rules = rules
-        paths = (files.cert_file, files.key_file, files.trusted_ca_file, rules.client_crl_file)
-        self._made = Renewed("client_tls_files", paths, partial(_make, files, rules, protocols, log), log)
+        # Loaded separately, so that an unusable certificate does not delay a revocation.
+        crl = rules.client_crl_file
+        self._revoked = Renewed("client_tls_files", [crl], partial(read_revoked, "--client-crl-file", crl), log)
+        paths = (files.cert_file, files.key_file, files.trusted_ca_file)
+        self._context = Renewed("client_tls_files", paths, partial(_make, files, rules, protocols, log), log)
 
     def layer(self) -> ClientPipe:
-        context, revoked = self._made.get()
-        return ClientPipe(context, self._rules, revoked)
+        return ClientPipe(self._context.get(), self._rules, self._revoked)
 
 
-def _make(files: TlsFiles, rules: TlsRules, protocols: list[str], log: Logger) -> tuple[ssl.SSLContext, frozenset[int]]:
-    """The context, and the serial numbers of revoked certificates."""
-    revoked = read_revoked("--client-crl-file", rules.client_crl_file)
+def _make(files: TlsFiles, rules: TlsRules, protocols: list[str], log: Logger) -> ssl.SSLContext:
     context = make_context(ssl.PROTOCOL_TLS_SERVER, _FILES, (files.cert_file, files.key_file, files.trusted_ca_file))
     context.minimum_version = _version("--tls-min-version", rules.tls_min_version or "TLS1.2")
     if rules.tls_max_version:
@@ -116,7 +116,7 @@ def _make(files: TlsFiles, rules: TlsRules, protocols: list[str], log: Logger) -
             "--client-crl-file, --client-cert-allowed-hostname and --client-cert-allowed-cn need --trusted-ca-file"
         )
     warn_if_outside_validity("--cert-file", files.cert_file, log)
-    return context, revoked
+    return context
 
 
 def _version(flag: str, name: str) -> ssl.TLSVersion:

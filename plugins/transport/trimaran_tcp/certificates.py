@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Mapping
+from functools import partial
 from typing import Any
 
 from trimaran.hooks.log import Logger
@@ -31,8 +32,11 @@ class Certificates:
         self._log = log
         self.demands = files.client_cert_auth or bool(files.trusted_ca_file)
         pair, dialing_pair = _pairs(files)
-        paths = (*pair[1:], *dialing_pair[1:], files.trusted_ca_file, files.crl_file)
+        paths = (*pair[1:], *dialing_pair[1:], files.trusted_ca_file)
+        crl = files.crl_file
         try:
+            # Loaded separately, so that an unusable certificate does not delay a revocation.
+            self._revoked = Renewed("peer_tls_files", [crl], partial(read_revoked, "--peer-crl-file", crl), log)
             self._contexts = Renewed("peer_tls_files", paths, self._load, log)
         except TlsFileError as error:
             raise TransportError(str(error)) from error
@@ -46,10 +50,9 @@ class Certificates:
     def refusal(self, certificate: Mapping[str, Any]) -> str:
         """Why a verified certificate is refused, or "" if it is accepted."""
         allowed = _listed(self.files.allowed_cn), _listed(self.files.allowed_hostname)
-        return refusal("peer", certificate, self._contexts.get()[2], *allowed)
+        return refusal("peer", certificate, self._revoked.get(), *allowed)
 
-    def _load(self) -> tuple[ssl.SSLContext, ssl.SSLContext, frozenset[int]]:
-        revoked = read_revoked("--peer-crl-file", self.files.crl_file)
+    def _load(self) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         pair, dialing_pair = _pairs(self.files)
         serving = _context(ssl.PROTOCOL_TLS_SERVER, self.files, pair)
         serving.verify_mode = ssl.CERT_REQUIRED if self.demands else ssl.CERT_NONE
@@ -61,7 +64,7 @@ class Certificates:
             dialing.verify_mode = ssl.CERT_NONE
         warn_if_outside_validity("--peer-cert-file", self.files.cert_file, self._log)
         warn_if_outside_validity("--peer-client-cert-file", self.files.client_cert_file, self._log)
-        return serving, dialing, revoked
+        return serving, dialing
 
 
 #: The prefix of the two flags `--<prefix>cert-file` and `--<prefix>key-file`, and their files.

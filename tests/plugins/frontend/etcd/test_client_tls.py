@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 import trustme
 from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from tests.plugins.transport.certificates import NamesakeAuthority, write_authority, write_pair
@@ -328,3 +329,30 @@ def test_a_mutual_handshake_ends_with_a_session_ticket(authority, files):
     side = shake_hands(port(files).layer(), client(authority, authority.issue_cert("client.example")))
     side.read()
     assert side._object.session.has_ticket
+
+
+def write_revoked(path: Path, authority: trustme.CA, *serials: int) -> None:
+    now = datetime.now(UTC)
+    entries = [x509.RevokedCertificateBuilder(serial, now).build() for serial in serials]
+    builder = x509.CertificateRevocationListBuilder(authority._certificate.subject, now, now, [], entries)
+    path.write_bytes(builder.sign(authority._private_key, hashes.SHA256()).public_bytes(serialization.Encoding.DER))
+
+
+@pytest.mark.parametrize("side", ["client", "peer"])
+def test_a_revocation_applies_to_a_begun_handshake_while_the_key_is_unusable(side, authority, files, tmp_path):
+    write_revoked(crl := tmp_path / "crl", authority)
+    peer_files = PeerTlsFiles(files.cert_file, files.key_file, trusted_ca_file=files.trusted_ca_file, crl_file=str(crl))
+    peers = Certificates(peer_files, listens=True, log=Log())
+    server = port(files, client_crl_file=str(crl)).layer()
+    shake_hands(server, client(authority, authority.issue_cert("ann.example")))
+    os.unlink(files.key_file)
+    write_revoked(crl, authority, int(server.certificate["serialNumber"], 16))
+    assert "revoked" in (server.refusal() if side == "client" else peers.refusal(server.certificate))
+
+
+def test_a_removed_authority_is_refused_while_the_revocation_list_is_missing(authority, files, tmp_path):
+    write_revoked(crl := tmp_path / "crl", authority)
+    tls = port(files, client_crl_file=str(crl))
+    crl.unlink()
+    Path(files.trusted_ca_file).write_bytes(NamesakeAuthority().pem)
+    assert "not verified" in logged_failure(tls, client(authority, authority.issue_cert("ann.example")))
