@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 import ssl
+import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -56,19 +57,25 @@ class TlsRules:
 class ClientPipe(TlsPipe):
     """The TLS of one client's connection."""
 
-    __slots__ = ("_revoked", "_rules")
+    __slots__ = ("_context", "_revoked", "_rules")
 
-    def __init__(self, context: ssl.SSLContext, rules: TlsRules, revoked: Renewed[frozenset[int]]) -> None:
+    def __init__(self, context: Renewed[ssl.SSLContext], rules: TlsRules, revoked: Renewed[frozenset[int]]) -> None:
         """`revoked` are the serial numbers of revoked certificates."""
-        super().__init__(context)
+        super().__init__(context.get())
+        self._context = context
         self._rules = rules
         self._revoked = revoked
 
     def refusal(self) -> str:
         """Why the client is refused after the handshake, or "" if it is accepted."""
-        rules = self._rules
+        rules, certificate = self._rules, self.certificate
+        is_unverified = certificate and self._object.session_reused  # OpenSSL checks dates only in a full handshake
+        if is_unverified and time.time() > ssl.cert_time_to_seconds(certificate["notAfter"]):
+            # A new context accepts no earlier session, so the client's next handshake can present a renewed certificate.
+            self._context.invalidate()
+            return "it resumed a session whose certificate has expired"
         allowed = rules.client_cert_allowed_cn or None, rules.client_cert_allowed_hostname or None
-        return refusal("client", self.certificate, self._revoked.get(), *allowed)
+        return refusal("client", certificate, self._revoked.get(), *allowed)
 
 
 def describe_tls_error(failure: ssl.SSLError) -> str:
@@ -92,7 +99,7 @@ class ClientTls:
         self._context = Renewed("client_tls_files", paths, partial(_make, files, rules, protocols, log), log)
 
     def layer(self) -> ClientPipe:
-        return ClientPipe(self._context.get(), self._rules, self._revoked)
+        return ClientPipe(self._context, self._rules, self._revoked)
 
 
 def _make(files: TlsFiles, rules: TlsRules, protocols: list[str], log: Logger) -> ssl.SSLContext:

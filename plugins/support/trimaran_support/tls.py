@@ -47,7 +47,7 @@ class Renewed(Generic[T]):
         self._files = files
         self._make = make
         self._log = log
-        self._stamp = self._stamp_now()
+        self._stamp: _Stamp | None = self._stamp_now()
         self._made = make()
         self._failure = ""
         self._retry_at = 0.0
@@ -58,6 +58,10 @@ class Renewed(Generic[T]):
             self._stamp = stamp
             self._reload()
         return self._made
+
+    def invalidate(self) -> None:
+        """The next `get` makes the object again."""
+        self._stamp = None
 
     def _reload(self) -> None:
         try:

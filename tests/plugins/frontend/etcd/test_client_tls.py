@@ -62,9 +62,11 @@ def client(authority: trustme.CA, certificate: trustme.LeafCert) -> ssl.SSLConte
     return context
 
 
-def shake_hands(server: ClientPipe, context: ssl.SSLContext) -> TlsPipe:
+def shake_hands(server: ClientPipe, context: ssl.SSLContext, session: ssl.SSLSession | None = None) -> TlsPipe:
     """Do the handshake as a client. Raises the server's error."""
     side = TlsPipe(context, "server.example")
+    if session is not None:
+        side._object.session = session
     while not server.ready:
         side.shake_hands()
         server.feed(side.take_output())
@@ -356,3 +358,20 @@ def test_a_removed_authority_is_refused_while_the_revocation_list_is_missing(aut
     crl.unlink()
     Path(files.trusted_ca_file).write_bytes(NamesakeAuthority().pem)
     assert "not verified" in logged_failure(tls, client(authority, authority.issue_cert("ann.example")))
+
+
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+def test_a_session_cannot_be_resumed_after_its_certificate_has_expired(version, authority, files, monkeypatch):
+    tls, context = port(files), client(authority, authority.issue_cert("ann.example"))
+    context.maximum_version = version
+    first = shake_hands(tls.layer(), context)
+    first.read()
+    session = first._object.session
+    assert shake_hands(server := tls.layer(), context, session)._object.session_reused
+    assert server.refusal() == ""
+
+    shake_hands(server := tls.layer(), context, session)
+    with monkeypatch.context() as patch:
+        patch.setattr("time.time", lambda: ssl.cert_time_to_seconds(server.certificate["notAfter"]) + 1)
+        assert "expired" in server.refusal()
+    assert not shake_hands(tls.layer(), context, session)._object.session_reused
