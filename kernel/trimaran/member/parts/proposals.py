@@ -59,6 +59,9 @@ class Source(Protocol):
     @property
     def is_abandoned(self) -> bool: ...
 
+    @property
+    def is_outdated(self) -> bool: ...
+
 
 class _Queued:
     def __init__(self, kind: Kind, body: bytes, done: Done, who: Who, source: Source, cost: int) -> None:
@@ -145,6 +148,8 @@ class Proposals:
                 queued = self._dequeue(window)
                 if queued.source.is_abandoned:
                     queued.done(ApplyResult(self._member.store.revision, b"", errors.ContextCanceled()))
+                elif queued.source.is_outdated:
+                    queued.done(ApplyResult(self._member.store.revision, b"", errors.AuthOldRevision()))
                 else:
                     self._propose(queued.kind, queued.body, queued.done, queued.who, queued.cost, window)
 

@@ -29,7 +29,6 @@ from trimaran.member.pipeline.report import CallReport
 from trimaran.mvcc.txn import WriteTxn
 from trimaran.state.auth import MEMBER, NOBODY, Who
 from trimaran.state.entry import Kind
-from trimaran.state.lease_condition import LeaseKeysChanged
 from trimaran.state.machine import ApplyResult
 
 _DENIAL_CODES: Final = (StatusCode.PERMISSION_DENIED, StatusCode.UNAUTHENTICATED)
@@ -77,7 +76,7 @@ class ServedCall:
         self.record: CallRecord | None = None
         #: The kind and the start of the entry that wraps a proposal, so that it is applied only under a condition.
         self.wrap: Callable[[Kind], tuple[Kind, bytes]] | None = None
-        #: Called if that condition fails.
+        #: Called if that condition fails, or if permissions change while the proposal is queued.
         self.retry: Callable[[], None] | None = None
         #: Called once when the call ends in any way, if it has a record or follows its client.
         self.on_end: Callable[[], None] | None = None
@@ -120,6 +119,11 @@ class ServedCall:
     def is_abandoned(self) -> bool:
         """Whether the caller has gone, even if the call is shielded."""
         return self.outer.cancelled
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether permissions have changed since authorizers allowed it. Apply checks only the stored roles."""
+        return self.access.enforces and self._generation != self.access.callers.generation
 
     @property
     def wants_leader(self) -> bool:
@@ -252,7 +256,7 @@ class ServedCall:
             if self.record is not None:
                 self.record.written = result.written
             self.reply(self.member.header(result.revision) + result.body)
-        elif self.retry is not None and isinstance(error, LeaseKeysChanged):
+        elif self.retry is not None and isinstance(error, errors.AuthOldRevision):  # includes LeaseKeysChanged
             self.retry()
         else:
             self.fail(error)

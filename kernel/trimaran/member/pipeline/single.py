@@ -31,7 +31,7 @@ class SingleRequest(Incoming):
         self.call, self.request = call, call.request
         self._handle = handle
         self._asks_plugins = asks_plugins
-        #: Until when the request is authorized again if the keys of its leases change; 0 before that has happened.
+        #: Until when the request is authorized again if permissions or the keys of its leases change; 0 at first.
         self._retry_until = 0.0
 
     def describe(self) -> Needs:
@@ -120,9 +120,10 @@ class SingleRequest(Incoming):
             call.fail(error)
         if is_resumed:
             call.timer.pause(call)
-        return None if call.wrap is None or call.ended else self._until_condition_fails
+        may_retry = call.wrap is not None or (call.access.enforces and call.member.proposals.queued > 0)
+        return self._until_retry if may_retry and not call.ended else None
 
-    def _until_condition_fails(self, resume: Resume) -> None:
+    def _until_retry(self, resume: Resume) -> None:
         """Entries are applied only after the handler has returned. If the call ends instead, it drops this wait."""
         self.call.retry = partial(self._retry, resume)
 

@@ -83,7 +83,7 @@ class Stages:
         if not is_exempt and (unrecorded := _observers_refusal(call, needs)) is not None:
             return incoming.refuse(Stage.REQUIRE_OBSERVERS, unrecorded)
 
-        while True:  # more than once only if a write was not applied, because the keys of its leases had changed
+        while True:  # more than once only if a write was not applied, because permissions or its leases' keys changed
             ruling = yield from authorize(call.access, incoming.query(needs))
             if call.ended:
                 return None
@@ -100,10 +100,10 @@ class Stages:
                 if rejection is not None:
                     return incoming.refuse(Stage.ADMIT, rejection, admission.plugin)
 
-            lease_keys_changed = incoming.handle(ruling)
-            if lease_keys_changed is None:
+            retry = incoming.handle(ruling)
+            if retry is None:
                 return None
-            yield lease_keys_changed
+            yield retry
 
 
 def can_skip_stages(call: ServedCall) -> bool:

@@ -110,6 +110,28 @@ def test_only_what_the_stored_roles_allowed_is_checked_again_at_apply(guarded):
     assert [(each.user, each.auth_revision == MEMBER.revision) for each in logged] == [(b"writer", False), (b"", True)]
 
 
+@pytest.mark.parametrize("change", ["role", "rule"])
+def test_queued_write_is_authorized_again_after_permissions_have_changed(guarded, change):
+    guarded.enable()
+    plain, keys, admitted = guarded.plain, {b"p/kept", b"p/lost"}, []
+    check = AdmissionCheck(admitted.append, inline=True)
+    port = install(plain, lambda _, action: allow() if action.key in keys else None, "rbac", checks=[check])
+    writer, root = guarded.metadata("writer"), guarded.metadata("root")
+    request = puts(b"p/lost", b"k")
+    request.success[0].request_put.value = value = bytes(1_200_000)
+    kept = [plain.start(PUT, pb.PutRequest(key=b"p/kept", value=value), writer) for _ in range(3)]
+    lost = plain.start(KV + "Txn", request, writer)
+    assert plain.member.proposals.queued == 2
+    if change == "role":
+        plain.start(AUTH + "UserRevokeRole", pb.AuthUserRevokeRoleRequest(name="writer", role="write"), root)
+    else:
+        keys.remove(b"p/lost")
+        plain.pipeline.access.chain.rules_changed()
+    plain.settle()
+    assert [call.status for call in (*kept, lost)] == [OK, OK, OK, DENIED]
+    assert sum(each.rpc == PUT for each in admitted) == sum(each.request.rpc == PUT for each in port.events) == 3
+
+
 def test_users_sign_in_without_auth_enable_if_another_authorizer_is_configured(guarded):
     install(guarded.plain, lambda principal, _: allow() if principal.name == "idle" else None)
     token = guarded.ask("Authenticate", pb.AuthenticateRequest(name="idle", password="idle")).token
