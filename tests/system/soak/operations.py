@@ -7,7 +7,7 @@ import hashlib
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
 import grpc
 
@@ -144,6 +144,41 @@ def stall_leader(load, chance):
     cluster.resume(name)
     eventually("a revocation", lambda: client.time_to_live(lease).TTL < 0 or client.revoke(lease))
     cluster.wait_healthy(name, SLOW_S)
+
+
+def reuse_lease_id(load, chance):
+    """A lease expires while all disks hang, and a client grants its ID again."""
+    cluster = load.cluster
+    if cluster.database is not None:
+        return
+    client = cluster.client(chance.choice(load.targets))
+    again = pb.LeaseGrantRequest(ID=eventually("a lease", lambda: client.grant(2)).ID, TTL=600)
+    with ThreadPoolExecutor(1) as pool, ExitStack() as disks:
+        for name in load.targets:
+            disks.enter_context(hanging(cluster, name))
+        time.sleep(chance.uniform(2, 3))
+        grant = pool.submit(client.call, "Lease/LeaseGrant", again, pb.LeaseGrantResponse, SLOW_S)
+        time.sleep(chance.uniform(2, 4))
+    load.progress(20)
+    if not isinstance(grant.exception(), grpc.RpcError):  # the first lease may still have existed
+        assert eventually("its TTL", lambda: client.time_to_live(grant.result().ID)).grantedTTL == 600
+    for name in load.targets:
+        cluster.wait_healthy(name, SLOW_S)
+
+
+def list_within_writes(load, chance):
+    """Transactions that go through the log, but change nothing, list the ballast at an older revision."""
+    client = load.cluster.client(chance.choice(load.targets))
+    limit, times = chance.choice((1, BALLAST_KEYS)), chance.randint(1, 20)
+
+    def listed():
+        revision = client.range(b"none").header.revision
+        keys = pb.RangeRequest(key=BALLAST, range_end=BALLAST_END, limit=limit, revision=revision, keys_only=True)
+        unused = pb.RequestOp(request_put=pb.PutRequest(key=b"unused"))
+        request = pb.TxnRequest(success=[pb.RequestOp(request_range=keys)] * times, failure=[unused])
+        return [each.response_range for each in client.call("KV/Txn", request, pb.TxnResponse, SLOW_S).responses]
+
+    assert [(each.count, len(each.kvs)) for each in eventually("a write", listed)] == [(BALLAST_KEYS, limit)] * times
 
 
 def disturb_database(load, chance):
@@ -290,4 +325,6 @@ OPERATIONS = (
     rotate_key,
     diagnose,
     stall_leader,
+    reuse_lease_id,
+    list_within_writes,
 )
