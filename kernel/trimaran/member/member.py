@@ -156,6 +156,8 @@ class Member(MemberCore):
         #: The cluster version in the state store, and, oldest first, those in the batches that are not committed yet.
         self.saved_version = machine.version.current
         self._versions_taken: deque[Version] = deque()
+        #: Whether a shared log may still need this build, although a downgrade has lowered the cluster version.
+        self.is_log_newer: Callable[[], bool] = lambda: False
         self._batches_taken = 0
         #: Number of batches that the state store has committed; see `save_mark`.
         self.batches_saved = 0
@@ -498,6 +500,11 @@ class Member(MemberCore):
         if self._versions_taken:
             self.saved_version = self._versions_taken.popleft()
         self.store.committed(batch)
+
+    @property
+    def storage_version(self) -> Version:
+        """The version that a build needs to start from this member's data."""
+        return self.machine.version.own if self.is_log_newer() else self.saved_version
 
     @property
     def save_mark(self) -> int:

@@ -211,7 +211,7 @@ class Node(Failures):
         return {
             "etcdserver": self.pipeline.api_version,
             "etcdcluster": str(member.machine.version.current),
-            "storage": str(member.saved_version),
+            "storage": str(member.storage_version),
         }
 
     def raft_status(self) -> Mapping[str, Any]:

@@ -130,7 +130,7 @@ class MaintenanceService:
             raftAppliedIndex=member.machine.applied_index,
             raftTerm=order.term,
             isLearner=any(each.id == member.id and each.is_learner for each in member.machine.members.all()),
-            storageVersion=str(self._member.saved_version),
+            storageVersion=str(self._member.storage_version),
             dbSizeQuota=member.config.quota_bytes,
             downgradeInfo=_downgrade_info(member.machine.version.target),
             errors=self._errors(),

@@ -26,6 +26,7 @@ from trimaran.state.machine import ApplyResult
 from trimaran.state.membership import Membership
 from trimaran_shared_log.cache import StateCache
 from trimaran_shared_log.core import SharedOrder
+from trimaran_shared_log.downgrade import DowngradeSnapshot
 from trimaran_shared_log.snapshot import LoadedSnapshot
 
 #: A member leaves the list after this many calls of `attend` in a row did not name it.
@@ -69,6 +70,7 @@ class SharedExchange:
         # Defragment requests that wait for the next snapshot, and those that wait for the current one.
         self._rewrites: list[Callable[[Exception | None], None]] = []
         self._rewriting: list[Callable[[Exception | None], None]] = []
+        DowngradeSnapshot(self._member, self._rewrite).start()
         if store_work.wrappers.formats:
             store_work.defragment = self._rewrite if cache is None else self._rewrite_with_cache
         order.is_backlogged = self._is_backlogged
