@@ -74,6 +74,14 @@ class Catalog:
         """They replace the present ones."""
         return self if findings == self.findings else Catalog(self.folder, self.files, self.head, findings, self._now)
 
+    def without_expired(self) -> Catalog:
+        """Drops the files that were deleted since the listing, if a remaining snapshot replaces them. Blocks."""
+        remaining = set(_parsed(listing(self.folder)))
+        base = next((each for each in self.snapshots if each in remaining), None)
+        expired = set(self.replaced_by(base) if base else ()) - remaining
+        files = [file for file in self.files if file not in expired]
+        return Catalog(self.folder, files, self.head, self.findings, self._now)
+
     def point_before(self, file: ArchiveFile) -> Point:
         """The last archived point before the file's entries; zeros if there is none."""
         at = bisect_left(self._points, file.first_index, key=lambda point: point.index)

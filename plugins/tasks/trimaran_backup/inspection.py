@@ -102,7 +102,9 @@ class Inspector:
         with closing(self.map(self.verify, self.catalog.files)) as results:
             for done, _ in enumerate(results, 1):
                 progress(done)
-        return self.updated()
+        if self.updated().problems:
+            self.catalog = self.catalog.without_expired()
+        return self.catalog
 
     def map(self, read: Callable[[ArchiveFile], T], files: Iterable[ArchiveFile]) -> Generator[T, None, None]:
         """The results in order, with a few files read ahead."""

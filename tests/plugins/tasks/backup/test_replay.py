@@ -339,3 +339,18 @@ def test_expiry_keeps_every_later_point_at_each_step_of_its_deletions(tmp_path, 
             assert left.start.index <= base.end.index < left.end.index == len(made.entries)
     assert deleted > 10
     assert len(list(made.path.iterdir())) == 4  # the last snapshot, two files of changes, and the head
+
+
+def test_verify_does_not_report_files_that_expire_meanwhile(tmp_path):
+    made = Made(tmp_path)
+    made.rounds(2)
+    made.snapshot()
+    needed, _ = made.rounds(2)
+    first, second = inspector(tmp_path), inspector(tmp_path)
+    for file in first.catalog.replaced_by(first.catalog.snapshots[-1]):
+        made.folder.delete(str(file))
+    verified = first.verify_all()
+    assert not verified.problems
+    assert [(each.start.revision, each.end.revision) for each in verified.ranges] == [(3, 5)]
+    needed.unlink()
+    assert [str(file) for file in second.verify_all().problems] == [needed.name]
