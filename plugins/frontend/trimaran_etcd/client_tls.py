@@ -16,7 +16,7 @@ from typing import Final
 
 from trimaran.hooks.frontend import TlsFiles
 from trimaran.hooks.log import Logger
-from trimaran_support.tls import Renewed, describe_verification, read_revoked, refusal, warn_if_outside_validity
+from trimaran_support.tls import Renewed, Revocations, describe_verification, refusal, warn_if_outside_validity
 from trimaran_support.tls_files import TlsFileError, TlsPipe, make_context
 
 VERSIONS: Final = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
@@ -59,8 +59,7 @@ class ClientPipe(TlsPipe):
 
     __slots__ = ("_context", "_revoked", "_rules")
 
-    def __init__(self, context: Renewed[ssl.SSLContext], rules: TlsRules, revoked: Renewed[frozenset[int]]) -> None:
-        """`revoked` are the serial numbers of revoked certificates."""
+    def __init__(self, context: Renewed[ssl.SSLContext], rules: TlsRules, revoked: Revocations) -> None:
         super().__init__(context.get())
         self._context = context
         self._rules = rules
@@ -69,13 +68,14 @@ class ClientPipe(TlsPipe):
     def refusal(self) -> str:
         """Why the client is refused after the handshake, or "" if it is accepted."""
         rules, certificate = self._rules, self.certificate
-        is_unverified = certificate and self._object.session_reused  # OpenSSL checks dates only in a full handshake
-        if is_unverified and time.time() > ssl.cert_time_to_seconds(certificate["notAfter"]):
-            # A new context accepts no earlier session, so the client's next handshake can present a renewed certificate.
-            self._context.invalidate()
-            return "it resumed a session whose certificate has expired"
+        reason = self._revoked.refusal(self)
+        if certificate and self._object.session_reused:
+            if time.time() > ssl.cert_time_to_seconds(certificate["notAfter"]):  # only a full handshake checks dates
+                reason = "it resumed a session whose certificate has expired"
+            if reason:  # a new context accepts no earlier session, so the client can present a new certificate
+                self._context.invalidate()
         allowed = rules.client_cert_allowed_cn or None, rules.client_cert_allowed_hostname or None
-        return refusal("client", certificate, self._revoked.get(), *allowed)
+        return reason or refusal("client", certificate, (), *allowed)
 
 
 def describe_tls_error(failure: ssl.SSLError) -> str:
@@ -92,9 +92,7 @@ class ClientTls:
 
     def __init__(self, files: TlsFiles, rules: TlsRules, protocols: list[str], log: Logger) -> None:
         self._rules = rules
-        # Loaded separately, so that an unusable certificate does not delay a revocation.
-        crl = rules.client_crl_file
-        self._revoked = Renewed("client_tls_files", [crl], partial(read_revoked, "--client-crl-file", crl), log)
+        self._revoked = Revocations("client", rules.client_crl_file, log)
         paths = (files.cert_file, files.key_file, files.trusted_ca_file)
         self._context = Renewed("client_tls_files", paths, partial(_make, files, rules, protocols, log), log)
 

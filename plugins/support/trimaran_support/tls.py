@@ -18,13 +18,16 @@ from typing import Any, Generic, TypeVar
 from trimaran.hooks.log import Logger
 from trimaran_support.certificate_names import names_of
 from trimaran_support.tls_files import TlsFileError as TlsFileError
+from trimaran_support.tls_files import TlsPipe, load_certificate, read_file
 from trimaran_support.tls_files import load_authorities as load_authorities
-from trimaran_support.tls_files import load_certificate, read_file
 
 T = TypeVar("T")
 
 #: Identity, size and times of each file. If it differs, a file's content, owner or mode has changed.
 _Stamp = tuple[tuple[int, ...] | None, ...]
+#: Identifies a certificate: the values in its issuer's name, and its serial number.
+_Issued = tuple[frozenset[str], int]
+_CHAINS_MAX = 20_000
 #: The interval between attempts to load unchanged files that could not be used. An attempt takes milliseconds.
 _RETRY_S = 1.0
 #: OpenSSL's X509_V_ERR_CERT_SIGNATURE_FAILURE and X509_V_ERR_INVALID_PURPOSE. Both occur for some certificates that Go
@@ -118,6 +121,10 @@ def read_revoked(flag: str, path: str) -> frozenset[int]:
 
     As in etcd, a list past its update time is still used; OpenSSL would refuse all certificates.
     """
+    return frozenset(serial for _, serial in _read_revoked(flag, path))
+
+
+def _read_revoked(flag: str, path: str) -> frozenset[_Issued]:
     if not path:
         return frozenset()
     from cryptography import x509
@@ -132,7 +139,46 @@ def read_revoked(flag: str, path: str) -> frozenset[int]:
         raise TlsFileError(f"{flag} {path} cannot be read as PEM or DER: {error}") from error
     if not lists:
         raise TlsFileError(f"{flag} {path} has no revocation list (X509 CRL)")
-    return frozenset(each.serial_number for revoked in lists for each in revoked)
+    issuers = [frozenset(str(each.value) for each in revoked.issuer) for revoked in lists]
+    return frozenset(
+        (issuer, each.serial_number) for issuer, revoked in zip(issuers, lists, strict=True) for each in revoked
+    )
+
+
+def _issued(certificate: Mapping[str, Any]) -> _Issued:
+    return frozenset(value for name in certificate["issuer"] for _, value in name), int(certificate["serialNumber"], 16)
+
+
+class Revocations:
+    """The list in `--<side>-crl-file`, which is reloaded even while the other TLS files are unusable. Raises TlsFileError."""
+
+    def __init__(self, side: str, path: str, log: Logger) -> None:
+        self._flag, self._path = f"--{side}-crl-file", path
+        self._list = Renewed(f"{side}_tls_files", [path], self._read, log)
+        #: The CAs of recent certificates, least recent first, because a resumed session has no chain.
+        self._chains: dict[_Issued, list[_Issued]] = {}
+
+    def _read(self) -> tuple[frozenset[_Issued], frozenset[int]]:
+        revoked = _read_revoked(self._flag, self._path)
+        return revoked, frozenset(serial for _, serial in revoked)
+
+    def refusal(self, pipe: TlsPipe) -> str:
+        """Why the other side is refused after its handshake, or "" if it is accepted."""
+        if not self._path or not (certificate := pipe.certificate):
+            return ""
+        revoked, serials = self._list.get()
+        if is_revoked(certificate, serials):
+            return f"its certificate is revoked by {self._flag}"
+        own, authorities = _issued(certificate), pipe.authorities
+        known = self._chains.pop(own, None)
+        chain = known if authorities is None else list(map(_issued, authorities))
+        if chain is None:
+            return "it resumed a session whose CAs are no longer known"
+        self._chains[own] = chain
+        if len(self._chains) > _CHAINS_MAX:
+            del self._chains[next(iter(self._chains))]
+        # The issuer must match too: a CA often has the same serial number as the first certificate that it issues.
+        return "" if revoked.isdisjoint(chain) else f"a CA of its certificate is revoked by {self._flag}"
 
 
 def is_revoked(certificate: Mapping[str, Any], revoked: Container[int]) -> bool:

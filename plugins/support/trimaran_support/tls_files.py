@@ -106,6 +106,15 @@ class TlsPipe:
         return self._object.getpeercert() or {}
 
     @property
+    def authorities(self) -> list[Mapping[str, Any]] | None:
+        """The certificates of the CAs that verified the peer's; None if the session was resumed."""
+        if self._object.session_reused:
+            return None
+        # The public method needs Python 3.13, and does not decode them.
+        chain = self._object._sslobj.get_verified_chain()  # type: ignore[attr-defined]
+        return [each.get_info() for each in chain or ()][1:]
+
+    @property
     def protocol(self) -> str | None:
         """The protocol selected by ALPN."""
         return self._object.selected_alpn_protocol()

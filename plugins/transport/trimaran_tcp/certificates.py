@@ -8,14 +8,11 @@ Source: etcd's --peer-* flags, whose names the errors use.
 from __future__ import annotations
 
 import ssl
-from collections.abc import Mapping
-from functools import partial
-from typing import Any
 
 from trimaran.hooks.log import Logger
 from trimaran.hooks.transport import PeerTlsFiles, TransportError
-from trimaran_support.tls import Renewed, read_revoked, refusal, warn_if_outside_validity
-from trimaran_support.tls_files import TlsFileError, make_context
+from trimaran_support.tls import Renewed, Revocations, refusal, warn_if_outside_validity
+from trimaran_support.tls_files import TlsFileError, TlsPipe, make_context
 
 
 class Certificates:
@@ -33,10 +30,8 @@ class Certificates:
         self.demands = files.client_cert_auth or bool(files.trusted_ca_file)
         pair, dialing_pair = _pairs(files)
         paths = (*pair[1:], *dialing_pair[1:], files.trusted_ca_file)
-        crl = files.crl_file
         try:
-            # Loaded separately, so that an unusable certificate does not delay a revocation.
-            self._revoked = Renewed("peer_tls_files", [crl], partial(read_revoked, "--peer-crl-file", crl), log)
+            self._revoked = Revocations("peer", files.crl_file, log)
             self._contexts = Renewed("peer_tls_files", paths, self._load, log)
         except TlsFileError as error:
             raise TransportError(str(error)) from error
@@ -47,10 +42,10 @@ class Certificates:
     def dialing(self) -> ssl.SSLContext:
         return self._contexts.get()[1]
 
-    def refusal(self, certificate: Mapping[str, Any]) -> str:
+    def refusal(self, pipe: TlsPipe) -> str:
         """Why a verified certificate is refused, or "" if it is accepted."""
         allowed = _listed(self.files.allowed_cn), _listed(self.files.allowed_hostname)
-        return refusal("peer", certificate, self._revoked.get(), *allowed)
+        return self._revoked.refusal(pipe) or refusal("peer", pipe.certificate, (), *allowed)
 
     def _load(self) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         pair, dialing_pair = _pairs(self.files)

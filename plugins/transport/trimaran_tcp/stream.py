@@ -26,16 +26,16 @@ class TlsStream(trio.abc.Stream):
     def __init__(self, stream: trio.SocketStream, context: ssl.SSLContext, server_name: str | None = None) -> None:
         """With a server name this is the dialing side, which verifies that name."""
         self.carrier = stream
-        self._pipe = TlsPipe(context, server_name)
+        self.pipe = TlsPipe(context, server_name)
 
     @property
     def certificate(self) -> Mapping[str, Any]:
         """The other side's verified certificate; empty if none was required."""
-        return self._pipe.certificate
+        return self.pipe.certificate
 
     async def shake_hands(self) -> None:
         """Raises ssl.SSLError after sending the corresponding alert."""
-        pipe = self._pipe
+        pipe = self.pipe
         while True:
             pipe.shake_hands()
             if pipe.failure is not None:
@@ -49,7 +49,7 @@ class TlsStream(trio.abc.Stream):
 
     def seal(self, data: bytes | bytearray | memoryview) -> bytes:
         try:
-            return self._pipe.send(data)
+            return self.pipe.send(data)
         except ssl.SSLError as error:
             raise trio.BrokenResourceError from error
 
@@ -60,7 +60,7 @@ class TlsStream(trio.abc.Stream):
         await self.carrier.wait_send_all_might_not_block()
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:  # noqa: ARG002 - returns all available data
-        pipe = self._pipe
+        pipe = self.pipe
         while not (data := pipe.read()) and not pipe.closed:
             if pipe.failure is not None:
                 raise trio.BrokenResourceError from pipe.failure
@@ -69,12 +69,12 @@ class TlsStream(trio.abc.Stream):
 
     async def aclose(self) -> None:
         try:
-            self._pipe.close()
+            self.pipe.close()
             await self._flush()
         finally:
             await trio.aclose_forcefully(self.carrier)
 
     async def _flush(self) -> None:
-        data = self._pipe.take_output()
+        data = self.pipe.take_output()
         if data:
             await self.carrier.send_all(data)

@@ -103,7 +103,7 @@ async def _accepted(
 
 def _checked(certificates: Certificates, stream: TlsStream, remote: str) -> Names:
     """The names in the other side's certificate. Raises LinkError if it is revoked or not allowed."""
-    if reason := certificates.refusal(stream.certificate):
+    if reason := certificates.refusal(stream.pipe):
         raise LinkError(f"{remote}: {reason}")
     return names_of(stream.certificate)
 

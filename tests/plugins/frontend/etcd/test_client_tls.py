@@ -268,7 +268,7 @@ def test_the_last_common_name_identifies_clients_and_peers(authority: trustme.CA
     assert "common name 'guest'" in server.refusal()
     for allowed, refused in (("root", True), ("guest", False)):
         peer_files = PeerTlsFiles(files.cert_file, files.key_file, files.trusted_ca_file, allowed_cn=allowed)
-        assert bool(Certificates(peer_files, listens=True, log=Log()).refusal(server.certificate)) == refused
+        assert bool(Certificates(peer_files, listens=True, log=Log()).refusal(server)) == refused
 
 
 def test_the_reason_for_refusing_a_certificate_is_reported(authority: trustme.CA, files: TlsFiles) -> None:
@@ -349,7 +349,7 @@ def test_a_revocation_applies_to_a_begun_handshake_while_the_key_is_unusable(sid
     shake_hands(server, client(authority, authority.issue_cert("ann.example")))
     os.unlink(files.key_file)
     write_revoked(crl, authority, int(server.certificate["serialNumber"], 16))
-    assert "revoked" in (server.refusal() if side == "client" else peers.refusal(server.certificate))
+    assert "revoked" in (server.refusal() if side == "client" else peers.refusal(server))
 
 
 def test_a_removed_authority_is_refused_while_the_revocation_list_is_missing(authority, files, tmp_path):
@@ -375,3 +375,23 @@ def test_a_session_cannot_be_resumed_after_its_certificate_has_expired(version, 
         patch.setattr("time.time", lambda: ssl.cert_time_to_seconds(server.certificate["notAfter"]) + 1)
         assert "expired" in server.refusal()
     assert not shake_hands(tls.layer(), context, session)._object.session_reused
+
+
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+def test_revoking_an_intermediate_ca_refuses_its_certificates_and_their_sessions(version, authority, files, tmp_path):
+    intermediate = authority.create_child_ca()
+    serial = x509.load_pem_x509_certificate(intermediate.cert_pem.bytes()).serial_number
+    write_revoked(crl := tmp_path / "crl", intermediate, serial)  # another certificate with the same number
+    tls, context = port(files, client_crl_file=str(crl)), client(authority, intermediate.issue_cert("ann.example"))
+    context.maximum_version = version
+    first = shake_hands(full := tls.layer(), context)
+    first.read()
+    assert shake_hands(resumed := tls.layer(), context, first._object.session)._object.session_reused
+    peer_files = PeerTlsFiles(files.cert_file, files.key_file, files.trusted_ca_file, crl_file=str(crl))
+    peers = Certificates(peer_files, listens=True, log=Log())
+    assert "no longer known" in peers.refusal(resumed)
+    assert (full.refusal(), resumed.refusal(), peers.refusal(full)) == ("", "", "")
+
+    write_revoked(crl, authority, serial)
+    assert all("a CA of its" in reason for reason in (resumed.refusal(), full.refusal(), peers.refusal(full)))
+    assert refusal(tls, client(authority, authority.issue_cert("bob.example"))) == ""
