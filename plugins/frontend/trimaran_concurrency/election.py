@@ -34,7 +34,7 @@ def campaign(call: ServiceCall, request: pb.CampaignRequest) -> Waiting[pb.Campa
         if not own.kvs or own.kvs[0].create_revision != own_revision:
             raise errors.SessionExpired()
     except BaseException:
-        call.clean_up(_resignation(key, own_revision))
+        call.clean_up(waiting.deletion(key, own_revision))
         raise
     elected = pb.LeaderKey(name=request.name, key=key, rev=own_revision, lease=lease_id)
     return pb.CampaignResponse(header=call.header(response.header.revision), leader=elected)
@@ -58,7 +58,7 @@ def leader(call: ServiceCall, request: pb.LeaderRequest) -> Waiting[pb.LeaderRes
 def resign(call: ServiceCall, request: pb.ResignRequest) -> Waiting[pb.ResignResponse]:
     if not request.HasField("leader"):
         raise errors.MissingLeaderKey()
-    response = yield from call.request(_resignation(request.leader.key, request.leader.rev))
+    response = yield from call.request(waiting.deletion(request.leader.key, request.leader.rev))
     return pb.ResignResponse(header=response.header)
 
 
@@ -82,8 +82,3 @@ def _proclaim(call: ServiceCall, key: bytes, created: int, value: bytes, lease_i
     if not response.succeeded:
         raise errors.ElectionNotLeader()
     return response.header
-
-
-def _resignation(key: bytes, created: int) -> pb.TxnRequest:
-    delete = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=key))
-    return pb.TxnRequest(compare=[waiting.created_at(key, created)], success=[delete])

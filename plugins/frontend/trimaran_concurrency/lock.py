@@ -24,11 +24,11 @@ def lock(call: ServiceCall, request: pb.LockRequest) -> Waiting[pb.LockResponse]
         try:
             yield from waiting.wait_for_predecessors(call, prefix, own_revision)
         except BaseException:  # The caller has gone, or the wait failed: its key must not block the clients behind it.
-            call.clean_up(pb.DeleteRangeRequest(key=key))
+            call.clean_up(waiting.deletion(key, own_revision))
             raise
-        # The lease may have expired during the wait. Then the lock was not acquired.
+        # During the wait, the lease may have expired, or the key may have been created again at the back of the queue.
         found = yield from call.request(pb.RangeRequest(key=key))
-        if not found.kvs:
+        if not found.kvs or found.kvs[0].create_revision != own_revision:
             raise errors.SessionExpired()
         revision = found.header.revision
     return pb.LockResponse(header=call.header(revision), key=key)

@@ -46,6 +46,12 @@ def create_or_get(key: bytes, value: bytes, lease_id: int, *then: pb.RequestOp) 
     return pb.TxnRequest(compare=[is_absent(key)], success=[put_op(key, value, lease_id), *then], failure=[get, *then])
 
 
+def deletion(key: bytes, created: int) -> pb.TxnRequest:
+    """Deletes the key, but not a later one with the same name."""
+    delete = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=key))
+    return pb.TxnRequest(compare=[created_at(key, created)], success=[delete])
+
+
 def wait_for_predecessors(call: ServiceCall, prefix: bytes, own_revision: int) -> Waiting[None]:
     """Wait until every key under `prefix` that was created before `own_revision` is gone.
 

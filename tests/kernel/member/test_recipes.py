@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.kernel.member.plain import PlainCall, PlainMember
 from trimaran.api import errors
 from trimaran.api.messages import (
@@ -148,3 +150,22 @@ def test_proclaim_and_resign_need_a_leader_key() -> None:
     assert plain.fails(ELECTION + "Resign", ResignRequest())[1] == errors.MissingLeaderKey.text
     stranger = LeaderKey(name=b"e", key=b"e/1", rev=5)
     assert plain.call(ELECTION + "Resign", ResignRequest(leader=stranger)).header.revision == 1
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_waiter_neither_takes_nor_deletes_a_later_key_of_its_lease(is_cancelled: bool) -> None:
+    plain = PlainMember()
+    holder = queued(plain, LOCK, LockRequest(name=b"l", lease=lease(plain)))
+    request = LockRequest(name=b"l", lease=lease(plain))
+    early = queued(plain, LOCK, request)
+    queued(plain, LOCK, request).cancel()  # deletes the key that both calls share
+    plain.settle()
+    other = queued(plain, LOCK, LockRequest(name=b"l", lease=lease(plain)))
+    late = queued(plain, LOCK, request)
+    if is_cancelled:
+        early.cancel()
+    plain.call(UNLOCK, UnlockRequest(key=holder.answer.key))
+    assert other.status == (0, "")
+    assert is_cancelled or early.status == (int(errors.SessionExpired.code), errors.SessionExpired.text)
+    plain.call(UNLOCK, UnlockRequest(key=other.answer.key))
+    assert late.status == (0, "")

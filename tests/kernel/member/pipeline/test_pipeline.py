@@ -570,7 +570,7 @@ def test_lock_cleans_up_as_its_caller_even_if_nothing_is_allowed_any_more(guarde
     waiting.cancel()
     guarded.plain.settle()
     last = port.events[-1]
-    assert (last.request.rpc, last.request.via, last.request.principal.name) == (KV + "DeleteRange", LOCK, "idle")
+    assert (last.request.rpc, last.request.via, last.request.principal.name) == (KV + "Txn", LOCK, "idle")
     assert guarded.plain.member.store.range(*prefix_range(b"l/")).count == 1
 
 
@@ -580,4 +580,4 @@ def test_clean_up_for_an_anonymous_caller_is_not_attributed_to_the_embedding_pro
     guarded.call(LOCK, pb.LockRequest(name=b"l")).cancel()
     guarded.plain.settle()
     last = port.events[-1].request
-    assert (last.rpc, last.via, last.principal.method) == (KV + "DeleteRange", LOCK, "none")
+    assert (last.rpc, last.via, last.principal.method) == (KV + "Txn", LOCK, "none")
