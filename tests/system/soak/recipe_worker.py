@@ -9,7 +9,7 @@ import os
 import signal
 import sys
 import time
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from random import Random
 
 from tests import build
@@ -77,6 +77,19 @@ async def main(seed, endpoints, options, pause_in):
                     else:
                         raise ZeroDivisionError
 
+    async def count(txn):
+        keys = ["recipes/count/a", "recipes/count/b"]
+        values = await asyncio.gather(*map(txn.get, 2 * keys))
+        assert len(set(values)) == 1, f"one attempt has read {values}"
+        for key in keys:
+            txn.put(key, b"%d" % (int(values[0] or 0) + 1))
+
+    async def transact():
+        while True:
+            with faults(), suppress(recipes.TooManyConflicts):
+                await recipes.stm(client, count)
+            await asyncio.sleep(0.05)
+
     async with trimaran.connect(endpoints, **options) as connected:
         client = Client(Lossy(connected.backend))
         await asyncio.gather(
@@ -84,6 +97,7 @@ async def main(seed, endpoints, options, pause_in):
             compete("election", lambda: client.election("recipes/election").campaign(b"", ttl_s=TTL_S)),
             *[compete("semaphore", lambda: client.semaphore("recipes/permits", PERMITS, ttl_s=TTL_S)) for _ in "ab"],
             consume(),
+            transact(),
         )
 
 

@@ -201,7 +201,7 @@ class Transaction:
             if self._known is not None and key in self._known.keys:
                 self._reads[key] = self._known.keys[key]
             else:
-                self._reads[key] = await self._ask(key)
+                self._reads.setdefault(key, await self._ask(key))  # another task may have read it meanwhile
         return self._reads[key]
 
     async def _ask(self, key: bytes) -> KeyValue | None:
@@ -213,6 +213,8 @@ class Transaction:
             raise
         if not self._base:
             self._base = page.revision
+        elif self._isolation.snapshot and not revision and page.revision != self._base:
+            return await self._ask(key)  # a concurrent read has chosen the snapshot
         return page.kvs[0] if page.kvs else None
 
     async def commit(self, prefetch: Sequence[bytes]) -> _Known | None:

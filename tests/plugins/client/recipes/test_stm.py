@@ -10,7 +10,7 @@ import pytest
 
 from tests.plugins.client.ends import End
 from tests.plugins.client.recipes.several import clients
-from trimaran_client import Client, EventKind
+from trimaran_client import Client, EventKind, Put
 from trimaran_client.recipes.transactional import Isolation, TooManyConflicts, Transaction, stm
 
 pytestmark = pytest.mark.anyio
@@ -339,3 +339,29 @@ async def test_read_only_transaction_writes_nothing(end: End, isolation: Isolati
             assert await stm(client, function, isolation=isolation) == b"1"
             await client.delete(end.key("a"))
             assert (await anext(watch)).kind is EventKind.DELETE, "nothing was written before it"
+
+
+@checked_levels
+@pytest.mark.parametrize("second", ["a", "b"])
+async def test_concurrent_reads_of_an_attempt_agree(end, isolation, second, monkeypatch) -> None:
+    async with clients(end, 1) as [client]:
+        request, in_turn, values = client.request, anyio.Lock(), []
+
+        async def read_then_change(get):
+            async with in_turn:
+                page = await request(get)
+                await client.txn(success=[Put(end.key(name), b"%d" % page.revision) for name in "ab"])
+                return page
+
+        async def read(txn, name):
+            values.append(await txn.get(end.key(name)))
+
+        async def read_both(txn):
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(read, txn, "a")
+                tasks.start_soon(read, txn, second)
+
+        monkeypatch.setattr(client, "request", read_then_change)
+        with pytest.raises(TooManyConflicts):
+            await stm(client, read_both, isolation=isolation, attempts_max=1)
+        assert (values == [None, None]) == (second == "a" or isolation.snapshot)
