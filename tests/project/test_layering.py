@@ -31,7 +31,7 @@ LINE_BUDGETS = {
     "raft": 2600,
     "mvcc": 3300,
     "state": 4100,
-    "member": 7550,
+    "member": 7600,
     "hooks": 2650,
     "disk": 700,
     "runtime": 7000,

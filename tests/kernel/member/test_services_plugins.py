@@ -1,5 +1,7 @@
 """Methods of services plugins: they act as their caller, and their bugs end only their own call."""
 
+from contextlib import suppress
+
 import pytest
 from google.protobuf.wrappers_pb2 import BytesValue
 
@@ -289,3 +291,21 @@ def test_default_plugin_may_be_selected_again():
     once = open_services(NodeConfig(), Plugins(), QuietLog())
     again = open_services(NodeConfig(services="health"), Plugins(), QuietLog())
     assert [each.path for each in again] == [each.path for each in once]
+
+
+@pytest.mark.parametrize("first", [pb.PutRequest(key=b"k"), pb.PutRequest(), pb.RangeRequest(key=b"k")])
+@pytest.mark.parametrize("is_suspended", [False, True])
+def test_call_that_has_written_does_not_invite_a_retry(first, is_suspended):
+    def handle(call, request):
+        with suppress(errors.EmptyKey):
+            yield from call.request(first)
+        if is_suspended:
+            yield from call.sleep(60)
+        raise errors.RequestTooManyRequests
+
+    plain = PlainMember()
+    serve(plain, handle)
+    call = plain.start(PATH, BytesValue())
+    plain.settle()
+    plain.member.end_streams(errors.NoLeader())
+    assert errors.from_status(*call.status).retry_safe == (not plain.call(RANGE, pb.RangeRequest(key=b"k")).count)

@@ -34,6 +34,9 @@ from trimaran.state.machine import ApplyResult
 _DENIAL_CODES: Final = (StatusCode.PERMISSION_DENIED, StatusCode.UNAUTHENTICATED)
 #: Denials to which etcd gives other codes.
 _DENIALS: Final = (errors.UserEmpty, errors.AuthFailed, errors.NoPasswordUser, errors.AuthOldRevision)
+#: After these, and after any `retry_safe` error with the code UNAVAILABLE, clients repeat a call.
+_REPEATED: Final = (errors.RequestTooManyRequests, errors.NotLeader, errors.NotSupportedForLearner)
+_STALE_TOKEN: Final = (errors.InvalidAuthToken, errors.AuthOldRevision, errors.UserEmpty)
 #: The memory that an event needs for one key, besides its bytes.
 KEY_OVERHEAD_BYTES: Final = 128
 _OK: Final = Outcome.OK
@@ -67,6 +70,8 @@ class ServedCall:
         #: Whether authorizers or admission checks are still checking it.
         self.awaits_plugins = False
         self._has_proposed = self._is_reported = False
+        #: For a plugin's service: how many of its requests may have had an effect.
+        self._inner_writes = 0
         self._user = ""
         self._needs: Needs | None = None
         self._generation = access.callers.generation
@@ -239,6 +244,8 @@ class ServedCall:
         `keys` estimates how many keys applying it will visit, if that may be many.
         """
         head = b""
+        if not self._has_proposed:
+            self._count_for_origin(1)
         self._has_proposed = True
         self.timer.wait_for_cluster()
         if self.wrap is not None:
@@ -289,8 +296,18 @@ class ServedCall:
             self.outer.finish()
             self.report("", 0)
 
+    def _count_for_origin(self, writes: int) -> None:
+        outer = self.outer
+        if isinstance(outer, OnBehalf) and isinstance(outer.origin, ServedCall):
+            outer.origin._inner_writes += writes
+            outer.origin._count_for_origin(writes)
+
     def fail(self, error: ApiError) -> None:
         if not self.ended:
+            if error.retry_safe and self._has_proposed:
+                self._count_for_origin(-1)
+            if self._inner_writes and self.spec.since is None and _is_retried(error):  # Lock, Election: as in etcd
+                error = errors.StatusError(error.code, f"{error.text} (the call may have been applied in part)")
             self._end(_outcome_of(error) if self.record is None else self.record.failure(error), error.text, b"", 0)
             _fail(self.outer, error)
             self.report(StatusCode(error.code).name, 0)
@@ -437,6 +454,10 @@ def _fail(outer: Call, error: ApiError) -> None:
         outer.fail_with(error)
     else:
         outer.fail(int(error.code), error.text)
+
+
+def _is_retried(error: ApiError) -> bool:
+    return error.retry_safe and (error.code == StatusCode.UNAVAILABLE or isinstance(error, _REPEATED + _STALE_TOKEN))
 
 
 def _outcome_of(error: ApiError) -> Outcome:

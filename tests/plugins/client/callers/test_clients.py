@@ -110,7 +110,7 @@ async def test_policy_plugins_see_an_anonymous_caller(way):
     events = []
     async with way.open(authorization=[authorize], admission=[admit], observers=[events.extend]) as (root, run):
         for work in await operations(root, "secret"):
-            with pytest.raises((errors.UserEmpty, errors.PermissionDenied)):
+            with pytest.raises(errors.ApiError, match=f"{errors.UserEmpty.text}|{errors.PermissionDenied.text}"):
                 await run(work)
         with pytest.raises(errors.ApiError, match="not admitted"):
             await run(lambda client: client.put("bad", b""))

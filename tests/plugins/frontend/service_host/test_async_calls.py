@@ -1,5 +1,7 @@
 """Async handlers of services. tests/plugins/client/callers tests their client's permissions."""
 
+from contextlib import suppress
+
 import pytest
 import trio
 import trio.testing
@@ -99,3 +101,17 @@ async def test_handler_is_cancelled_by_a_disconnect_and_by_the_stop_of_the_membe
         await until(lambda: ended)
         await anext(await node.call_stream(*CALL).__aenter__())  # so the lock was released
     assert len(ended) == 2
+
+
+@pytest.mark.parametrize("first", [trimaran.Put("k"), trimaran.Put("k", lease=9), trimaran.Get(b"k")])
+@under_trio
+async def test_async_call_that_has_written_does_not_invite_a_retry(first):
+    async def handle(call, request):
+        with suppress(errors.LeaseNotFound):
+            await call.client.do(first)
+        raise errors.InvalidAuthToken
+
+    async with serving(handle) as node:
+        with pytest.raises(errors.ApiError) as raised:
+            await node.call(*CALL)
+        assert raised.value.retry_safe == (await node.get("k") is None)
