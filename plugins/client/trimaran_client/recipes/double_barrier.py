@@ -13,13 +13,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 from types import TracebackType
 
-from trimaran.api.errors import ApiError
+from trimaran.api.errors import ApiError, TooManyOps
 from trimaran_client.recipes.claim import Claim, enter_unique
 from trimaran_client.recipes.deadline import within
 from trimaran_client.recipes.session import Session
 from trimaran_client.recipes.waiting import until_deleted, until_put
 from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, encode_key, prefix_bounds
-from trimaran_client.values import KeyValue, RangePage
+from trimaran_client.values import KeyValue, RangePage, TxnResult
 
 
 class BarrierFull(Exception):
@@ -91,12 +91,18 @@ class DoubleBarrier:
         seen = await self._read_state(claim.create_revision)
         if self._is_full(seen):
             raise self._full()
-        client = self.session.client
-        if len(seen.waiters) == self.count:
-            all_there = [Key(kv.key).create_revision == kv.create_revision for kv in seen.waiters]
-            if result := await client.txn(compare=all_there, success=[Put(self._ready)]):
-                return result.revision
-        return await until_put(client, self._ready, claim.create_revision)
+        if len(seen.waiters) == self.count and (result := await self._report_ready(claim, seen)):
+            return result.revision
+        return await until_put(self.session.client, self._ready, claim.create_revision)
+
+    async def _report_ready(self, claim: Claim, seen: _State) -> TxnResult | None:
+        all_there = [Key(kv.key).create_revision == kv.create_revision for kv in seen.waiters]
+        try:
+            return await self.session.client.txn(compare=all_there, success=[Put(self._ready)])
+        except TooManyOps:  # a client that gives up after the next read counts as having entered and left
+            if (await self._read_state()).waiters[: self.count] != seen.waiters:
+                return None
+            return await self.session.client.txn(compare=[claim.held], success=[Put(self._ready)])
 
     async def leave(self) -> None:
         """Wait until all have left. If cancelled, only this client leaves. Does nothing if it has not entered."""

@@ -297,3 +297,11 @@ async def test_invalid_count_is_rejected(end: End) -> None:
             with pytest.raises(RuntimeError, match="already taken"):
                 await barrier.enter()
         await barrier.leave()
+
+
+async def test_double_barrier_admits_more_clients_than_a_transaction_has_operations(end: End) -> None:
+    async with clients(end, 1) as [client], Session(client) as session:
+        for half in "ab":
+            await client.txn(success=[Put(end.key(f"b/waiters/{half}{n}"), b"", session.lease_id) for n in range(65)])
+        await DoubleBarrier(session, end.key("b"), 131).enter()
+        assert await client.get(end.key("b/ready"))
