@@ -170,7 +170,7 @@ def anyio_backend():
 @pytest.mark.parametrize("name", CALLS)
 async def test_call_to_a_server_that_never_responds_ends_at_its_deadline(trimaran_url, monkeypatch, name):
     """All other limits are out of reach, so nothing else can end the call. The server never gets the request."""
-    monkeypatch.setattr("trimaran_client.recipes.deadline._RESPONSE_S_MIN", 0)
+    monkeypatch.setattr("trimaran_client.recipes.deadline.RESPONSE_S_MIN", 0)
     monkeypatch.setattr("trimaran_client.recipes.deadline._FINISH_S", 0)
     monkeypatch.setattr("trimaran_client.remote.renewals._FINISH_S", 0)
     monkeypatch.setattr("trimaran_client.recipes.shielded.WITHIN_S", NEVER_S)

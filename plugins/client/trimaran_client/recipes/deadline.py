@@ -21,7 +21,7 @@ _LOOKUP_S = 0.5
 #: The time after a wait's timeout for the requests in progress, and for the clean-up.
 _FINISH_S = 1.0
 #: However short the timeout is, the cluster gets this long to respond: enough for an election.
-_RESPONSE_S_MIN = 3.0
+RESPONSE_S_MIN = 3.0
 
 
 def first_of(prefix: bytes) -> Get:
@@ -34,7 +34,7 @@ def responding_within(timeout_s: float | None, what: str) -> AbstractContextMana
     """Limits the requests of a call that stops waiting after `timeout_s`. `what` as for `within`."""
     if timeout_s is None:
         return nullcontext()
-    return deadline(max(timeout_s + _FINISH_S, _RESPONSE_S_MIN), _no_response(timeout_s, what))
+    return deadline(max(timeout_s + _FINISH_S, RESPONSE_S_MIN), _no_response(timeout_s, what))
 
 
 @asynccontextmanager

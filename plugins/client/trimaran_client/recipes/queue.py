@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 import anyio
 
 from trimaran.api.errors import ApiError, DeadlineExceeded
+from trimaran_client.recipes.deadline import RESPONSE_S_MIN
 from trimaran_client.recipes.shielded import ShieldedCall
 from trimaran_client.recipes.waiting import until_put_under
 from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, SortBy, encode_key, prefix_bounds
@@ -65,14 +66,16 @@ async def take(client: Client, prefix: bytes, *, by: SortBy, timeout_s: float | 
     """Take the first value under `prefix`, sorted `by`."""
     name = prefix.decode(errors="backslashreplace")
     request, has_responded = Get(*prefix_bounds(prefix), limit=1, sort_by=by), False
-    with anyio.move_on_after(timeout_s):
+    with anyio.move_on_after(RESPONSE_S_MIN if timeout_s == 0 else timeout_s):
         while True:
             page, has_responded = await client.request(request), True
             if not page.kvs:
+                if timeout_s == 0:
+                    break
                 await until_put_under(client, prefix, page.revision + 1)
             elif await _claimed(client, page.kvs[0]):
                 return page.kvs[0].value
-    if timeout_s and not has_responded:
+    if not has_responded:
         raise _QueueUnread(f"nothing was taken from {name} within {timeout_s:g} s: the cluster did not respond")
     raise QueueEmpty(f"nothing was added to {name} within {timeout_s:g} s")
 

@@ -204,3 +204,12 @@ async def test_waiting_on_an_empty_priority_queue_takes_the_first_of_several_arr
             await PriorityQueue(other, end.key("p")).enqueue(b"a", 2)
             await PriorityQueue(other, end.key("p")).enqueue(b"b", 1)
         assert sorted(values) == [b"a", b"b"]
+
+
+async def test_dequeue_without_waiting_tries_once(end: End) -> None:
+    async with clients(end, 1) as [client]:
+        queue = Queue(client, end.key("q"))
+        await queue.enqueue(b"1")
+        assert await queue.dequeue(timeout_s=0) == b"1"
+        with pytest.raises(QueueEmpty):
+            await queue.dequeue(timeout_s=0)
