@@ -198,7 +198,9 @@ class Copy:
 
     def _writes(self, events: Iterable[Event]) -> Iterator[_Write]:
         for revision, changes in groupby(events, lambda event: event.revision):
-            yield _Write(revision, deque(map(self._op, changes)))
+            # Nested transactions can change a key twice, which a flat one must not.
+            last = {event.kv.key: event for event in changes}
+            yield _Write(revision, deque(map(self._op, last.values())))
 
     def _op(self, event: Event) -> Put | Delete:
         key = self._mapped(event.kv.key)

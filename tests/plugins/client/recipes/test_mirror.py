@@ -10,7 +10,7 @@ import pytest
 
 from tests.plugins.client.ends import SOON_S, End
 from trimaran.api import errors
-from trimaran_client import Client, Delete, Put
+from trimaran_client import Client, Delete, Put, Txn
 from trimaran_client.recipes.mirror import Copy, CopyProgress, Mirror, copy
 
 pytestmark = pytest.mark.anyio
@@ -142,3 +142,12 @@ async def test_copy_into_itself_is_rejected(end: End) -> None:
         with pytest.raises(ValueError, match="would loop forever"):
             Copy(client, client, "a/", "a/b/")
         Copy(client, client, "a/", "b/")
+
+
+async def test_revision_that_changes_a_key_twice_is_copied(end: End) -> None:
+    with anyio.fail_after(SOON_S):
+        async with stores(end) as (source, destination), Copy(source, destination) as copying:
+            await until(copying, (await source.put("k", b"0")).revision)
+            twice = await source.txn(success=[Txn(success=(Put("k", b"1"),)), Txn(success=(Delete("k"),)), Put("l")])
+            await until(copying, twice.revision)
+            assert await held(destination) == await held(source) == {b"l": b""}
