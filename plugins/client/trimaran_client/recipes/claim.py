@@ -12,6 +12,7 @@ order).
 
 from __future__ import annotations
 
+import itertools
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
@@ -37,6 +38,9 @@ if TYPE_CHECKING:
     from trimaran_client.recipes.session import Session
 
 T = TypeVar("T")
+
+#: Added to the time in a key, because a coarse clock returns the same time repeatedly.
+_ATTEMPTS = itertools.count()
 
 
 class Claim:
@@ -199,7 +203,7 @@ async def enter(
 async def enter_unique(session: Session, prefix: bytes, lost_error: type[ApiError], what: str) -> Claim:
     """Queue under `prefix` with a unique key, the time in nanoseconds. A session may have several."""
     while True:
-        key = prefix + b"/%d" % time.time_ns()
+        key = prefix + b"/%d" % (time.time_ns() + next(_ATTEMPTS))
         claim = await _reserved(session, key, partial(_make_unique, session, key, lost_error, what))
         if claim is not None:
             return claim

@@ -1,5 +1,7 @@
 """A semaphore admits at most its limit, in order of arrival, and a permit ends with its holder."""
 
+from types import SimpleNamespace
+
 import anyio
 import pytest
 
@@ -65,3 +67,12 @@ async def test_permit_of_a_dead_holder_goes_to_the_next_waiter(end):
         await dead.wait_lost()
         with pytest.raises(LockLost):
             dead.check()
+
+
+async def test_session_holds_several_permits_while_the_clock_stands_still(end, monkeypatch):
+    monkeypatch.setattr("trimaran_client.recipes.claim.time", SimpleNamespace(time_ns=lambda: 1))
+    name = end.key("s")
+    async with clients(end, 1) as [client], client.session() as session:
+        async with session.semaphore(name, 3), session.semaphore(name, 3), client.semaphore(name, 3):
+            assert len(await keys(client, name)) == 3
+        assert not await keys(client, name)
