@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 import anyio
 
 from trimaran.api.errors import Compacted, Stopped
+from trimaran_client.recipes.outage import retry_during_outage
 from trimaran_client.requests import KeyLike, encode_key
 from trimaran_client.values import Event, KeyValue
 from trimaran_client.watching import Watch
@@ -79,6 +80,7 @@ class PrefixFeed:
         self._page_size = page_size
         self._size_bytes_max = size_bytes_max
         self._watch: Watch | None = None
+        self._has_begun = False
 
     async def __aenter__(self) -> PrefixFeed:
         return self
@@ -92,7 +94,7 @@ class PrefixFeed:
         while True:
             try:
                 if self._watch is None:
-                    return await self._begin()
+                    return await (retry_during_outage(self._client, self._begin) if self._has_begun else self._begin())
                 batch = await self._watch.next_batch()
             except Compacted:
                 await self._unwatch()
@@ -112,7 +114,7 @@ class PrefixFeed:
         snapshot = await self._read()
         watch = self._client.watch_prefix(self.prefix, start_revision=snapshot.revision + 1)
         await watch.__aenter__()
-        self._watch = watch
+        self._watch, self._has_begun = watch, True
         return snapshot
 
     async def _read(self) -> PrefixContents:

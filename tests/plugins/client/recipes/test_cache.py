@@ -419,3 +419,32 @@ async def test_cache_tracks_any_sequence_of_operations(end: End, seed: int) -> N
             page = await inside.get_prefix("p/")
             assert cache.peek_prefix() == page.kvs
             assert copy == {kv.key: kv.value for kv in page}
+
+
+async def test_reload_after_a_compaction_outlasts_an_outage(end: End) -> None:
+    failures, compactions = [errors.NoLeader()], [WatchCompacted(1)]
+
+    class Failing(View):
+        async def do(self, op, *, endpoint=None):
+            if failures:
+                raise failures.pop()
+            return await self.inner.do(op)
+
+        async def watch(self, request):
+            return self if compactions else await self.inner.watch(request)
+
+        async def receive(self):
+            failures.append(errors.NoLeader())
+            raise compactions.pop()
+
+        async def request_progress(self):
+            await anyio.lowlevel.checkpoint()
+
+        close = request_progress
+
+    async with clients(end, 1) as [client]:
+        with pytest.raises(errors.NoLeader):
+            await Cache(Client(Failing(client.backend)), end.key()).__aenter__()
+        async with Cache(Client(Failing(client.backend)), end.key()) as cache:
+            await cache.wait_revision((await client.put(end.key("k"), b"1")).revision)
+            assert cache.peek(end.key("k")).kv.value == b"1"
