@@ -23,11 +23,11 @@ async def until_deleted(client: Client, kv: KeyValue, revision: int) -> None:
             async with client.watch(kv.key, start_revision=revision + 1, puts=False) as watch:
                 await anext(watch)
                 return
-        except WatchCompacted:
+        except WatchCompacted as error:
             page = await client.request(Get(kv.key))
             if not page.kvs or page.kvs[0].create_revision != kv.create_revision:
                 return
-            revision = page.revision
+            revision = max(page.revision, error.compact_revision)  # a leasing client may report an older revision
 
 
 async def until_first(client: Client, prefix: bytes, revision: int, *, by: SortBy = "create_revision") -> None:
@@ -51,11 +51,11 @@ async def until_put(client: Client, key: bytes, revision: int) -> int:
         try:
             async with client.watch(key, start_revision=revision, deletes=False) as watch:
                 return (await anext(watch)).revision
-        except WatchCompacted:
+        except WatchCompacted as error:
             page = await client.request(Get(key))
             if page.kvs and page.kvs[0].mod_revision >= revision:
                 return page.kvs[0].mod_revision
-            revision = page.revision + 1
+            revision = max(page.revision, error.compact_revision) + 1
 
 
 async def until_put_under(client: Client, prefix: bytes, revision: int) -> None:

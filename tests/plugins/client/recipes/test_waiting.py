@@ -7,6 +7,7 @@ import pytest
 
 from tests.plugins.client.ends import End
 from tests.plugins.client.recipes.several import clients, completed_reads
+from trimaran_client.recipes.leasing_kv import leasing
 from trimaran_client.recipes.waiting import until_deleted, until_first, until_put, until_put_under
 
 pytestmark = pytest.mark.anyio
@@ -67,3 +68,22 @@ async def test_waiter_watches_only_its_immediate_predecessor(end: End, monkeypat
             for name in (b"a", b"b"):
                 await other.delete(prefix + name)
         assert len(asked) == 2
+
+
+async def test_wait_of_a_leasing_client_continues_after_the_compaction(own_end, monkeypatch) -> None:
+    async with own_end.open() as client, leasing(client, "_leasing/") as owner:
+        await owner.put("k", b"")
+        kv, watch, starts = await owner.get("k"), owner.watch, []
+        await client.put("other", b"")
+        await client.compact(compacted := (await client.put("other", b"")).revision)
+
+        def second_ends(key, *, start_revision, **options):
+            starts.append(start_revision)
+            if len(starts) == 2:
+                scope.cancel()
+            return watch(key, start_revision=start_revision, **options)
+
+        monkeypatch.setattr(owner, "watch", second_ends)
+        with anyio.move_on_after(30) as scope:
+            await until_deleted(owner, kv, kv.mod_revision)
+        assert starts[1] == compacted + 1
