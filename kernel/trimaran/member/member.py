@@ -398,6 +398,8 @@ class Member(MemberCore):
     def link_down(self, peer: int) -> None:
         """The link to this peer is broken: messages to it are lost."""
         self.linked_since.pop(peer, None)
+        if peer in self.machine.members:
+            self.link_lost_at[peer] = self.timers.now
         self.replication.peer_lost(peer)
         if peer == self.order.forwards_to:
             self.proposals.release_windows()
@@ -598,6 +600,7 @@ class Member(MemberCore):
             member = decode_change(change.context).member.id
             if member not in self.machine.members:
                 self.linked_since.pop(member, None)
+                self.link_lost_at.pop(member, None)
                 self.heard_at.pop(member, None)
                 self._one_way_since.pop(member, None)
         self._update_own_status()

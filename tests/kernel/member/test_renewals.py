@@ -57,6 +57,32 @@ def test_lease_survives_while_its_renewal_waits_at_a_follower():
     assert [each.TTL for each in call.messages] == [5]
 
 
+def test_lease_survives_while_its_renewal_waits_for_a_link_to_be_redialed():
+    cluster = PlainCluster()
+    leader, follower = cluster.leader, cluster.followers[0]
+    grant(cluster, 1, 2)
+    cluster.run(4.8)
+    leader.member.link_down(follower.id)
+    follower.member.link_down(leader.id)
+    call = renew(follower, 1)
+    cluster.run(0.7)
+    leader.member.link_up(follower.id)
+    follower.member.link_up(leader.id)
+    cluster.run(0.2)
+    assert [each.TTL for each in call.messages] == [5]
+    assert 2 not in leader.member.machine.lessor
+
+
+def test_member_that_stays_disconnected_delays_no_expiry():
+    cluster = PlainCluster()
+    grant(cluster, 1)
+    gone = cluster.followers[0].id
+    cluster.down.add(gone)
+    cluster.leader.member.link_down(gone)
+    cluster.run(5.3)
+    assert 1 not in cluster.leader.member.machine.lessor
+
+
 def test_silent_member_delays_an_expiry_by_one_election_timeout():
     cluster = PlainCluster()
     grant(cluster, 1)

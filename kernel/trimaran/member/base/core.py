@@ -60,6 +60,8 @@ class MemberCore:
         self.is_stalled = False
         #: When each reachable peer became reachable, as reported by the runtime (`link_up`, `link_down`).
         self.linked_since: dict[int, float] = {}
+        #: When the link to each member last broke.
+        self.link_lost_at: dict[int, float] = {}
         #: When this member last lost a leader.
         self.leader_lost_at = float("-inf")
         self._timeout_s = config.request_timeout_s

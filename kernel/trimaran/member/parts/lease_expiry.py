@@ -32,6 +32,8 @@ EXPIRIES_PER_TICK: Final = 100
 _SHARED_ENTRY_KEYS_MAX: Final = 100
 #: Checkpoints in one entry; etcd's maxLeaseCheckpointBatchSize.
 CHECKPOINTS_PER_TICK: Final = 1_000
+#: A member is still asked for this many election timeouts after its link broke. After that, it delays no expiry.
+_REDIAL_ELECTIONS: Final = 2
 
 
 class _Inquiry:
@@ -92,8 +94,10 @@ class LeaseExpiry:
             return
         # A member that is paused or has just died must not keep leases alive for long.
         inquiry.gives_up_at = member.machine.lessor.now + member.config.election_s
-        inquiry.waiting_for = {member.id, *member.linked_since}
-        for peer in sorted(member.linked_since):
+        recently = member.timers.now - _REDIAL_ELECTIONS * member.config.election_s
+        peers = {*member.linked_since, *[peer for peer, at in member.link_lost_at.items() if at > recently]}
+        inquiry.waiting_for = {member.id, *peers}
+        for peer in sorted(peers):
             self._peer_rpcs.call(peer, PeerMethod.WAITING_RENEWALS, b"", partial(self._responded, inquiry, peer))
         self._next_turn(partial(self._heard, inquiry, member.id))  # its own sockets are read first
 

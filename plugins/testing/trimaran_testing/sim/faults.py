@@ -50,6 +50,7 @@ class Faults:
             "hung disk": world.stalls.hang_disk,
             "slow disks": world.stalls.slow_disks,
             "paused loop": world.stalls.pause_loop,
+            "broken links": world.stalls.break_links,
             "nearly full": self._nearly_full,
             "disk fails": self._disk_fails,
             "storage error": self._storage_error,

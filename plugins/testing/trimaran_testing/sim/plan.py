@@ -210,7 +210,7 @@ class RunPlan:
     until_us: int
     features: Features = Features()
     only_stalls: bool = False
-    """No fault makes a member or a message disappear: see stalls.py."""
+    """No fault makes a member disappear, or a link for long: see stalls.py."""
 
     def only(self, kept: Kept) -> RunPlan:
         return replace(
@@ -283,6 +283,7 @@ def _with_stalls(plan: RunPlan) -> RunPlan:
                 *(("hung disk", 0, "log state snapshot"), ("hung disk", 0, "log"), ("hung disk", 0, "state")),
                 ("slow disks", random.choice((300_000, 1_500_000, 2_500_000)), ""),
                 *(("paused loop", random.randrange(200_000, 700_000), ""), ("paused loop", 7 * SECOND_US, "")),
+                ("broken links", 400_000, ""),
             )
         )
         faults.append(Fault(0, at_us, each.quiet_us - 1, kind, victim, value, detail))

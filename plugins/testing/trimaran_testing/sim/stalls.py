@@ -1,4 +1,4 @@
-"""Disks that hang or are slow and loops that pause, and what a cluster promises meanwhile.
+"""Disks that hang or are slow, loops that pause and links that break briefly, and what a cluster promises meanwhile.
 
 These faults are drawn together with all others. But the promises hold only for a stall on its own, so they are checked in
 the runs that have no other faults (`RunPlan.only_stalls`).
@@ -40,6 +40,7 @@ class Stalls:
         #: By lease: until when it must not expire, and the member whose unanswered renewal promises that, if any.
         self._promises: dict[int, tuple[float, Host | None]] = {}
         self._absent_until_us: dict[Host, int] = {}
+        self._link_fault: Fault | None = None
 
     # Faults.
 
@@ -87,6 +88,24 @@ class Stalls:
             host.resume()
             self._world.loop.after(self._world.random.randrange(300_000, SECOND_US), self._pause, host, life, fault)
 
+    def break_links(self, fault: Fault) -> None:
+        """When a follower gets a renewal, its links are reset, and cannot be dialed for `value` microseconds."""
+        self._link_fault = fault
+
+    def _break_links_of(self, host: Host) -> None:
+        world, network, fault = self._world, self._world.network, self._link_fault
+        if fault is None or host is world.leader() or world.loop.now_us + fault.value >= fault.until_us:
+            return
+        self._link_fault = None
+        for other in world.present:
+            for link in other.links:
+                if host.address in (link.dialer, link.listener):
+                    network.reset(link)
+            for pair in ((host, other), (other, host)):
+                network.cut(*pair)
+                world.loop.after(fault.value, network.repair, *pair)
+        world.loop.after(fault.value + SECOND_US, self.break_links, fault)
+
     # A healthy majority makes progress.
 
     def _has_majority_without(self, stalled: Host) -> bool:
@@ -130,6 +149,7 @@ class Stalls:
     def renewal_arrived(self, host: Host, lease: int) -> None:
         """It counts even if it never gets a response. Learners refuse renewals, and so may a member with auth."""
         world, now_us = self._world, self._world.loop.now_us
+        self._break_links_of(host)
         found = host.member.machine.lessor.get(lease)
         is_served = not (host.member.is_learner or world.plan.features.auth) and now_us >= self._absent_until_us.get(
             host, 0
