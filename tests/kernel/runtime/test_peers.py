@@ -66,6 +66,20 @@ def test_heartbeats_and_renewals_take_their_own_link_while_it_is_up():
     trio.run(main)
 
 
+@pytest.mark.parametrize("is_response", [False, True])
+def test_inquiry_before_an_expiry_takes_both_links(is_response):
+    async def main():
+        peer = Peer(SimpleNamespace(metrics_for=lambda _: PeerMetrics(), timeout_s=2.0), 2, ())
+        peer._main.open(first := Taking())
+        peer._vital.open(second := Taking())
+        inquiry = PeerRpc(2, 1, PeerMethod.WAITING_RENEWALS, 1, b"", is_response=is_response)
+        peer.put(inquiry)
+        peer.flush()
+        assert first.sent == second.sent == [inquiry.encode()]
+
+    trio.run(main)
+
+
 class Unanswered:
     """A link on which no message arrives."""
 

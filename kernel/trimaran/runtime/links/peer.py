@@ -16,7 +16,7 @@ import trio
 
 from trimaran.failures import failures_of
 from trimaran.hooks.transport import Link, LinkError, PromptLink
-from trimaran.member.parts.peer_rpc_codec import PeerRpc
+from trimaran.member.parts.peer_rpc_codec import PeerMethod, PeerRpc
 from trimaran.metrics.peer import PeerMetrics
 from trimaran.order import Message
 from trimaran.runtime.base.signal import Signal
@@ -186,6 +186,9 @@ class Peer:
     def put(self, message: Message | PeerRpc) -> bool:
         """Queue a message. Returns False if it was dropped."""
         lane = self._vital if self._vital.is_open and getattr(message, "is_vital", False) else self._main
+        decides_expiry = lane is self._vital and getattr(message, "method", None) == PeerMethod.WAITING_RENEWALS
+        if decides_expiry and self.up and self.waiting < QUEUE_MESSAGES_MAX:
+            self._main.queue.append(message)  # both links: the leader stops waiting before a silent one is noticed
         if lane.is_open and len(lane.queue) < QUEUE_MESSAGES_MAX:
             lane.queue.append(message)
             return True
