@@ -10,10 +10,10 @@ from __future__ import annotations
 import os
 import re
 import ssl
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from time import monotonic
-from typing import Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from trimaran.hooks.log import Logger
 from trimaran_support.certificate_names import names_of
@@ -21,12 +21,16 @@ from trimaran_support.tls_files import TlsFileError as TlsFileError
 from trimaran_support.tls_files import TlsPipe, load_certificate, read_file
 from trimaran_support.tls_files import load_authorities as load_authorities
 
+if TYPE_CHECKING:
+    from cryptography.x509 import CertificateRevocationList
+
 T = TypeVar("T")
 
 #: Identity, size and times of each file. If it differs, a file's content, owner or mode has changed.
 _Stamp = tuple[tuple[int, ...] | None, ...]
 #: Identifies a certificate: the values in its issuer's name, and its serial number.
 _Issued = tuple[frozenset[str], int]
+_ANY_ISSUER: frozenset[str] = frozenset()
 _CHAINS_MAX = 20_000
 #: The interval between attempts to load unchanged files that could not be used. An attempt takes milliseconds.
 _RETRY_S = 1.0
@@ -139,14 +143,26 @@ def _read_revoked(flag: str, path: str) -> frozenset[_Issued]:
         raise TlsFileError(f"{flag} {path} cannot be read as PEM or DER: {error}") from error
     if not lists:
         raise TlsFileError(f"{flag} {path} has no revocation list (X509 CRL)")
-    issuers = [frozenset(str(each.value) for each in revoked.issuer) for revoked in lists]
+    issuers = map(_issuer_of, lists)
     return frozenset(
         (issuer, each.serial_number) for issuer, revoked in zip(issuers, lists, strict=True) for each in revoked
     )
 
 
+def _issuer_of(revoked: CertificateRevocationList) -> frozenset[str]:
+    try:
+        return _folded(str(each.value) for each in revoked.issuer)
+    except ValueError:  # OpenSSL accepts more names, such as a T61String in Latin-1
+        return _ANY_ISSUER
+
+
+def _folded(values: Iterable[str]) -> frozenset[str]:
+    """Names match regardless of case and extra spaces (RFC 5280, 7.1)."""
+    return frozenset(" ".join(value.casefold().split()) for value in values)
+
+
 def _issued(certificate: Mapping[str, Any]) -> _Issued:
-    return frozenset(value for name in certificate["issuer"] for _, value in name), int(certificate["serialNumber"], 16)
+    return _folded(value for name in certificate["issuer"] for _, value in name), int(certificate["serialNumber"], 16)
 
 
 class Revocations:
@@ -178,7 +194,9 @@ class Revocations:
         if len(self._chains) > _CHAINS_MAX:
             del self._chains[next(iter(self._chains))]
         # The issuer must match too: a CA often has the same serial number as the first certificate that it issues.
-        return "" if revoked.isdisjoint(chain) else f"a CA of its certificate is revoked by {self._flag}"
+        if any((issuer, serial) in revoked or (_ANY_ISSUER, serial) in revoked for issuer, serial in chain):
+            return f"a CA of its certificate is revoked by {self._flag}"
+        return ""
 
 
 def is_revoked(certificate: Mapping[str, Any], revoked: Container[int]) -> bool:

@@ -395,3 +395,15 @@ def test_revoking_an_intermediate_ca_refuses_its_certificates_and_their_sessions
     write_revoked(crl, authority, serial)
     assert all("a CA of its" in reason for reason in (resumed.refusal(), full.refusal(), peers.refusal(full)))
     assert refusal(tls, client(authority, authority.issue_cert("bob.example"))) == ""
+
+
+@pytest.mark.parametrize("spelled", [b"\x0c\x04A  B", b"\x14\x04a \xe9b"], ids=["case and spaces", "Latin-1"])
+def test_a_revocation_list_applies_however_its_issuer_is_encoded(spelled, authority, files, tmp_path):
+    issuer = trustme.CA(parent_cert=authority, path_length=5, organization_name="a b ")
+    intermediate = issuer.create_child_ca()
+    write_revoked(crl := tmp_path / "crl", issuer, intermediate._certificate.serial_number)
+    before, after = crl.read_bytes().split(b"\x0c\x04a b ")
+    crl.write_bytes(before + spelled + after)
+    tls = port(files, client_crl_file=str(crl))
+    assert "a CA of its" in refusal(tls, client(authority, intermediate.issue_cert("ann.example")))
+    assert refusal(tls, client(authority, issuer.issue_cert("bob.example"))) == ""
