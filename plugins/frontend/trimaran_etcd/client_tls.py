@@ -12,6 +12,7 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 from typing import Final
 
 from trimaran.hooks.frontend import TlsFiles
@@ -54,12 +55,24 @@ class TlsRules:
     cipher_suites: Sequence[str] = ()
 
 
+class _Context(Renewed[ssl.SSLContext]):
+    """Also replaced when a client's CA expires, because a resumed session has no chain whose dates could be checked."""
+
+    expires_at = inf
+
+    def get(self) -> ssl.SSLContext:
+        if time.time() > self.expires_at:
+            self.expires_at = inf
+            self.invalidate()
+        return super().get()
+
+
 class ClientPipe(TlsPipe):
     """The TLS of one client's connection."""
 
     __slots__ = ("_context", "_revoked", "_rules")
 
-    def __init__(self, context: Renewed[ssl.SSLContext], rules: TlsRules, revoked: Revocations) -> None:
+    def __init__(self, context: _Context, rules: TlsRules, revoked: Revocations) -> None:
         super().__init__(context.get())
         self._context = context
         self._rules = rules
@@ -74,6 +87,8 @@ class ClientPipe(TlsPipe):
                 reason = "it resumed a session whose certificate has expired"
             if reason:  # a new context accepts no earlier session, so the client can present a new certificate
                 self._context.invalidate()
+        for authority in self.authorities or ():
+            self._context.expires_at = min(self._context.expires_at, ssl.cert_time_to_seconds(authority["notAfter"]))
         allowed = rules.client_cert_allowed_cn or None, rules.client_cert_allowed_hostname or None
         return reason or refusal("client", certificate, (), *allowed)
 
@@ -94,7 +109,7 @@ class ClientTls:
         self._rules = rules
         self._revoked = Revocations("client", rules.client_crl_file, log)
         paths = (files.cert_file, files.key_file, files.trusted_ca_file)
-        self._context = Renewed("client_tls_files", paths, partial(_make, files, rules, protocols, log), log)
+        self._context = _Context("client_tls_files", paths, partial(_make, files, rules, protocols, log), log)
 
     def layer(self) -> ClientPipe:
         return ClientPipe(self._context, self._rules, self._revoked)

@@ -407,3 +407,13 @@ def test_a_revocation_list_applies_however_its_issuer_is_encoded(spelled, author
     tls = port(files, client_crl_file=str(crl))
     assert "a CA of its" in refusal(tls, client(authority, intermediate.issue_cert("ann.example")))
     assert refusal(tls, client(authority, issuer.issue_cert("bob.example"))) == ""
+
+
+def test_a_session_cannot_be_resumed_after_its_ca_has_expired(authority, files, monkeypatch):
+    tls, context = port(files), client(authority, authority.create_child_ca().issue_cert("ann.example"))
+    first = shake_hands(server := tls.layer(), context)
+    first.read()
+    assert server.refusal() == ""
+    assert shake_hands(tls.layer(), context, first._object.session)._object.session_reused
+    monkeypatch.setattr("time.time", lambda: ssl.cert_time_to_seconds(server.authorities[0]["notAfter"]) + 1)
+    assert not shake_hands(tls.layer(), context, first._object.session)._object.session_reused
