@@ -51,13 +51,13 @@ def find_doubts(points: Sequence[Point]) -> list[Doubt]:
 
 
 def merged(doubts: Sequence[Doubt]) -> list[Doubt]:
-    """Disjoint and in order."""
+    """Disjoint, in order, and none of them empty."""
     found: list[Doubt] = []
     for each in sorted(doubts):
         last = found.pop() if found and each.after_s < found[-1].until_s else each
         first, final = min(last.first_revision, each.first_revision), max(last.last_revision, each.last_revision)
         found.append(Doubt(last.after_s, max(last.until_s, each.until_s), first, final))
-    return found
+    return [each for each in found if each.after_s < each.until_s]
 
 
 def candidates(doubt: Doubt, second: int, points: Sequence[Point]) -> str:

@@ -30,6 +30,7 @@ from trimaran.runtime.base.host import TrioHost
 from trimaran_backup import deadlines, directory, urls
 from trimaran_backup.ages import Ages
 from trimaran_backup.catalog import Catalog
+from trimaran_backup.clocks import Doubt, merged
 from trimaran_backup.errors import ArchiveError, ForbiddenError
 from trimaran_backup.files import read_head, read_note, write_file, write_note
 from trimaran_backup.names import AGES, FileKind
@@ -272,3 +273,7 @@ def test_archive_moves_to_a_new_folder_after_a_copy_of_the_cluster_has_written_t
         archived(url)
         state = observed(node)
     assert restored(max(url.iterdir()), tmp_path / "restored") == state
+
+
+def test_no_empty_period_is_reported_as_ambiguous():
+    assert merged([Doubt(100, 900, 2, 9), Doubt(900, 900, 5, 6)]) == [Doubt(100, 900, 2, 9)]
