@@ -149,6 +149,19 @@ def ended_by(entries: Iterable[Entry]) -> set[int]:
     return ended
 
 
+def replaceable_by(entries: Sequence[Entry]) -> set[int]:
+    """The leases whose IDs may belong to new ones after these entries.
+
+    A conditional revocation counts only together with a grant, because it can fail, and be retried, for a long time.
+    """
+    kinds = [(kind_of(entry.data), entry) for entry in entries if entry.kind is EntryKind.NORMAL]
+    doubtful = ended_by([entry for kind, entry in kinds if kind == Kind.LEASE_REVOKE_IF])
+    if doubtful:
+        grants = [decode_entry(entry.data).body for kind, entry in kinds if kind == Kind.LEASE_GRANT]
+        doubtful &= {pb.LeaseGrantRequest.FromString(body).ID for body in grants}
+    return doubtful | ended_by([entry for kind, entry in kinds if kind != Kind.LEASE_REVOKE_IF])
+
+
 def prepare_grant(request: pb.LeaseGrantRequest, min_ttl_s: int, random_id: int) -> pb.LeaseGrantRequest:
     """The request as it is proposed: with the effective TTL, and with an id if the client gave none.
 

@@ -10,6 +10,7 @@ from trimaran.member.base.config import MemberConfig
 from trimaran.member.parts.peer_rpc_codec import PeerMethod, PeerRpc
 from trimaran.raft import Message, MessageKind
 from trimaran.state.entry import Kind
+from trimaran.state.leases import digest
 
 LEASE = "/etcdserverpb.Lease/"
 RENEWING = (PeerMethod.LEASE_RENEW, PeerMethod.LEASE_RENEW_PROMPTLY)
@@ -25,6 +26,11 @@ def renew(peer, *leases):
     for lease in leases:
         stream.on_message(pb.LeaseKeepAliveRequest(ID=lease).SerializeToString())
     return call
+
+
+def revoke_if(peer, lease, keys):
+    body = digest(keys) + pb.LeaseRevokeRequest(ID=lease).SerializeToString()
+    peer.member.propose(Kind.LEASE_REVOKE_IF, body, lambda _: None)
 
 
 def is_renewal(message):
@@ -166,7 +172,7 @@ def test_lease_whose_expiry_is_stuck_delays_no_other_renewal_of_its_batch():
     assert (stuck.status[1], cluster.leader.member.machine.lessor.get(1).holds) == (errors.Timeout.text, 0)
 
 
-@pytest.mark.parametrize("end", ["expiry", "revocation"])
+@pytest.mark.parametrize("end", ["expiry", "revocation", "conditional revocation"])
 def test_leader_that_lags_does_not_shorten_a_lease_that_reuses_an_id(end):
     cluster = PlainCluster()
     grant(cluster, 1, ttl_s=2)
@@ -174,6 +180,8 @@ def test_leader_that_lags_does_not_shorten_a_lease_that_reuses_an_id(end):
     follower = cluster.followers[0]
     if end == "expiry":
         cluster.run(2.5)
+    elif end == "conditional revocation":
+        revoke_if(follower, 1, keys=[])
     else:
         follower.start(LEASE + "LeaseRevoke", pb.LeaseRevokeRequest(ID=1))
     again = follower.start(LEASE + "LeaseGrant", pb.LeaseGrantRequest(ID=1, TTL=600))
@@ -182,3 +190,14 @@ def test_leader_that_lags_does_not_shorten_a_lease_that_reuses_an_id(end):
     cluster.run(5.0)
     assert again.status == (0, "")
     assert [(each.ttl, each.remaining) for each in follower.member.machine.lessor.all()] == [(600, 0)]
+
+
+def test_revocation_whose_condition_fails_does_not_delay_the_expiry():
+    cluster = PlainCluster()
+    grant(cluster, 1, ttl_s=2)
+    cluster.lost = lambda _, to, sent: isinstance(sent, Message) and sent.kind is MessageKind.APPEND
+    revoke_if(cluster.leader, 1, keys=[b"detached"])
+    cluster.run(2.5)
+    cluster.lost = lambda *_: False
+    cluster.run(1.5)
+    assert 1 not in cluster.leader.member.machine.lessor

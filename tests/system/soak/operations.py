@@ -150,7 +150,7 @@ def reuse_lease_id(load, chance):
     """A lease expires while all disks hang, and a client grants its ID again."""
     cluster = load.cluster
     if cluster.database is not None:
-        return
+        return ""
     client = cluster.client(chance.choice(load.targets))
     again = pb.LeaseGrantRequest(ID=eventually("a lease", lambda: client.grant(2)).ID, TTL=600)
     with ThreadPoolExecutor(1) as pool, ExitStack() as disks:
@@ -164,6 +164,7 @@ def reuse_lease_id(load, chance):
         assert eventually("its TTL", lambda: client.time_to_live(grant.result().ID)).grantedTTL == 600
     for name in load.targets:
         cluster.wait_healthy(name, SLOW_S)
+    return f"not checked: {grant.exception().details()}" if grant.exception() else ""
 
 
 def list_within_writes(load, chance):

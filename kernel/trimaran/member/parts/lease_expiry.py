@@ -21,7 +21,7 @@ from trimaran.member.parts.leader_requests import LeaderRequests
 from trimaran.member.parts.peer_rpc_codec import PeerMethod, decode_numbers
 from trimaran.member.parts.peer_rpcs import PeerRpcs
 from trimaran.state.entry import Kind, encode_expiry
-from trimaran.state.leases import Checkpoint, checkpoint_request, ended_by
+from trimaran.state.leases import Checkpoint, checkpoint_request, replaceable_by
 from trimaran.state.machine import ApplyResult
 
 #: The longest time between two ticks of the leases, even if the heartbeat interval is longer.
@@ -148,7 +148,7 @@ def expire_leases(requests: LeaderRequests, expired_done: Callable[[ApplyResult]
     member = requests.member
     lessor = member.machine.lessor
     expired = lessor.expired(EXPIRIES_PER_TICK, until)
-    if expired and (ended := ended_by(requests.ahead())):
+    if expired and (ended := replaceable_by(requests.ahead())):
         expired = [lease for lease in expired if lease not in ended]
     member.metrics.leases_expired += len(expired)
     small = [lease for lease in expired if lessor.key_count(lease) <= _SHARED_ENTRY_KEYS_MAX]
@@ -175,7 +175,7 @@ def checkpoint_leases(requests: LeaderRequests, done: Callable[[ApplyResult], No
 
 
 def _of_lasting_leases(requests: LeaderRequests, checkpoints: list[Checkpoint]) -> list[Checkpoint]:
-    ended = ended_by(requests.ahead() if checkpoints else ())
+    ended = replaceable_by(requests.ahead() if checkpoints else ())
     return [each for each in checkpoints if each.lease not in ended]
 
 
