@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 import secrets
+from contextlib import suppress
 from functools import partial
 from hashlib import sha256
 from typing import Final
@@ -61,8 +62,14 @@ class ExpiringPuts:
             # Before the put: a late one may use its lease at the last moment, and then the revocation deletes the key.
             if unanswered := self._unanswered.pop(key, None):
                 await detached(partial(self._revoke_unused, unanswered))
-            lease_id = await detached(partial(self._grant, int(ttl_s)), self._backend.lease_revoke)
-            return await self._replace(key, request._replace(lease=lease_id))
+            # The lease can expire while the put waits, as a leasing client's does for a dead owner. Nothing is written then.
+            with suppress(LeaseNotFound):
+                return await self._attempt(key, request, int(ttl_s))
+            return await self._attempt(key, request, int(ttl_s))
+
+    async def _attempt(self, key: bytes, request: Put, ttl_s: int) -> PutResult:
+        lease_id = await detached(partial(self._grant, ttl_s), self._backend.lease_revoke)
+        return await self._replace(key, request._replace(lease=lease_id))
 
     async def _grant(self, ttl_s: int) -> int:
         while True:

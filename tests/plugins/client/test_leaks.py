@@ -182,3 +182,27 @@ async def test_revoking_the_lease_of_a_late_put_does_not_delete_the_next_value(o
         await client.put("k", b"next", ttl_s=TTL_S)
         assert backend.late == []
         assert [kv.value for kv in await plain.get_prefix("k")] == [b"next"]
+
+
+class SlowPuts(View):
+    """The next `left` requests wait until their lease has ended."""
+
+    left = 0
+
+    async def do(self, op, *, endpoint=None):
+        if self.left:
+            self.left -= 1
+            await self.inner.lease_revoke(op.lease)
+        return await self.inner.do(op)
+
+
+async def test_put_that_waits_longer_than_its_ttl_gets_a_new_lease(end):
+    async with end.connect() as plain:
+        client = Client(backend := SlowPuts(plain.backend))
+        backend.left = 1
+        await client.put(end.key("k"), b"", ttl_s=TTL_S)
+        backend.left = 10
+        with pytest.raises(errors.LeaseNotFound):
+            await client.put(end.key("k"), b"", ttl_s=TTL_S)
+        kv = await plain.get(end.key("k"))
+        assert (kv.version, bool(kv.lease)) == (1, True)
