@@ -74,7 +74,7 @@ class QueueKeys:
         self.retry_range = (self.retries + b"0", self.retries + b":")
 
     def due_from(self, time: float) -> bytes:
-        return self.retries + b"%016d" % int(1000 * time)
+        return self.retries + b"%016d" % max(int(1000 * time), 0)  # a minus sign is outside `retry_range`
 
     def retry(self, job_id: bytes, now: float, delay_s: float) -> bytes:
         return self.due_from(now + delay_s) + b"/%d/" % math.ceil(1000 * delay_s) + job_id

@@ -171,3 +171,14 @@ async def test_take_that_has_time_only_for_a_dead_letter_reports_an_empty_queue(
         monkeypatch.setattr("trimaran_client.recipes.work_queue.left_s", lambda: next(left_s, 0))
         await assert_empty(queue := WorkQueue(client, "q", attempts_max=1))
         assert await queue.count() == 2
+
+
+async def test_consumer_whose_clock_is_before_1970_does_not_hide_a_job(end, clock):
+    async with clients(end, 1) as [client]:
+        queue = WorkQueue(client, end.key("q"))
+        job_id = await queue.enqueue(b"bad")
+        now, clock.now = clock.now, -3600
+        await consume(queue)
+        clock.now = now
+        assert await queue.count() == 1
+        assert (await consume(queue)).id == job_id
