@@ -113,7 +113,7 @@ class OrderedBackend(View):
                 self.seen.note(response.revision)
                 return response
             newest = max(newest, response.revision)
-        if newest and isinstance(op, Get) and not (op.serializable or op.revision):
+        if newest and _reads_latest(op):
             self.seen.reset(newest)
         raise OrderingViolation(bound, newest)
 
@@ -136,6 +136,13 @@ class OrderedWatch:
 
     async def close(self) -> None:
         await self._stream.close()
+
+
+def _reads_latest(op: Op) -> bool:
+    """Whether a read is certain to see the latest state. One such read makes its whole transaction linearizable."""
+    if isinstance(op, Txn):
+        return any(map(_reads_latest, (*op.success, *op.failure)))
+    return isinstance(op, Get) and not (op.serializable or op.revision)
 
 
 def _rollback_error(seen: int, answered: int) -> OrderingViolation:

@@ -153,3 +153,14 @@ async def test_ordered_client_supports_all_client_operations(end: End) -> None:
             assert await client.txn(compare=[Key(key).exists], success=[Get(key)])
             assert (await client.delete(key)).deleted == 1
             assert await client.get(key) is None
+
+
+async def test_rollback_is_accepted_after_a_reading_transaction_only_if_it_is_linearizable() -> None:
+    members = Members(a=9)
+    client = ordered(members.client)
+    await client.get("k")
+    members.members["a"] = 5
+    for reads in ([], [Get("k", serializable=True)], [Get("k", serializable=True), Get("k")]):
+        with pytest.raises(OrderingViolation):
+            await client.txn(success=reads)
+    assert (await client.txn(success=[Get("k")])).revision == 5
