@@ -620,7 +620,7 @@ class Member(MemberCore):
             self._end_leadership(errors.LeaderChanged())
         if leader != self._leader_before:
             if self._leader_before:
-                self.leader_lost_at = now
+                self.leader_lost_at, self.last_term_s = now, now - self.leader_since
                 self.peer_rpcs.leader_lost(self._leader_before)
             self._leader_before = leader
             self.leader_since = now

@@ -292,11 +292,13 @@ class Lessor:
 
     # -- local to the primary
 
-    def promote(self, extend_s: float) -> None:
+    def promote(self, extend_s: float, last_term_s: float = math.inf) -> None:
         """Start keeping time: every lease gets its remaining TTL from the next tick, plus `extend_s`.
 
         The extension replaces the time without a leader, in which clients could not renew. O(n) in leases.
+        If the last term was too short for a checkpoint, this one may be too, so the first checkpoint comes early.
         """
+        early_s = max(last_term_s / 2, extend_s + 2 * _CHECKPOINT_MIN_S)
         self.primary = True
         self._expiries = []
         self._checkpoints = []
@@ -304,7 +306,10 @@ class Lessor:
             lease.checkpointing = lease.clearing = lease.is_expiring = False
             lease.checkpoint_sequence = 0
             lease.expiry = lease.expiry_due = self.now + extend_s + (lease.remaining or lease.ttl)
-            lease.checkpoint_at = lease.checkpoint_due = self.now + _checkpoint_interval(lease)
+            wait_s = _checkpoint_interval(lease)
+            if last_term_s < wait_s + 2 * extend_s:  # a follower notices the end of a term late
+                wait_s = min(wait_s, early_s)
+            lease.checkpoint_at = lease.checkpoint_due = self.now + wait_s
             self._expiries.append((lease.expiry, lease.id))
             self._checkpoints.append((lease.checkpoint_at, lease.id))
         heapify(self._expiries)

@@ -172,7 +172,6 @@ def test_lease_requests_without_a_quorum_report_no_leader(role, after_s, cluster
 
 
 def test_lease_survives_a_leader_change_and_expires_on_time(cluster: PlainCluster) -> None:
-    """etcd issue 14253: repeated elections must not renew a lease to its full TTL each time."""
     lease = cluster.call(cluster.leader, GRANT, LeaseGrantRequest(TTL=20)).ID
     cluster.call(cluster.leader, PUT, PutRequest(key=b"k", lease=lease))
     for _ in range(4):
@@ -182,6 +181,19 @@ def test_lease_survives_a_leader_change_and_expires_on_time(cluster: PlainCluste
         assert cluster.call(cluster.leader, RANGE, RangeRequest(key=b"k")).count == 1
     cluster.run(30.0)
     assert cluster.call(cluster.leader, RANGE, RangeRequest(key=b"k")).count == 0
+
+
+@pytest.mark.parametrize("term_s", [12, 25, 45])
+def test_lease_expires_although_elections_continue(cluster, term_s):
+    """etcd issue 14253."""
+    idle, renewed = (cluster.call(cluster.leader, GRANT, LeaseGrantRequest(TTL=60)).ID for _ in range(2))
+    began = cluster.now
+    while idle in cluster.leader.member.machine.lessor:
+        assert cluster.now < began + 4 * 60
+        assert renew(cluster, cluster.leader, renewed) == 60
+        cluster.leader.member.consensus.step_down()
+        cluster.run(term_s)
+    assert cluster.now >= began + 60
 
 
 def test_streams_that_asked_for_a_leader_end_when_it_is_lost(cluster: PlainCluster) -> None:

@@ -64,6 +64,8 @@ class MemberCore:
         self.link_lost_at: dict[int, float] = {}
         #: When this member last lost a leader.
         self.leader_lost_at = float("-inf")
+        #: For how long it had known that leader.
+        self.last_term_s = float("inf")
         self._timeout_s = config.request_timeout_s
 
     def deadline(self) -> float:

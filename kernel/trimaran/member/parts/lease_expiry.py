@@ -139,7 +139,7 @@ def take_over_leases(requests: LeaderRequests) -> bool:
     machine = member.machine
     if not machine.lessor.primary and machine.applied_term == member.order.term and requests.settled:
         # Each lease gets an extra election timeout: its client could not renew it during the election.
-        machine.lessor.promote(member.config.election_s)
+        machine.lessor.promote(member.config.election_s, member.last_term_s)
     return machine.lessor.primary
 
 
