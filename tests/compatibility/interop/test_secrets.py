@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from urllib.request import urlopen
 
 import grpc
 import pytest
@@ -56,7 +57,9 @@ def test_no_password_and_no_token_is_written_anywhere(tokens: str, tmp_path: Pat
         refused("/etcdserverpb.KV/Put", pb.PutRequest(key=b"k"), second + "x")
         snapshot = channel.unary_stream("/etcdserverpb.Maintenance/Snapshot")(b"", metadata=[("token", second)])
         parts = b"".join(pb.SnapshotResponse.FromString(part).blob for part in snapshot)
-    written = {"snapshot": parts, "errors": "\n".join(said).encode()}
+        with urlopen(f"{member.url}/metrics", timeout=30) as page:
+            metrics = page.read()
+    written = {"snapshot": parts, "metrics": metrics, "errors": "\n".join(said).encode()}
     for path in (tmp_path / "member").rglob("*"):
         if path.is_file():
             written[str(path)] = path.read_bytes()
