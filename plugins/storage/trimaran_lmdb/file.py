@@ -235,7 +235,7 @@ class LmdbFile:
     def replace(self, fill: Callable[[lmdb.Environment, dict[str, Any]], None]) -> Opened:
         """Build a new file that replaces the current one, atomically and durably.
 
-        After an error, in the source of `fill` or on disk, the current file stays in use.
+        After an error before the rename, in the source of `fill` or on disk, the current file stays in use.
         """
         with self._turning:  # the first snapshot creates or reopens the file, and removes all others
             return self._replace(fill)
@@ -251,7 +251,6 @@ class LmdbFile:
             self._build(fresh, fill)
             with self.errors(fresh, "renaming it into place"):
                 os.rename(fresh, path)
-                fsync_dir(self._folder)
         except BaseException:
             with suppress(OSError):
                 _remove(fresh)
@@ -278,8 +277,10 @@ class LmdbFile:
                 os.unlink(_lock_of(fresh))
 
     def _switch_to(self, number: int) -> None:
-        """Use only the new file from now on. If it cannot be opened, the store fails."""
+        """Use only the new file from now on. An error is final, because the next start may use either file."""
         try:
+            with self.errors(self._path(number), "syncing its directory"):
+                fsync_dir(self._folder)
             opened = self._open(number, writable=True)
         except StorageError as error:
             self._failure = str(error)

@@ -354,6 +354,27 @@ def test_defragmentation_on_a_full_disk_leaves_the_store_unchanged(tmp_path: Pat
     assert after == "399 ['state-1.mdb', 'state-1.mdb-lock']"
 
 
+def test_a_failed_sync_of_the_new_name_is_final(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The next start may use the new file, and would lose whatever was still written to the old one."""
+
+    def fail(_folder: Path) -> None:
+        raise OSError("Input/output error")
+
+    state = LmdbState(tmp_path)
+    state.commit(batch_of([record(2)]))
+    before = content_of(state.snapshot())
+    with monkeypatch.context() as patch:
+        patch.setattr("trimaran_lmdb.file.fsync_dir", fail)
+        with pytest.raises(StorageError, match="Input/output error"):
+            state.defragment()
+    with pytest.raises(StorageError, match="rejects further writes"):
+        state.commit(batch_of([record(3)]))
+    state.close()
+    state = LmdbState(tmp_path)
+    assert content_of(state.snapshot()) == before
+    state.close()
+
+
 def test_a_failed_append_is_final(tmp_path: Path) -> None:
     log = LmdbLog(tmp_path, map_bytes=MIB)
     with pytest.raises(StorageError, match="map_bytes"):
