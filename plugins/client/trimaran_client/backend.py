@@ -106,6 +106,11 @@ class Backend(Protocol):
         """The URLs that calls are sent to; empty for an embedded node."""
         ...
 
+    @property
+    def passed_over(self) -> dict[str, str]:
+        """The endpoints that calls avoid at the moment, as {URL: reason}."""
+        return {}
+
     def using(self, options: CallOptions) -> Backend:
         """A backend with the same connections, and these options instead of the current ones."""
         ...
@@ -227,6 +232,10 @@ class View(Backend):
     @property
     def endpoints(self) -> tuple[str, ...]:
         return self.inner.endpoints
+
+    @property
+    def passed_over(self) -> dict[str, str]:
+        return self.inner.passed_over
 
     @property
     def call_timeout_s(self) -> float | None:

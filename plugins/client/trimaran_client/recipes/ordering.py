@@ -14,6 +14,7 @@ Source: etcd client/v3/ordering (kv.go, util.go: five rounds).
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from trimaran.api.errors import ApiError, FutureRev, StatusCode
@@ -93,12 +94,18 @@ class OrderedBackend(View):
     async def watch(self, request: WatchFrom) -> WatchStream:
         return OrderedWatch(self.seen, await self.inner.watch(request))
 
+    def _endpoints_to_ask(self) -> Iterator[str | None]:
+        """Those that are passed over come last: one that hangs would use up the read's time."""
+        yield None
+        passed_over = self.inner.passed_over
+        yield from sorted(self.inner.endpoints * ROUNDS, key=lambda url: url in passed_over)
+
     async def _read(self, op: Op) -> OpResult:
         """Ask the next endpoint, then all endpoints, up to ROUNDS times."""
         revision = op.revision if isinstance(op, Get) else 0
         bound = self.seen.revision
         newest = 0
-        for endpoint in (None, *self.inner.endpoints * ROUNDS):
+        for endpoint in self._endpoints_to_ask():
             try:
                 response = await self.inner.do(op, endpoint=endpoint)
             except FutureRev:

@@ -28,6 +28,10 @@ class RemoteBackend(Backend):
         return self.caller.balancer.endpoints
 
     @property
+    def passed_over(self) -> dict[str, str]:
+        return self.caller.balancer.passed_over
+
+    @property
     def call_timeout_s(self) -> float | None:
         return self._options.timeout_s
 

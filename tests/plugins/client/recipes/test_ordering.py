@@ -164,3 +164,16 @@ async def test_rollback_is_accepted_after_a_reading_transaction_only_if_it_is_li
         with pytest.raises(OrderingViolation):
             await client.txn(success=reads)
     assert (await client.txn(success=[Get("k")])).revision == 5
+
+
+async def test_endpoint_that_is_passed_over_is_asked_last(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Members, "passed_over", {"a": "it does not respond"}, raising=False)
+    members = Members(a=9, b=5, c=9)
+    client = ordered(members.client.namespace("app/"))
+    await client.get("k")
+    members.next = "b"
+    await client.get("k", serializable=True)
+    assert members.asked["a"] == 1
+    members.members["c"] = errors.Stopped()
+    await client.get("k", serializable=True)
+    assert members.asked["a"] == 2
