@@ -203,6 +203,8 @@ class LmdbFile:
                     return self.replace(lambda _env, _tables: None)
                 if not self.opened.writable:
                     number = _number(self.opened.path)
+                    with self.errors(self._folder, "syncing it"):  # the last process may have ended after a rename
+                        fsync_dir(self._folder)
                     with self.lock:
                         self.opened.env.close()
                         self.opened = self._open(number, writable=True)

@@ -371,6 +371,12 @@ def test_a_failed_sync_of_the_new_name_is_final(tmp_path: Path, monkeypatch: pyt
         state.commit(batch_of([record(3)]))
     state.close()
     state = LmdbState(tmp_path)
+    with monkeypatch.context() as patch:  # the new name is still not durable
+        patch.setattr("trimaran_lmdb.file.fsync_dir", fail)
+        with pytest.raises(StorageError, match="Input/output error"):
+            state.commit(batch_of([record(3)]))
+    state.close()
+    state = LmdbState(tmp_path)
     assert content_of(state.snapshot()) == before
     state.close()
 
