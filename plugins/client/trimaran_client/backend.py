@@ -106,11 +106,6 @@ class Backend(Protocol):
         """The URLs that calls are sent to; empty for an embedded node."""
         ...
 
-    @property
-    def passed_over(self) -> dict[str, str]:
-        """The endpoints that calls avoid at the moment, as {URL: reason}."""
-        return {}
-
     def using(self, options: CallOptions) -> Backend:
         """A backend with the same connections, and these options instead of the current ones."""
         ...
@@ -142,6 +137,11 @@ class Backend(Protocol):
     async def lease_hold(self, grant: LeaseGrant) -> LeaseHold:
         """Renew the lease until `stop`, each time after a third of its TTL."""
         ...
+
+    @property
+    def passed_over(self) -> dict[str, str]:
+        """The endpoints that calls avoid at the moment, as {URL: reason}."""
+        return {}
 
     @property
     def call_timeout_s(self) -> float | None:
