@@ -9,7 +9,7 @@ It has two separate parts:
 Invariants: a lease does not expire while it is held for a renewal; a lease has at most one valid entry in each heap, so
 renewing costs O(1), and a heap has at most one entry per lease (outdated entries are skipped when they reach the top).
 Source: etcd server/lease/lessor.go (behaviour). The checkpoint interval differs: a lease is checkpointed half its TTL
-after its last renewal (etcd: 5 minutes after the grant). So a lease that is kept alive costs no entries, yet a lease
+after its last renewal (etcd: 5 minutes after the grant). So a live lease usually costs no entries, yet a lease
 shorter than 5 minutes that is never renewed still expires despite elections (etcd issue 14253).
 """
 
@@ -177,7 +177,7 @@ class Lessor:
     """All leases of the store. `now` is in seconds of any monotonic clock; the member advances it with `tick`."""
 
     def __init__(self) -> None:
-        self.now = 0.0
+        self.now = self._promoted_at = 0.0
         self.primary = False
         self._leases: dict[int, Lease] = {}
         self._lease_of: dict[bytes, int] = {}
@@ -299,7 +299,7 @@ class Lessor:
         If the last term was too short for a checkpoint, this one may be too, so the first checkpoint comes early.
         """
         early_s = max(last_term_s / 2, extend_s + 2 * _CHECKPOINT_MIN_S)
-        self.primary = True
+        self.primary, self._promoted_at = True, self.now
         self._expiries = []
         self._checkpoints = []
         for lease in self._leases.values():
@@ -427,7 +427,9 @@ class Lessor:
                 checkpoint = self._take_checkpoint(lease, sequence)
                 if checkpoint is not None:
                     found.append(checkpoint)
-                lease.checkpoint_at = self.now + _checkpoint_interval(lease)
+                interval_s = _checkpoint_interval(lease)
+                was_early = self.now < self._promoted_at + interval_s  # it does not replace the regular one
+                lease.checkpoint_at = (self._promoted_at if was_early else self.now) + interval_s
             lease.checkpoint_due = lease.checkpoint_at
             heappush(self._checkpoints, (lease.checkpoint_due, lease_id))
         return found

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import cycle
+
 import pytest
 
 from tests.kernel.member.plain_cluster import PlainCluster, PlainPeer
@@ -183,16 +185,16 @@ def test_lease_survives_a_leader_change_and_expires_on_time(cluster: PlainCluste
     assert cluster.call(cluster.leader, RANGE, RangeRequest(key=b"k")).count == 0
 
 
-@pytest.mark.parametrize("term_s", [12, 25, 45])
-def test_lease_expires_although_elections_continue(cluster, term_s):
+@pytest.mark.parametrize("terms_s", [[12], [25], [45], [5, 32]])
+def test_lease_expires_although_elections_continue(cluster, terms_s):
     """etcd issue 14253."""
     idle, renewed = (cluster.call(cluster.leader, GRANT, LeaseGrantRequest(TTL=60)).ID for _ in range(2))
-    began = cluster.now
+    began, terms = cluster.now, cycle(terms_s)
     while idle in cluster.leader.member.machine.lessor:
         assert cluster.now < began + 4 * 60
         assert renew(cluster, cluster.leader, renewed) == 60
         cluster.leader.member.consensus.step_down()
-        cluster.run(term_s)
+        cluster.run(next(terms))
     assert cluster.now >= began + 60
 
 
