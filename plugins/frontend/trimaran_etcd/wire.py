@@ -54,6 +54,8 @@ PIECE_BYTES_MIN: Final = 4096
 EVICTION_INTERVAL_S: Final = 0.25
 #: Far below any client's timeout for a ping.
 ACK_WAIT_S: Final = 0.1
+#: The `used_s` of a connection whose TLS handshake the member has begun to respond to.
+_BEGUN: Final = -inf
 _ACK_START: Final = ping_frame(bytes(8), ack=True)[:-8]
 #: A first line that is not an HTTP/1 request line. etcd also closes the connection then.
 _FOREIGN_LINE: Final = re.compile(rb"(?![^ \n]+ [^ \n]+ HTTP/1\.[0-9]\r?\n)[^\n]*\n")
@@ -224,8 +226,8 @@ class ClientWire:
         self._sniffed = self._held_ack = b""
         self._unsent: Sequence[Piece] | None = None
         self._poll = shared.poll if tls is None else shared.handshakes
-        # The oldest handshake goes first. If all took turns, a storm would make every one of them time out.
-        self.used_s = 0.0 if tls is None else trio.current_time()
+        # Begun handshakes go first, and then the newest. In a storm, the oldest clients would give up before the end.
+        self.used_s = 0.0 if tls is None else -trio.current_time()
         self._watched = 0
         self._paused = False
         self._broken = False
@@ -360,12 +362,20 @@ class ClientWire:
         """Whether HTTP/1.1 input is left after one turn. Other connections get their turn first."""
         return self._http1 is not None and self._http1.more and not self._half_closed
 
+    def _client_has_closed(self) -> bool:
+        try:
+            return not self._socket.recv(1, socket.MSG_PEEK)
+        except OSError as error:
+            return not isinstance(error, BlockingIOError)
+
     def _receive_tls(self, data: bytes, now: float) -> bool:
         tls = self._tls
         assert tls is not None
         tls.feed(data)
         plain, refused = b"", ""
         if not tls.ready:
+            if self.used_s != _BEGUN and self._client_has_closed():
+                return False
             tls.shake_hands()
             if tls.ready:
                 self._common_name = subject_of(tls.certificate)
@@ -374,6 +384,8 @@ class ClientWire:
         if tls.ready and not refused:
             plain = tls.read()
         if output := tls.take_output():
+            if not tls.ready:
+                self.used_s = _BEGUN
             self._send(output)
         if plain:
             if self.http2 is not None:

@@ -50,7 +50,7 @@ def test_round_ends_on_time_and_a_light_connection_goes_first():
         assert all("light" in connections.round() for _ in range(6))
 
 
-def test_handshakes_go_oldest_first_and_take_no_debt_into_the_main_poll():
+def test_handshakes_keep_their_order_and_take_no_debt_into_the_main_poll():
     with ExitStack() as stack:
         connections = Connections(stack, charges=False)
         polled = [connections.add(number, 4.0, used_s=1_000.0 - number) for number in range(9)]
