@@ -262,11 +262,15 @@ def replace_member(load, chance):
     member.id = eventually("its status", cluster.client(name).status).header.member_id
     load.come(name)
     if cluster.database is None:
-        wait_for(
-            "it leads",
-            lambda: cluster.wait_leader() == name or not cluster.client(cluster.wait_leader()).move_leader(member.id),
-        )
+        move_leader(cluster, name)
     return cluster.combination.loss
+
+
+def move_leader(cluster, name):
+    to = cluster.members[name].id
+    wait_for(
+        "it leads", lambda: cluster.wait_leader() == name or not cluster.client(cluster.wait_leader()).move_leader(to)
+    )
 
 
 def _lose_disk(load, chance):

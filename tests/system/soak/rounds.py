@@ -7,6 +7,7 @@ from tests.system.cluster.history import Load
 from tests.system.soak.combination import cluster_with, draw
 from tests.system.soak.damage import wait_for_checksums
 from tests.system.soak.operations import BALLAST, BALLAST_END, BALLAST_KEYS, OPERATIONS, abandon_lists, write_ballast
+from tests.system.soak.races import RACES, revoke_role_of_queued_writes
 from tests.system.soak.recipes import run_recipes
 from tests.system.soak.restores import check_restores, sampled_hashes
 from tests.system.soak.usage import highest_usage, wait_for_baseline
@@ -28,7 +29,7 @@ def run_round(seed, report):
             wait_for_baseline(cluster, baseline, ["memory_mib"], within_s=5)
             load.compacts = True
             with sampled_hashes(load, Random(seed)) as samples:
-                for operation in chance.sample(OPERATIONS, len(OPERATIONS)):
+                for operation in [*chance.sample(OPERATIONS, len(OPERATIONS)), *RACES]:
                     began = time.monotonic()
                     detail = operation(load, chance)
                     load.progress(50)
@@ -40,4 +41,6 @@ def run_round(seed, report):
         cluster.disconnect()
         report(f"{load.answered} responses; {baseline} is now {wait_for_baseline(cluster, baseline)}")
         report(check_restores(cluster, samples, chance))
-        report(run_recipes(cluster, chance))  # last, because the history of the load must explain every revision
+        report(run_recipes(cluster, chance))  # after the load, because its history must explain every revision
+        if cluster.combination.features.auth and not cluster.combination.features.policy:  # that allows everyone
+            report(revoke_role_of_queued_writes(cluster, chance))
