@@ -258,7 +258,8 @@ def test_check_takes_a_directory_or_perf(tmp_path: Path) -> None:
     missing = CliRunner().invoke(main, ["check", str(tmp_path / "nowhere")])
     assert missing.exit_code == 2
     assert CliRunner().invoke(main, ["check", "perf", "--load", "huge"]).exit_code == 4
-    assert "Usage: main check DATA_DIR" in CliRunner().invoke(main, ["check", str(tmp_path), "--help"]).output
+    usage = CliRunner().invoke(main, ["check", str(tmp_path), "--help"]).output
+    assert "Usage: main check [OPTIONS] DATA_DIR" in usage
 
 
 def test_shell_completes_commands_and_flags() -> None:

@@ -32,7 +32,7 @@ def etcdctl(at: str, *arguments: str) -> tuple[int, str]:
     """Run the command; returns the exit code and the whole output."""
     done = subprocess.run(
         [require_tool("etcdctl"), "--endpoints", at, *arguments],
-        env={"ETCDCTL_API": "3"},
+        env={"ETCDCTL_API": "3", "ETCDCTL_DIAL_TIMEOUT": "15s"},  # it covers the login; the default is 2 s
         capture_output=True,
         text=True,
         timeout=60,
