@@ -202,22 +202,32 @@ async def enter(
 
 async def enter_unique(session: Session, prefix: bytes, lost_error: type[ApiError], what: str) -> Claim:
     """Queue under `prefix` with a unique key, the time in nanoseconds. A session may have several."""
+    claim, _ = await enter_unique_and_read(session, prefix, lost_error, what, ())
+    return claim
+
+
+async def enter_unique_and_read(
+    session: Session, prefix: bytes, lost_error: type[ApiError], what: str, reads: tuple[Get, ...]
+) -> tuple[Claim, TxnResult | None]:
+    """Like `enter_unique`, in a transaction that ends with `reads`. Its result is None if the response was lost."""
     while True:
         key = prefix + b"/%d" % (time.time_ns() + next(_ATTEMPTS))
-        claim = await _reserved(session, key, partial(_make_unique, session, key, lost_error, what))
-        if claim is not None:
-            return claim
+        made = await _reserved(session, key, partial(_make_unique, session, key, lost_error, what, reads))
+        if made is not None:
+            return made
 
 
-async def _make_unique(session: Session, key: bytes, lost_error: type[ApiError], what: str) -> Claim | None:
-    request = Txn((Key(key).version == 0,), (Put(key, b"", session.lease_id),), (Get(key),))
+async def _make_unique(
+    session: Session, key: bytes, lost_error: type[ApiError], what: str, reads: tuple[Get, ...]
+) -> tuple[Claim, TxnResult | None] | None:
+    request = Txn((Key(key).version == 0,), (Put(key, b"", session.lease_id), *reads), (Get(key),))
     result = await _until_known(session, request)
     if result:
-        return Claim(session, key, result.revision, lost_error, what)
+        return Claim(session, key, result.revision, lost_error, what), result
     found = _only(result, 0)
     if found is None or found.lease != session.lease_id:
         return None  # another client created it in the same nanosecond
-    return Claim(session, key, found.create_revision, lost_error, what)
+    return Claim(session, key, found.create_revision, lost_error, what), None
 
 
 async def _reserved(session: Session, key: bytes, make: Callable[[], Awaitable[T | None]]) -> T | None:

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from types import TracebackType
 
 from trimaran.api.errors import ApiError, TooManyOps
-from trimaran_client.recipes.claim import Claim, enter_unique
+from trimaran_client.recipes.claim import Claim, enter_unique_and_read
 from trimaran_client.recipes.deadline import within
 from trimaran_client.recipes.session import Session
 from trimaran_client.recipes.waiting import until_deleted, until_put
@@ -75,20 +75,21 @@ class DoubleBarrier:
     async def _enter(self) -> None:
         if self._is_full(await self._read_state(), coming=1):
             raise self._full()
-        claim = await enter_unique(self.session, self._waiters, PlaceLost, self._what)
+        claim, created = await enter_unique_and_read(self.session, self._waiters, PlaceLost, self._what, self._reads())
         try:
             with claim.cancel_on_loss():
-                self._round = await self._gather(claim)
+                self._round = await self._gather(claim, created)
         except BaseException as error:
             await claim.abandon(error)
             raise
         self._claim = claim
 
-    async def _gather(self, claim: Claim) -> int:
+    async def _gather(self, claim: Claim, created: TxnResult | None) -> int:
         """Returns the revision at which all had entered."""
         # Read at the revision of this key, so that a client that gives up later does not let one too many in.
+        # Prefer what the creating transaction read, because that revision may be compacted by now.
         # The client that completes the count reports it, if all counted clients are still there.
-        seen = await self._read_state(claim.create_revision)
+        seen = _state_of(created) if created else await self._read_state(claim.create_revision)
         if self._is_full(seen):
             raise self._full()
         if len(seen.waiters) == self.count and (result := await self._report_ready(claim, seen)):
@@ -138,13 +139,12 @@ class DoubleBarrier:
 
     async def _read_state(self, revision: int = 0) -> _State:
         """Read the barrier at `revision`, or now."""
+        return _state_of(await self.session.client.txn(success=self._reads(revision)))
+
+    def _reads(self, revision: int = 0) -> tuple[Get, Get]:
         start, end = prefix_bounds(self._waiters)
         waiters = Get(start, end, sort_by="create_revision", revision=revision)
-        result = await self.session.client.txn(success=[Get(self._ready, revision=revision), waiters])
-        ready, entered = result.results
-        assert isinstance(ready, RangePage)
-        assert isinstance(entered, RangePage)
-        return _State(ready.kvs[0].mod_revision if ready.kvs else 0, entered.kvs)
+        return Get(self._ready, revision=revision), waiters
 
     def _is_full(self, seen: _State, *, coming: int = 0) -> bool:
         """Whether `coming` more clients would be too many, or clients of a complete round have not left yet."""
@@ -160,3 +160,10 @@ class _State:
 
     ready: int
     waiters: tuple[KeyValue, ...]
+
+
+def _state_of(result: TxnResult) -> _State:
+    ready, entered = result.results[-2:]
+    assert isinstance(ready, RangePage)
+    assert isinstance(entered, RangePage)
+    return _State(ready.kvs[0].mod_revision if ready.kvs else 0, entered.kvs)

@@ -10,7 +10,8 @@ import pytest
 
 from tests.plugins.client.ends import End
 from tests.plugins.client.recipes.several import clients, keys, until_keys
-from trimaran_client import Client, Compare, Op, Put, TxnResult
+from trimaran_client import Client, Compare, Op, Put, Txn, TxnResult
+from trimaran_client.backend import View
 from trimaran_client.recipes.barrier import Barrier, BarrierHeld
 from trimaran_client.recipes.double_barrier import BarrierFull, DoubleBarrier, PlaceLost
 from trimaran_client.recipes.session import Session
@@ -305,3 +306,21 @@ async def test_double_barrier_admits_more_clients_than_a_transaction_has_operati
             await client.txn(success=[Put(end.key(f"b/waiters/{half}{n}"), b"", session.lease_id) for n in range(65)])
         await DoubleBarrier(session, end.key("b"), 131).enter()
         assert await client.get(end.key("b/ready"))
+
+
+async def test_double_barrier_survives_compaction_while_entering(end: End) -> None:
+    async with clients(end, 1) as [client]:
+        compacting = anyio.Lock()
+
+        class Compacting(View):
+            async def txn(self, request: Txn) -> TxnResult:
+                result = await self.inner.txn(request)
+                async with compacting:
+                    await client.compact((await client.put(end.key("other"), b"")).revision)
+                return result
+
+        async with Client(Compacting(client.backend)).session() as session:
+            async with anyio.create_task_group() as tasks:
+                for _ in range(2):
+                    tasks.start_soon(DoubleBarrier(session, end.key("d"), 2).enter)
+            assert await client.get(end.key("d/ready"))
