@@ -7,9 +7,10 @@ milliseconds and tens of megabytes, so it is an easy target for overload.
 from __future__ import annotations
 
 import secrets
+from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from trimaran.api import errors
 from trimaran.api.errors import ApiError, StatusCode, StatusError
@@ -19,10 +20,11 @@ from trimaran.hooks.auth import (
 )
 from trimaran.hooks.log import Logger
 from trimaran.runtime.base.system import SYSTEM
-from trimaran.runtime.base.worker import Worker
+from trimaran.runtime.base.worker import Worker, result_of
 from trimaran.runtime.hosting.auth import AuthOwner, OpenedPlugins
 
 T = TypeVar("T")
+_Done = Callable[[Any], None]
 
 #: Passwords checked concurrently.
 THREADS = 2
@@ -102,6 +104,7 @@ class _Threads:
         self._failed = failed
         self._workers: list[Worker] = []
         self._loads = [0] * THREADS
+        self._waiting: deque[tuple[Callable[[], Any], _Done]] = deque()
         self.closed = False
 
     def submit(
@@ -120,11 +123,20 @@ class _Threads:
             self._workers = [SYSTEM.get().worker(self._name, str(n)) for n in range(THREADS)]
         chosen = self._loads.index(min(self._loads))
         self._loads[chosen] += 1
-        self._workers[chosen].submit(
-            lambda: errors.Stopped() if self.closed or is_cancelled() else job(), partial(self._finished, chosen, done)
-        )
+        self._waiting.append((lambda: errors.Stopped() if self.closed or is_cancelled() else job(), done))
+        self._workers[chosen].submit(partial(self._run_next, chosen), partial(self._finished, chosen))
 
-    def _finished(self, worker: int, done: Callable[[T | ApiError], None], result: T | Exception) -> None:
+    def _run_next(self, worker: int) -> tuple[_Done, Any]:
+        """One thread takes the oldest call, so that none starves.
+
+        The others take the newest: under overload, the oldest callers give up during their checks, and then retry.
+        """
+        job, done = self._waiting.pop() if worker else self._waiting.popleft()
+        return done, result_of(job)
+
+    def _finished(self, worker: int, outcome: tuple[_Done, Any] | Exception) -> None:
+        assert not isinstance(outcome, Exception)
+        done, result = outcome
         self._loads[worker] -= 1
         if isinstance(result, Exception) and not isinstance(result, ApiError):
             result = self._failed(result)

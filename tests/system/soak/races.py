@@ -5,8 +5,6 @@ import ssl
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-import grpc
-
 from tests.system.cluster.client import Client
 from tests.system.cluster.harness import wait_for
 from tests.system.cluster.history import eventually
@@ -35,7 +33,7 @@ def abandon_handshakes(load, chance):
 
 
 def elect_often(load, chance):
-    """A lease expires, although no leader lasts for half of its TTL. This is slow, so only some rounds have it."""
+    """A lease expires, although each leader is replaced after 5 s. This is slow, so only some rounds have it."""
     cluster = load.cluster
     if cluster.database is not None or chance.random() > 0.3:
         return ""
@@ -75,11 +73,12 @@ def revoke_role_of_queued_writes(cluster, chance):
         change(root, "UserGrantRole", user="writer", role="root")
     with logged_in("root") as root, logged_in("writer") as writer, ThreadPoolExecutor(16) as pool:
         writes = [pool.submit(writer.put, b"queued", bytes(1_000_000), timeout_s=SLOW_S) for _ in range(48)]
-        wait_for("a write", lambda: any(each.done() for each in writes), SLOW_S)
+        wait_for("a write", lambda: any(each.done() and not each.exception() for each in writes), SLOW_S)
         revoked_at = change(root, "UserRevokeRole", name="writer", role="root").header.revision
-    applied = [each.result().header.revision for each in writes if not isinstance(each.exception(), grpc.RpcError)]
-    assert max(applied) <= revoked_at
-    return f"queued writes: {len(applied)} of {len(writes)} applied"
+    with logged_in("root") as root:
+        [written] = eventually("a read", lambda: root.range(b"queued")).kvs
+    assert written.mod_revision <= revoked_at
+    return f"queued writes: {written.version} of {len(writes)} applied"
 
 
 RACES = (abandon_handshakes, elect_often)
