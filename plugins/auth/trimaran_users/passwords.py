@@ -10,7 +10,7 @@ import secrets
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from trimaran.api import errors
 from trimaran.api.errors import ApiError, StatusCode, StatusError
@@ -20,11 +20,10 @@ from trimaran.hooks.auth import (
 )
 from trimaran.hooks.log import Logger
 from trimaran.runtime.base.system import SYSTEM
-from trimaran.runtime.base.worker import Worker, result_of
+from trimaran.runtime.base.worker import Worker
 from trimaran.runtime.hosting.auth import AuthOwner, OpenedPlugins
 
 T = TypeVar("T")
-_Done = Callable[[Any], None]
 
 #: Passwords checked concurrently.
 THREADS = 2
@@ -95,16 +94,27 @@ class PasswordChecks:
         await self._asking.close()
 
 
+class _Call(NamedTuple):
+    job: Callable[[], Any]
+    done: Callable[[Any], None]
+    is_cancelled: Callable[[], bool]
+
+
 class _Threads:
-    """A few threads for calls that block, and a limit for those that wait."""
+    """A few threads for calls that block, and a limit for those that wait.
+
+    The oldest and the newest waiting calls take turns. Under overload, the oldest callers give up during their checks and
+    retry, so serving only those would serve nobody.
+    """
 
     def __init__(self, name: str, turns: AuthOwner, failed: Callable[[Exception], ApiError]) -> None:
         self._name = name
         self._turns = turns
         self._failed = failed
         self._workers: list[Worker] = []
-        self._loads = [0] * THREADS
-        self._waiting: deque[tuple[Callable[[], Any], _Done]] = deque()
+        self._idle: list[Worker] = []
+        self._waiting: deque[_Call] = deque()
+        self._takes_oldest = True
         self.closed = False
 
     def submit(
@@ -113,34 +123,44 @@ class _Threads:
         done: Callable[[T | ApiError], None],
         is_cancelled: Callable[[], bool] = lambda: False,
     ) -> None:
-        if self.closed:
+        if self.closed or is_cancelled():
             done(errors.Stopped())
             return
-        if sum(self._loads) >= THREADS + WAITING_MAX:
+        if len(self._waiting) >= WAITING_MAX:
             done(errors.RequestTooManyRequests())
             return
         if not self._workers:  # most nodes never need them
             self._workers = [SYSTEM.get().worker(self._name, str(n)) for n in range(THREADS)]
-        chosen = self._loads.index(min(self._loads))
-        self._loads[chosen] += 1
-        self._waiting.append((lambda: errors.Stopped() if self.closed or is_cancelled() else job(), done))
-        self._workers[chosen].submit(partial(self._run_next, chosen), partial(self._finished, chosen))
+            self._idle = self._workers.copy()
+        call = _Call(job, done, is_cancelled)
+        if self._idle:
+            self._start(self._idle.pop(), call)
+        else:
+            self._waiting.append(call)
 
-    def _run_next(self, worker: int) -> tuple[_Done, Any]:
-        """One thread takes the oldest call, so that none starves.
+    def _start(self, worker: Worker, call: _Call) -> None:
+        worker.submit(call.job, partial(self._finished, worker, call))
 
-        The others take the newest: under overload, the oldest callers give up during their checks, and then retry.
-        """
-        job, done = self._waiting.pop() if worker else self._waiting.popleft()
-        return done, result_of(job)
+    def _start_next(self, worker: Worker) -> list[_Call]:
+        """Returns the calls that were skipped."""
+        skipped: list[_Call] = []
+        while self._waiting:
+            call = self._waiting.popleft() if self._takes_oldest else self._waiting.pop()
+            if not (self.closed or call.is_cancelled()):
+                self._takes_oldest = not self._takes_oldest
+                self._start(worker, call)
+                return skipped
+            skipped.append(call)
+        self._idle.append(worker)
+        return skipped
 
-    def _finished(self, worker: int, outcome: tuple[_Done, Any] | Exception) -> None:
-        assert not isinstance(outcome, Exception)
-        done, result = outcome
-        self._loads[worker] -= 1
+    def _finished(self, worker: Worker, call: _Call, result: object) -> None:
+        skipped = self._start_next(worker)
         if isinstance(result, Exception) and not isinstance(result, ApiError):
             result = self._failed(result)
-        self._turns.in_turn(partial(done, result))
+        self._turns.in_turn(partial(call.done, result))
+        for each in skipped:
+            self._turns.in_turn(partial(each.done, errors.Stopped()))
 
     async def close(self) -> None:
         self.closed = True

@@ -1,5 +1,6 @@
 """The order in which waiting passwords are checked."""
 
+from functools import partial
 from types import SimpleNamespace
 
 import trio
@@ -13,17 +14,38 @@ class ManualWorker(list):
         self.append(lambda: done(job()))
 
 
-def test_a_backlog_starves_neither_the_newest_login_nor_the_oldest():
-    workers, finished = [ManualWorker(), ManualWorker()], []
+def finished_after(*steps, cancelled=""):
+    """A step is a login with that password, or the number of a thread that runs one job.
+
+    The callers in `cancelled` leave once their logins wait.
+    """
+    workers, finished, left = [ManualWorker(), ManualWorker()], {}, set()
 
     async def main():
         SYSTEM.set(SimpleNamespace(worker=lambda _name, number: workers[int(number)]))
         opened = SimpleNamespace(passwords=SimpleNamespace(verify=bytes.__eq__), elsewhere=None)
         checks = PasswordChecks(opened, SimpleNamespace(in_turn=lambda work: work()), None, None)
-        for number in range(6):
-            checks.verify("user", b"4", b"%d" % number, lambda matches, n=number: finished.append((n, matches)))
-        for worker in workers * 3:
-            worker.pop(0)()
+        for step in steps:
+            if isinstance(step, str):
+                checks.verify(
+                    "user", b"e", step.encode(), partial(finished.setdefault, step), partial(left.__contains__, step)
+                )
+                left.update({step} & set(cancelled))
+            else:
+                workers[step].pop(0)()
 
     trio.run(main)
-    assert finished == [(0, False), (5, False), (1, False), (4, True), (2, False), (3, False)]
+    assert [password for password, matches in finished.items() if matches is True] == ["e"]
+    return "".join(finished)
+
+
+def test_a_backlog_starves_neither_the_newest_login_nor_the_oldest():
+    assert finished_after(*"abcdef", 1, 0, 1, 0, 1, 0) == "abcfde"
+
+
+def test_a_hung_check_delays_no_other():
+    assert finished_after(*"abcd", 1, 1, 1, "e", 1) == "acde"
+
+
+def test_callers_that_have_left_take_no_turn():
+    assert finished_after(*"abcdef", 1, 1, cancelled="cd") == "acde"
