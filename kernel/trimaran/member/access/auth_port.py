@@ -39,7 +39,7 @@ class AuthPort(Protocol):
         """Whether the password matches the hash `kept`. An empty `kept` means that the password is elsewhere.
 
         None, for a user who cannot sign in or does not exist, gives False, after as much work as others.
-        `is_cancelled` is asked on another thread, just before the work.
+        `is_cancelled` is called just before the work.
         """
         ...
 
