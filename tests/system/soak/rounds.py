@@ -10,7 +10,7 @@ from tests.system.soak.operations import BALLAST, BALLAST_END, BALLAST_KEYS, OPE
 from tests.system.soak.races import RACES, revoke_role_of_queued_writes
 from tests.system.soak.recipes import run_recipes
 from tests.system.soak.restores import check_restores, sampled_hashes
-from tests.system.soak.usage import highest_usage, wait_for_baseline
+from tests.system.soak.usage import highest_usage, wait_for_baseline, with_full_backup_buffer
 
 
 def run_round(seed, report):
@@ -39,6 +39,8 @@ def run_round(seed, report):
             kvs = cluster.client(name).range(BALLAST, BALLAST_END, timeout_s=30).kvs
             assert [kv.value[:1] for kv in kvs] == [b"n"] * BALLAST_KEYS
         cluster.disconnect()
+        if cluster.database is not None:
+            baseline = with_full_backup_buffer(baseline)
         report(f"{load.answered} responses; {baseline} is now {wait_for_baseline(cluster, baseline)}")
         report(check_restores(cluster, samples, chance))
         report(run_recipes(cluster, chance))  # after the load, because its history must explain every revision

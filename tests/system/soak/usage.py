@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.system.cluster.harness import ClusterFailedError, wait_for
+from trimaran_maintenance import recent_entries
 
 MIB = 1024 * 1024
 
@@ -46,6 +47,11 @@ def usage_of(member):
 
 def highest_usage(cluster):
     return Usage(*map(max, zip(*map(usage_of, cluster.members.values()), strict=True)))
+
+
+def with_full_backup_buffer(usage):
+    """The large entries that trim a shared log fill the buffer of recent entries, and leave gaps in the heap between them."""
+    return usage._replace(memory_mib=usage.memory_mib + 2 * recent_entries.BYTES_MAX // MIB)
 
 
 def wait_for_baseline(cluster, baseline, names=Usage._fields, within_s=30):
