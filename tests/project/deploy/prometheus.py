@@ -29,11 +29,12 @@ LOAD_DEPENDENT = {
 
 
 def alert_queries(*groups):
-    """The expressions of these rule groups, without their thresholds."""
+    """The expressions of these rule groups, without their thresholds and exceptions."""
     rules = {
         group["name"]: group["rules"] for group in yaml.safe_load((MONITORING / "alerts.yml").read_text())["groups"]
     }
-    return [re.fullmatch(r"(.*) (==|>|<) [\d.]+", rule["expr"])[1] for name in groups for rule in rules[name]]
+    condition = re.compile(r"(.*) (==|>|<) [\d.]+( unless .*)?")
+    return [condition.fullmatch(rule["expr"])[1] for name in groups for rule in rules[name]]
 
 
 def dashboard_queries(*titles):

@@ -27,7 +27,7 @@ def test_seeds_cover_every_kind_of_replication_and_every_feature():
     assert all(any(each[name] for each in features) for name in features[0])
 
 
-@pytest.mark.timeout(900)
+@pytest.mark.timeout(1800)  # beside other tests, a round takes up to five times as long as alone
 @pytest.mark.parametrize("seed", SEEDS)
 def test_cluster_keeps_its_guarantees_under_load_and_maintenance(seed):
     run_round(seed, print)

@@ -50,7 +50,7 @@ def highest_usage(cluster):
 
 
 def with_full_backup_buffer(usage):
-    """The large entries that trim a shared log fill the buffer of recent entries, and leave gaps in the heap between them."""
+    """The large entries that trim a shared log fill the buffer of recent entries. The factor is a measured allowance."""
     return usage._replace(memory_mib=usage.memory_mib + 2 * recent_entries.BYTES_MAX // MIB)
 
 
