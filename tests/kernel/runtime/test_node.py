@@ -299,11 +299,9 @@ def test_remaining_lease_ttl_survives_a_restart(orderly: bool, tmp_path: Path) -
         async with open_node(settings, log=QUIET) as node:
             grant = await call(node, "/etcdserverpb.Lease/LeaseGrant", LeaseGrantRequest(TTL=100))
             lease: int = grant.answer.ID
-            granted = node.member.machine.lessor.get(lease)
-            assert granted is not None
-            before = granted.expiry
+            before = node.member.timers.now
             with trio.fail_after(30):
-                while granted.expiry == before:  # the TTL counts from the first tick after the grant
+                while node.member.timers.now == before:  # the TTL counts from the first tick after the grant
                     await trio.sleep(0.01)
             until = trio.current_time() + 60
             while trio.current_time() < until:  # one long jump would be a pause, which does not count
