@@ -16,6 +16,7 @@ SAMPLES = {
     "plain": "",
     "encrypted": 'wrappers = "encrypted"\n[plugins.wrapper.encrypted]\nkey_file = "{}/data.key"\n',
     "lmdb": 'storage = "lmdb"\nlog-storage = "lmdb"\n',
+    "sqlite-log": 'log-storage = "sqlite"\n',
 }
 #: These also have `snapshot.db`, and the continuous backup `archive`.
 BACKED_UP = ("plain", "encrypted")

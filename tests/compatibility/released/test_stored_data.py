@@ -2,6 +2,7 @@
 
 import json
 import subprocess
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,8 @@ pytestmark = pytest.mark.long
 
 #: The samples begin with 0.3.0. The upgrade drills run the earlier releases.
 WITH_SAMPLES = RELEASES[RELEASES.index("8697483") :]
+#: The `sqlite-log` sample begins with 0.4.0.
+DATA_DIRECTORIES = [pair for pair in product(WITH_SAMPLES, samples.SAMPLES) if pair != ("8697483", "sqlite-log")]
 
 
 @pytest.fixture(params=WITH_SAMPLES)
@@ -51,7 +54,7 @@ def assert_restores(source, folder, sample, contents, *flags):
         assert_serves(server, contents)
 
 
-@pytest.mark.parametrize("sample", samples.SAMPLES)
+@pytest.mark.parametrize(("folder", "sample"), DATA_DIRECTORIES, indirect=["folder"])
 def test_data_directory_opens_intact_and_keeps_new_writes(folder, sample, expected):
     check = ["check", folder / "data", *samples.config_flags(folder, sample)]
     cli(*check)
