@@ -73,6 +73,22 @@ async def test_silent_server_times_out() -> None:
             await over.connect()
 
 
+async def test_attempt_that_runs_out_of_time_keeps_the_cause_of_the_previous_one() -> None:
+    failed = anyio.Event()
+
+    async def script(peer: Peer) -> None:
+        if not failed.is_set():
+            await peer.say(bytes(100))
+        await peer.until_gone()
+
+    async with serving(script) as url, channel(url, dial_timeout_s=NEVER_S) as over:
+        with pytest.raises(NotSent, match="first frame is not SETTINGS"):
+            await over.connect()
+        failed.set()
+        with pytest.raises(NotSent, match=r"first frame is not SETTINGS.*; then no connection within 0.05 s"):
+            await over.unary(PATH, b"request", timeout_s=0.05)
+
+
 async def test_concurrent_callers_share_one_dial_and_none_cancels_it_for_the_others() -> None:
     accepted = 0
     greet = anyio.Event()

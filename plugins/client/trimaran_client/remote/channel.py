@@ -82,7 +82,7 @@ class Channel:
 
     def __init__(self, endpoint: ServerEndpoint, settings: ChannelSettings, tasks: Starter) -> None:
         self.endpoint = endpoint
-        self._dial_error: ApiError | None = None
+        self._dial_error: NotSent | None = None
         self._settings = settings
         self._tasks = tasks
         self._tls = _tls_context(settings) if endpoint.secure else None
@@ -207,7 +207,9 @@ class Channel:
         ends_at = monotonic() + timeout_s
         with anyio.move_on_after(timeout_s):
             return await self._dialled(), max(ends_at - monotonic(), 0.001)
-        raise NotSent(self.endpoint.url, f"no connection within {timeout_s:g} s")
+        # The last retry of a call may have too little time to find the cause again.
+        earlier = "" if self._dial_error is None else f"{self._dial_error.reason}; then "
+        raise NotSent(self.endpoint.url, f"{earlier}no connection within {timeout_s:g} s")
 
     async def _dial(self, dialling: _Dialling) -> None:
         timeout_s = self._settings.dial_timeout_s
