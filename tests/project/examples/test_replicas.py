@@ -53,16 +53,18 @@ def test_no_job_is_lost_when_the_scheduler_is_killed_during_a_job(tmp_path):
         cluster = stack.enter_context(open_cluster_blocking(3, tmp_path))
         client = stack.enter_context(trimaran.connect_blocking(cluster.endpoints))
         settings, election = client.typed(JSON), client.election("shop/scheduler")
-        settings.put("shop/config", {"interval_s": 0.5, "work_s": 4})
-        replicas = [stack.enter_context(replica(cluster.endpoints)) for _ in range(3)]
-        posted = {request(f"{url}/jobs/order", b"") for _, url in replicas for _ in range(3)}
+        # The first replica runs alone, so it becomes the scheduler, and only its job never ends.
+        settings.put("shop/config", {"interval_s": 0.5, "work_s": 3600})
+        victim, url = stack.enter_context(replica(cluster.endpoints))
+        posted = {request(f"{url}/jobs/order", b"") for _ in range(3)}
+        wait_for("it has a job", lambda: client.get_prefix("shop/queue/claims/").kvs)
+        scheduler = next(iter(election.observe())).value
+        victim.kill()
+        victim.wait()
 
-        wait_for("every replica has a job", lambda: len(client.get_prefix("shop/queue/claims/")) == 3)
-        scheduler = election.leader().value
-        (victim,) = [each for each in replicas if each[0].pid == int(scheduler)]
-        victim[0].kill()
-        replicas.remove(victim)
-
+        settings.put("shop/config", {"interval_s": 0.5, "work_s": 1})
+        replicas = [stack.enter_context(replica(cluster.endpoints)) for _ in range(2)]
+        posted |= {request(f"{url}/jobs/order", b"") for _, url in replicas for _ in range(3)}
         settings.put("shop/config", {"interval_s": 0.5, "work_s": 0.01})
         settings.put("shop/config", {"interval_s": -1})
         for _, url in replicas:

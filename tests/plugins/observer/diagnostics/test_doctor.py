@@ -273,7 +273,9 @@ def test_hung_disk_is_reported_as_stalled_writes(tmp_path: Path) -> None:
             found = Report(url).found
         finally:
             repaired.set()
-        write.result()
+        # The report can take longer than the write's timeout. The write is applied in either case.
+        assert isinstance(write.exception(), trimaran.errors.Timeout | None)
+        wait_for("the write is applied", lambda: member.get("fault"))
     assert found == {"writes": "critical: writes do not commit: trimaran_writes_stalled is 1 on default\n"}
 
 
