@@ -145,7 +145,7 @@ async def _receive(
 
 
 async def _in_thread(work: Callable[[], T]) -> T:
-    """Waits for the thread even if cancelled. Only asyncio's own `Task.cancel` abandons the thread."""
+    """Waits for the thread even if cancelled. Before anyio 4.17, asyncio's own `Task.cancel` abandons the thread."""
     return await anyio.to_thread.run_sync(work)
 
 

@@ -212,10 +212,11 @@ async def test_progress_is_visible_and_cancelling_leaves_no_file(tmp_path: Path)
 
 
 @pytest.mark.parametrize("step", ["open", "write", "keep"])
+@pytest.mark.parametrize("abandoned", [True, False], ids=["abandoned thread", "installed anyio"])
 def test_native_asyncio_cancellation_leaves_no_partial_file(
-    step: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    step: str, abandoned: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Cancelling ends the wait for a worker thread, not its work. This must not bring a discarded file back."""
+    """Before 4.17, anyio abandons the thread, which must not bring a discarded file back. Later versions wait."""
     begun, resume, over = threading.Event(), threading.Event(), threading.Event()
     original = getattr(recipe._Part, step)
 
@@ -228,19 +229,26 @@ def test_native_asyncio_cancellation_leaves_no_partial_file(
             over.set()
 
     monkeypatch.setattr(recipe._Part, step, slow)
+    if abandoned:
+        monkeypatch.setattr(recipe, "_in_thread", asyncio.to_thread)
 
     async def main() -> None:
         client, _ = replayed([*PARTS, DIGEST])
         saving = asyncio.ensure_future(save_snapshot(client, tmp_path / "saved"))
-        await asyncio.to_thread(begun.wait, SOON_S)
+        assert await asyncio.to_thread(begun.wait, SOON_S)
         saving.cancel()
+        if not abandoned:
+            resume.set()
         with pytest.raises(asyncio.CancelledError):
             await saving
         resume.set()
-        await asyncio.to_thread(over.wait, SOON_S)
+        assert await asyncio.to_thread(over.wait, SOON_S)
 
     asyncio.run(main())
-    assert os.listdir(tmp_path) == []
+    if step == "keep" and not abandoned:
+        assert held(tmp_path) in ({}, {"saved": b"".join([*PARTS, DIGEST])})
+    else:
+        assert os.listdir(tmp_path) == []
 
 
 @pytest.mark.parametrize("failing", ["fsync", "replace"])
