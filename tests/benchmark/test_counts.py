@@ -8,9 +8,8 @@ from tests.benchmark import counts
 
 SINCE_RECORDED_MAX = 1.05
 SINCE_RELEASE_MAX = 1.10
-#: Further growth that was accepted since the last release, by the start of a workload's name. A release empties this.
-#: Writes pass the windows that keep clients fair, and are applied in slices.
-ACCEPTED = {("Put", "opcodes"): 1.13, ("Put", "c_calls"): 1.18, ("Txn", "c_calls"): 1.19}
+#: Higher limits that were accepted since the last release, such as `("Put", "opcodes"): 1.13`. A release empties this.
+ACCEPTED = {}
 
 
 @pytest.mark.source  # compiled modules have no bytecode to count
