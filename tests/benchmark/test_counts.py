@@ -9,6 +9,7 @@ from tests.benchmark import counts
 SINCE_RECORDED_MAX = 1.05
 SINCE_RELEASE_MAX = 1.10
 #: Higher limits that were accepted since the last release, such as `("Put", "opcodes"): 1.13`. A release empties this.
+#: A key is a workload's name up to its first comma, and the name of a count.
 ACCEPTED = {}
 
 

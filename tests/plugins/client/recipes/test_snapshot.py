@@ -245,7 +245,7 @@ def test_native_asyncio_cancellation_leaves_no_partial_file(
         assert await asyncio.to_thread(over.wait, SOON_S)
 
     asyncio.run(main())
-    if step == "keep" and not abandoned:
+    if step == "keep" and not abandoned:  # before anyio 4.17, either `keep` or `discard` may come first
         assert held(tmp_path) in ({}, {"saved": b"".join([*PARTS, DIGEST])})
     else:
         assert os.listdir(tmp_path) == []
