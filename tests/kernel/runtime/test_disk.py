@@ -2,7 +2,6 @@
 
 import os
 import shutil
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -30,6 +29,17 @@ SNAPSHOT, DEFRAGMENT = "/etcdserverpb.Maintenance/Snapshot", "/etcdserverpb.Main
 MIB = 1024 * 1024
 
 
+def size_if_open(file):
+    """A worker thread may close the file at any point, and its descriptor may then be reused."""
+    try:
+        size = os.fstat(file.fileno()).st_size
+    except (ValueError, OSError):
+        if not file.closed:
+            raise
+        return 0
+    return 0 if file.closed else size
+
+
 class SmallDisk(System, Wrapper):
     """As a wrapper it sees the temporary files, and as the system it subtracts them from `room` for one directory."""
 
@@ -45,11 +55,7 @@ class SmallDisk(System, Wrapper):
 
     @property
     def used(self):
-        sizes = []
-        for file in self.files:
-            with suppress(ValueError):  # closed
-                sizes.append(os.fstat(file.fileno()).st_size)
-        return sum(sizes)
+        return sum(map(size_if_open, self.files))
 
     def free_bytes(self, path):
         return self.room - self.used if self.only in (None, Path(path).name) else 1 << 40
