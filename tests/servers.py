@@ -35,7 +35,8 @@ from tests.build import python_path
 #: If this is set to the DSN of a PostgreSQL, each trimaran keeps its entries there, in a schema of its own.
 DSN_VARIABLE = "TEST_ORDER_DSN"
 HEALTHY_WITHIN_S = 30.0
-STOPPED_WITHIN_S = 10.0
+#: As in deploy/. Without a quorum, the last upload of a backup alone may wait for 10 s.
+STOPPED_WITHIN_S = 30.0
 #: Enough for the stacks of a member's threads, and the events before them.
 LOG_BYTES_SHOWN = 12_000
 # etcd's defaults; the ids of the member and of the cluster are hashes over these two strings.
