@@ -35,7 +35,7 @@ from tests.build import python_path
 #: If this is set to the DSN of a PostgreSQL, each trimaran keeps its entries there, in a schema of its own.
 DSN_VARIABLE = "TEST_ORDER_DSN"
 HEALTHY_WITHIN_S = 30.0
-#: As in deploy/. Without a quorum, the last upload of a backup alone may wait for 10 s.
+#: As in deploy/. A leader without a quorum may wait for up to 10 s to complete its backup.
 STOPPED_WITHIN_S = 30.0
 #: Enough for the stacks of a member's threads, and the events before them.
 LOG_BYTES_SHOWN = 12_000
