@@ -66,7 +66,7 @@ class Admission:
         own = members.get(member.id)
         if request.token != self._token:
             reason = f"{own.name if own else 'a member'} has another --initial-cluster-token, or not --initial-cluster-state auto"
-            return JoinResponse(Standing.RUNNING, reason)
+            return self.refuse(request, reason)
         if own is not None and _is_same(own, request):
             return JoinResponse(Standing.RUNNING, f"a member with this name or address is running: {own.id:x}")
         if own is not None and self._has_no_history():
@@ -84,6 +84,15 @@ class Admission:
         if isinstance(result, ApiError):
             return JoinResponse(Standing.RUNNING, result.text.removeprefix("etcdserver: "))
         return JoinResponse.decode(result)
+
+    def refuse(self, request: JoinRequest, reason: str) -> JoinResponse:
+        """A newcomer that has seen RUNNING never bootstraps, so a founder without a history responds UNSURE.
+
+        A refusal can be temporary: a handshake from before this member's bootstrap proves none of the new member IDs.
+        """
+        own = self._member.machine.members.get(self._member.id)
+        is_founding = own is not None and not _is_same(own, request) and self._has_no_history()
+        return JoinResponse(Standing.UNSURE if is_founding else Standing.RUNNING, reason)
 
     def _has_no_history(self) -> bool:
         """A term counts as history: the newcomer may have voted in it. But without pre-vote, a lone member has terms too."""

@@ -167,7 +167,7 @@ async def _ask_all(
 async def _respond_as_member(admission: Admission, peers: Peers, link: Link) -> None:
     request = await _read_request(link)
     if reason := unproved_claim(request, link.proved, peers.known()):
-        await _send_response(link, JoinResponse(Standing.RUNNING, reason))
+        await _send_response(link, admission.refuse(request, reason))
         return
     responses: list[JoinResponse] = []
     done = trio.Event()

@@ -57,7 +57,7 @@ class JoinRequest(NamedTuple):
 
 class Standing(StrEnum):
     UNSURE = "unsure"
-    """It has no data, and cannot rule out that a cluster exists."""
+    """It has no history, and either cannot rule out that a cluster exists or refuses the request."""
     EMPTY = "empty"
     """It has no data, or has bootstrapped the cluster but has no log entry yet."""
     RUNNING = "running"

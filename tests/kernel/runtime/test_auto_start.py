@@ -6,7 +6,9 @@ from dataclasses import replace
 
 import pytest
 import trio
+import trustme
 
+from tests.plugins.transport.certificates import member_files
 from tests.servers import free_port
 from tests.system.durability.nodes import QUIET
 from trimaran.hooks.loader import Plugins
@@ -18,8 +20,9 @@ from trimaran.runtime.links.greeting import Greeting, Purpose
 from trimaran.runtime.node import open_node
 from trimaran.runtime.storage.identity import mark_removed
 from trimaran.runtime.storage.stores import open_directory
-from trimaran_autojoin.admission import unproved_claim
-from trimaran_autojoin.protocol import JoinRequest, JoinResponse, Standing
+from trimaran_autojoin import engine
+from trimaran_autojoin.admission import Admission, unproved_claim
+from trimaran_autojoin.protocol import JoinRequest, JoinResponse, Newcomer, Standing
 
 
 def settings(tmp_path, name="a", **changes):
@@ -119,6 +122,66 @@ def test_malformed_response_is_rejected(wrong):
 def test_authenticated_newcomer_may_claim_only_its_own_url(url, proved, is_allowed):
     known = [KnownPeer(1, "tls://a:1"), KnownPeer(2, "tcp://plain:1"), KnownPeer(0, "tls://listed:1")]
     assert (not unproved_claim(JoinRequest("t", "a", (url,), 1), proved, known)) == is_allowed
+
+
+def test_cluster_forms_although_a_handshake_overlaps_the_first_bootstrap(tmp_path, monkeypatch):
+    """Until a founder has bootstrapped, it knows all others as member 0, and a handshake proves only that ID."""
+    urls = {name: f"https://127.0.0.1:{free_port()}" for name in "ab"}
+    tls = member_files(tmp_path, trustme.CA(), "127.0.0.1")
+    conclude, respond = Newcomer.conclude, engine._respond_as_member
+    refusals, clusters = [], []
+
+    def conclude_after_refusal(newcomer, responses):
+        refusals.extend(each for each in responses.values() if "certificate" in each.reason)
+        return conclude(newcomer, responses if refusals or newcomer.request.name == "a" else {})
+
+    async def respond_with_old_proof(admission, peers, link):
+        if not refusals:
+            link.proved = frozenset({0})
+        await respond(admission, peers, link)
+
+    monkeypatch.setattr(Newcomer, "conclude", conclude_after_refusal)
+    monkeypatch.setattr(engine, "_respond_as_member", respond_with_old_proof)
+
+    async def serve(name, both_ready):
+        config = settings(
+            tmp_path,
+            name,
+            listen_peer_urls=[urls[name]],
+            initial_advertise_peer_urls=[urls[name]],
+            initial_cluster=",".join(map("=".join, urls.items())),
+            peer_tls=tls,
+        )
+        async with open_node(config, log=QUIET) as node:
+            clusters.append(node.member.cluster_id)
+            if len(clusters) == len(urls):
+                both_ready.set()
+            await both_ready.wait()
+
+    async def main():
+        both_ready = trio.Event()
+        async with trio.open_nursery() as nursery:
+            for name in urls:
+                nursery.start_soon(serve, name, both_ready)
+
+    run(main)
+    assert refusals
+    assert clusters[0] == clusters[1]
+
+
+def test_refusal_is_evidence_of_a_cluster_only_with_a_history_or_at_the_newcomers_own_url(tmp_path, monkeypatch):
+    config = settings(tmp_path)
+    other = JoinRequest("another token", "b", (f"unix://{tmp_path}/b",), 1)
+    same_url = other._replace(peer_urls=tuple(config.initial_advertise_peer_urls))
+
+    async def main():
+        async with alone(config) as node:
+            assert (await ask(node, other.encode())).standing is Standing.RUNNING
+            monkeypatch.setattr(Admission, "_has_no_history", lambda _: True)
+            assert (await ask(node, other.encode())).standing is Standing.UNSURE
+            assert (await ask(node, same_url.encode())).standing is Standing.RUNNING
+
+    run(main)
 
 
 def test_log_without_state_is_refused_before_the_cluster_is_asked(tmp_path):

@@ -149,6 +149,22 @@ def test_new_cluster_waits_for_all_members():
         }
 
 
+def test_new_cluster_forms_once_a_misconfigured_founder_is_corrected():
+    with cluster_of(3, *AUTO, start=False) as cluster:
+        # The second flag loads the plugin that responds to join requests.
+        cluster.members["m3"].flags = ["--initial-cluster-state", "new", "--remove-dead-members-after", "1h"]
+        for name in cluster.names:
+            cluster.launch(name)
+        for name in ("m1", "m2"):
+            wait_until_waiting(cluster, name, "or not --initial-cluster-state auto")
+        cluster.kill("m3")
+        cluster.members["m3"].flags = []
+        cluster.launch("m3")
+        for name in cluster.names:
+            cluster.wait_healthy(name)
+        assert members(cluster, "m3").keys() == {"m1", "m2", "m3"}
+
+
 def test_two_wiped_members_do_not_found_another_cluster():
     with cluster_of(3, *AUTO) as cluster:
         eventually("a response", lambda: cluster.client("m3").put(b"k", b"v"))
