@@ -124,6 +124,7 @@ def test_authenticated_newcomer_may_claim_only_its_own_url(url, proved, is_allow
     assert (not unproved_claim(JoinRequest("t", "a", (url,), 1), proved, known)) == is_allowed
 
 
+@pytest.mark.long
 def test_cluster_forms_although_a_handshake_overlaps_the_first_bootstrap(tmp_path, monkeypatch):
     """Until a founder has bootstrapped, it knows all others as member 0, and a handshake proves only that ID."""
     urls = {name: f"https://127.0.0.1:{free_port()}" for name in "ab"}
