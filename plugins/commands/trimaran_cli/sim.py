@@ -21,7 +21,8 @@ from trimaran_cli.storage_flags import plugin_option_flags
 from trimaran_cli.values import Parsed
 from trimaran_settings.plugin_options import PluginOptions
 from trimaran_settings.syntax import PLUGINS
-from trimaran_testing.sim.plan import SECONDS, Kept, RunSettings
+from trimaran_testing.sim.known_faults import KNOWN_FAULTS
+from trimaran_testing.sim.plan_types import SECONDS, Kept, RunSettings
 from trimaran_testing.sim.plugin_disk import PluginDisk
 from trimaran_testing.sim.run import RunReport, run
 from trimaran_testing.sim.shrink import RUNS_MAX, Shrinker
@@ -63,6 +64,19 @@ class Result(NamedTuple):
     "--auto-join", is_flag=True, help="Start members with --initial-cluster-state auto, and wipe their volumes."
 )
 @click.option("--backup/--no-backup", default=None, show_default="drawn by each seed", help="Run a continuous backup.")
+@click.option(
+    "--recipes/--no-recipes",
+    default=None,
+    show_default="drawn by each seed",
+    help="Make the clients programs that use locks, queues, caches and the other recipes.",
+)
+@click.option(
+    "--known-fault",
+    "known_faults",
+    multiple=True,
+    metavar="NAME",
+    help="Also look for this fault, which is not fixed yet; `all` names every one. May be repeated.",
+)
 @click.option("--jobs", default=1, type=click.IntRange(1), help="Number of processes to run in parallel.")
 @click.option(
     "--replay",
@@ -96,6 +110,8 @@ def sim(
     plugin_options: PluginOptions,
     auto_join: bool,
     backup: bool | None,
+    recipes: bool | None,
+    known_faults: tuple[str, ...],
     jobs: int,
     kept: str,
     trace: Path | None,
@@ -108,7 +124,9 @@ def sim(
     invariant, the shortest trace found, and the command to replay the run. The exit code is then 1.
     """
     try:
-        settings = RunSettings(members, seconds, storage, order, wrappers, plugin_options, auto_join, backup)
+        known = tuple(KNOWN_FAULTS) if "all" in known_faults else known_faults
+        plugins = (storage, order, wrappers, plugin_options)
+        settings = RunSettings(members, seconds, *plugins, auto_join, backup, recipes, known)
         if seed is not None:
             broken = _report(seed, settings, Kept.parse(kept), trace, digest)
         else:
@@ -276,6 +294,8 @@ def _show(report: RunReport, settings: RunSettings) -> None:
     order = f" --order {settings.order}" if settings.order else ""
     order += " --auto-join" if settings.auto_join else ""
     order += {None: "", True: " --backup", False: " --no-backup"}[settings.backup]
+    order += {None: "", True: " --recipes", False: " --no-recipes"}[settings.recipes]
+    order += "".join(f" --known-fault {name}" for name in settings.known_faults)
     options = "\nwith the same --config-file and --plugin-option" if settings.plugin_options else ""
     click.echo(
         f"digest {report.digest}\nto replay it: trimaran sim --seed {report.plan.seed} --members {settings.members} "

@@ -50,7 +50,7 @@ from trimaran_testing.forked import forked
 from trimaran_testing.power import PowerCut
 from trimaran_testing.promises import equal, fail, promised, short
 from trimaran_testing.renamed import RenamedTests
-from trimaran_testing.sim.plan import RunSettings
+from trimaran_testing.sim.plan_types import RunSettings
 from trimaran_testing.sim.run import run
 
 #: The timeout for anything that the contract says happens "soon". Only a broken plugin reaches it.

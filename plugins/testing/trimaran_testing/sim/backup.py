@@ -35,7 +35,7 @@ from trimaran_encrypted.key_file import KeyFile, write_key_file
 from trimaran_testing.sim.destination import Bucket, Folder, SimulatedEnvironment
 from trimaran_testing.sim.leases import DRIFT
 from trimaran_testing.sim.loop import SECOND_US
-from trimaran_testing.sim.plan import Fault
+from trimaran_testing.sim.plan_types import Fault
 from trimaran_testing.sim.violation import Violation
 
 if TYPE_CHECKING:

@@ -29,8 +29,8 @@ from trimaran_testing.sim.rpc import Grant, KeepAlive, Request, Result, Revoke, 
 from trimaran_testing.sim.violation import Violation
 
 if TYPE_CHECKING:
-    from trimaran_testing.sim import plan
     from trimaran_testing.sim.host import Host
+    from trimaran_testing.sim.plan_types import PlannedClient
     from trimaran_testing.sim.world import World
 
 #: A request that starts this long after the last fault has ended must be answered.
@@ -52,7 +52,7 @@ Script = Generator[Request | int, Result, None]
 class SimulatedClient:
     """A client that makes one request after another. `revision` is that of the last response."""
 
-    def __init__(self, world: World, wanted: plan.PlannedClient) -> None:
+    def __init__(self, world: World, wanted: PlannedClient) -> None:
         self.world = world
         self.number = wanted.number
         self.random = Random(f"client {world.plan.seed} {wanted.number}")

@@ -18,7 +18,7 @@ from trimaran.hooks.storage import StorageError
 from trimaran.state import auth
 from trimaran_testing.sim.disk import Rows
 from trimaran_testing.sim.loop import SECOND_US
-from trimaran_testing.sim.plan import MALFORMED, STOPPED, Fault
+from trimaran_testing.sim.plan_types import MALFORMED, STOPPED, Fault
 from trimaran_testing.sim.violation import Violation
 from trimaran_testing.sim.wrong_bytes import WrongBytes, read_rows, write_rows
 

@@ -16,7 +16,7 @@ from trimaran_testing.sim.diagnosing import diagnose
 from trimaran_testing.sim.key_rotation import KeyRotation
 from trimaran_testing.sim.leader_churn import LeaderChurn
 from trimaran_testing.sim.links import peer_url
-from trimaran_testing.sim.plan import Fault
+from trimaran_testing.sim.plan_types import Fault
 from trimaran_testing.sim.rpc import Compact
 from trimaran_testing.sim.volume import PLENTY_BYTES
 from trimaran_testing.sim.volume_loss import VolumeLoss
@@ -77,6 +77,7 @@ class Faults:
             "impostor": self._impostor,
             "log restarts": self._log_restarts,
             "log lags": self._log_lags,
+            **world.programs.faults,
         }
 
     def begin(self, fault: Fault) -> None:

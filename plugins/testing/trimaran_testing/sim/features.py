@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from trimaran_encrypted.cipher import KEY_BYTES, Key
 from trimaran_encrypted.key_file import KeyFile, write_key_file
 from trimaran_testing.sim.access import audit_file, policy
-from trimaran_testing.sim.plan import RunPlan
+from trimaran_testing.sim.plan_types import RunPlan
 
 if TYPE_CHECKING:
     from trimaran_testing.sim.host import Host

@@ -2,226 +2,46 @@
 
 A plan depends only on the seed and the settings. Conditions and rates differ between seeds: each fault is frequent in
 some runs and absent in others (swarm testing). A run has rounds: a storm with faults, then a long quiet in which the
-cluster must recover. The last quiet is longer, so that everything outstanding can arrive. `Plan.only` removes parts,
-which is how a failing run is shortened; `Kept` is its text form for the command line.
+cluster must recover. The last quiet is longer, so that everything outstanding can arrive.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, fields, replace
+from collections.abc import Callable, Sequence
+from dataclasses import replace
 from random import Random
-from typing import Any
 
 from trimaran.disk.space import RESERVE_BYTES
 from trimaran.member.base.config import MemberConfig
 from trimaran_testing.sim.guard import BOUNDARIES, FAILURES
 from trimaran_testing.sim.loop import SECOND_US
+from trimaran_testing.sim.plan_types import (
+    DESTINATION_FAULTS,
+    LAST_QUIET_US,
+    MALFORMED,
+    SECONDS,
+    SHARED_LOG,
+    STOPPED,
+    Fault,
+    Features,
+    PlannedClient,
+    Round,
+    RunPlan,
+    RunSettings,
+    Weather,
+)
+from trimaran_testing.sim.programs.plan import with_programs
 from trimaran_testing.sim.storage_faults import CALLS, STARTING_CALLS
 from trimaran_testing.sim.wrong_bytes import CHANGES
 
-#: The time before the first storm, and between the last client request and the end.
+#: The time before the first storm.
 _CALM_US = 3 * SECOND_US
-LAST_QUIET_US = 16 * SECOND_US
 #: When a new cluster has been connected for long enough to accept another member.
 _HEALTHY_US = 6 * SECOND_US
-#: The default length of a run, in simulated seconds.
-SECONDS = 60
+_DEFAULTS = RunSettings()
 
 
-#: The order of members that share a log; the simulator has one in memory.
-SHARED_LOG = "shared-log"
-#: The detail of a fault "wrong bytes" after which the store cannot be read or opened.
-MALFORMED = "malformed"
-#: The value of a fault that damages a member while it is stopped.
-STOPPED = 1
-#: The details of a fault "destination". The last two may hit a file of changes only if its value is 1.
-DESTINATION_FAULTS = ("fails", "hangs", "is full", "loses a file", "damages a file")
-
-
-@dataclass(frozen=True, slots=True)
-class RunSettings:
-    """With an empty `storage`, the simulator's own disk is used. `order` is a consensus plugin, or SHARED_LOG.
-
-    `seconds` is the simulated length of a run. With `auto_join`, members start with `--initial-cluster-state auto`.
-    With an empty `order`, each seed draws Raft, Raft with automatic join, or the shared log. If `backup` is None, it
-    draws whether there is a continuous backup.
-    """
-
-    members: int = 5
-    seconds: int = SECONDS
-    storage: str = ""
-    order: str = ""
-    wrappers: tuple[str, ...] = ()
-    plugin_options: Mapping[str, Mapping[str, Any]] | None = None
-    auto_join: bool = False
-    backup: bool | None = None
-
-    def __post_init__(self) -> None:
-        if not 1 <= self.members <= 9:
-            raise ValueError(f"{self.members} members; the simulator runs 1 to 9")
-        if self.auto_join and (self.order == SHARED_LOG or self.seconds < SECONDS):
-            raise ValueError(f"auto join needs a consensus plugin, and runs of at least {SECONDS} seconds")
-        if self.seconds < 30:
-            raise ValueError(f"{self.seconds} seconds; a run needs at least 30")
-
-    def __reduce__(self) -> tuple[type[RunSettings], tuple[Any, ...]]:
-        """For sending it to another process: frozen and compiled classes cannot be unpickled field by field."""
-        plugins = (self.storage, self.order, self.wrappers, self.plugin_options)
-        return RunSettings, (self.members, self.seconds, *plugins, self.auto_join, self.backup)
-
-
-@dataclass(frozen=True, slots=True)
-class Weather:
-    """The conditions of a whole run. Ranges are (low, high)."""
-
-    config: MemberConfig
-    pre_vote: bool
-    tick_advance: bool
-    in_place: bool
-    """Whether short writes of the log are made inside the turn."""
-    prompt_links: bool
-    """Whether links can send inside the turn."""
-    cuts_drop: bool
-    """Whether messages of the consensus are lost during a cut, instead of waiting for its end."""
-    latency_us: tuple[int, int]
-    disk_us: tuple[int, int]
-    stream_bytes_per_s: int
-    drift_ppm: int
-    """The maximum error of all clocks."""
-    client_timeout_us: int
-    slice_keys: int = 0
-    """If not 0, the length of the slices in which entries are applied, so that short entries pause too."""
-    window_bytes: int = 0
-    """If not 0, the limit of proposals in flight, so that few requests have to queue too."""
-
-
-@dataclass(frozen=True, slots=True)
-class Features:
-    """The optional parts of a run's nodes; features.py turns them into settings."""
-
-    encrypted: bool = False
-    auth: bool = False
-    policy: bool = False
-    audit: bool = False
-    audit_first: bool = False
-    """Writes are acknowledged only when they are in the audit log."""
-    stream_age: bool = False
-    """Watch streams are ended every few seconds."""
-    learners: bool = False
-    """A learner is added at the start."""
-    compaction: bool = False
-    """Automatic compaction, after which the stores shrink."""
-    small_cache: bool = False
-    """The value cache has space for only a few values."""
-    state_cache: bool = False
-    """Members over a shared log cache their state on disk."""
-
-    def __str__(self) -> str:
-        return " ".join(field.name for field in fields(self) if getattr(self, field.name))
-
-
-@dataclass(frozen=True, slots=True)
-class PlannedClient:
-    """`role` is the client's kind of work (clients.py); `think_us` is its average pause between two requests."""
-
-    number: int
-    role: str
-    think_us: int
-
-
-@dataclass(frozen=True, slots=True)
-class Fault:
-    """`members` are slots, from 0; slots after the first members are for those that join.
-
-    `value` depends on the kind.
-    """
-
-    number: int
-    at_us: int
-    until_us: int
-    kind: str
-    members: tuple[int, ...] = ()
-    value: int = 0
-    detail: str = ""
-
-    def __str__(self) -> str:
-        who = " ".join(f"m{slot}" for slot in self.members)
-        span = f"{self.at_us / SECOND_US:.3f}" + (
-            f"-{self.until_us / SECOND_US:.3f}" if self.until_us > self.at_us else ""
-        )
-        return f"[{span} s] fault {self.number}: {self.kind} {who} {self.detail} {self.value or ''}".rstrip()
-
-
-@dataclass(frozen=True, slots=True)
-class Round:
-    """A storm from `begin_us` to `quiet_us`, then a quiet until `end_us`."""
-
-    begin_us: int
-    quiet_us: int
-    end_us: int
-
-
-@dataclass(frozen=True, slots=True)
-class Kept:
-    """The remaining part of a plan: faults and clients by number, and the end of the run. None means all."""
-
-    faults: frozenset[int] | None = None
-    clients: frozenset[int] | None = None
-    until_us: int | None = None
-
-    def __str__(self) -> str:
-        parts = []
-        if self.faults is not None:
-            parts.append("faults=" + _ranges(self.faults))
-        if self.clients is not None:
-            parts.append("clients=" + _ranges(self.clients))
-        if self.until_us is not None:
-            parts.append(f"until={self.until_us}")
-        return ";".join(parts) or "all"
-
-    @classmethod
-    def parse(cls, text: str) -> Kept:
-        """Raises ValueError."""
-        kept = cls()
-        for part in text.split(";") if text != "all" else ():
-            name, _, value = part.partition("=")
-            if name == "faults":
-                kept = replace(kept, faults=_numbers(value))
-            elif name == "clients":
-                kept = replace(kept, clients=_numbers(value))
-            elif name == "until":
-                kept = replace(kept, until_us=int(value))
-            else:
-                raise ValueError(
-                    f"{part!r} is not one of faults=, clients=, until=: pass --replay exactly as a failed run printed it"
-                )
-        return kept
-
-
-@dataclass(frozen=True, slots=True)
-class RunPlan:
-    seed: int
-    settings: RunSettings
-    weather: Weather
-    rounds: tuple[Round, ...]
-    clients: tuple[PlannedClient, ...]
-    faults: tuple[Fault, ...]
-    until_us: int
-    features: Features = Features()
-    only_stalls: bool = False
-    """No fault makes a member disappear, or a link for long: see stalls.py."""
-
-    def only(self, kept: Kept) -> RunPlan:
-        return replace(
-            self,
-            faults=tuple(each for each in self.faults if kept.faults is None or each.number in kept.faults),
-            clients=tuple(each for each in self.clients if kept.clients is None or each.number in kept.clients),
-            until_us=self.until_us if kept.until_us is None else min(self.until_us, kept.until_us),
-        )
-
-
-def make_plan(seed: int, settings: RunSettings = RunSettings()) -> RunPlan:
+def make_plan(seed: int, settings: RunSettings = _DEFAULTS) -> RunPlan:
     # `random` hashes text seeds with SHA-512, so they give the same numbers everywhere, and different ones for
     # different seeds.
     random = Random(f"plan {seed} {settings.members}")
@@ -234,7 +54,8 @@ def make_plan(seed: int, settings: RunSettings = RunSettings()) -> RunPlan:
     features = replace(features, small_cache=random.random() < 0.5)
     features = replace(features, state_cache=random.random() < 0.6 and settings.order == SHARED_LOG)
     plan = RunPlan(seed, settings, weather, rounds, clients, faults, settings.seconds * SECOND_US, features)
-    return _with_backup(_with_stalls(replace(plan, faults=faults + _StorageFaults(plan).make())))
+    plan = replace(plan, faults=faults + _StorageFaults(plan).make())
+    return with_programs(_with_backup(_with_stalls(plan)))
 
 
 def _with_backup(plan: RunPlan) -> RunPlan:
@@ -670,22 +491,3 @@ class _StorageFaults:
 
     def _older_data(self, member: int, at_us: int, storm: Round) -> None:
         self._add(at_us, self._soon_after(storm), "older data", member)
-
-
-def _ranges(numbers: frozenset[int]) -> str:
-    """0-3,7"""
-    parts: list[list[int]] = []
-    for number in sorted(numbers):
-        if parts and parts[-1][-1] == number - 1:
-            parts[-1][1:] = [number]
-        else:
-            parts.append([number])
-    return ",".join("-".join(map(str, part)) for part in parts)
-
-
-def _numbers(text: str) -> frozenset[int]:
-    found: set[int] = set()
-    for part in text.split(",") if text else ():
-        first, _, last = part.partition("-")
-        found.update(range(int(first), int(last or first) + 1))
-    return frozenset(found)

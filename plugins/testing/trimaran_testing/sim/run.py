@@ -15,7 +15,8 @@ from trimaran_testing.sim import leases
 from trimaran_testing.sim.checks import check_history
 from trimaran_testing.sim.history import History
 from trimaran_testing.sim.loop import SECOND_US
-from trimaran_testing.sim.plan import Kept, RunPlan, RunSettings, make_plan
+from trimaran_testing.sim.plan import make_plan
+from trimaran_testing.sim.plan_types import Kept, RunPlan, RunSettings
 from trimaran_testing.sim.verdict import Verdict
 from trimaran_testing.sim.violation import Violation
 from trimaran_testing.sim.world import MakeDisk, World

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from trimaran_testing.sim.loop import SECOND_US
-from trimaran_testing.sim.plan import Kept
+from trimaran_testing.sim.plan_types import Kept
 from trimaran_testing.sim.run import RunReport
 
 #: The default maximum number of runs for a search.

@@ -13,7 +13,7 @@ from trimaran.member.duties.write_monitor import NOTHING
 from trimaran.state.machine import ApplyResult
 from trimaran_testing.sim.leases import DRIFT
 from trimaran_testing.sim.loop import SECOND_US
-from trimaran_testing.sim.plan import Fault
+from trimaran_testing.sim.plan_types import Fault
 from trimaran_testing.sim.violation import Violation
 
 if TYPE_CHECKING:

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import re
 import traceback
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
@@ -21,7 +22,6 @@ from trimaran.runtime.base.config import AUTO, EXISTING, NEW, ConfigError
 from trimaran.runtime.node import NodeError, NodeRemovedError
 from trimaran.state.membership import MemberInfo, cluster_id, initial_members
 from trimaran_client.requests import Get
-from trimaran_testing.sim import plan as plans
 from trimaran_testing.sim.access import APP, Access
 from trimaran_testing.sim.auto_join import AutoJoin
 from trimaran_testing.sim.backup import Backup
@@ -43,8 +43,9 @@ from trimaran_testing.sim.key_rotation import has_old_keys, put_keys_back
 from trimaran_testing.sim.links import address_of, peer_url
 from trimaran_testing.sim.loop import SECOND_US, Loop
 from trimaran_testing.sim.network import Network
-from trimaran_testing.sim.plan import LAST_QUIET_US, SHARED_LOG, RunPlan
+from trimaran_testing.sim.plan_types import LAST_QUIET_US, SHARED_LOG, PlannedClient, RunPlan
 from trimaran_testing.sim.process import seeded_scheduling
+from trimaran_testing.sim.programs.programs import Programs
 from trimaran_testing.sim.shared_host import SharedHost
 from trimaran_testing.sim.shared_log import LogServer, MemoryLog
 from trimaran_testing.sim.stalls import Stalls
@@ -108,7 +109,8 @@ class World:
         self._trace = trace
         shrinks_in_steps = self.random.random() < 0.5
         self._make_disk = make_disk or (lambda _slot: SimulatedDisk(shrinks_in_steps=shrinks_in_steps))
-        self._faults = Faults(self)
+        self.programs = Programs(self)
+        self.faults = Faults(self)
         self._install_readers = iter(_INSTALL_READERS)
         self._spare_disks = _SPARE_DISKS
         self.heals = 0
@@ -171,18 +173,35 @@ class World:
 
     def run(self) -> None:
         """Run to the plan's end. Raises Violation."""
+        with self.running():
+            self._schedule_plan()
+            self.advance(self.plan.until_us)
+            if self.plan.until_us >= self.plan.settings.seconds * SECOND_US:
+                with _unexpected_failures():
+                    self._final()
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """The members and the planned clients start when time advances. At the end, every process is killed."""
         with TemporaryDirectory(prefix="trimaran-sim-") as folder, seeded_scheduling(self.plan.seed):
             self.folder = Path(folder)
             self.features = FeatureSettings(self.plan, self.folder)
             self.backup = Backup(self) if self.plan.settings.backup else None
             try:
-                self._run()
+                self._schedule_starts()
+                yield
             finally:
+                self.programs.kill()
                 for host in self.network.machines.values():
                     if host.alive:
                         host.crash()
 
-    def _run(self) -> None:
+    def advance(self, until_us: int) -> None:
+        """Run all events before that time. Raises Violation."""
+        with _unexpected_failures():
+            self.loop.run(until_us)
+
+    def _schedule_starts(self) -> None:
         plan, loop = self.plan, self.loop
         modes = "auto-join " * plan.settings.auto_join + "backup " * bool(plan.settings.backup)
         self.trace("-- features:", None, f"{plan.settings.order} {modes}{plan.features}")
@@ -191,9 +210,21 @@ class World:
             loop.after(self.random.randrange(300_000), self._start, self.hosts[-1], 0)
         loop.after(SECOND_US, self.access.start)
         for client in plan.clients:
-            loop.after(self.random.randint(500_000, 2_000_000), _client(self, client).start)
+            loop.after(self.random.randint(500_000, 2_000_000), self._start_client, client)
+        loop.after(_OPERATOR_US, self._operate)
+
+    def _start_client(self, wanted: PlannedClient) -> None:
+        if wanted.access:
+            self.programs.start(wanted)
+        elif wanted.role == "watches":
+            WatchingClient(self, wanted.number).start()
+        else:
+            SimulatedClient(self, wanted).start()
+
+    def _schedule_plan(self) -> None:
+        plan, loop = self.plan, self.loop
         for fault in plan.faults:
-            loop.at(fault.at_us, self._faults.begin, fault)
+            loop.at(fault.at_us, self.faults.begin, fault)
         for each in plan.rounds:
             loop.at(each.begin_us, self._storm)
             loop.at(each.quiet_us, self._heal)
@@ -203,16 +234,6 @@ class World:
         end_us = plan.settings.seconds * SECOND_US
         loop.at(end_us - LAST_QUIET_US, self._drain)
         loop.at(end_us - _REST_US, self._rest)
-        loop.after(_OPERATOR_US, self._operate)
-        try:
-            loop.run(plan.until_us)
-            if plan.until_us >= end_us:
-                self._final()
-        except (Violation, PluginError):  # a plugin that cannot be used is the caller's mistake
-            raise
-        except Exception as error:
-            where = "".join(traceback.format_tb(error.__traceback__)[-6:])
-            raise Violation("no unexpected failure", f"{type(error).__name__}: {error}\n{where}") from error
 
     def _final(self) -> None:
         if self.auto_join is not None:
@@ -232,6 +253,7 @@ class World:
             self.backup.check_points()
         self.access.check_setup()
         self._check_clients_served()
+        self.programs.check_final()
         for host in hosts:
             self.access.check_audit(host)
             if host.volume.files:
@@ -274,6 +296,7 @@ class World:
         self.recorder.now_calm(self.loop.now_us)
         self.network.heal()
         self.log_server.heal()
+        self.programs.heal()
         for impostor in self.auto_join.impostors if self.auto_join is not None else ():
             self.leave(impostor)
         for host in self.present:
@@ -420,5 +443,12 @@ def _initial_cluster(members: Sequence[MemberInfo]) -> str:
     return ",".join(f"{address_of(member.peer_urls[0])}={member.peer_urls[0]}" for member in members)
 
 
-def _client(world: World, wanted: plans.PlannedClient) -> SimulatedClient | WatchingClient:
-    return WatchingClient(world, wanted.number) if wanted.role == "watches" else SimulatedClient(world, wanted)
+@contextmanager
+def _unexpected_failures() -> Iterator[None]:
+    try:
+        yield
+    except (Violation, PluginError):  # a plugin that cannot be used is the caller's mistake
+        raise
+    except Exception as error:
+        where = "".join(traceback.format_tb(error.__traceback__)[-6:])
+        raise Violation("no unexpected failure", f"{type(error).__name__}: {error}\n{where}") from error

@@ -6,7 +6,7 @@ from tests.plugins.tasks.backup.live import archived, newest_catalog, restored, 
 from tests.system.cluster.harness import cluster_of, wait_for
 from tests.system.cluster.history import eventually
 from tests.system.soak.combination import Combination, cluster_with
-from trimaran_testing.sim.plan import Features
+from trimaran_testing.sim.plan_types import Features
 
 pytestmark = pytest.mark.long
 

@@ -9,7 +9,8 @@ from tests.system.mutations.inject import Mutation, mutated
 from trimaran.member.parts.peer_rpc_codec import PeerMethod
 from trimaran_autojoin.admission import Admission
 from trimaran_autojoin.protocol import Found, JoinRequest, JoinResponse, Newcomer, Standing
-from trimaran_testing.sim.plan import RunSettings, make_plan
+from trimaran_testing.sim.plan import make_plan
+from trimaran_testing.sim.plan_types import RunSettings
 from trimaran_testing.sim.run import run
 
 FOUNDERS = {name: (f"http://{name}:2380",) for name in "abc"}

@@ -15,7 +15,8 @@ from click.testing import CliRunner
 from tests.seeds import seeds
 from trimaran_cli import main
 from trimaran_testing.sim.history import CallOutcome
-from trimaran_testing.sim.plan import DESTINATION_FAULTS, MALFORMED, SHARED_LOG, Kept, RunSettings, make_plan
+from trimaran_testing.sim.plan import make_plan
+from trimaran_testing.sim.plan_types import DESTINATION_FAULTS, MALFORMED, SHARED_LOG, Kept, RunSettings
 from trimaran_testing.sim.run import run
 from trimaran_testing.sim.storage_faults import CALLS
 from trimaran_testing.sim.wrong_bytes import CHANGES

@@ -7,7 +7,8 @@ from itertools import count, islice
 import pytest
 
 from tests.system.mutations.inject import Mutation, load, mutated
-from trimaran_testing.sim.plan import RunSettings, make_plan
+from trimaran_testing.sim.plan import make_plan
+from trimaran_testing.sim.plan_types import RunSettings
 from trimaran_testing.sim.run import run
 
 pytestmark = [pytest.mark.long, pytest.mark.source]

@@ -11,7 +11,8 @@ from click.testing import CliRunner
 from tests.plugins.testing.sim.lying import lying
 from trimaran_cli import main
 from trimaran_cli import sim as command
-from trimaran_testing.sim.plan import RunSettings, make_plan
+from trimaran_testing.sim.plan import make_plan
+from trimaran_testing.sim.plan_types import RunSettings
 from trimaran_testing.sim.run import run
 from trimaran_testing.sim.shrink import Shrinker
 
