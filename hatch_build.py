@@ -176,7 +176,6 @@ HOT_ALL = (
     "trimaran_testing/sim/rpc.py",
     "trimaran_testing/sim/timeline.py",
     "trimaran_testing/sim/watches.py",
-    "trimaran_testing/sim/world.py",
 )
 #: Not compiled: mypyc fails on the first; the next reads bytes from peers, where mypyc's slices differ from Python's
 #: (data[5:3] is an error); the others run too seldom to pay.
