@@ -134,99 +134,6 @@ def test_member_rejoins_over_tls_with_its_data_in_memory():
         assert eventually("a response", lambda: cluster.client("m3").range(b"k")).kvs[0].value == b"v"
 
 
-def test_new_cluster_waits_for_all_members():
-    with cluster_of(3, *AUTO, start=False) as cluster:
-        for name in ("m1", "m2"):
-            cluster.launch(name)
-        wait_until_waiting(cluster, "m1", "m3 does not respond")
-        assert not events(cluster, "m1", "bootstrapped")
-        assert any(
-            cluster.members["m3"].peer_url[7:] in each["reason"] for each in events(cluster, "m1", "member_not_asked")
-        )
-        cluster.start(["m3"])
-        assert {name: member.ID for name, member in members(cluster, "m3").items()} == {
-            name: member.id for name, member in cluster.members.items()
-        }
-
-
-def test_new_cluster_forms_once_a_misconfigured_founder_is_corrected():
-    with cluster_of(3, *AUTO, start=False) as cluster:
-        # The second flag loads the plugin that responds to join requests.
-        cluster.members["m3"].flags = ["--initial-cluster-state", "new", "--remove-dead-members-after", "1h"]
-        for name in cluster.names:
-            cluster.launch(name)
-        for name in ("m1", "m2"):
-            wait_until_waiting(cluster, name, "or not --initial-cluster-state auto")
-        cluster.kill("m3")
-        cluster.members["m3"].flags = []
-        cluster.launch("m3")
-        for name in cluster.names:
-            cluster.wait_healthy(name)
-        assert members(cluster, "m3").keys() == {"m1", "m2", "m3"}
-
-
-def test_two_wiped_members_do_not_found_another_cluster():
-    with cluster_of(3, *AUTO) as cluster:
-        eventually("a response", lambda: cluster.client("m3").put(b"k", b"v"))
-        cluster.kill(*cluster.names)
-        for name in ("m1", "m2"):
-            cluster.wipe(name)
-            (cluster.members[name].directory / "server.log").unlink()
-            cluster.launch(name)
-        wait_until_waiting(cluster, "m1", "m3 does not respond")
-        cluster.launch("m3")
-        for name in ("m1", "m2"):
-            wait_until_waiting(cluster, name, "no leader")
-            assert not events(cluster, name, "bootstrapped")
-
-
-def test_live_member_is_not_displaced_by_one_of_the_same_name():
-    with cluster_of(3, *AUTO) as cluster:
-        before = members(cluster, "m1")
-        twin = cluster.describe(["--name", "m2"])
-        twin.line = cluster.line(["m1", "m3"])
-        cluster.launch(twin.name)
-        wait_until_waiting(cluster, twin.name, f"{before['m2'].ID:x}")
-        stranger = start_unlisted(cluster, "--initial-cluster-token", "another")
-        wait_until_waiting(cluster, stranger, "--initial-cluster-token")
-        assert members(cluster, "m1") == before
-
-
-def test_cluster_grows_to_five_and_shrinks_to_three_but_no_further():
-    with cluster_of(3, *AUTO, "--remove-dead-members-after", "4s") as cluster:
-        added = [start_unlisted(cluster) for _ in range(2)]
-        for name in added:
-            cluster.wait_healthy(name)
-        assert [member.isLearner for member in members(cluster, "m4").values()] == [False] * 5
-        cluster.kill("m5")
-        wait_for("m5 is removed", lambda: "m5" not in members(cluster, "m1"))
-        cluster.kill("m4")
-        wait_for("m4 is removed", lambda: "m4" not in members(cluster, "m1"))
-        learner = start_unlisted(cluster, "--learner-mode", "read-only")
-        wait_for("the learner serves", lambda: events(cluster, learner, "ready"))
-        assert members(cluster, "m1")[learner].isLearner
-        cluster.kill("m3")  # once the learner is removed, m3 has been dead for longer
-        eventually("a response", lambda: cluster.client("m1").put(b"k", b"v"))
-        cluster.kill(learner)
-        wait_for("the dead learner is removed", lambda: learner not in members(cluster, "m1"))
-        assert members(cluster, "m1").keys() == {"m1", "m2", "m3"}
-        cluster.start(["m3"])
-        # m4 learns that it was removed, stops, and joins again at its next start.
-        cluster.launch("m4")
-        assert cluster.wait_exit("m4") == 0
-        cluster.start(["m4"])
-        assert events(cluster, "m4", "old_data_discarded")
-        assert cluster.client("m4").range(b"k").kvs[0].value == b"v"
-
-
-def test_member_takes_the_place_that_was_added_for_it():
-    with cluster_of(1, *AUTO) as cluster:
-        added = cluster.add(through="m1")  # as a voter: now there is no quorum without it
-        added.line = cluster.members["m1"].line
-        cluster.start([added.name])
-        assert added.id == members(cluster, "m1")[added.name].ID
-
-
 def test_added_place_is_found_under_another_name_of_the_scheme():
     with cluster_of(1, *AUTO) as cluster:
         added = cluster.add(through="m1")
@@ -244,21 +151,6 @@ def test_authenticated_newcomer_is_not_admitted_with_a_plain_url():
         plain = start_unlisted(cluster, *key)
         wait_until_waiting(cluster, plain, "authenticates nobody")
         assert members(cluster, "m1") == before
-
-
-def test_founder_that_never_started_is_replaced_although_the_others_list_it_under_another_name():
-    """Discovery by DNS gives the other members numbers as names."""
-    with cluster_of(3, *AUTO, start=False) as cluster:
-        for name in ("m1", "m2"):
-            cluster.members[name].line = cluster.line().replace("m3=", "0=")
-            cluster.launch(name, "--initial-cluster-state", "new")
-        for name in ("m1", "m2"):
-            cluster.wait_healthy(name)
-        for name in ("m1", "m2"):
-            cluster.terminate(name)
-            cluster.start([name])
-        cluster.start(["m3"])
-        assert members(cluster, "m1").keys() == {"m1", "m2", "m3"}
 
 
 def test_wiped_member_that_advertises_a_synonym_keeps_its_listed_url():

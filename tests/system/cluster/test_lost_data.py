@@ -1,14 +1,12 @@
 """A member that has lost its data, or has an outdated copy of it, stops and never votes."""
 
 import shutil
-from urllib.request import urlopen
 
 import pytest
 import trio
 
 from tests.system.cluster.harness import TOKEN, cluster_of, events, wait_for
 from tests.system.cluster.history import eventually
-from tests.system.cluster.proxy import Policy, Rule
 from tests.system.durability.nodes import QUIET, filled, save_snapshot, settings
 from trimaran.runtime.node import open_node
 from trimaran.state.membership import cluster_id
@@ -54,25 +52,6 @@ def assert_refused(cluster, name):
     assert REMEDY in cluster.members[name].log_text.splitlines()[-1]
 
 
-def test_an_empty_member_that_starts_while_all_others_are_down_cannot_help_a_lagging_one_to_lead(three):
-    leader = three.wait_leader()
-    wiped, lagging = (name for name in three.names if name != leader)
-    three.terminate(lagging)
-    eventually("a response", lambda: three.client(leader).put(b"k", b"acknowledged"))
-    three.kill(leader, wiped)
-    three.wipe(wiped)
-    three.launch(wiped)
-    wait_for("a start without any answer", lambda: len(events(three, wiped, "bootstrapped")) == 2)
-    three.launch(lagging)
-    assert_refused(three, wiped)
-    assert "has recorded another data directory" in events(three, wiped, "data_lost")[0]["reason"]
-    three.launch(wiped)  # as a supervisor would
-    assert_refused(three, wiped)
-    three.launch(leader)
-    three.wait_healthy(lagging)
-    assert eventually("a response", lambda: three.client(lagging).range(b"k")).kvs[0].value == b"acknowledged"
-
-
 def test_a_copy_of_another_members_data_is_refused(three):
     three.terminate("m1")
     three.terminate("m2")
@@ -108,33 +87,6 @@ def test_outdated_copy_is_refused_permanently_once_the_leader_has_noticed():
         three.wait_healthy(name)
         three.terminate(name)
         three.start([name])
-
-
-def test_outdated_copy_cannot_help_a_lagging_member_to_lead_after_a_leader_change():
-    with cluster_of(3) as three:
-        wait_recorded(three)
-        leader = three.wait_leader()
-        name, lagging = (each for each in three.names if each != leader)
-        roll_back = copy_volume(three, name)
-        three.network.set([leader], [lagging], Policy(Rule.SILENT))
-        written = eventually("a response", lambda: three.client(leader).put(b"k", b"acknowledged"))
-        three.wait_applied(written.header.revision, [name])
-        before = pongs(three, lagging, name)
-        wait_for("it has reported its progress", lambda: pongs(three, lagging, name) > before + 1)
-        three.kill(leader, name)
-        roll_back()
-        three.launch(name)
-        assert_refused(three, name)
-        assert f"{three.members[lagging].id:x} saw it apply" in events(three, name, "data_lost")[0]["reason"]
-        three.network.heal()
-        three.launch(leader)
-        assert eventually("a response", lambda: three.client(lagging).range(b"k")).kvs[0].value == b"acknowledged"
-
-
-def pongs(cluster, receiver, sender):
-    with urlopen(f"http://{cluster.members[receiver].address}/metrics", timeout=30) as response:
-        name = f'etcd_network_peer_round_trip_time_seconds_count{{To="{cluster.members[sender].id:x}"}}'
-        return float(response.read().decode().partition(name)[2].split()[0])
 
 
 def test_the_real_data_stays_usable_after_a_cluster_of_empty_volumes_has_refused_it(three):

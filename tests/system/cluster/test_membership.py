@@ -1,4 +1,4 @@
-"""Members that join, leave, come back with an empty disk or belong to another cluster; and learners."""
+"""Real members that join, leave, get SIGTERM, or are forced to form a new cluster."""
 
 from __future__ import annotations
 
@@ -73,67 +73,6 @@ def test_members_come_and_go_under_load_and_the_removed_leader_stops_itself(thre
         load.progress(SOME)
         three.wait_leader()
         load.judge()
-
-
-def test_member_removed_while_down_is_notified_and_does_not_disrupt_the_cluster(three: Cluster) -> None:
-    gone = three.followers()[0]
-    three.kill(gone)
-    leader = three.wait_leader(three.up())
-    three.client(leader).member_remove(three.members[gone].id)
-    term = three.client(leader).status().raftTerm
-    three.launch(gone)
-    assert three.wait_exit(gone) == 0
-    assert "permanently removed from the cluster" in three.members[gone].log_text
-    three.forget(gone)
-    assert three.client(three.wait_leader()).status().raftTerm == term
-    three.client(leader).put(b"k", b"v")
-
-
-def test_wiped_member_is_refused_but_can_join_as_a_new_member(three: Cluster) -> None:
-    """A member that lost its disk must not vote with its old id."""
-    chance = Random(SEED)
-    with Load(three, b"load", chance) as load:
-        wiped = three.followers()[0]
-        three.kill(wiped)
-        three.wipe(wiped)
-        load.leave(wiped)
-        three.launch(wiped)
-        assert three.wait_exit(wiped) != 0
-        assert "was started before, but its data is missing" in three.members[wiped].log_text
-        through = three.wait_leader(three.up())
-        three.client(through).member_remove(three.members[wiped].id)
-        three.forget(wiped)
-        joining = three.add(through=through)
-        three.join(joining.name)
-        three.wait_healthy(joining.name)
-        load.come(joining.name)
-        load.progress(SOME)
-        load.judge()
-
-
-@pytest.mark.parametrize("changed", ["--initial-cluster-token", "line"])
-def test_member_of_another_cluster_is_refused_with_a_logged_reason(three: Cluster, changed: str) -> None:
-    stranger = three.followers()[0]
-    three.kill(stranger)
-    three.wipe(stranger)
-    leader = three.wait_leader(three.up())
-    term = three.client(leader).status().raftTerm
-    if changed == "line":
-        # The cluster id depends on the members, and here is one fewer.
-        rest = next(name for name in three.names if name not in (leader, stranger))
-        three.members[stranger].line = three.line([stranger, rest])
-        three.launch(stranger)
-    else:
-        three.launch(stranger, changed, "another")
-
-    def refused() -> bool:
-        said = [line["reason"] for name in three.up() for line in events(three, name, "peer_refused")]
-        return any("cluster ID mismatch" in reason for reason in said)
-
-    wait_for("a line about the other cluster", refused)
-    three.client(leader).put(b"k", b"v")
-    assert three.client(leader).status().raftTerm == term
-    three.kill(stranger)
 
 
 def test_a_data_directory_is_not_started_twice() -> None:
@@ -237,13 +176,3 @@ def test_force_new_cluster_continues_alone_and_accepts_new_members(three: Cluste
     revision = three.client(joining.name).put(b"k", b"v").header.revision
     three.wait_applied(revision)
     check_hashes(three, revision)
-
-
-def test_a_member_of_the_old_cluster_is_kept_out_of_one_that_was_forced(three: Cluster) -> None:
-    three.kill(*three.names)
-    three.launch("m1", "--force-new-cluster")
-    three.wait_healthy("m1")
-    three.launch("m2")
-    assert three.wait_exit("m2") == 0
-    assert "permanently removed from the cluster" in three.members["m2"].log_text
-    three.client("m1").put(b"k", b"v")

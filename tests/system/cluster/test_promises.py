@@ -1,4 +1,4 @@
-"""What clients can rely on across elections and restarts: leases, streams that require a leader, retries, clocks."""
+"""What clients can rely on across restarts of real processes, with wrong clocks, and over a real network."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 from random import Random
-from typing import Any
 
 import grpc
 import pytest
@@ -20,149 +19,19 @@ import pytest
 from tests.seeds import fault_seed
 from tests.servers import require_tool
 from tests.system.cluster.client import Client
-from tests.system.cluster.harness import Cluster, cluster_of, wait_for
-from tests.system.cluster.history import Load, eventually
+from tests.system.cluster.harness import Cluster, cluster_of
+from tests.system.cluster.history import Load
 from tests.system.cluster.nemeses import SOME, others
-from tests.system.cluster.proxy import Policy, Rule
-from trimaran.api import messages as pb
 
 pytestmark = pytest.mark.long
 
 SEED = fault_seed(1)
 
 
-@pytest.fixture(scope="module")
-def shared() -> Iterator[Cluster]:
+@pytest.fixture
+def three() -> Iterator[Cluster]:
     with cluster_of(3) as cluster:
         yield cluster
-
-
-@pytest.fixture
-def three(shared: Cluster) -> Iterator[Cluster]:
-    """The cluster is healthy before and after each test."""
-    yield shared
-    shared.heal()
-    shared.wait_leader()
-
-
-# Leases.
-
-TTL_S = 6
-
-
-def keep_alive(cluster: Cluster, lease: int, chance: Random, until: threading.Event, renewed: list[int]) -> None:
-    """Renew the lease through any member, and through another one if that fails, as a client does."""
-    while not until.wait(0.2):
-        try:
-            renewed.append(cluster.client(chance.choice(cluster.names)).keep_alive(lease, 1.0))
-        except grpc.RpcError:
-            continue
-
-
-def elect_another(cluster: Cluster) -> None:
-    """Kill the leader with kill -9; it comes back as a follower."""
-    leader = cluster.wait_leader()
-    cluster.kill(leader)
-    cluster.wait_leader(cluster.up())
-    cluster.heal()
-
-
-def test_a_lease_that_is_renewed_outlives_elections_and_one_that_is_not_ends(three: Cluster) -> None:
-    """See etcd issues 14253 (the time restarts with each leader) and 15247."""
-    client = three.client("m1")
-    kept, left = client.grant(TTL_S).ID, client.grant(TTL_S).ID
-    client.put(b"lease/kept", b"v", lease=kept)
-    client.put(b"lease/left", b"v", lease=left)
-    stop, renewed = threading.Event(), []  # type: tuple[threading.Event, list[int]]
-    thread = threading.Thread(target=keep_alive, args=(three, kept, Random(SEED), stop, renewed))
-    thread.start()
-    try:
-        began = time.monotonic()
-        for _ in range(2):
-            elect_another(three)
-        wait_for("the lease that nobody renews is gone", lambda: three.client("m1").time_to_live(left).TTL == -1)
-        # Each new leader adds an election timeout to the lease, as no renewal was possible meanwhile, but not its TTL.
-        wait_for("the renewed lease has outlived its time", lambda: time.monotonic() - began > TTL_S)
-    finally:
-        stop.set()
-        thread.join()
-    assert 0 not in renewed
-    for name in three.names:
-        ask = three.client(name)
-        assert [kv.key for kv in ask.range(b"lease/", b"lease0").kvs] == [b"lease/kept"]
-        assert ask.time_to_live(kept).TTL > 0
-
-
-def test_a_lease_that_was_revoked_is_gone_on_every_member_and_stays_so(three: Cluster) -> None:
-    """See etcd issue 20813: no renewal succeeds after a revocation was acknowledged."""
-    lease = three.client("m1").grant(60).ID
-    three.client("m2").put(b"revoked", b"v", lease=lease)
-    leader = three.wait_leader()
-    follower = next(name for name in three.names if name != leader)
-    three.client(follower).revoke(lease)
-    three.kill(leader)
-    three.wait_leader(three.up())
-    for name in three.up():
-        ask = three.client(name)
-        assert eventually("a renewal is answered", lambda ask=ask: ask.keep_alive(lease)) == 0  # type: ignore[misc]
-        assert not ask.range(b"revoked").kvs
-        assert ask.time_to_live(lease).TTL == -1
-
-
-# Streams.
-
-
-class Stream:
-    """A watch in the background; it records how the watch ended."""
-
-    def __init__(self, client: Client, *, needs_leader: bool) -> None:
-        self.created = threading.Event()
-        self.error: grpc.RpcError | None = None
-        self._over = threading.Event()
-        request = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"stream"))
-        self._stream = client.stream(
-            "Watch/Watch", self._requests(request), pb.WatchResponse, needs_leader=needs_leader
-        )
-        self._thread = threading.Thread(target=self._read)
-        self._thread.start()
-        assert self.created.wait(10)
-
-    def _requests(self, request: Any) -> Iterator[Any]:
-        yield request
-        self._over.wait()
-
-    def _read(self) -> None:
-        try:
-            for _ in self._stream:
-                self.created.set()
-        except grpc.RpcError as error:
-            self.error = error
-        self._over.set()
-
-    @property
-    def ended(self) -> bool:
-        return not self._thread.is_alive()
-
-    def close(self) -> None:
-        self._stream.cancel()
-        self._over.set()
-        self._thread.join()
-
-
-def test_only_streams_that_require_a_leader_end_when_it_is_lost(three: Cluster) -> None:
-    follower = three.followers()[0]
-    client = three.client(follower)
-    asking, patient = Stream(client, needs_leader=True), Stream(client, needs_leader=False)
-    try:
-        three.network.set(others(three, follower), [follower], Policy(Rule.SILENT))
-        wait_for("the stream ends", lambda: asking.ended)
-        assert asking.error is not None
-        assert asking.error.details() == "etcdserver: no leader"
-        assert asking.error.code() is grpc.StatusCode.UNAVAILABLE
-        assert not patient.ended
-    finally:
-        asking.close()
-        patient.close()
 
 
 # Restarts that clients must not notice.

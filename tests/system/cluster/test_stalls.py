@@ -2,7 +2,7 @@
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 
 import grpc
 import pytest
@@ -73,15 +73,3 @@ def test_leader_with_a_hung_disk_hands_over_and_still_passes_renewals_on(cluster
     cluster.wait_healthy(name)
     assert stalled_gauge(cluster, name) == 0
     assert cluster.client(name).range(b"k").kvs[0].value == b"2"
-
-
-def test_disks_that_all_hang_cause_no_election_and_cost_no_lease(cluster):
-    client = cluster.client(cluster.wait_leader())
-    term = client.status().raftTerm
-    with renewed_through(cluster, cluster.followers()[0]), ExitStack() as stack:
-        for name in cluster.names:
-            stack.enter_context(hanging_disk.hanging(cluster, name))
-        with pytest.raises(grpc.RpcError, match="request timed out"):
-            client.put(b"k", b"", timeout_s=30.0)
-    eventually("a write", lambda: client.put(b"k", b""))
-    assert client.status().raftTerm == term

@@ -212,6 +212,9 @@ class ScriptedCluster:
         """The values of each such line that the member has logged, in any of its lives."""
         return [values for who, name, values in self.world.log if who is host and name == event]
 
+    def forget_events(self) -> None:
+        self.world.log.clear()
+
     def wait_for_event(self, host: Host, event: str) -> Mapping[str, Any]:
         """Return the values of the first such line, which may have been logged before."""
         return self.run_until(lambda: self.events(host, event))[0]

@@ -34,22 +34,6 @@ def test_cluster_under_faults_has_no_violations(seed: int) -> None:
     assert any(operation.outcome is CallOutcome.OK for operation in report.history.operations)
 
 
-@pytest.mark.parametrize("seed", [1247, 1270])
-def test_member_over_a_shared_log_is_repaired_while_it_is_cut_off_or_saves_a_snapshot(seed: int) -> None:
-    report = run(seed, RunSettings(3, 30, backup=False), trace=True)
-    assert report.violation is None
-    assert any("repair_finished" in line for line in report.trace)
-
-
-def test_leader_whose_disk_hangs_during_a_membership_change_hands_over() -> None:
-    settings = RunSettings(3, backup=False)
-    plan = make_plan(622, settings)
-    change, hang = plan.faults[:2]
-    assert (plan.only_stalls, change.kind, hang.kind) == (True, "membership", "hung disk")
-    assert hang.at_us < change.at_us < hang.until_us
-    assert run(622, settings).violation is None
-
-
 def _digests(hash_seed: str) -> str:
     command = [sys.executable, "-m", "trimaran", "sim", "--seeds", "4", "--members", "3", "--digest"]
     environment = os.environ | {"PYTHONHASHSEED": hash_seed}

@@ -1,0 +1,39 @@
+"""A member over a shared log repairs its damaged state cache, whatever else it is doing."""
+
+from trimaran_client.requests import Put
+from trimaran_shared_log.core import SnapshotPace
+from trimaran_testing.sim.plan_types import SHARED_LOG, Features
+from trimaran_testing.sim.script import scripted
+
+CACHED = Features(state_cache=True)
+
+
+def test_member_is_repaired_while_it_is_cut_off():
+    with scripted(order=SHARED_LOG, features=CACHED) as cluster:
+        cluster.put(b"k", b"v")
+        host = cluster.followers()[0]
+        cluster.check_converged()
+        cluster.damage(host, "record value")
+        cluster.isolate(host)
+        cluster.world.damage.read_everything()
+        cluster.wait_for_event(host, "state_damaged")
+        cluster.run(seconds=10)  # longer than a request may wait
+        assert not host.in_service
+        cluster.heal()
+        cluster.wait_for_event(host, "repair_finished")
+        assert cluster.get(b"k", host) == b"v"
+        cluster.check_converged()
+
+
+def test_member_is_repaired_when_it_finds_damage_while_it_saves_a_snapshot():
+    with scripted(order=SHARED_LOG, features=CACHED) as cluster:
+        leader = cluster.leader()
+        cluster.put(b"k", b"v")
+        cluster.check_converged()
+        cluster.damage(leader, "record value")
+        leader.member.order.pace = SnapshotPace(0, 0.0)
+        cluster.send(Put(b"other", b"v"), leader)
+        assert "does not match its checksum" in cluster.wait_for_event(leader, "snapshot_failed")["error"]
+        cluster.wait_for_event(leader, "repair_finished")
+        assert cluster.get(b"k", leader) == b"v"
+        cluster.check_converged()
