@@ -57,6 +57,8 @@ MILD: Final = Weather(
 _WITHIN_S: Final = 60.0
 #: The length of a fault that lasts until `heal`.
 _FOREVER_S: Final = 1e6
+#: The time for a membership change to reach the followers. A newcomer stops if it asks one that does not know of it.
+_SPREAD_S: Final = 0.3
 #: A wait tests its condition at this interval.
 _STEP_US: Final = 2_000
 #: The number of the client that makes the first recorded call. Each call has its own, because calls may overlap.
@@ -239,6 +241,7 @@ class ScriptedCluster:
         host = self.new_host(**config)
         added = self.rpc("Cluster/MemberAdd", pb.MemberAddRequest(peerURLs=[peer_url(host.address)], isLearner=learner))
         host.id = added.member.ID
+        self.run(_SPREAD_S)
         if self.world.auto_join is None:
             host.initial_cluster = ",".join(f"{each.name or host.name}={each.peerURLs[0]}" for each in added.members)
         return host
