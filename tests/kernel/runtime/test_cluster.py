@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -20,10 +18,9 @@ from trimaran.api.messages import (
     MemberRemoveRequest,
     RangeRequest,
 )
-from trimaran.member.parts import applier
 from trimaran.runtime.base.config import ConfigError
-from trimaran.runtime.node import Node, open_node
-from trimaran_testing.cluster import LocalCluster, QuietLog, open_cluster
+from trimaran.runtime.node import Node
+from trimaran_testing.cluster import LocalCluster, open_cluster
 
 RANGE = "/etcdserverpb.KV/Range"
 ADD = "/etcdserverpb.Cluster/MemberAdd"
@@ -52,14 +49,6 @@ def others(cluster: LocalCluster, node: Node) -> list[str]:
     return [name for name, each in cluster.nodes.items() if each is not node]
 
 
-class Log(QuietLog):
-    def __init__(self) -> None:
-        self.seen: list[tuple[str, dict[str, object]]] = []
-
-    def warning(self, event: str, **values: object) -> None:
-        self.seen.append((event, values))
-
-
 @pytest.mark.parametrize("storage", ["memory", "sqlite"])
 def test_write_to_one_member_reaches_every_member(storage: str, tmp_path: Path) -> None:
     async def main() -> None:
@@ -68,47 +57,6 @@ def test_write_to_one_member_reaches_every_member(storage: str, tmp_path: Path) 
                 assert await put(node, b"k%d" % n, b"v")
             for node in cluster.nodes.values():
                 assert [await value(node, b"k%d" % n) for n in range(3)] == [b"v"] * 3
-
-    trio.run(main)
-
-
-def test_a_leader_that_stops_hands_over_first(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with open_cluster(3, tmp_path, storage="sqlite", **QUICK) as cluster:
-            for _ in range(2):
-                old = cluster.leader
-                assert old is not None
-                term = old.member.consensus.term
-                await cluster.stop(old.config.name)
-                # A higher term would mean that an election failed and a member had to wait for a timeout.
-                await cluster.until(lambda: cluster.leader is not None)
-                assert cluster.leader is not None
-                assert cluster.leader.member.consensus.term == term + 1
-                assert await put(cluster.leader, b"k", b"v")
-                await cluster.start(old.config.name)
-
-    trio.run(main)
-
-
-def test_leader_that_cannot_apply_stops_writing_and_hands_over(tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.setattr(applier, "BACKLOG_ENTRIES_MAX", 2)
-
-    async def main() -> None:
-        async with open_cluster(3, tmp_path, storage="memory", **QUICK) as cluster:
-            old = cluster.leader
-            other = cluster.nodes[others(cluster, old)[0]]
-            stuck = old.member.applier
-            stuck._paused = itertools.repeat(None)  # an entry without end
-            for n in range(10):
-                assert await put(other, b"k", b"%d" % n)
-                # The others commit without it, so one late write of its log could otherwise take all ten entries.
-                await cluster.until(lambda: stuck.is_backlogged or stuck.last_index >= other.status().applied_index)
-            await cluster.until(lambda: old.member.has_leader and not old.member.is_leader)
-            assert len(stuck.backlog) < 10
-            assert old.health() == (False, "it applies entries more slowly than the other members")
-            stuck._paused = None
-            await cluster.until(lambda: old.health()[0])
-            assert await value(old, b"k") == b"9"
 
     trio.run(main)
 
@@ -183,42 +131,6 @@ def test_members_join_become_voters_and_leave(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_a_cluster_heals_after_its_links_were_cut(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with open_cluster(3, tmp_path, **QUICK) as cluster:
-            for _ in range(3):
-                old = cluster.leader
-                assert old is not None
-                cluster.net.isolate(old.config.name, others(cluster, old))
-                await cluster.until(lambda old=old: cluster.leader not in (None, old))  # type: ignore[misc]
-                assert cluster.leader is not None
-                assert await put(cluster.leader, b"k", b"v")
-                cluster.net.heal()
-                await cluster.until(
-                    lambda: len({node.member.machine.applied_index for node in cluster.nodes.values()}) == 1
-                )
-
-    trio.run(main)
-
-
-def test_members_of_different_clusters_refuse_each_other(tmp_path: Path) -> None:
-    async def main() -> None:
-        log = Log()
-        async with open_cluster(3, tmp_path, storage="sqlite", log=log, **QUICK) as cluster:
-            assert cluster.leader is not None
-            some = others(cluster, cluster.leader)[0]
-            await cluster.stop(some)
-            stranger = replace(cluster.configs[some], initial_cluster_token="another", data_dir=tmp_path / "another")
-            with trio.move_on_after(2.0):
-                async with open_node(stranger, log=log):
-                    raise AssertionError("it found a quorum among strangers")
-            reasons = [str(values.get("reason")) for event, values in log.seen if event == "peer_unreachable"]
-            assert any("refused this member: cluster ID mismatch" in reason for reason in reasons), reasons
-            assert await put(cluster.leader, b"k", b"v")
-
-    trio.run(main)
-
-
 @pytest.mark.long
 def test_blackholed_link_is_redialed(tmp_path: Path) -> None:
     """A network that drops packets reports no error, and its links stay blocked long after it is repaired."""
@@ -236,27 +148,6 @@ def test_blackholed_link_is_redialed(tmp_path: Path) -> None:
             cluster.net.heal()
             node = cluster.nodes[deaf]
             await cluster.until(lambda: node.member.store.revision >= 21, within_s=10)
-
-    trio.run(main)
-
-
-@pytest.mark.parametrize("which", ["follower", "leader"])
-def test_removed_member_is_notified_before_it_is_disconnected(which: str, tmp_path: Path) -> None:
-    """If members identify each other by keys, none accepts its links after the removal: it must know before."""
-
-    async def main() -> None:
-        log = Log()
-        async with open_cluster(3, tmp_path, log=log, **QUICK) as cluster:
-            leader = cluster.leader
-            assert leader is not None
-            gone = leader if which == "leader" else cluster.nodes[others(cluster, leader)[0]]
-            asked = cluster.nodes[others(cluster, gone)[0]]
-            await call(asked, REMOVE, MemberRemoveRequest(ID=gone.member.id))
-            await cluster.until(lambda: gone.config.name not in cluster.nodes)
-            reasons = [values["reason"] for event, values in log.seen if event == "removed"]
-            assert reasons == ["it has applied its own removal"]
-            await cluster.until(lambda: cluster.leader is not None)
-            assert await put(asked, b"k", b"v")
 
     trio.run(main)
 

@@ -63,6 +63,10 @@ def test_member_of_another_cluster_is_refused_with_a_logged_reason(changed):
             return any("cluster ID mismatch" in each["reason"] for each in refusals)
 
         cluster.run_until(is_refused)
+        cluster.run(seconds=5)
+        assert not stranger.serving
+        reasons = [each["reason"] for each in cluster.events(stranger, "peer_unreachable")]
+        assert any("refused this member: cluster ID mismatch" in reason for reason in reasons)
         cluster.put(b"k", b"v", leader)
         assert leader.member.order.term == term
 
