@@ -93,7 +93,8 @@ LIBRARIES = {
     "trimaran_shared_log": {"trimaran_upkeep"},
     "trimaran_tasks": {"trimaran_callers", "trimaran_client", "trimaran_maintenance"},
     "trimaran_testing": {
-        "trimaran_backup", "trimaran_client", "trimaran_encrypted", "trimaran_settings", "trimaran_shared_log", "trimaran_tools",
+        "trimaran_backup", "trimaran_client", "trimaran_encrypted", "trimaran_etcd", "trimaran_settings", "trimaran_shared_log",
+        "trimaran_tools",
     },
     "trimaran_tools": {"trimaran_encrypted", "trimaran_service_host", "trimaran_shared_log", "trimaran_snapshot"},
 }  # fmt: skip
@@ -151,6 +152,13 @@ def test_pure_code_imports_no_io(folder: Path) -> None:
 @pytest.mark.parametrize("duty", ["auto_compaction", "corruption", "promotion", "reach", "space_alarm", "verdict"])
 def test_duty_imports_no_io(duty: str) -> None:
     assert not [name for name in imports(PLUGINS["trimaran_upkeep"] / f"{duty}.py") if name.split(".")[0] in WORLD]
+
+
+def test_client_takes_clocks_and_randomness_from_its_system() -> None:
+    """Otherwise a simulated run would not repeat. The simulator runs no thread, and reverts without a spool."""
+    exempt = ("trimaran_client.system", "trimaran_client.blocking", "trimaran_client.undo.spool")
+    found = [(path, name) for path, name in imported(PLUGINS["trimaran_client"]) if not is_below(module_of(path), exempt)]
+    assert not [(path, name) for path, name in found if name.split(".")[0] in ("random", "secrets", "time", "uuid")]
 
 
 def test_only_its_plugin_and_the_simulator_import_raft() -> None:

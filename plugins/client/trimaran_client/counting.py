@@ -10,7 +10,6 @@ if they ran in turn.
 
 from __future__ import annotations
 
-import random
 from collections.abc import Hashable
 from dataclasses import dataclass, field
 from typing import Final
@@ -21,6 +20,7 @@ import anyio.lowlevel
 from trimaran_client.backend import Backend
 from trimaran_client.closed import ClientClosed, running_loop
 from trimaran_client.requests import replacement
+from trimaran_client.system import SYSTEM
 from trimaran_client.tasks import Tasks
 from trimaran_client.values import KeyValue
 
@@ -75,7 +75,7 @@ class Counters:
                     backoff_s = 0.0
                 else:
                     backoff_s = min(_BACKOFF_FACTOR * max(backoff_s, anyio.current_time() - began), _BACKOFF_S_MAX)
-                    await anyio.sleep(random.SystemRandom().uniform(0, backoff_s))
+                    await anyio.sleep(SYSTEM.random.uniform(0, backoff_s))
         finally:
             for each in self._waiting.pop(slot):  # the loop is ending
                 each.end(ClientClosed())

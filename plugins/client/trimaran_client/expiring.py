@@ -6,7 +6,6 @@ The ID of such a lease ends with a hash of its other bits. So any client recogni
 from __future__ import annotations
 
 import logging
-import secrets
 from contextlib import suppress
 from functools import partial
 from hashlib import sha256
@@ -18,6 +17,7 @@ from trimaran.api.errors import ApiError, LeaseExist, LeaseNotFound, PermissionD
 from trimaran_client.backend import Backend
 from trimaran_client.detached import detached
 from trimaran_client.requests import Put, encode_key
+from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import one_call
 from trimaran_client.values import PutResult
 
@@ -74,7 +74,7 @@ class ExpiringPuts:
     async def _grant(self, ttl_s: int) -> int:
         while True:
             try:
-                return (await self._backend.lease_grant(ttl_s, _lease_id(secrets.randbits(_RANDOM_BITS)))).id
+                return (await self._backend.lease_grant(ttl_s, _lease_id(SYSTEM.random.getrandbits(_RANDOM_BITS)))).id
             except LeaseExist:
                 continue
 

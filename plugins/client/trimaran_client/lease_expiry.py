@@ -6,21 +6,18 @@ continues while the process is paused or the machine is suspended. Needs no even
 
 from __future__ import annotations
 
-import sys
-import time
 from dataclasses import dataclass
 from typing import Final
 
+from trimaran_client.system import SYSTEM
 from trimaran_client.values import LeaseGrant
 
 #: A lease is renewed this many times during its TTL, as in etcd's clients.
 RENEWALS_PER_TTL: Final = 3
-#: `time.monotonic` stops during a suspension on Linux and macOS; these do not (clock_gettime in their manuals).
-_CLOCK: Final[int | None] = getattr(time, "CLOCK_MONOTONIC" if sys.platform == "darwin" else "CLOCK_BOOTTIME", None)
 
 
 def now() -> float:
-    return time.monotonic() if _CLOCK is None else time.clock_gettime(_CLOCK)
+    return SYSTEM.boot_time()
 
 
 @dataclass(frozen=True, slots=True)

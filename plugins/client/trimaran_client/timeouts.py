@@ -10,13 +10,13 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from math import inf
-from time import monotonic
 from typing import Final
 
 import anyio
 
 from trimaran.api.errors import DeadlineExceeded
 from trimaran_client.backend import Backend
+from trimaran_client.system import SYSTEM
 
 #: The default of `connect`.
 TIMEOUT_S: Final = 30.0
@@ -35,7 +35,7 @@ class CallTimeout(Deadline, TimeoutError):
 
 
 def left_s() -> float:
-    return CALL_DEADLINE.get() - monotonic()
+    return CALL_DEADLINE.get() - SYSTEM.monotonic()
 
 
 def one_call(backend: Backend, what: str) -> AbstractContextManager[None]:
@@ -56,16 +56,16 @@ def deadline(timeout_s: float, text: str) -> Iterator[None]:
         try:
             yield
         except DeadlineExceeded as error:
-            if monotonic() + REPORT_S < ends_at:
+            if SYSTEM.monotonic() + REPORT_S < ends_at:
                 raise
             raise CallTimeout(f"{text} ({error})") from error
     if scope.cancelled_caught:
-        raise CallTimeout(text if monotonic() >= ends_at else "the call's deadline has passed")
+        raise CallTimeout(text if SYSTEM.monotonic() >= ends_at else "the call's deadline has passed")
 
 
 @contextmanager
 def _ending_within(timeout_s: float) -> Iterator[float]:
-    ends_at, outer = monotonic() + timeout_s, CALL_DEADLINE.get()
+    ends_at, outer = SYSTEM.monotonic() + timeout_s, CALL_DEADLINE.get()
     CALL_DEADLINE.set(min(ends_at, outer))
     try:
         yield ends_at

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from time import perf_counter
 from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
@@ -17,6 +16,7 @@ from trimaran.api import errors
 from trimaran.api.call import Method
 from trimaran.api.errors import ApiError
 from trimaran_client.embedded.task_calls import NO_METADATA, LocalCall, LocalUnaryCall
+from trimaran_client.system import SYSTEM
 
 if TYPE_CHECKING:
     from trimaran.node import Node, Timer
@@ -86,11 +86,11 @@ class EmbeddedCalls:
     async def write(self, path: str, request: bytes, metadata: Mapping[str, str]) -> bytes:
         """Like `unary`. The write of a task that is the only writer gets a turn of the member immediately."""
         self.check_open()
-        if self._writer is None or perf_counter() < self._alone_until:
+        if self._writer is None or SYSTEM.monotonic() < self._alone_until:
             await trio.lowlevel.checkpoint_if_cancelled()
         else:  # it has been the only writer for too long
             await trio.lowlevel.checkpoint()
-            self._alone_until = perf_counter() + _ALONE_S
+            self._alone_until = SYSTEM.monotonic() + _ALONE_S
         return await self.start_unary(path, request, metadata, with_turn=self._is_alone())
 
     def _is_alone(self) -> bool:

@@ -12,8 +12,6 @@ order).
 
 from __future__ import annotations
 
-import itertools
-import time
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
@@ -31,6 +29,7 @@ from trimaran_client.recipes.session import SessionLost
 from trimaran_client.recipes.shielded import ShieldedCall
 from trimaran_client.recipes.waiting import until_deleted, until_first
 from trimaran_client.requests import Compare, Delete, Get, Key, Op, Put, SortBy, Txn
+from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import left_s, one_call
 from trimaran_client.values import KeyValue, RangePage, TxnResult
 
@@ -38,9 +37,6 @@ if TYPE_CHECKING:
     from trimaran_client.recipes.session import Session
 
 T = TypeVar("T")
-
-#: Added to the time in a key, because a coarse clock returns the same time repeatedly.
-_ATTEMPTS = itertools.count()
 
 
 class Claim:
@@ -211,7 +207,8 @@ async def enter_unique_and_read(
 ) -> tuple[Claim, TxnResult | None]:
     """Like `enter_unique`, in a transaction that ends with `reads`. Its result is None if the response was lost."""
     while True:
-        key = prefix + b"/%d" % (time.time_ns() + next(_ATTEMPTS))
+        # A coarse clock returns the same time repeatedly.
+        key = prefix + b"/%d" % (SYSTEM.unix_time_ns() + next(SYSTEM.serial_numbers))
         made = await _reserved(session, key, partial(_make_unique, session, key, lost_error, what, reads))
         if made is not None:
             return made

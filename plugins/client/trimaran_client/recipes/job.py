@@ -7,7 +7,6 @@ fails, a claim ends with its lease, and the job is then delivered again.
 from __future__ import annotations
 
 import logging
-import time
 from functools import partial
 from typing import Final, NamedTuple, cast
 
@@ -18,6 +17,7 @@ from trimaran_client.recipes.job_keys import QueueKeys, RetryPolicy
 from trimaran_client.recipes.outage import is_outage, retry_during_outage
 from trimaran_client.recipes.session import Session
 from trimaran_client.requests import Delete, Get, Key, Op, Put, Txn
+from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import one_call
 from trimaran_client.values import KeyValue, RangePage
 
@@ -117,7 +117,7 @@ class Job(Claim):
         is_dead = self.attempt > self._policy.attempts_max
         if not is_dead and last_claim_revision < self._placed_revision:
             return True
-        place = self._keys.dead + self._id if is_dead else self._keys.retry(self._id, time.time(), 0)
+        place = self._keys.dead + self._id if is_dead else self._keys.retry(self._id, SYSTEM.unix_time(), 0)
         try:
             result = await self.session.client.do(self._move(place))
         except ApiError as error:
@@ -137,7 +137,7 @@ class Job(Claim):
             return
         is_dead = self.attempt >= self._policy.attempts_max
         delay_s = self._policy.delay_after_s(self.attempt)
-        place = self._keys.dead + self._id if is_dead else self._keys.retry(self._id, time.time(), delay_s)
+        place = self._keys.dead + self._id if is_dead else self._keys.retry(self._id, SYSTEM.unix_time(), delay_s)
         try:
             result = await self._leave(self._move(place))
         except ApiError as error:

@@ -10,7 +10,6 @@ Source: etcd client/v3/experimental/recipes/queue.go, key.go.
 
 from __future__ import annotations
 
-import time
 from typing import TYPE_CHECKING
 
 import anyio
@@ -20,6 +19,7 @@ from trimaran_client.recipes.deadline import RESPONSE_S_MIN
 from trimaran_client.recipes.shielded import ShieldedCall
 from trimaran_client.recipes.waiting import until_put_under
 from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, SortBy, encode_key, prefix_bounds
+from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import one_call
 from trimaran_client.values import KeyValue
 
@@ -49,7 +49,7 @@ class Queue:
         """Append a value; returns its key. If it is cancelled, the value may or may not be in the queue."""
         with one_call(self._client.backend, "enqueue"):
             while True:
-                key = self._prefix + b"/%d" % time.time_ns()
+                key = self._prefix + b"/%d" % SYSTEM.unix_time_ns()
                 if await self._client.txn(compare=[Key(key).version == 0], success=[Put(key, value)]):
                     return key
 

@@ -11,7 +11,6 @@ Source: etcd client/v3/concurrency/stm.go (levels and comparisons).
 from __future__ import annotations
 
 import math
-import random
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum
@@ -21,6 +20,7 @@ import anyio
 
 from trimaran.api.errors import Compacted, DeadlineExceeded
 from trimaran_client.requests import Compare, Delete, Get, Key, KeyLike, Put, encode_key
+from trimaran_client.system import SYSTEM
 from trimaran_client.values import KeyValue, RangePage, TxnResult
 
 if TYPE_CHECKING:
@@ -137,7 +137,7 @@ async def stm(
 
 def _wait_s(attempt: int) -> float:
     bound_s: float = min(LONGEST_WAIT_S_MAX, FIRST_WAIT_S_MAX * 2 ** min(attempt, 16))
-    return random.uniform(0, bound_s)  # noqa: S311  # jitter, not security
+    return SYSTEM.random.uniform(0, bound_s)
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,8 +10,6 @@ from __future__ import annotations
 
 import heapq
 import math
-import secrets
-import time
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -29,6 +27,7 @@ from trimaran_client.recipes.outage import is_outage, retry_during_outage
 from trimaran_client.recipes.queue import QueueEmpty
 from trimaran_client.recipes.session import Session
 from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, encode_key, prefix_bounds
+from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import left_s, one_call, shared_deadline
 from trimaran_client.values import EventKind, RangePage, WatchCompacted
 
@@ -114,7 +113,7 @@ class WorkQueue:
             kv = await self._client.get(self._keys.dead + name)
             if kv is None:
                 return False
-            move = Delete(kv.key), Put(self._keys.retry(name, time.time(), 0), kv.value, kv.lease)
+            move = Delete(kv.key), Put(self._keys.retry(name, SYSTEM.unix_time(), 0), kv.value, kv.lease)
             return bool(await self._client.txn(compare=[Key(kv.key).mod_revision == kv.mod_revision], success=move))
 
     async def discard(self, job_id: str) -> bool:
@@ -123,7 +122,7 @@ class WorkQueue:
 
 
 def _new_id() -> str:
-    return f"{time.time_ns():020}-{secrets.token_hex(4)}"
+    return f"{SYSTEM.unix_time_ns():020}-{SYSTEM.random.getrandbits(32):08x}"
 
 
 async def _read(client: Client, requests: list[Get]) -> tuple[RangePage, ...]:
@@ -194,11 +193,11 @@ class Delivery:
         keys, delay_max_s = self._keys, self._policy.delay_max_s
         claims = await self._client.get_prefix(keys.claims, keys_only=True)
         claimed = {kv.key.removeprefix(keys.claims) for kv in claims}
-        (first, end), too_late = keys.retry_range, keys.due_from(time.time() + delay_max_s + CLOCK_SKEW_S)
+        (first, end), too_late = keys.retry_range, keys.due_from(SYSTEM.unix_time() + delay_max_s + CLOCK_SKEW_S)
         ranges = prefix_bounds(keys.jobs), (first, too_late), (too_late, end)
         pages = await _read(self._client, [Get(*each, len(claims) + _CANDIDATES, keys_only=True) for each in ranges])
         new, soon, late = ([job for job in map(keys.waiting, page) if job and job.id not in claimed] for page in pages)
-        now = time.time()
+        now = SYSTEM.unix_time()
         waits_s = {job: job.wait_s(now, delay_max_s) for job in soon + late}
         due = sorted(job for job, wait_s in waits_s.items() if not wait_s)
         return _Front(list(heapq.merge(new, due)), claims.revision, min(waits_s.values(), default=math.inf))
@@ -226,7 +225,7 @@ class Delivery:
                     has_lost_race, job = job is None, None
                     free = (await self._front()).free
                     if has_lost_race:
-                        secrets.SystemRandom().shuffle(free)
+                        SYSTEM.random.shuffle(free)
             finally:
                 if job is None:
                     await self._close(session)

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
 from math import inf
-from time import monotonic
 from typing import Generic, TypeAlias, TypeVar
 
 import anyio
@@ -32,6 +31,7 @@ from trimaran_client.remote.retrying import (
     is_final,
 )
 from trimaran_client.remote.tokens import ClientToken
+from trimaran_client.system import SYSTEM
 from trimaran_client.tasks import Starter
 from trimaran_client.timeouts import CALL_DEADLINE, Deadline
 
@@ -232,7 +232,7 @@ class _Attempts(Generic[T]):
         self._options = options
         self._read_only = read_only
         self._is_login = is_login
-        now = monotonic()
+        now = SYSTEM.monotonic()
         timeout_s = min(inf if options.timeout_s is None else options.timeout_s, max(CALL_DEADLINE.get() - now, 0.0))
         self.timeout_s = timeout_s
         self._ends_at = None if timeout_s == inf else now + timeout_s
@@ -296,7 +296,7 @@ class _Attempts(Generic[T]):
         require_leader = self._options.require_leader
         metadata = self._caller.metadata(require_leader=require_leader, is_login=self._is_login)
         metadata = (*metadata, *CALL_METADATA.get())
-        left_s = None if self._ends_at is None else max(self._ends_at - monotonic(), 0.001)
+        left_s = None if self._ends_at is None else max(self._ends_at - SYSTEM.monotonic(), 0.001)
         self._in_flight = True
         try:
             response = await self._operation(channel, metadata, left_s)
@@ -362,6 +362,6 @@ class _Attempts(Generic[T]):
         """Raises _TimedOut."""
         if self._ends_at is None:
             return await wait
-        with anyio.move_on_after(self._ends_at - monotonic()):
+        with anyio.move_on_after(self._ends_at - SYSTEM.monotonic()):
             return await wait
         raise _TimedOut

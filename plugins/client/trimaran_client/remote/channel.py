@@ -9,7 +9,6 @@ from __future__ import annotations
 import ssl
 from collections.abc import Callable
 from dataclasses import dataclass
-from time import monotonic
 
 import anyio
 import anyio.lowlevel
@@ -22,6 +21,7 @@ from trimaran_client.remote.endpoint import ServerEndpoint
 from trimaran_client.remote.failures import ConnectionLost, NotSent
 from trimaran_client.remote.grpc import CONTENT_TYPE, GZIP_BYTES_MIN, Head, framed, parse_head
 from trimaran_client.remote.link import ServerLink
+from trimaran_client.system import SYSTEM
 from trimaran_client.tasks import Starter
 from trimaran_h2.client import ClientConnection, ClientLimits
 from trimaran_h2.connection import MIB
@@ -88,7 +88,7 @@ class Channel:
         self._tls = _tls_context(settings) if endpoint.secure else None
         self._fields = _request_fields(settings)
         self._link: ServerLink | None = None
-        self._links: set[ServerLink] = set()
+        self._links: dict[ServerLink, None] = {}
         self._dialling: _Dialling | None = None
         self._closed = False
         self._compresses = settings.gzip
@@ -153,7 +153,7 @@ class Channel:
             await anyio.lowlevel.checkpoint()
         else:
             if timeout_s is not None:
-                link.deadlines.add(call, monotonic() + timeout_s)
+                link.deadlines.add(call, SYSTEM.monotonic() + timeout_s)
             try:
                 await link.wait(call)
             except BaseException:
@@ -204,9 +204,9 @@ class Channel:
 
     async def _dialled_within(self, timeout_s: float) -> tuple[ServerLink, float]:
         """The same with a timeout; also returns the remaining time. Raises NotSent after the timeout."""
-        ends_at = monotonic() + timeout_s
+        ends_at = SYSTEM.monotonic() + timeout_s
         with anyio.move_on_after(timeout_s):
-            return await self._dialled(), max(ends_at - monotonic(), 0.001)
+            return await self._dialled(), max(ends_at - SYSTEM.monotonic(), 0.001)
         # The last retry of a call may have too little time to find the cause again.
         earlier = "" if self._dial_error is None else f"{self._dial_error.reason}; then "
         raise NotSent(self.endpoint.url, f"{earlier}no connection within {timeout_s:g} s")
@@ -240,7 +240,7 @@ class Channel:
         sock, tls = await dial(self.endpoint, self._tls)
         link = ServerLink(sock, tls, self._connection, self._keepalive_interval_s, self._settings.keepalive_timeout_s)
         self._tasks.start_soon(self._run, link)
-        self._links.add(link)
+        self._links[link] = None
         try:
             await link.ready.wait()
         except BaseException:
@@ -254,7 +254,7 @@ class Channel:
         try:
             await link.run()
         finally:
-            self._links.discard(link)
+            del self._links[link]
 
     def _connection(self, on_output: Callable[[], None], now: float) -> ClientConnection[Head]:
         scheme = "https" if self.endpoint.secure else "http"

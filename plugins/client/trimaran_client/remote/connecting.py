@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 import ssl
 from collections.abc import Iterable, Mapping, Sequence
 from types import TracebackType
@@ -23,6 +22,7 @@ from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
 from trimaran_client.remote.renewals import Renewals
 from trimaran_client.remote.tokens import ClientToken
 from trimaran_client.remote.watches import Watches
+from trimaran_client.system import SYSTEM
 from trimaran_client.tasks import Tasks
 from trimaran_client.timeouts import TIMEOUT_S
 
@@ -185,7 +185,7 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
             self._settings,
             self._tokens,
             self._tasks,
-            random.Random(),  # noqa: S311  # retry jitter, not security
+            SYSTEM.random,
             metadata=self._metadata,
             probe_interval_s=self._probe_interval_s,
             unreachable_after_s=self._settings.dial_timeout_s,

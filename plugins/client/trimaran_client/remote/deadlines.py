@@ -9,10 +9,11 @@ ended.
 from __future__ import annotations
 
 from math import inf
-from time import monotonic
 from typing import Protocol
 
 import anyio
+
+from trimaran_client.system import SYSTEM
 
 
 class ExpiringCall(Protocol):
@@ -42,10 +43,10 @@ class Deadlines:
         """Runs until it is cancelled."""
         while True:
             rescheduled = self._rescheduled = anyio.Event()
-            with anyio.move_on_after(self._nearest - monotonic()):
+            with anyio.move_on_after(self._nearest - SYSTEM.monotonic()):
                 await rescheduled.wait()
             if not rescheduled.is_set():
-                self._end_late(monotonic())
+                self._end_late(SYSTEM.monotonic())
 
     def _end_late(self, now: float) -> None:
         late = [call for call, at in self._times.items() if at <= now]

@@ -19,6 +19,7 @@ import anyio
 
 from trimaran.disk.forks import release_in_children
 from trimaran_client.remote.endpoint import ServerEndpoint
+from trimaran_client.system import SYSTEM
 from trimaran_support.tls_files import TlsPipe
 
 HANDSHAKE_READ_BYTES: Final = 16 * 1024
@@ -125,7 +126,7 @@ class _Race:
 
 
 async def _connect(family: int, address: Any) -> socket.socket:
-    sock = socket.socket(family, socket.SOCK_STREAM)
+    sock = SYSTEM.open_socket(family)
     release_in_children(sock)
     try:
         sock.setblocking(False)

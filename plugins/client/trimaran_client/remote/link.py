@@ -20,7 +20,6 @@ import socket
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
-from time import monotonic
 from typing import Final, Protocol
 
 import anyio
@@ -30,6 +29,7 @@ import anyio.lowlevel
 from trimaran_client.remote.deadlines import Deadlines
 from trimaran_client.remote.dialling import describe_error
 from trimaran_client.remote.grpc import Head
+from trimaran_client.system import SYSTEM
 from trimaran_h2.client import ClientConnection
 from trimaran_h2.client_stream import ClientStream
 from trimaran_support.tls_files import TlsPipe
@@ -115,7 +115,7 @@ class ServerLink:
         self.ready = anyio.Event()
         self.gone = anyio.Event()
         self.closed = anyio.Event()
-        self.connection = make_connection(_nothing, monotonic())
+        self.connection = make_connection(_nothing, SYSTEM.monotonic())
 
     @property
     def accepting(self) -> bool:
@@ -253,7 +253,7 @@ class ServerLink:
         if self._tls is not None:
             self._tls.feed(data)
             return self._read_tls()
-        self.connection.receive(data, monotonic())
+        self.connection.receive(data, SYSTEM.monotonic())
         return ""
 
     def _read_tls(self) -> str:
@@ -261,7 +261,7 @@ class ServerLink:
         tls = self._tls
         assert tls is not None
         if plain := tls.read():
-            self.connection.receive(plain, monotonic())
+            self.connection.receive(plain, SYSTEM.monotonic())
         if tls.failure is not None:
             return describe_error(tls.failure)
         return "the server closed the connection" if tls.closed else ""

@@ -103,7 +103,7 @@ class Renewals:
         self._sent: dict[int, list[float]] = {}
         self._changed = anyio.Event()
         self._timing = False
-        self._revoking: set[anyio.Event] = set()
+        self._revoking: dict[anyio.Event, None] = {}
 
     def hold(self, grant: LeaseGrant) -> RemoteHold:
         hold = RemoteHold(self, grant)
@@ -129,7 +129,7 @@ class Renewals:
         for other in self._holds.pop(lease_id, ()):
             other.lose()
         done = anyio.Event()
-        self._revoking.add(done)
+        self._revoking[done] = None
         failure: list[ApiError] = []
 
         async def ask() -> None:
@@ -139,7 +139,7 @@ class Renewals:
             except ApiError as error:
                 failure.append(error)
             finally:
-                self._revoking.discard(done)
+                del self._revoking[done]
                 done.set()
 
         self._caller.tasks.start_soon(ask)

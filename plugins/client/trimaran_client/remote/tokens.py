@@ -6,11 +6,11 @@ Invariants: only one request for a token runs at a time; the password leaves thi
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from time import monotonic
 
 import anyio
 
 from trimaran.api.errors import AuthNotEnabled
+from trimaran_client.system import SYSTEM
 
 
 class ClientToken:
@@ -34,7 +34,7 @@ class ClientToken:
     @property
     def age_s(self) -> float:
         """The age of the token; infinite if it was not requested by this object."""
-        return monotonic() - self._given_at
+        return SYSTEM.monotonic() - self._given_at
 
     @property
     def missing(self) -> bool:
@@ -51,4 +51,4 @@ class ClientToken:
             except AuthNotEnabled:
                 self.current = ""
             self._known = True
-            self._given_at = monotonic()
+            self._given_at = SYSTEM.monotonic()

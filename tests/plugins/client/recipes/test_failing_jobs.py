@@ -1,6 +1,5 @@
 """Jobs that always fail: they wait, starve no others, cost a take nothing, and end as dead letters."""
 
-import time
 from contextlib import suppress
 from types import SimpleNamespace
 
@@ -47,9 +46,8 @@ async def assert_empty(queue):
 @pytest.fixture
 def clock(monkeypatch):
     """The consumers' time of day."""
-    clock = SimpleNamespace(now=1e9, time=lambda: clock.now, time_ns=time.time_ns)
-    for module in ("job", "work_queue"):
-        monkeypatch.setattr(f"trimaran_client.recipes.{module}.time", clock)
+    clock = SimpleNamespace(now=1e9)
+    monkeypatch.setattr("trimaran_client.system.SYSTEM.unix_time", lambda: clock.now)
     return clock
 
 

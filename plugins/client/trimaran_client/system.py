@@ -1,0 +1,52 @@
+"""What the client takes from the operating system, besides its async library: clocks, randomness and sockets.
+
+The simulator replaces the attributes of `SYSTEM` during a run, and otherwise runs the client unchanged. So the client
+must not read the time, draw a random number or create a socket in any other way.
+"""
+
+from __future__ import annotations
+
+import itertools
+import random
+import socket
+import sys
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+#: `time.monotonic` stops during a suspension on Linux and macOS; these do not (clock_gettime in their manuals).
+_BOOT_CLOCK: Final = getattr(time, "CLOCK_MONOTONIC" if sys.platform == "darwin" else "CLOCK_BOOTTIME", None)
+
+
+# These two look their function up at each call, because libraries such as freezegun and gevent replace it.
+
+
+def _unix_time_ns() -> int:
+    return time.time_ns()
+
+
+def _open_socket(family: int) -> socket.socket:
+    return socket.socket(family, socket.SOCK_STREAM)
+
+
+@dataclass
+class System:
+    """The defaults are the real ones. Any thread may use them."""
+
+    monotonic: Callable[[], float] = time.monotonic
+    #: A monotonic clock that continues while the machine is suspended.
+    boot_time: Callable[[], float] = time.monotonic if _BOOT_CLOCK is None else partial(time.clock_gettime, _BOOT_CLOCK)
+    unix_time_ns: Callable[[], int] = _unix_time_ns
+    #: It has no state, so forked processes do not repeat each other's numbers.
+    random: random.Random = field(default_factory=random.SystemRandom)
+    #: Numbers that this process has not used before.
+    serial_numbers: Iterator[int] = field(default_factory=itertools.count)
+    open_socket: Callable[[int], socket.socket] = _open_socket
+
+    def unix_time(self) -> float:
+        return self.unix_time_ns() / 1e9
+
+
+SYSTEM: Final = System()
