@@ -217,7 +217,7 @@ def _run_one(seed: int, settings: RunSettings, digest: bool) -> Result:
         report.digest if digest else "",
         report.simulated_s,
         time.process_time() - began,
-        len(report.history.operations),
+        sum(report.calls.values()) if report.plan.settings.recipes else len(report.history.operations),
         bool(report.gave_up),
         broken,
     )

@@ -11,7 +11,7 @@ import resource
 import socket
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import islice
 from typing import Final
@@ -65,7 +65,10 @@ class EtcdFrontend:
         options: EtcdOptions | None = None,
         pages: Sequence[Pages] = (),
         tracing: Tracing | None = None,
+        *,
+        make_poll: Callable[..., Poll] = Poll,
     ) -> None:
+        """`make_poll` takes the arguments of Poll. The simulator passes one for its own sockets and clock."""
         # A name with several addresses has several listeners with the same URL.
         self.urls: Sequence[str] = list(
             dict.fromkeys(
@@ -81,6 +84,7 @@ class EtcdFrontend:
         self._options = options or EtcdOptions()
         self._pages = pages
         self._tracing = tracing
+        self._make_poll = make_poll
         self.connections_max = min(self._options.connections_max, _files_for_clients())
         self._refusals = 0
         self._refusal_logged_at = float("-inf")
@@ -120,7 +124,8 @@ class EtcdFrontend:
 
         If cancelled, it sends every connection a final GOAWAY, if the socket accepts it immediately, and closes it.
         """
-        poll, handshakes = Poll(self._served), Poll(self._served, HANDSHAKES_ROUND_S, charges=False)
+        poll = self._make_poll(self._served)
+        handshakes = self._make_poll(self._served, HANDSHAKES_ROUND_S, charges=False)
         try:
             async with trio.open_nursery() as nursery:
                 served = self._served

@@ -48,10 +48,11 @@ class Poll:
         clock: Callable[[], float] = time.perf_counter,
         *,
         charges: bool = True,
+        selector: DefaultSelector | None = None,
     ) -> None:
         self._charges = charges
         self._served = served
-        self._selector = DefaultSelector()
+        self._selector = DefaultSelector() if selector is None else selector
         self._round_s = round_s
         self._clock = clock
         #: Whether the last round has left ready connections, and the least time that one of those has used.

@@ -8,7 +8,6 @@ Invariant: nothing from an earlier life affects a later one.
 from __future__ import annotations
 
 import shutil
-import traceback
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -19,7 +18,6 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import trio
 
 from trimaran.api.learner_policy import MANUAL
-from trimaran.failures import failures_of
 from trimaran.hooks.loader import PluginError
 from trimaran.hooks.storage import StateStore
 from trimaran.hooks.transport import Transport, TransportOptions, TransportPlugin
@@ -39,9 +37,11 @@ from trimaran_testing.sim.guard import DurableLog, Guard
 from trimaran_testing.sim.links import Control, SimulatedLink, SimulatedTransport, address_of, peer_url
 from trimaran_testing.sim.node_plugins import EventLogger, GuardWrapper, VolumeWrapper, frontend_plugin, storage_plugin
 from trimaran_testing.sim.process import DriftingClock, Process
+from trimaran_testing.sim.programs.frontend import FAILURE_EVENTS
+from trimaran_testing.sim.programs.sockets import ListeningSocket
 from trimaran_testing.sim.storage_faults import OPTIONAL_CALLS, StorageFaults
 from trimaran_testing.sim.system import NoNames, SimulatedJobs, SimulatedSystem
-from trimaran_testing.sim.violation import Violation
+from trimaran_testing.sim.violation import Violation, unexpected_failure
 from trimaran_testing.sim.volume import Volume
 
 if TYPE_CHECKING:
@@ -103,6 +103,7 @@ class Host:
         self.calls: dict[SimCall, None] = {}
         self.links: dict[SimulatedLink, None] = {}
         self.transport: SimulatedTransport | None = None
+        self.listener: ListeningSocket | None = None
         self.process: Process
         self.node: Node
         self.member: Member
@@ -184,8 +185,8 @@ class Host:
         SYSTEM.set(SimulatedSystem(self))
         trio.socket.set_custom_hostname_resolver(NoNames())
         log = EventLogger(partial(self._logged, guard))
-        async with open_node(NodeConfig(**self._settings()), plugins=self.world.plugins, log=log):
-            await trio.sleep_forever()
+        async with open_node(NodeConfig(**self._settings()), plugins=self.world.plugins, log=log) as node:
+            await self.world.programs.embed(self, node)
 
     def assembled(self, node: Node) -> None:
         """The node exists, and has not taken a turn yet."""
@@ -216,6 +217,8 @@ class Host:
         if not guard.crashed:
             if self.world.tracing:
                 self.world.trace(event, self, " ".join(f"{name}={value}" for name, value in values.items()))
+            if event in FAILURE_EVENTS:
+                self.world.loop.fail(unexpected_failure(f"{self} logs {event}", values["exc_info"]))
             self.observe(self.world.observer.logged, event, values)
 
     def _filled(self) -> None:
@@ -234,9 +237,7 @@ class Host:
         elif isinstance(error, (Violation, PluginError)):  # a plugin that cannot be used is the caller's mistake
             raise error
         elif error is not None and not self.world.stopped(self, error):
-            cause = failures_of(error)[0]
-            where = "".join(traceback.format_tb((cause.__cause__ or cause).__traceback__)[-6:])
-            raise Violation("no unexpected failure", f"{self}: {failures_of(error)}\n{where}") from error
+            raise unexpected_failure(self, error) from error
 
     def crash(self) -> None:
         """The process dies: its connections are lost, and data that was not durable may be lost."""
@@ -244,13 +245,15 @@ class Host:
         self.alive = self.running = self.serving = False
         self.life += 1
         self.guard.crashed = self.guard.crashed or "now"
-        self.transport = self.store = None
+        self.transport = self.store = self.listener = None
         calls, self.calls = self.calls, {}
         for call in calls:
             call.broken()
         links, self.links = self.links, {}
-        for link in links if self.random.random() >= _POWER_FAILURES else ():
+        is_silent = self.random.random() < _POWER_FAILURES
+        for link in () if is_silent else links:
             self.world.network.send(link, Control.RESET)
+        self.process.descriptors.abandon(is_silent=is_silent)
         self.disk.crash(self.random)
         self.process.kill()
 

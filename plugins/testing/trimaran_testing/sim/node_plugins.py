@@ -6,13 +6,12 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
-import trio
-
 from trimaran.hooks.frontend import FrontendOptions, FrontendPlugin, Served
 from trimaran.hooks.storage import LogStore, StateStore, StorageOptions, StoragePlugin
 from trimaran.hooks.wrapper import Wrapper
 from trimaran.runtime.node import Node
 from trimaran_testing.sim.guard import GuardedLog, GuardedState
+from trimaran_testing.sim.programs.frontend import open_real_frontend
 from trimaran_testing.sim.storage_faults import FaultyLog, FaultyState
 
 if TYPE_CHECKING:
@@ -75,23 +74,25 @@ class VolumeWrapper(Wrapper):
 
 
 class _Frontend:
-    """The clients call the node's methods directly (call.py), from the time that it serves."""
+    """The real frontend, for programs. From the time that it serves, other clients call the node directly (call.py)."""
 
     def __init__(self, host: Host, served: Served, options: FrontendOptions) -> None:
         assert isinstance(served, Node), "the simulator inspects the node"
         self.urls: Sequence[str] = options.urls
         self._host = host
         host.assembled(served)
+        self._real = open_real_frontend(host, served)
+        self.open_connections = self._real.open_connections
 
     async def serve(self) -> None:
         self._host.serving = True
-        await trio.sleep_forever()
+        await self._real.serve()
 
     async def drain(self) -> None:
-        """Does nothing: a simulated node only ends abruptly."""
+        await self._real.drain()
 
     def close(self) -> None:
-        """Does nothing: the host breaks the connections."""
+        self._real.close()
 
 
 def frontend_plugin(host: Host) -> FrontendPlugin:

@@ -1,8 +1,8 @@
 """A simulated process: one trio run on virtual time, which can be paused and killed. Knows nothing about members.
 
-Each process is a run in trio's guest mode, with the simulator's loop as its host. Two things have no public interface
-in trio, and only this module uses them: several runs take turns on one thread, and tasks are scheduled in a seeded
-order (the switch that pytest-trio uses for Hypothesis).
+Each process is a run in trio's guest mode, with the simulator's loop as its host. Three things have no public interface
+in trio, and only this module uses them: several runs take turns on one thread, tasks are scheduled in a seeded order
+(the switch that pytest-trio uses for Hypothesis), and a run's I/O manager also waits for simulated descriptors.
 """
 
 from __future__ import annotations
@@ -11,14 +11,17 @@ import math
 import sys
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import trio
 from trio._core import _run as trio_internals
 
 from trimaran.failures import failures_of
+from trimaran_testing.sim.descriptors import Descriptors
 from trimaran_testing.sim.loop import SECOND_US, Loop
 from trimaran_testing.sim.violation import Crash, Violation
+
+T = TypeVar("T")
 
 _TRIO: Final[Any] = trio_internals
 #: A busy process lets others run after this many passes of its scheduler, and continues a little later.
@@ -55,6 +58,20 @@ class DriftingClock(trio.abc.Clock):
         self._local_us, self._set_at_us = round(self.current_time() * SECOND_US), self._loop.now_us
         self._rate = SECOND_US + ppm
 
+    @contextmanager
+    def restored(self) -> Iterator[None]:
+        """Undoes the skips in its block."""
+        before = self._local_us
+        try:
+            yield
+        finally:
+            self._local_us = before
+
+    def skip_idle_time(self) -> None:
+        if self.idle_until is not None and self.idle_until < math.inf:
+            self._local_us += max(0, math.ceil((self.idle_until - self.current_time()) * SECOND_US) + 1)
+        self.idle_until = None
+
     def real_us(self, local_s: float) -> int:
         """The first time of the loop at which this clock has passed `local_s`."""
         if local_s == math.inf:
@@ -77,6 +94,8 @@ class Process:
 
     Attributes:
         error: what `main`, or a call from outside, has raised.
+        pauses: the number of pauses that have ended.
+        descriptors: its simulated sockets and selectors.
     """
 
     def __init__(
@@ -84,6 +103,7 @@ class Process:
     ) -> None:
         self.alive = True
         self.paused = False
+        self.pauses = 0
         self.error: BaseException | None = None
         self._loop = loop
         self._clock = clock
@@ -105,6 +125,7 @@ class Process:
         )
         sys.set_asyncgen_hooks(*hooks)  # they belong to the thread, not to one of its runs
         self._runner = vars(_TRIO.GLOBAL_RUN_CONTEXT).pop("runner")
+        self.descriptors = self._runner.io_manager = Descriptors(self._runner.io_manager)
         self._wake_at(loop.now_us)
 
     async def _main(self, main: Callable[[], Awaitable[None]]) -> None:
@@ -145,6 +166,17 @@ class Process:
             context.pop("runner", None)
         self._stepped()
 
+    def peek(self, look: Callable[[], T]) -> T:
+        """Read something by this process's clock, even if it is paused or another one is running. No task runs."""
+        context = vars(_TRIO.GLOBAL_RUN_CONTEXT)
+        before = dict(context)
+        context["runner"] = self._runner
+        try:
+            return look()
+        finally:
+            context.clear()
+            context.update(before)
+
     def _run_tasks(self) -> None:
         clock = self._clock
         for _ in range(_PASSES):
@@ -174,6 +206,7 @@ class Process:
     def resume(self) -> None:
         """End a pause, and process everything that has arrived meanwhile, in order."""
         self.paused = False
+        self.pauses += 1
         deferred, self._deferred = self._deferred, []
         for call, args in deferred:
             self.enter(call, *args)
@@ -191,7 +224,10 @@ class Process:
                 del self._until_killed[scope]
 
     def kill(self) -> None:
-        """Cancel the tasks, and let them release their files. The caller has cut the process off from the world."""
+        """Cancel the tasks, and let them release their files. The caller has cut the process off from the world.
+
+        Its clock runs ahead meanwhile, because a client's clean-up waits for timeouts.
+        """
         self.alive = False
         self._deferred.clear()
         if self._next_pass is None:
@@ -201,13 +237,16 @@ class Process:
         try:
             for scope in (self._scope, *self._until_killed):
                 scope.cancel()
-            for _ in range(_BUSY_MAX):
-                if self._next_pass is None:
-                    return
-                self._next_pass()
+            with self._clock.restored():
+                self._clock.idle_until = None
+                for _ in range(_BUSY_MAX):
+                    if self._next_pass is None:
+                        return
+                    self._next_pass()
+                    self._clock.skip_idle_time()
         finally:
             context.pop("runner", None)
-        raise Violation("liveness", "a node does not end when it is cancelled")
+        raise Violation("liveness", "a process does not end when it is cancelled")
 
 
 def _nothing() -> None:

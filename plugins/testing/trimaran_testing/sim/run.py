@@ -29,7 +29,8 @@ _STEPS_MAX = 5_000
 class RunReport:
     """`trace` is empty unless requested.
 
-    `simulated_s` is the simulated time so far; `gave_up` lists undecided checks.
+    `simulated_s` is the simulated time so far; `gave_up` lists undecided checks. `calls` counts the calls of programs,
+    by their name and outcome.
     """
 
     plan: RunPlan
@@ -43,6 +44,7 @@ class RunReport:
     carried: int = 0
     committed: Sequence[Entry] = ()
     leaders: Mapping[int, int] = field(default_factory=dict)
+    calls: Mapping[tuple[str, str], int] = field(default_factory=dict)
 
     @property
     def digest(self) -> str:
@@ -52,7 +54,8 @@ class RunReport:
         history = self.history
         # Not the entries' data: password hashes have a random salt.
         committed = [(entry.term, len(entry.data)) for entry in self.committed]
-        for each in (*history.operations, *history.watches, committed, sorted(self.leaders.items())):
+        totals = sorted(self.leaders.items()), sorted(self.calls.items())
+        for each in (*history.operations, *history.watches, committed, totals):
             digest.update(repr(each).encode())
         digest.update(repr(self.violation.invariant if self.violation else None).encode())
         return digest.hexdigest()
@@ -78,7 +81,7 @@ def run(
         violation = error
     history = world.recorder.history()
     verdict = Verdict()
-    if violation is None:
+    if violation is None and not plan.settings.recipes:  # the recipes' requests are not recorded
         drift = 2 * plan.weather.drift_ppm / 1_000_000
         verdict = check_history(
             history, drift=max(drift, leases.DRIFT), steps_max=_STEPS_MAX, stored=world.observer.stored
@@ -97,4 +100,5 @@ def run(
         world.network.digest,
         world.observer.committed,
         world.observer.leaders,
+        world.programs.calls,
     )

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_EPOCH_S: Final = 1_700_000_000
+EPOCH_S: Final = 1_700_000_000
 #: The time of a job on a plugin's thread.
 _THREAD_US: Final = (50, 3_000)
 
@@ -32,7 +32,7 @@ class SimulatedSystem(System):
         self._host = host
         self.random = host.random
         self.monotonic = host.clock.current_time
-        self.unix_time = lambda: _EPOCH_S + host.world.loop.now_us / SECOND_US + host.wall_offset_s
+        self.unix_time = lambda: EPOCH_S + host.world.loop.now_us / SECOND_US + host.wall_offset_s
         self.stopwatch = float
 
     def worker(self, purpose: str, label: str = "", arrivals: Arrivals | None = None) -> Worker:  # noqa: ARG002

@@ -1,0 +1,72 @@
+"""What each fault of a remote program does. Its `detail` names the program; plan.py draws it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING
+
+from trimaran_testing.sim.plan_types import Fault
+from trimaran_testing.sim.process import Process
+from trimaran_testing.sim.programs.machine import Machine
+
+if TYPE_CHECKING:
+    from trimaran_testing.sim.world import World
+
+
+class ProgramFaults:
+    """A fault does nothing if its program has not started, or was removed from the plan."""
+
+    def __init__(self, world: World, machines: Mapping[str, Machine]) -> None:
+        self._world = world
+        self._machines = machines
+        self._kinds: Mapping[str, Callable[[Machine, Fault], None]] = {
+            "stalled requests": self._stall,
+            "stalled responses": self._stall,
+            "slow responses": self._setting("slow_us"),
+            "lost responses": self._setting("loses_responses"),
+            "slow lookups": self._setting("lookup_us"),
+            "broken streams": lambda machine, _: machine.route.break_all(),
+            "silent streams": self._silence,
+            "distance": lambda machine, fault: setattr(machine.route, "distance_us", fault.value),
+            "paused program": self._pause,
+            "killed program": self._kill,
+            "program's wall clock": lambda machine, fault: setattr(machine, "wall_offset_s", fault.value),
+        }
+
+    def by_kind(self) -> dict[str, Callable[[Fault], None]]:
+        return dict.fromkeys(self._kinds, self._begin)
+
+    def _begin(self, fault: Fault) -> None:
+        if machine := self._machines.get(fault.detail):
+            self._kinds[fault.kind](machine, fault)
+
+    def _setting(self, name: str) -> Callable[[Machine, Fault], None]:
+        def begin(machine: Machine, fault: Fault) -> None:
+            setattr(machine.route, name, fault.value)
+            self._world.loop.at(fault.until_us, setattr, machine.route, name, 0)
+
+        return begin
+
+    def _stall(self, machine: Machine, fault: Fault) -> None:
+        """On the way to one member, or to all."""
+        stall = fault.kind == "stalled requests", self._world.host_at(fault.members[0]).address if fault.members else ""
+        machine.route.stalled.append(stall)
+        self._world.loop.at(fault.until_us, machine.route.end_stall, stall)
+
+    def _silence(self, machine: Machine, _fault: Fault) -> None:
+        machine.route.forget_all()
+        machine.silenced_us = self._world.loop.now_us
+
+    def _pause(self, machine: Machine, fault: Fault) -> None:
+        machine.process.paused = True
+        self._world.loop.at(fault.until_us, _resume, machine.process)
+
+    def _kill(self, machine: Machine, fault: Fault) -> None:
+        if machine.process.alive:
+            machine.kill()
+            self._world.loop.at(fault.until_us, machine.start)
+
+
+def _resume(process: Process) -> None:
+    if process.paused:
+        process.resume()

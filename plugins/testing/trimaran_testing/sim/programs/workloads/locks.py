@@ -1,0 +1,156 @@
+"""The recipes that are built on claims: locks, elections, semaphores and read-write locks."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, suppress
+from functools import partial
+from typing import Any, Final
+
+import trio
+
+from trimaran.api.errors import ApiError
+from trimaran_client.recipes.rwmutex import RWMutex
+from trimaran_client.recipes.session import Session
+from trimaran_testing.sim.programs.program import Program
+from trimaran_testing.sim.programs.truth import Truth, value_of
+from trimaran_testing.sim.programs.workloads.holders import ALL, Holder, holding, work
+from trimaran_testing.sim.programs.workloads.sessions import RELEASE_S, Sessions, Use, leave
+from trimaran_testing.sim.violation import Violation
+
+OBSERVED: Final = "observed in order"
+#: Of a recipe's own session. Its keys expire soon if the lease cannot be revoked.
+_TTL_S: Final = 3
+_PERMITS: Final = 2
+
+Block = AbstractAsyncContextManager[Any]
+#: Makes the block that holds a name, with a session or without one and with a timeout, and returns its share.
+Recipe = Callable[[Program, Session | None, bytes, float], tuple[Block, int]]
+
+
+class _Acquired:
+    """`acquire` or `try_acquire`, and `release`, as a block. It gives None if the lock is not free."""
+
+    def __init__(self, session: Session, name: bytes, timeout_s: float | None) -> None:
+        self._lock = session.lock(name)
+        self._timeout_s = timeout_s
+
+    async def __aenter__(self) -> Any:
+        if self._timeout_s is None:
+            return self._lock if await self._lock.try_acquire() else None
+        await self._lock.acquire(timeout_s=self._timeout_s)
+        return self._lock
+
+    async def __aexit__(self, *_error: object) -> None:
+        await self._lock.release()
+
+
+def _lock(program: Program, session: Session | None, name: bytes, timeout_s: float) -> tuple[Block, int]:
+    if session is None:
+        return program.client.lock(name, ttl_s=_TTL_S, timeout_s=timeout_s), ALL
+    return _Acquired(session, name, timeout_s), ALL
+
+
+def _tried_lock(_program: Program, session: Session | None, name: bytes, _timeout_s: float) -> tuple[Block, int]:
+    assert session is not None
+    return _Acquired(session, name, None), ALL
+
+
+def _leadership(program: Program, session: Session | None, name: bytes, timeout_s: float) -> tuple[Block, int]:
+    return (session or program.client).election(name).campaign(program.value(), ttl_s=_TTL_S, timeout_s=timeout_s), ALL
+
+
+def _permit(program: Program, session: Session | None, name: bytes, timeout_s: float) -> tuple[Block, int]:
+    if session is None:
+        return program.client.semaphore(name, _PERMITS, ttl_s=_TTL_S, timeout_s=timeout_s), ALL // _PERMITS
+    return session.semaphore(name, _PERMITS, timeout_s=timeout_s), ALL // _PERMITS
+
+
+def _rw_lock(program: Program, session: Session | None, name: bytes, timeout_s: float) -> tuple[Block, int]:
+    assert session is not None
+    lock = RWMutex(session, name)
+    return (
+        (lock.read(timeout_s=timeout_s), 1) if program.random.random() < 0.5 else (lock.write(timeout_s=timeout_s), ALL)
+    )
+
+
+async def use_locks(program: Program) -> None:
+    await _use(program, "lock", (_lock, _lock, _lock, _tried_lock))
+
+
+async def campaign(program: Program) -> None:
+    await _use(program, "election", (_leadership,))
+
+
+async def use_semaphores(program: Program) -> None:
+    await _use(program, "semaphore", (_permit,))
+
+
+async def use_rw_locks(program: Program) -> None:
+    await _use(program, "read-write lock", (_rw_lock,))
+
+
+async def _use(program: Program, kind: str, recipes: Sequence[Recipe]) -> None:
+    random = program.random
+    async with Sessions(program) as sessions:
+        while await program.continues():
+            recipe, name, timeout_s = random.choice(recipes), program.name(kind), random.choice((0.3, 2.0, 7.0))
+            is_own = recipe not in (_tried_lock, _rw_lock) and random.random() < 0.25
+            session = None if is_own else await sessions.get()
+            if is_own or session is not None:
+                block, share = recipe(program, session, name, timeout_s)
+                use = Use() if session is None else sessions.use(session, name)
+                waiting_s = program.recipe_limit_s(timeout_s, names_holder=recipe is not _permit)
+                limit_s = program.timeout_s if recipe is _tried_lock else waiting_s
+                entered = await program.attempt(f"acquire {kind}", block.__aenter__, limit_s)
+                sessions.note(use, entered)
+                if entered and entered.value is not None:
+                    await _hold(program, name, entered.value, share)
+                    sessions.note(use, await leave(program, f"release {kind}", block, RELEASE_S * (1 + is_own)))
+        await program.linger()
+
+
+async def _hold(program: Program, name: bytes, held: Any, share: int) -> None:
+    holder = Holder(program, name, lambda: held.lost, held.held, share)
+    with holding(holder):
+        if hasattr(held, "proclaim"):
+            await program.attempt("proclaim", partial(held.proclaim, program.value()))
+        with suppress(ApiError), held.cancel_on_loss():  # it raises the loss
+            await work(holder)
+
+
+async def observe(program: Program) -> None:
+    async def follow(name: bytes, see: Callable[[bytes], None]) -> None:
+        async for leader in program.client.election(name).observe():
+            see(leader.value)
+
+    await observe_with(program, follow, may_skip=False)
+
+
+async def observe_with(
+    program: Program, follow: Callable[[bytes, Callable[[bytes], None]], Awaitable[None]], *, may_skip: bool
+) -> None:
+    """`follow` passes each value of an election's leaders to a function."""
+    while await program.continues():
+        name, seen = program.name("election"), list[bytes]()
+        await program.attempt("leader", program.client.election(name).leader)
+        with trio.move_on_after(4):
+            await program.attempt("observe", partial(follow, name, seen.append), 4)
+        hosts = [host for host in program.world.hosts if host.has_member]
+        is_compacted = any(host.member.store.compact_revision > 0 for host in hosts)
+        program.world.programs.final_checks.append(partial(_check_seen, program, name, seen, may_skip or is_compacted))
+    await program.linger()
+
+
+def _check_seen(program: Program, name: bytes, seen: list[bytes], may_skip: bool, truth: Truth) -> None:
+    led = list(dict.fromkeys(_leaders(truth, name)))
+    known = [value for value in led if value in seen]
+    first = led.index(known[0]) if known else 0
+    if seen != (known if may_skip else led[first : first + len(seen)]):
+        raise Violation(OBSERVED, f"{program} has observed {seen} in {name!r}, whose leaders had the values {led}")
+
+
+def _leaders(truth: Truth, name: bytes) -> Iterator[bytes]:
+    for contents in truth.states(name + b"/", 1, truth.revision):
+        if contents:
+            yield value_of(min(contents.values(), key=lambda record: record.create_revision))

@@ -1,0 +1,135 @@
+"""Queues and work queues: nothing is delivered twice that must not be, and nothing is lost without a reason."""
+
+from __future__ import annotations
+
+from collections import Counter
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from trimaran.api.errors import ApiError
+from trimaran_client.recipes.job import Job
+from trimaran_client.recipes.priority_queue import PriorityQueue
+from trimaran_client.recipes.queue import RESPONSE_S_MAX, Queue, QueueEmpty
+from trimaran_client.recipes.work_queue import WorkQueue
+from trimaran_client.requests import Put
+from trimaran_testing.sim.programs.program import Program
+from trimaran_testing.sim.programs.truth import Truth, values_of
+from trimaran_testing.sim.programs.workloads.holders import Holder, holding, work
+from trimaran_testing.sim.programs.workloads.sessions import RELEASE_S
+from trimaran_testing.sim.violation import Violation
+
+if TYPE_CHECKING:
+    from trimaran_testing.sim.world import World
+
+NO_VALUE_LOST: Final = "no value lost"
+NO_JOB_LOST: Final = "no job lost"
+_QUEUES, _JOBS, _DONE = b"r/queues/", b"r/jobs", b"r/done/"
+_ATTEMPTS_MAX: Final = 3
+
+
+class _Values:
+    """`unsure` counts the dequeues that may have taken a value without returning it."""
+
+    def __init__(self, world: World) -> None:
+        self.taken: list[bytes] = []
+        self.enqueued: list[bytes] = []
+        self.unsure = 0
+        world.programs.final_checks.append(self._check)
+
+    def _check(self, truth: Truth) -> None:
+        found = Counter([*self.taken, *filter(None, values_of(truth.final(_QUEUES)).values())])
+        if twice := [value for value, times in found.items() if times > 1]:
+            raise Violation(NO_VALUE_LOST, f"{twice} were taken twice, or are still in the queue")
+        if len(lost := [value for value in self.enqueued if value not in found]) > self.unsure:
+            raise Violation(NO_VALUE_LOST, f"{lost} are lost, and only {self.unsure} dequeues got no response")
+
+
+async def use_queues(program: Program) -> None:
+    random, values = program.random, program.world.programs.shared(_Values)
+    client = program.client.namespace(_QUEUES)
+    plain, by_priority = Queue(client, "plain"), PriorityQueue(client, "priority")
+    while await program.continues():
+        queue, value = random.choice((plain, by_priority)), program.value()
+        if random.random() < 0.5:
+            await _dequeue(program, queue, values)
+        elif await program.attempt(
+            "enqueue", partial(plain.enqueue if queue is plain else partial(by_priority.enqueue, priority=1), value)
+        ):
+            values.enqueued.append(value)
+    await program.linger()
+
+
+async def _dequeue(program: Program, queue: Queue | PriorityQueue, values: _Values) -> None:
+    timeout_s = program.random.choice((0, 0.5, 2))
+    limit_s = program.recipe_limit_s(timeout_s) + (
+        0 if program.looks_for("dequeue-outlasts-timeout") else RESPONSE_S_MAX
+    )
+    values.unsure += 1  # stays if the program dies
+    taken = await program.attempt(
+        "dequeue", partial(queue.dequeue, timeout_s=timeout_s), limit_s, expected=(QueueEmpty,)
+    )
+    if taken:
+        values.taken.append(taken.value)
+    if taken or isinstance(taken.error, QueueEmpty) or not taken.is_unsure:
+        values.unsure -= 1
+
+
+class _Jobs:
+    """The acknowledgement of a job writes a key below _DONE."""
+
+    def __init__(self, world: World) -> None:
+        self.enqueued: list[bytes] = []
+        self.acknowledged: list[bytes] = []
+        world.programs.final_checks.append(self._check)
+
+    def _check(self, truth: Truth) -> None:
+        done = [record.key.removeprefix(_DONE) for record in truth.changes(_DONE)]
+        found = Counter([*done, *values_of(truth.final(_JOBS + b"/")).values()])
+        if wrong := {value: found[value] for value in [*self.enqueued, *done] if found[value] != 1}:
+            raise Violation(NO_JOB_LOST, f"each job must be done or queued once, but the counts are {wrong}")
+        if not_done := [value for value in self.acknowledged if value not in done]:
+            raise Violation(NO_JOB_LOST, f"{not_done} were acknowledged, but their writes are missing")
+
+
+async def use_work_queue(program: Program) -> None:
+    random, jobs = program.random, program.world.programs.shared(_Jobs)
+    queue = WorkQueue(program.client, _JOBS, ttl_s=3, retry_delay_s=0.5, attempts_max=_ATTEMPTS_MAX)
+    while await program.continues():
+        drawn, value = random.random(), program.value()
+        if drawn < 0.6:
+            await _take(program, queue, jobs)
+        elif drawn < 0.7:
+            await program.attempt("count", queue.count)
+            letters = await program.attempt("dead letters", queue.dead_letters)
+            for letter in letters.value if letters else ():
+                await program.attempt("requeue", partial(queue.requeue, letter.id))
+        elif await program.attempt("enqueue job", partial(queue.enqueue, value)):
+            jobs.enqueued.append(value)
+    await program.linger()
+
+
+async def _take(program: Program, queue: WorkQueue, jobs: _Jobs) -> None:
+    timeout_s = program.random.choice((0, 2))
+    delivery = queue.take(timeout_s=timeout_s)
+    taken = await program.attempt(
+        "take", delivery.__aenter__, program.recipe_limit_s(timeout_s), expected=(QueueEmpty,)
+    )
+    if taken:
+        error = await _process(program, taken.value, jobs)
+        end = partial(delivery.__aexit__, type(error) if error else None, error, None)
+        await program.attempt("end delivery", end, 2 * RELEASE_S)
+
+
+async def _process(program: Program, job: Job, jobs: _Jobs) -> Exception | None:
+    """Returns the error with which its block ends."""
+    holder, drawn = Holder(program, job.key, lambda: job.lost, job.held), program.random.random()
+    with holding(holder), suppress(ApiError), job.cancel_on_loss():  # it raises the loss
+        await work(holder)
+    if drawn < 0.3:
+        return RuntimeError("the work has failed")
+    if drawn < 0.5:
+        outcome = await program.attempt("release job", job.release, RELEASE_S)
+    elif outcome := await program.attempt("ack", partial(job.ack, Put(_DONE + job.value))):
+        jobs.acknowledged.append(job.value)
+    return outcome.error

@@ -1,0 +1,98 @@
+"""Calls the Lock and Election services, for the same names as the recipes."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+from trimaran.api import messages as pb
+from trimaran_client.client import Client
+from trimaran_client.recipes.session import Session
+from trimaran_client.requests import Key
+from trimaran_testing.sim.loop import SECOND_US
+from trimaran_testing.sim.programs.program import Program
+from trimaran_testing.sim.programs.workloads.holders import Holder, holding, work
+from trimaran_testing.sim.programs.workloads.locks import observe_with
+from trimaran_testing.sim.programs.workloads.sessions import LIMIT, Sessions
+
+_LOCK: Final = "/v3lockpb.Lock/"
+_ELECTION: Final = "/v3electionpb.Election/"
+#: After the last fault, the time until a member can delete the key of a call that has ended.
+_RECOVERY_US: Final = 6 * SECOND_US
+
+#: Acquires a name with a lease. Returns the key, and the call that releases it.
+Acquire = Callable[[Program, bytes, int], Awaitable[tuple[bytes, Callable[[], Awaitable[object]]]]]
+
+
+async def _lock(program: Program, name: bytes, lease: int) -> tuple[bytes, Callable[[], Awaitable[object]]]:
+    client = program.client
+    key = (await client.call(_LOCK + "Lock", pb.LockRequest(name=name, lease=lease), pb.LockResponse)).key
+    return key, partial(client.call, _LOCK + "Unlock", pb.UnlockRequest(key=key), pb.UnlockResponse)
+
+
+async def _campaign(program: Program, name: bytes, lease: int) -> tuple[bytes, Callable[[], Awaitable[object]]]:
+    request = pb.CampaignRequest(name=name, lease=lease, value=program.value())
+    leader = (await program.client.call(_ELECTION + "Campaign", request, pb.CampaignResponse)).leader
+    return leader.key, partial(_resign, program.client, leader, program.value())
+
+
+async def _resign(client: Client, leader: pb.LeaderKey, last_value: bytes) -> None:
+    request = pb.ProclaimRequest(leader=leader, value=last_value)
+    await client.call(_ELECTION + "Proclaim", request, pb.ProclaimResponse)
+    await client.call(_ELECTION + "Resign", pb.ResignRequest(leader=leader), pb.ResignResponse)
+
+
+async def use_locks(program: Program) -> None:
+    await _use(program, "lock", _lock)
+
+
+async def campaign(program: Program) -> None:
+    await _use(program, "election", _campaign)
+
+
+async def _use(program: Program, kind: str, acquire: Acquire) -> None:
+    """After a failed call, it retries with the same lease, skips the name, or gets a new lease."""
+    random = program.random
+    retries = random.random() < 0.7 and program.looks_for("failed-lock-call-deletes-key")
+    async with Sessions(program) as sessions:
+        while await program.continues():
+            name, session = program.name(kind), await sessions.get()
+            if session is None or (sessions.use(session, name).has_failed and not retries):
+                continue
+            has_failed = not await _call(program, sessions, session, name, acquire)
+            if has_failed and retries:
+                await _call(program, sessions, session, name, acquire)
+            elif has_failed and random.random() < 0.3:
+                await sessions.drop()
+        await program.linger()
+
+
+async def _call(program: Program, sessions: Sessions, session: Session, name: bytes, acquire: Acquire) -> bool:
+    world, use = program.world, sessions.use(session, name)
+    calm_since_us, began_us = world.calm_since_us, world.loop.now_us
+    acquired = await program.attempt(
+        f"{program.wanted.role}: acquire", partial(acquire, program, name, session.lease_id)
+    )
+    if not acquired:
+        # A member that is down or cut off cannot delete the key.
+        was_calm = calm_since_us is not None and calm_since_us == world.calm_since_us < began_us - _RECOVERY_US
+        use.has_failed, use.excuse = True, use.excuse or ("cancelled-lock-call-leaves-key" if was_calm else LIMIT)
+        return False
+    key, release = acquired.value
+    holder = Holder(program, name, lambda: session.lost, Key(key).exists)
+    with holding(holder):
+        await work(holder)
+    if not await program.attempt(f"{program.wanted.role}: release", release, 2 * program.timeout_s):
+        await sessions.drop()  # the request may still be applied, and would delete the key of a later call
+    return True
+
+
+async def observe(program: Program) -> None:
+    async def follow(name: bytes, see: Callable[[bytes], None]) -> None:
+        request = pb.LeaderRequest(name=name)
+        async with program.client.call_stream(_ELECTION + "Observe", request, pb.LeaderResponse) as responses:
+            async for response in responses:
+                see(response.kv.value)
+
+    await observe_with(program, follow, may_skip=not program.looks_for("observe-skips-values"))
