@@ -7,6 +7,7 @@ leaves no worker alone at the end.
 from __future__ import annotations
 
 import gc
+import os
 from collections import Counter
 from pathlib import Path
 
@@ -14,14 +15,22 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from tests import build
+from tests.seeds import SEED_VARIABLE
 
-pytest_plugins = ["tests.costs", "tests.evidence", "tests.leaks", "tests.replay", "tests.timeouts"]
+pytest_plugins = ["tests.costs", "tests.evidence", "tests.leaks", "tests.replay", "tests.tiers", "tests.timeouts"]
 
 # At import, because pytest may load the conftest.py of a subdirectory, which imports trimaran, before it calls any hook.
 build.activate()
 
 # By default Hypothesis fails an example that takes 200 ms, which any example can on a busy machine.
-settings.register_profile("untimed", deadline=None, print_blob=True, suppress_health_check=[HealthCheck.too_slow])
+# With a fixed seed for the faults, it also tries the same examples in each run.
+settings.register_profile(
+    "untimed",
+    deadline=None,
+    print_blob=True,
+    suppress_health_check=[HealthCheck.too_slow],
+    derandomize=bool(os.environ.get(SEED_VARIABLE)),
+)
 settings.load_profile("untimed")
 
 #: Files with at most this many tests start first, because some take minutes. The others follow, largest first.

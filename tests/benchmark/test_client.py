@@ -13,7 +13,7 @@ from tests.benchmark.library import LIBRARIES
 from tests.benchmark.load import LoadError
 from tests.servers import etcd, go_program, require_tool, running
 
-pytestmark = [pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.long
 
 
 @pytest.mark.parametrize("name", LIBRARIES)

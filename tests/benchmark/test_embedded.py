@@ -10,7 +10,7 @@ from tests.benchmark.embedded import COMPARISONS, embedded
 from tests.benchmark.load import LoadError
 from tests.benchmark.node import KEYS, shares
 
-pytestmark = [pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.long
 
 
 @pytest.mark.parametrize("kind", sorted({comparison.kind for comparison in COMPARISONS}))

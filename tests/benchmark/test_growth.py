@@ -11,7 +11,7 @@ from tests.benchmark.growth import Growth
 from tests.benchmark.plot import chart
 from tests.servers import require_tool
 
-pytestmark = [pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.long
 
 _SVG = "{http://www.w3.org/2000/svg}"
 

@@ -7,7 +7,7 @@ import pytest
 from tests.servers import require_tool
 
 # The echo server subclasses a module that is otherwise compiled.
-pytestmark = [pytest.mark.long, pytest.mark.extended, pytest.mark.source]
+pytestmark = [pytest.mark.long, pytest.mark.source]
 
 
 def test_every_server_echoes_the_request_and_is_measured_in_each_round() -> None:

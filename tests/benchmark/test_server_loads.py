@@ -13,7 +13,7 @@ from tests.benchmark.rows import Row, cost, in_turns
 from tests.benchmark.tally import Tally
 from tests.servers import Server, require_tool, running, trimaran
 
-pytestmark = [pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.long
 
 
 @pytest.fixture

@@ -7,7 +7,6 @@ from tests.servers import go_program
 
 
 @pytest.mark.long
-@pytest.mark.extended
 @pytest.mark.timeout(900)  # may download and compile etcd's Go client
 def test_every_operation_is_measured_without_a_failed_request(tmp_path):
     data = stalls.Data(keys=2000, value_bytes=2048)

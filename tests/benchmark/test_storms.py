@@ -6,7 +6,7 @@ from tests.benchmark import storms
 from tests.servers import go_program
 
 # The first may download and compile etcd's Go client.
-pytestmark = [pytest.mark.long, pytest.mark.extended, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
 
 @pytest.fixture(scope="module")

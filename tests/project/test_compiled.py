@@ -204,7 +204,6 @@ def _handlers(function: ast.AST) -> Iterator[tuple[str, str]]:
 
 
 @pytest.mark.long
-@pytest.mark.extended
 @pytest.mark.timeout(900)  # about a minute of CPU time
 def test_mypyc_accepts_the_modules_that_only_compile_all_adds(tmp_path: Path) -> None:
     """CI builds the default wheel. This generates the C code of the larger one, without compiling it."""

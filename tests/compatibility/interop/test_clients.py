@@ -21,7 +21,7 @@ from tests.servers import Server, etcd, running, trimaran
 
 __all__ = ["server", "test_node_etcd3", "test_python_aetcd", "test_python_etcd3"]
 
-pytestmark = [pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.long
 
 
 @pytest.fixture(scope="module")

@@ -231,7 +231,6 @@ def test_mirror_is_made(towards: str, tmp_path: Path) -> None:
                 running_process.communicate()
 
 
-@pytest.mark.extended
 def test_check_perf_passes(ours: Server) -> None:
     """Load s is 150 puts per second for a minute; etcdctl itself checks throughput, slowest request and deviation."""
     code, out, problems = etcdctl(ours, "check", "perf", "--load=s")

@@ -280,7 +280,6 @@ def _seen(outcome: Outcome, server: Server) -> tuple[int, str, str]:
     return (outcome.code, "", "refused") if refused else (outcome.code, plain(outcome.out, server), err)
 
 
-@pytest.mark.extended
 def test_output_and_exit_codes_match_etcdctl(pair: tuple[Server, Server]) -> None:
     theirs, ours = pair
     different = []

@@ -207,7 +207,6 @@ SCENARIOS: dict[str, Callable[[Path, str], None]] = {
 
 
 @pytest.mark.parametrize("flag", OTHERS)
-@pytest.mark.extended
 def test_server_works_with_a_value_other_than_the_default(flag: str, tmp_path: Path) -> None:
     SCENARIOS.get(OTHERS[flag], alone)(tmp_path, flag)
 
@@ -216,7 +215,6 @@ def test_server_works_with_all_defaults_spelled_out(tmp_path: Path) -> None:
     in_a_pair(tmp_path, *DEFAULTS)
 
 
-@pytest.mark.extended
 def test_server_works_with_other_numbers(tmp_path: Path) -> None:
     """Compiled code checks types at run time: a float where an int is declared fails only there."""
     flags = list(other_numbers())

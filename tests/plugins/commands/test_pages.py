@@ -71,7 +71,6 @@ def printed(command: str, folder: Path, variables: dict[str, str], count: int) -
 
 
 @pytest.mark.parametrize("kind", [etcd, trimaran_server], ids=["etcd", "trimaran"])
-@pytest.mark.extended
 def test_cli_page_examples_produce_the_documented_output(kind: Callable[[Path], Server], tmp_path: Path) -> None:
     with running(kind(tmp_path / "server")) as server:
         for command, output in blocks("cli.md"):

@@ -12,7 +12,7 @@ from tests.plugins.frontend.console.gateway import Gateway
 from tests.project.deploy.prometheus import WITHIN_S, alert_queries, dashboard_queries, scraping
 from tests.system.cluster.harness import cluster_of, wait_for
 
-pytestmark = [pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.long
 
 
 def test_every_query_has_data_and_an_unusable_destination_raises_an_alert(tmp_path):

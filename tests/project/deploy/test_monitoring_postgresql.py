@@ -7,7 +7,7 @@ from tests.plugins.order.cluster import cluster_over
 from tests.plugins.order.server import absent_standby, one_postgres
 from tests.project.deploy.prometheus import alert_queries, dashboard_queries, scraping
 
-pytestmark = [pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.long
 
 
 def test_every_query_has_data_and_failures_raise_their_alerts(tmp_path):

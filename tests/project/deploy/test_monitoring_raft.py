@@ -6,7 +6,7 @@ from tests.plugins.frontend.console.gateway import Gateway
 from tests.project.deploy.prometheus import alert_queries, dashboard_queries, scraping
 from tests.system.cluster.harness import cluster_of, wait_for
 
-pytestmark = [pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.long
 
 QUOTA_BYTES = 4_000_000
 

@@ -60,7 +60,6 @@ def test_every_block_that_is_a_program_is_run() -> None:
 
 
 @pytest.mark.parametrize("block", range(len(BLOCKS)))
-@pytest.mark.extended
 def test_code_block_prints_the_documented_output(block: int, tmp_path: Path) -> None:
     code, output = BLOCKS[block]
     assert run(["-W", "error", "-c", code], tmp_path) == output
@@ -72,13 +71,11 @@ def test_every_example_is_run() -> None:
 
 
 @pytest.mark.parametrize("name", sorted(EXAMPLES))
-@pytest.mark.extended
 def test_example_runs_and_prints_the_documented_output(name: str, tmp_path: Path) -> None:
     printed = run(["-W", "error", str(DOCS / "examples" / name)], tmp_path)
     assert printed.splitlines() == EXAMPLES[name]
 
 
-@pytest.mark.extended
 def test_example_project_passes_its_own_tests(tmp_path: Path) -> None:
     project = DOCS / "examples" / "testing_project"
     # Hypothesis may be installed here but is not the project's, and it warns of trio's use of it.

@@ -38,7 +38,6 @@ DESCRIBE: dict[str, Callable[[Path], Server]] = {"trimaran": trimaran, "etcd": e
 
 @pytest.mark.parametrize("kind", ["trimaran", "etcd"])
 @pytest.mark.parametrize("page", PAGES)
-@pytest.mark.extended
 def test_page_session_produces_the_documented_output(page: str, kind: str, tmp_path: Path) -> None:
     if kind == "etcd":
         require_tool("etcd")
@@ -48,7 +47,6 @@ def test_page_session_produces_the_documented_output(page: str, kind: str, tmp_p
 
 
 @pytest.mark.parametrize("program", range(len(PROGRAMS)))
-@pytest.mark.extended
 def test_program_prints_the_documented_output(program: int, tmp_path: Path) -> None:
     code, output = PROGRAMS[program]
     server = _secured(tmp_path) if f"https://{ADDRESS}" in code else trimaran(tmp_path / "server")

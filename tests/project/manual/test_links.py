@@ -76,7 +76,6 @@ class References(HTMLParser):
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_site_builds_with_every_linked_file_and_loads_nothing_from_other_hosts(tmp_path: Path) -> None:
     """The builder checks links and anchors between pages, but not links to other files."""
     pytest.importorskip("zensical", reason="needs zensical (the dev extra)")

@@ -98,13 +98,11 @@ def check(project: Path, checker: str, *arguments: str) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_mypy_resolves_every_documented_import(project: Path) -> None:
     check(project, "mypy", "--strict", "--python-executable", "venv/bin/python", "program.py")
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_mypy_resolves_the_former_path_of_the_testing_kit(project: Path) -> None:
     program = (
         "from trimaran.testing import StorageContract\n"
@@ -115,6 +113,5 @@ def test_mypy_resolves_the_former_path_of_the_testing_kit(project: Path) -> None
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_pyright_resolves_every_documented_import_without_warnings(project: Path) -> None:
     check(project, "pyright", "--warnings", "--pythonpath", str(project / "venv/bin/python"), "program.py")

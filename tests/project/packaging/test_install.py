@@ -14,7 +14,7 @@ import pytest
 import trimaran
 from tests.servers import IMPORT_DIRS, REPOSITORY, Server, free_port, running
 
-pytestmark = [pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.long
 
 PYTHONS = ("python3.11", "python3.12", "python3.13", "python3.14")
 #: Names a wheel that pip has made from a git URL: compiling takes minutes, so a run of all tests does it once.

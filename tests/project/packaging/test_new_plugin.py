@@ -78,7 +78,6 @@ def python(packages: dict[str, Path], tmp_path_factory: pytest.TempPathFactory) 
 
 
 @pytest.mark.long
-@pytest.mark.extended
 @pytest.mark.parametrize("kind", NAMES)
 def test_generated_package_passes_its_tests_when_installed(kind: str, packages: dict[str, Path], python: Path) -> None:
     printed = run(
@@ -91,7 +90,6 @@ def test_generated_package_passes_its_tests_when_installed(kind: str, packages: 
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_installed_plugins_are_listed_and_come_from_their_distributions(python: Path) -> None:
     listed = run(python, "-m", "trimaran", "plugins")
     for kind, name in NAMES.items():
@@ -99,7 +97,6 @@ def test_installed_plugins_are_listed_and_come_from_their_distributions(python: 
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_kernel_suite_runs_on_an_installed_storage_backend(python: Path, tmp_path: Path) -> None:
     """For a user who has installed trimaran and a storage backend, and has no tests of their own."""
     printed = run(
@@ -111,7 +108,6 @@ def test_kernel_suite_runs_on_an_installed_storage_backend(python: Path, tmp_pat
 
 
 @pytest.mark.long
-@pytest.mark.extended
 @pytest.mark.parametrize("kind", NAMES)
 def test_generated_code_passes_the_linters(kind: str, packages: dict[str, Path]) -> None:
     for command in (["format", "--check"], ["check", "--select", "E,F,W,I,UP,B,PT,RUF"]):

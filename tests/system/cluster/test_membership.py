@@ -20,7 +20,7 @@ from tests.system.cluster.proxy import Policy
 
 pytestmark = pytest.mark.long
 
-SEED = fault_seed(1)
+SEED = fault_seed()
 SOME = 30
 
 

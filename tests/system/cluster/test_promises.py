@@ -25,7 +25,7 @@ from tests.system.cluster.nemeses import SOME, others
 
 pytestmark = pytest.mark.long
 
-SEED = fault_seed(1)
+SEED = fault_seed()
 
 
 @pytest.fixture

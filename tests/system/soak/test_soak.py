@@ -1,4 +1,4 @@
-"""Three rounds of the soak test. `python -m tests.system.soak` runs it for longer, with other seeds."""
+"""Three rounds of the soak test; the landing run has one. `python -m tests.system.soak` runs more, with other seeds."""
 
 from dataclasses import asdict
 

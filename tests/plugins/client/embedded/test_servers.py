@@ -15,7 +15,7 @@ import trimaran
 from tests.plugins.client.embedded.programs import DEADLINE_S
 from tests.servers import REPOSITORY, child_environment, free_port
 
-pytestmark = [pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.long
 
 RECIPES = dict(re.findall(r"```py\n# ([\w.]+).*?\n(.*?)```", (REPOSITORY / "docs/embedding.md").read_text(), re.DOTALL))
 #: Each worker registers itself when it starts. A request returns the process IDs of all that have.

@@ -21,7 +21,7 @@ from trimaran_client.recipes.mirror import Mirror
 from trimaran_client.recipes.naming import Endpoint, EndpointManager
 
 # The first test may download and compile etcd's Go client.
-pytestmark = [pytest.mark.long, pytest.mark.extended, pytest.mark.anyio, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.anyio, pytest.mark.timeout(900)]
 SOURCE = Path(__file__).parent / "go_peer"
 
 

@@ -33,7 +33,6 @@ def search(page, text):
 
 
 @pytest.mark.parametrize("name", [b"plain", "a b&c=d#e?%41+ü".encode(), b"\xff\x00", MARKUP.encode()])
-@pytest.mark.extended
 def test_the_url_of_a_key_opens_it_in_another_page(member, gateway, open_page, name):
     prefix = f"/linked/{name.hex()}/"
     gateway.put(prefix.encode() + name, b"found it")
@@ -47,7 +46,6 @@ def test_the_url_of_a_key_opens_it_in_another_page(member, gateway, open_page, n
     assert other.run("document.images.length") == 0
 
 
-@pytest.mark.extended
 def test_a_url_can_name_a_revision_and_back_returns_to_it(member, gateway, open_page):
     gateway.put(b"/back/b", b"other")
     old = gateway.put(b"/back/a", b"old")
@@ -83,7 +81,6 @@ def test_a_link_survives_the_login_of_a_restricted_user(tmp_path, open_page):
         assert page.text("#notice") == ""
 
 
-@pytest.mark.extended
 def test_search_finds_names_and_values_across_batches_and_pages(member, gateway, open_page):
     gateway.put_many({b"/found/%04d" % n: b"x" for n in range(2500)})
     gateway.put_many({b"/found/deep/Needle": b"x", b"/found/hay": b"a NEEDLE \xfe", b"/outside/needle": b"x"})
@@ -121,7 +118,6 @@ def test_a_new_key_is_created_but_an_existing_one_is_not_overwritten(member, gat
 
 
 @pytest.mark.parametrize("needle", ["", "7"])
-@pytest.mark.extended
 def test_export_downloads_the_matching_keys_at_the_revision_shown(
     member, gateway, browser, open_page, tmp_path, needle
 ):
@@ -142,7 +138,6 @@ def test_export_downloads_the_matching_keys_at_the_revision_shown(
     assert {base64.b64decode(kv["key"]): base64.b64decode(kv["value"]) for kv in kvs} == expected
 
 
-@pytest.mark.extended
 def test_a_scan_reads_bounded_batches_when_large_values_follow_small_ones(tmp_path, open_page):
     with running(trimaran(tmp_path, "--storage", "memory")) as server:
         gateway = Gateway(server.url)

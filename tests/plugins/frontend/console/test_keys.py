@@ -13,7 +13,7 @@ from tests.plugins.frontend.console.gateway import Gateway
 from tests.plugins.frontend.console.world import LIMITS, LIMITS_THEN, furnish
 from tests.servers import Server, running, trimaran
 
-pytestmark = [pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.long
 
 LISTED = """[...document.querySelectorAll('[data-view=keys] .split > div:first-child tbody tr td:first-child')]
   .map((each) => each.innerText)"""

@@ -8,7 +8,7 @@ from tests.plugins.frontend.console.conftest import Opener
 from tests.plugins.frontend.console.gateway import Gateway
 from tests.servers import Server
 
-pytestmark = [pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.long
 
 #: The rows of a watch, newest first: revision, kind of event, key, value.
 ROWS = """[...document.querySelectorAll('[data-view=watch] tbody tr')]

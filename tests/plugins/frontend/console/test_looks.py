@@ -30,7 +30,6 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 
 
 @pytest.mark.parametrize("view", VIEWS)
-@pytest.mark.extended
 def test_every_view_fits_a_phone_without_horizontal_scrolling(member: Server, open_page: Opener, view: str) -> None:
     page = open_page(member.url, view, width=360, height=640)
     page.until(
@@ -51,7 +50,6 @@ def test_every_view_fits_a_phone_without_horizontal_scrolling(member: Server, op
 
 
 @pytest.mark.parametrize("view", VIEWS)
-@pytest.mark.extended
 def test_every_control_has_a_name(member: Server, open_page: Opener, view: str) -> None:
     """The names that a screen reader reads out."""
     page = open_page(member.url, view)
@@ -79,7 +77,6 @@ def test_every_control_has_a_name(member: Server, open_page: Opener, view: str) 
     assert [node["role"]["value"] for node in controls if not node.get("name", {}).get("value")] == []
 
 
-@pytest.mark.extended
 def test_a_key_is_found_and_shown_by_keyboard_alone(member: Server, open_page: Opener) -> None:
     page = open_page(member.url, "members")
     page.until_text("Leader is")
@@ -98,7 +95,6 @@ def test_a_key_is_found_and_shown_by_keyboard_alone(member: Server, open_page: O
     page.until_text("Grüße aus der Zentrale", ".value")
 
 
-@pytest.mark.extended
 def test_dark_mode_has_a_dark_background(member: Server, open_page: Opener) -> None:
     shade = "getComputedStyle(document.body).backgroundColor.match(/[0-9]+/g).slice(0, 3).reduce((sum, part) => sum + +part, 0)"
     assert open_page(member.url).run(shade) > 600

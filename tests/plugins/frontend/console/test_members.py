@@ -11,7 +11,7 @@ from tests.plugins.frontend.console.conftest import Opener
 from tests.plugins.frontend.console.gateway import Gateway, Refused
 from tests.system.cluster.harness import Cluster, cluster_of
 
-pytestmark = [pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.long
 
 #: {member: [role, term, applied]}
 TABLE = """Object.fromEntries([...document.querySelectorAll('tr[data-member]')].map((each) =>

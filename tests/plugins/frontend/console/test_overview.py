@@ -13,7 +13,7 @@ from tests.plugins.frontend.console.gateway import Gateway
 from tests.servers import Server
 from tests.system.cluster.harness import wait_for
 
-pytestmark = [pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.long
 
 #: {title of a chart: its values as text}
 CHARTS = """Object.fromEntries([...document.querySelectorAll('.chart svg')].map((each) =>

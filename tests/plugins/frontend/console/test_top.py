@@ -98,7 +98,6 @@ def test_the_overview_names_each_culprit_and_missing_member_as_text(member: Serv
     assert page.run("document.documentElement.scrollWidth") <= 360
 
 
-@pytest.mark.extended
 def test_calls_stop_while_the_view_is_hidden_paused_or_left(member: Server, open_page: Opener) -> None:
     page = open_page(member.url, "users")
     page.until_text("0 users")
@@ -135,7 +134,6 @@ def test_only_an_admin_sees_top_and_the_clients_of_leases(tmp_path: Path, open_p
         assert "Resume" in carol.text("main")
 
 
-@pytest.mark.extended
 def test_a_member_without_the_service_is_reported(tmp_path: Path, open_page: Opener) -> None:
     with running(trimaran(tmp_path, "--storage", "memory", "--default-services", "")) as server:
         open_page(server.url, "top").until_text("does not run the diagnostics service")

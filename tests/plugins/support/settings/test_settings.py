@@ -257,7 +257,6 @@ def test_embedded_node_follows_the_log_settings(tmp_path, caplog):
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_type_checker_knows_the_keywords(tmp_path):
     (tmp_path / "program.py").write_text(
         "import trimaran\n"

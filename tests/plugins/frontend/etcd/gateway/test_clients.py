@@ -7,7 +7,7 @@ import pytest
 from tests.plugins.frontend.etcd.gateway.conftest import RunClient
 from tests.servers import Server
 
-pytestmark = [pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.long
 
 
 @pytest.mark.parametrize("script", ["with_etcd3gw.py", "with_tooz.py", "with_patroni.py"])

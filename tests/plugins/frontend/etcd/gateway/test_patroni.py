@@ -17,7 +17,7 @@ from tests.plugins.frontend.etcd.gateway.postgres import (
 )
 from tests.system.cluster.harness import cluster_of
 
-pytestmark = [pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.long
 
 
 def write(node: PostgresNode, written: list[int]) -> bool:
