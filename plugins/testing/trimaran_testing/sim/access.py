@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 APP, ROOT = "app", "root"
 PUT: Final = "/etcdserverpb.KV/Put"
 _AUTH: Final = "/etcdserverpb.Auth/"
-_PASSWORD: Final = "simulated"  # noqa: S105 - of no real system
+PASSWORD: Final = "simulated"  # noqa: S105 - of no real system
 _FORBIDDEN: Final = b"x"
 _POLICY: Final = """
 [roles.app]
@@ -55,7 +55,7 @@ def _setup() -> list[tuple[str, Any]]:
 
     steps: list[tuple[str, Any]] = []
     for name in (ROOT, APP):
-        steps.append(("UserAdd", pb.AuthUserAddRequest(name=name, password=_PASSWORD)))
+        steps.append(("UserAdd", pb.AuthUserAddRequest(name=name, password=PASSWORD)))
         steps.append(("RoleAdd", pb.AuthRoleAddRequest(name=name)))
         steps.append(("UserGrantRole", pb.AuthUserGrantRoleRequest(user=name, role=name)))
     steps += [grant(pb.Permission.READ, b"\0", b"\0"), grant(pb.Permission.WRITE, b"a", _FORBIDDEN)]
@@ -103,7 +103,7 @@ class Access:
             def signed_in(message: bytes) -> None:
                 self._tokens[user] = pb.AuthenticateResponse.FromString(message).token
 
-            request = pb.AuthenticateRequest(name=user, password=_PASSWORD)
+            request = pb.AuthenticateRequest(name=user, password=PASSWORD)
             self._call(host, _AUTH + "Authenticate", request, "", signed_in)
 
     def _call(

@@ -117,6 +117,8 @@ class SimCall:
 
     def start(self, message: bytes) -> None:
         """The request has arrived at a serving member: a call with one message from the client."""
+        if self.path.endswith("/Alarm"):
+            self._host.world.observer.alarms.requested(message)
         self._enter(self._begin, message)
 
     def open(self, message: bytes) -> None:

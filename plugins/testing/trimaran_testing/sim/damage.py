@@ -19,6 +19,7 @@ from trimaran.state import auth
 from trimaran_testing.sim.disk import Rows
 from trimaran_testing.sim.loop import SECOND_US
 from trimaran_testing.sim.plan_types import MALFORMED, STOPPED, Fault
+from trimaran_testing.sim.reign import Absence
 from trimaran_testing.sim.violation import Violation
 from trimaran_testing.sim.wrong_bytes import WrongBytes, read_rows, write_rows
 
@@ -71,8 +72,15 @@ class Damage:
         return not any(map(self.is_impaired, self._world.present)) or self._is_minority(victim)
 
     def allows_removal(self, victim: Host) -> bool:
-        """If so, it no longer counts as a voter: the request may take effect at any later time."""
-        if any(map(self.is_impaired, self._world.present)) and not self._is_minority(without=victim):
+        """If so, it no longer counts as a voter: the request may take effect at any later time.
+
+        An operator may rely on the leader to refuse it, if that must know of all the damage.
+        """
+        missing = self._world.observer.missing()
+        is_hidden = any(
+            self.is_impaired(host) and missing.get(host.id) is not Absence.REPAIRING for host in self._world.present
+        )
+        if is_hidden and not self._is_minority(without=victim):
             return False
         self._leaving[victim] = None
         return True

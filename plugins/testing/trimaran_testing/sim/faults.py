@@ -11,12 +11,13 @@ from typing import TYPE_CHECKING
 
 from trimaran.api import messages as pb
 from trimaran_client.requests import Get
+from trimaran_testing.sim.administration import Administration
 from trimaran_testing.sim.clients import Administrator, WatchingClient
 from trimaran_testing.sim.diagnosing import diagnose
 from trimaran_testing.sim.key_rotation import KeyRotation
 from trimaran_testing.sim.leader_churn import LeaderChurn
-from trimaran_testing.sim.links import peer_url
 from trimaran_testing.sim.plan_types import Fault
+from trimaran_testing.sim.queries import Queries
 from trimaran_testing.sim.rpc import Compact
 from trimaran_testing.sim.volume import PLENTY_BYTES
 from trimaran_testing.sim.volume_loss import VolumeLoss
@@ -38,6 +39,8 @@ class Faults:
         self._world = world
         self._kinds: Mapping[str, Callable[[Fault], None]] = {
             "crash": self._crash,
+            "outage": self._outage,
+            "stop": self._stop,
             "pause": self._pause,
             "isolate": self._isolate,
             "one way": self._one_way,
@@ -65,6 +68,10 @@ class Faults:
             "transfer": self._transfer,
             "membership": self._membership,
             "newcomer leads": self._newcomer_leads,
+            "abandoned lease": self._abandoned_lease,
+            "large writes": world.space.write,
+            "queries": self._queries,
+            "administration": self._administration,
             "compact": self._compact,
             "care": self._care,
             "rotate key": self._rotate_key,
@@ -106,6 +113,23 @@ class Faults:
         """Crash it if it has not passed the boundary."""
         if host.life == life and host.alive and self._world.heals == epoch:
             self._world.crashed(host, "anywhere")
+
+    def _stop(self, fault: Fault) -> None:
+        """As on SIGTERM, the node saves its leases and its state, and hands over. It is killed if that takes too long."""
+        world, host = self._world, self._host(fault)
+        life, heals = host.life, world.heals
+
+        async def stop() -> None:
+            await host.node.stop()
+            world.loop.after(0, self._crash_anyway, host, life, heals)
+
+        if host.in_service:
+            host.enter(life, host.node.start_soon, stop)
+            self._at_end(fault, self._crash_anyway, host, life, heals)
+
+    def _outage(self, fault: Fault) -> None:
+        for slot in fault.members:
+            self._world.keep_down(self._world.host_at(slot), fault.until_us)
 
     def _pause(self, fault: Fault) -> None:
         host = self._host(fault)
@@ -317,8 +341,17 @@ class Faults:
 
     def _add(self, fault: Fault, asked: Host, learner: bool) -> None:
         if len(self._world.present) < self._world.plan.settings.members + 2:
-            request = pb.MemberAddRequest(peerURLs=[peer_url(_address_for(fault))], isLearner=learner)
+            request = pb.MemberAddRequest(peerURLs=[self._world.peer_url(_address_for(fault))], isLearner=learner)
             self._ask(fault, asked, _CLUSTER + "MemberAdd", request)
+
+    def _abandoned_lease(self, fault: Fault) -> None:
+        self._ask(fault, self._host(fault), "/etcdserverpb.Lease/LeaseGrant", pb.LeaseGrantRequest(TTL=fault.value))
+
+    def _queries(self, fault: Fault) -> None:
+        Queries(self._world, fault)
+
+    def _administration(self, fault: Fault) -> None:
+        Administration(self._world, fault)
 
     def _compact(self, fault: Fault) -> None:
         host = self._host(fault)

@@ -1,4 +1,4 @@
-"""Conditions that must always be true inside a cluster: Raft's five properties, and three of our own.
+"""Conditions that must always be true inside a cluster: Raft's five properties, and our own.
 
 Checks every turn of every member, and raises Violation for the first error. What clients saw is checked separately,
 from the history. Costs nothing if nothing was applied.
@@ -9,15 +9,19 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision
 from trimaran.order import ConfState, Entry, Role
 from trimaran.raft.quorum import VoteResult, conf_vote
 from trimaran.state import meta
+from trimaran_testing.sim.alarms import AlarmCauses
 from trimaran_testing.sim.guard import DurableLog
+from trimaran_testing.sim.lease_deadlines import LeaseDeadlines
 from trimaran_testing.sim.lost_leader import LostLeaders
+from trimaran_testing.sim.reconfiguration import Reconfigurations
+from trimaran_testing.sim.reign import Absence, Reign
 from trimaran_testing.sim.rpc import Compact
 from trimaran_testing.sim.violation import Violation
 
@@ -31,6 +35,12 @@ _CHECKPOINT_SLACK_S = 0.2
 _SETTLED_US = 1_500_000
 #: The client number under which automatic compactions are recorded.
 _COMPACTOR = 4_000
+
+
+class _ReignChecks(NamedTuple):
+    reign: Reign
+    leases: LeaseDeadlines
+    changes: Reconfigurations
 
 
 class InvariantObserver:
@@ -57,6 +67,8 @@ class InvariantObserver:
         self._snapshots: dict[str, tuple[int, int, bool]] = {}
         self._compacted = 0
         self._lost_leaders = LostLeaders(world)
+        self._reigns: dict[Host, _ReignChecks] = {}
+        self.alarms = AlarmCauses(world)
         # For each committed entry: the highest term of a member that first applied it or an earlier entry.
         self._seen_in: list[int] = []
         self._records: dict[tuple[int, int], Revision] = {}
@@ -67,6 +79,7 @@ class InvariantObserver:
 
     def started(self, host: Host) -> None:
         """What it has applied must have been applied by a member before."""
+        self.alarms.started(host)
         if self._world.is_shared:
             return
         self._logs.setdefault(host.id, {})[host.durable] = None
@@ -90,6 +103,7 @@ class InvariantObserver:
         ):
             raise Violation("no unexpected failure", f"{host} logs {event}: {values}")
         self._world.logged(host, event, values)
+        self.alarms.logged(host, event, values)
 
     def _snapshot_progress(self, leader: Host, peer: str, *, delivered: bool) -> None:
         """Without faults, one snapshot is enough: the leader keeps the entries that follow it."""
@@ -137,15 +151,35 @@ class InvariantObserver:
         if host.node.failed or host.is_repairing:
             return
         world.stalls.check_leases(host)
+        if member.is_leader:
+            self._leads(host)
         if not world.is_shared:
             self._lost_leaders.check(host)
         if member.machine is not host.machine_before or member.machine.applied_index != host.seen_applied:
             (self._applied_shared if world.is_shared else self.applied)(host)
+            self.alarms.applied(host)
             if world.backup is not None:
                 world.backup.applied(host)
         if world.plan.features.compaction and member.store.compact_revision > self._compacted:
             self._compacted = member.store.compact_revision
             world.recorder.invoke(_COMPACTOR, host.slot, Compact(self._compacted), world.loop.now_us)
+
+    def _leads(self, host: Host) -> None:
+        checks = self._reigns.get(host)
+        if checks is None or not checks.reign.is_current:
+            reign = Reign(host)
+            checks = self._reigns[host] = _ReignChecks(reign, LeaseDeadlines(reign), Reconfigurations(reign))
+        has_ticked = checks.reign.advance()
+        checks.changes.turned()
+        checks.leases.turned()
+        if has_ticked:
+            checks.leases.ticked()
+
+    def missing(self) -> Mapping[int, Absence]:
+        """The members that the present leader must not count on when it checks a membership change."""
+        leader = self._world.leader()
+        checks = self._reigns.get(leader) if leader is not None else None
+        return checks.changes.missing() if checks is not None and checks.reign.is_current else {}
 
     def _applied_shared(self, host: Host) -> None:
         machine = host.member.machine
@@ -269,6 +303,7 @@ class InvariantObserver:
 
     def saved(self, host: Host, batch: WriteBatch) -> None:
         self._check_records(host, batch.revisions)
+        self.alarms.saves(host)
 
     def installed(self, host: Host, records: Sequence[Revision]) -> None:
         self._check_records(host, records)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from trimaran.hooks.transport import Link, LinkError, TransportOptions
+from trimaran.hooks.transport import Link, LinkError, Transport, TransportOptions, TransportPlugin
 from trimaran.runtime.base.signal import Signal
 from trimaran.runtime.links.greeting import Purpose, decode_greeting
 
@@ -41,6 +41,7 @@ class SimulatedLink:
         other: the other end, once the connection was accepted.
         held: what this end has sent, and a cut has stopped.
         arrives_us: when the last packet of this end arrives.
+        proved: the members at the other end's address, as this end knew them during the handshake.
     """
 
     proved: frozenset[int] | None = None
@@ -142,12 +143,17 @@ class SimulatedPromptLink(SimulatedLink):
 
 
 class SimulatedTransport:
-    """Implements hooks.transport.Transport. A URL's host is the address of a machine."""
+    """Implements hooks.transport.Transport. A URL's host is the address of a machine.
+
+    With `Weather.handshake_us`, each machine has a certificate for its address. As with TLS, the listener checks it before
+    the greeting arrives, so the members may have changed by then.
+    """
 
     def __init__(self, host: Host, options: TransportOptions) -> None:
         self.urls = options.listen_urls
         self._host = host
         self._handshake_s = options.handshake_s
+        self._known = options.known
         self._make_link = SimulatedPromptLink if host.world.weather.prompt_links else SimulatedLink
         self._backlog: list[SimulatedLink] = []
         self._dialed = Signal()
@@ -158,6 +164,7 @@ class SimulatedTransport:
         try:
             with trio.move_on_after(self._handshake_s):
                 await link.connect()
+                link.proved = self._members_at(link.remote)
                 return link
             raise LinkError(f"{url}: no response")
         except BaseException:
@@ -170,8 +177,20 @@ class SimulatedTransport:
             network.reset(dialing)
             return
         link = dialing.other = self._make_link(self._host, dialing.dialer, dialing.listener, dialing.greeting)
-        link.other = dialing
-        network.send(link, Control.ACCEPT)
+        link.other, link.proved = dialing, self._members_at(link.remote)
+        if handshake_us := self._host.world.weather.handshake_us:
+            delay_us = self._host.random.randint(handshake_us // 2, handshake_us)
+            self._host.world.loop.after(delay_us, link.process.enter, self._welcome, link)
+        else:
+            self._welcome(link)
+
+    def _members_at(self, address: str) -> frozenset[int] | None:
+        if not self._host.world.weather.handshake_us:
+            return None
+        return frozenset(known.member for known in self._known() if address_of(known.url) == address)
+
+    def _welcome(self, link: SimulatedLink) -> None:
+        self._host.world.network.send(link, Control.ACCEPT)
         self._backlog.append(link)
         self._dialed.set()
 
@@ -184,6 +203,14 @@ class SimulatedTransport:
 
     def close(self) -> None:
         self._is_listening = False
+
+
+def transport_plugin(host: Host) -> TransportPlugin:
+    def open_transport(options: TransportOptions) -> Transport:
+        host.transport = SimulatedTransport(host, options)
+        return host.transport
+
+    return TransportPlugin("simulated", "the simulator's network", open_transport)
 
 
 async def _handle(handle: Callable[[Link], Awaitable[None]], link: SimulatedLink) -> None:
@@ -199,5 +226,5 @@ def address_of(url: str) -> str:
     return url.partition("://")[2].partition(":")[0]
 
 
-def peer_url(address: str) -> str:
-    return f"http://{address}:2380"
+def peer_url(address: str, scheme: str = "http") -> str:
+    return f"{scheme}://{address}:2380"

@@ -15,6 +15,7 @@ from trimaran.disk.space import RESERVE_BYTES
 from trimaran.member.base.config import MemberConfig
 from trimaran_testing.sim.guard import BOUNDARIES, FAILURES
 from trimaran_testing.sim.loop import SECOND_US
+from trimaran_testing.sim.plan_member import with_member_faults
 from trimaran_testing.sim.plan_types import (
     DESTINATION_FAULTS,
     LAST_QUIET_US,
@@ -55,7 +56,7 @@ def make_plan(seed: int, settings: RunSettings = _DEFAULTS) -> RunPlan:
     features = replace(features, state_cache=random.random() < 0.6 and settings.order == SHARED_LOG)
     plan = RunPlan(seed, settings, weather, rounds, clients, faults, settings.seconds * SECOND_US, features)
     plan = replace(plan, faults=faults + _StorageFaults(plan).make())
-    return with_programs(_with_backup(_with_stalls(plan)))
+    return with_programs(with_member_faults(_with_backup(_with_stalls(plan))))
 
 
 def _with_backup(plan: RunPlan) -> RunPlan:

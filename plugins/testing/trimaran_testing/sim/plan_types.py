@@ -94,6 +94,16 @@ class Weather:
     """If not 0, the length of the slices in which entries are applied, so that short entries pause too."""
     window_bytes: int = 0
     """If not 0, the limit of proposals in flight, so that few requests have to queue too."""
+    handshake_us: int = 0
+    """If not 0, links between members prove an identity, as with TLS, and a handshake takes up to this long."""
+    quota_bytes: int = 0
+    """If not 0, a small space quota."""
+    value_bytes: int = 0
+    """The size of the large values that fill it. No request is much larger."""
+    disarms: bool = False
+    """Whether members clear their NOSPACE alarms automatically."""
+    has_limits: bool = False
+    """Whether requests pass an admission check. Only an operator's mistakes exceed its limits."""
 
 
 @dataclass(frozen=True, slots=True)

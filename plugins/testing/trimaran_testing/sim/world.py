@@ -48,6 +48,7 @@ from trimaran_testing.sim.process import seeded_scheduling
 from trimaran_testing.sim.programs.programs import Programs
 from trimaran_testing.sim.shared_host import SharedHost
 from trimaran_testing.sim.shared_log import LogServer, MemoryLog
+from trimaran_testing.sim.space import Space
 from trimaran_testing.sim.stalls import Stalls
 from trimaran_testing.sim.violation import Violation
 from trimaran_testing.sim.volume import PLENTY_BYTES
@@ -87,7 +88,7 @@ class World:
     Attributes:
         present: members that are running or will run again, in the order in which they joined.
         calm_since_us: the time when the last fault ended; None in a storm.
-        draining: whether clients start no new requests.
+        draining: whether clients start no new requests. `is_resting`: nor do operators.
     """
 
     def __init__(self, plan: RunPlan, *, make_disk: MakeDisk | None = None, trace: list[str] | None = None) -> None:
@@ -105,6 +106,7 @@ class World:
         self.access = Access(self)
         self.damage = Damage(self)
         self.stalls = Stalls(self)
+        self.space = Space(self)
         self.tracing = trace is not None
         self._trace = trace
         shrinks_in_steps = self.random.random() < 0.5
@@ -115,9 +117,10 @@ class World:
         self._spare_disks = _SPARE_DISKS
         self.heals = 0
         self.calm_since_us: int | None = None
-        self.draining = False
+        self.draining = self.is_resting = False
+        self._down_until_us: dict[Host, int] = {}
         self.token = f"sim-{plan.seed}"
-        founders = {f"m{slot}": (peer_url(f"m{slot}"),) for slot in range(plan.settings.members)}
+        founders = {f"m{slot}": (self.peer_url(f"m{slot}"),) for slot in range(plan.settings.members)}
         self.initial = sorted(initial_members(dict(founders), self.token), key=lambda member: member.name)
         self.auto_join = AutoJoin(self) if plan.settings.auto_join else None
         self.cluster_id = cluster_id(member.id for member in self.initial)
@@ -141,6 +144,9 @@ class World:
     @property
     def present(self) -> list[Host]:
         return [host for host in self.hosts if not host.gone]
+
+    def peer_url(self, address: str) -> str:
+        return peer_url(address, "https" if self.weather.handshake_us else "http")
 
     def host_at(self, slot: int) -> Host:
         """The member for a slot in the plan: the slot is taken modulo the present number of members."""
@@ -256,6 +262,7 @@ class World:
         self.programs.check_final()
         for host in hosts:
             self.access.check_audit(host)
+            self.space.check_freed(host)
             if host.volume.files:
                 raise Violation("optional work", f"{host} still has a temporary file after a long idle period")
         if any(
@@ -296,6 +303,7 @@ class World:
         self.recorder.now_calm(self.loop.now_us)
         self.network.heal()
         self.log_server.heal()
+        self.space.free()
         self.programs.heal()
         for impostor in self.auto_join.impostors if self.auto_join is not None else ():
             self.leave(impostor)
@@ -344,6 +352,7 @@ class World:
 
     def _rest(self) -> None:
         self.trace("-- rest", None)
+        self.is_resting = True
         self.recorder.now_quiet(self.loop.now_us)
         self.loop.after(_REST_US - SECOND_US, self._last_look)
 
@@ -355,13 +364,15 @@ class World:
     # Starting and removing members.
 
     def _start(self, host: Host, life: int) -> None:
-        if host.life == life and not host.alive and not host.gone:
+        if self.loop.now_us < self._down_until_us.get(host, 0):
+            self.loop.at(self._down_until_us[host], self._start, host, life)
+        elif host.life == life and not host.alive and not host.gone:
             self.trace("starts", host)
             host.start()
 
     def start_impostor(self, of: Host) -> None:
         assert self.auto_join is not None
-        own = MemberInfo(0, of.name, (peer_url(f"impostor{len(self.auto_join.impostors)}"),))
+        own = MemberInfo(0, of.name, (self.peer_url(f"impostor{len(self.auto_join.impostors)}"),))
         host = self._make_host(own, AUTO, [each for each in self.initial if each.name != of.name])
         if host.initial_cluster:
             self.auto_join.impostors.append(host)
@@ -372,6 +383,11 @@ class World:
         host.crash()
         within_us = _DOWN_US if self.calm_since_us is None else _HEALED_DOWN_US
         self.loop.after(self.random.randint(*within_us), self._start, host, host.life)
+
+    def keep_down(self, host: Host, until_us: int) -> None:
+        self._down_until_us[host] = until_us
+        if host.alive:
+            self.crashed(host, "for an outage")
 
     def stopped(self, host: Host, error: BaseException) -> bool:
         """Its node has raised this error. Returns whether a fault explains that; then a supervisor restarts it."""

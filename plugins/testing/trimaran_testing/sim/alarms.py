@@ -1,0 +1,87 @@
+"""No alarm is raised without its cause.
+
+NOSPACE needs a store that would reach the quota with all the writes that may still be applied. CORRUPT needs a comparison
+that has blamed the member; damage.py checks that blame. An operator may raise either.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+from trimaran.api import messages as pb
+from trimaran.state.cost import KV_OVERHEAD
+from trimaran_testing.sim.known_faults import FAILED_WRITES_RAISE_NOSPACE
+from trimaran_testing.sim.violation import Violation
+
+if TYPE_CHECKING:
+    from trimaran_testing.sim.host import Host
+    from trimaran_testing.sim.world import World
+
+CAUSED: Final = "alarm: has a cause"
+#: What an entry may count besides its own bytes: the clients' transactions have up to two puts.
+_OVERHEAD_BYTES: Final = 2 * KV_OVERHEAD
+
+
+class AlarmCauses:
+    def __init__(self, world: World) -> None:
+        self._world = world
+        #: The alarms that may be active, as (type, member).
+        self._caused: set[tuple[int, int]] = set()
+        #: By member, before its last two saves: the bytes in use, and the number of its proposals that had failed.
+        self._saves: dict[Host, list[tuple[int, int]]] = {}
+
+    def requested(self, message: bytes) -> None:
+        """An operator has sent this AlarmRequest."""
+        request = pb.AlarmRequest.FromString(message)
+        if request.action == pb.AlarmRequest.ACTIVATE:
+            self._caused.add((request.alarm, request.memberID))
+
+    def saves(self, host: Host) -> None:
+        """The member learns its new size only after the save."""
+        if host.running and host.member.config.quota_bytes == self._world.weather.quota_bytes:
+            now = (_stored_bytes(host), host.member.metrics.proposals_failed)
+            self._saves[host] = [*self._saves.get(host, ())[-1:], now]
+
+    def started(self, host: Host) -> None:
+        self._saves[host] = [(0, 0)]
+
+    def logged(self, host: Host, event: str, values: Mapping[str, Any]) -> None:
+        if event == "no_space":
+            self._check_space(host)
+            self._caused.add((pb.AlarmType.NOSPACE, host.id))
+        elif event == "members_differ":
+            self._caused.update((pb.AlarmType.CORRUPT, int(member, 16)) for member in values["corrupt"] or ["0"])
+
+    def applied(self, host: Host) -> None:
+        alarms = host.member.machine.alarms
+        for alarm, member in alarms.active() if alarms.no_space or alarms.corrupt else ():
+            if (alarm, member) not in self._caused:
+                raise Violation(CAUSED, f"{host} has the alarm {pb.AlarmType.Name(alarm)} of member {member:x}")
+
+    def _check_space(self, host: Host) -> None:
+        world, member, saves = self._world, host.member, self._saves[host]
+        failed = member.metrics.proposals_failed - saves[0][1]
+        if failed and not world.plan.settings.looks_for(FAILED_WRITES_RAISE_NOSPACE):
+            return
+        stored = max(_stored_bytes(host), *(size for size, _ in saves))
+        refused = (world.weather.value_bytes or member.config.max_request_bytes) + _OVERHEAD_BYTES
+        coming = refused + _unsaved_bytes(host)
+        if stored + coming < member.config.quota_bytes and not world.damage.is_impaired(host):
+            raise Violation(
+                CAUSED,
+                f"{host} raises NOSPACE with {stored} bytes stored and at most {coming} to come, and a quota of "
+                f"{member.config.quota_bytes}; {failed} of its recent proposals have failed",
+            )
+
+
+def _stored_bytes(host: Host) -> int:
+    return 0 if host.store is None else host.store.size().in_use
+
+
+def _unsaved_bytes(host: Host) -> int:
+    """Of its proposals, and of the entries that its state store lacks. A write may count as both."""
+    queues, log = host.member.queues(), host.member.consensus
+    entries = [] if log is None else log.tail(max(host.saved_index, log.first_index - 1), log.last_index)
+    count = queues["proposals"][0] + len(entries)
+    return queues["proposal_bytes"][0] + sum(len(entry.data) for entry in entries) + count * _OVERHEAD_BYTES
