@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING
 
 from trimaran_testing.sim.plan_types import Fault
@@ -28,6 +29,7 @@ class ProgramFaults:
             "broken streams": lambda machine, _: machine.route.break_all(),
             "silent streams": self._silence,
             "distance": lambda machine, fault: setattr(machine.route, "distance_us", fault.value),
+            "member pauses at request": self._pause_member,
             "paused program": self._pause,
             "killed program": self._kill,
             "program's wall clock": lambda machine, fault: setattr(machine, "wall_offset_s", fault.value),
@@ -57,6 +59,20 @@ class ProgramFaults:
         machine.route.forget_all()
         machine.silenced_us = self._world.loop.now_us
 
+    def _pause_member(self, machine: Machine, fault: Fault) -> None:
+        """The member that gets the first request of the program's next work pauses, at once or after `value` us."""
+        world = self._world
+
+        def pause(address: str) -> None:
+            host = world.network.machines[address]
+            if host.alive and world.loop.now_us < fault.until_us:
+                host.pause()
+                world.loop.at(fault.until_us, _resume, host.process)
+
+        on_request = partial(world.loop.after, fault.value, pause) if fault.value else pause
+        if machine.program is not None:
+            machine.program.before_work.append(partial(setattr, machine.route, "on_request", on_request))
+
     def _pause(self, machine: Machine, fault: Fault) -> None:
         machine.process.paused = True
         self._world.loop.at(fault.until_us, _resume, machine.process)
@@ -68,5 +84,5 @@ class ProgramFaults:
 
 
 def _resume(process: Process) -> None:
-    if process.paused:
+    if process.alive and process.paused:
         process.resume()

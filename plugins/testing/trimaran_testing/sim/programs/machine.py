@@ -35,12 +35,15 @@ class Machine:
         self.settings = self._draw_settings()
         self.wall_offset_s = 0
         self.silenced_us: int | None = None
+        self.program: Program | None = None
         self.process: Process
 
     def _draw_settings(self) -> dict[str, Any]:
         random, plan = self._random, self._world.plan
         every = [f"{SERVICE}{number}" for number in range(plan.settings.members)]
-        names = random.choice((every[:3], random.sample(every, min(2, len(every))), [random.choice(every)], [SERVICE]))
+        names = random.choice(
+            (every, every[:3], random.sample(every, min(2, len(every))), [random.choice(every)], [SERVICE])
+        )
         user = ROOT if self._wanted.role == "operator" else APP
         return {
             "endpoints": [f"http://{name}:2379" for name in names],
@@ -60,7 +63,8 @@ class Machine:
         OPEN_SOCKET.set(lambda: SimulatedSocket(process, self.route))
         trio.socket.set_custom_hostname_resolver(self.route)
         async with connect(**self.settings) as client:
-            await world.programs.run(Program(world, self._wanted, process, client, bool), self._workload)
+            self.program = Program(world, self._wanted, process, client)
+            await world.programs.run(self.program, self._workload)
 
     def _stepped(self) -> None:
         if self.process.error is not None:

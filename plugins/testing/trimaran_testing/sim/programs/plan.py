@@ -12,30 +12,38 @@ from random import Random
 from typing import Final
 
 from trimaran_testing.sim.loop import SECOND_US
-from trimaran_testing.sim.plan_types import LAST_QUIET_US, SHARED_LOG, Fault, PlannedClient, Round, RunPlan
+from trimaran_testing.sim.plan_types import LAST_QUIET_US, SHARED_LOG, STOPPED, Fault, PlannedClient, Round, RunPlan
 
 #: The `access` of a program that connects to the members. That of an embedded one is its member's address.
 REMOTE: Final = "remote"
 #: Until a client has noticed a silent connection: up to two intervals between pings, and the wait for a reply.
 NOTICED_US: Final = 17 * SECOND_US
 RECORDED_ROLES: Final = ("keys", "transactions", "history", "leases", "holder")
-#: Programs that use the same keys. Each draws its role from one of these tuples.
-_TEAMS: Final[tuple[tuple[tuple[str, ...], ...], ...]] = (
-    (("lock",), ("lock",), ("lock", "lock service")),
-    (("lock service",), ("lock service",), ("lock", "lock service")),
+#: Programs that use the same keys. Each draws its role from one of the tuples.
+_Team = tuple[tuple[str, ...], ...]
+#: A run has one team of each group.
+_HOLDING: Final[tuple[_Team, ...]] = (
+    (("lock",),) * 3,
+    (("lock",), ("lock",), ("lock service",)),
+    (("lock service",),) * 3,
     (("election", "election service"), ("election", "election service"), ("observer", "observer service")),
+    (("election service",), ("election service",), ("observer", "observer service")),
     (("semaphore",),) * 3,
     (("read-write lock",),) * 2,
-    (("barrier",),) * 2,
     (("double barrier",),) * 3,
-    (("queue",),) * 2,
     (("work queue",),) * 2,
+)
+_OTHERS: Final[tuple[_Team, ...]] = (
+    (("writer",), ("cache",), ("resolver", "live value")),
+    (("writer",), ("cache",), ("watch", "mirror")),
+    (("writer",), ("watch", "mirror"), ("ordered", "operator")),
+    (("barrier",),) * 2,
+    (("queue",),) * 2,
     (("counter",),) * 2,
     (("leasing",),) * 2,
-    (("writer",), ("cache",), ("resolver", "live value")),
-    (("writer",), ("watch", "mirror", "cache"), ("ordered", "operator")),
     (("session",),) * 2,
 )
+_FOLLOWERS: Final = ("cache", "resolver", "live value", "watch")
 _DAMAGE: Final = ("wrong bytes", "older state", "divergence")
 
 
@@ -60,45 +68,55 @@ def with_programs(plan: RunPlan) -> RunPlan:
 
 
 def _with_recipes(plan: RunPlan, random: Random) -> RunPlan:
-    roles = [random.choice(each) for team in random.sample(_TEAMS, 2) for each in team]
+    roles = [random.choice(each) for team in (random.choice(_HOLDING), random.choice(_OTHERS)) for each in team]
     think_us = random.choice((150_000, 400_000, 800_000))
-    clients = [PlannedClient(number, role, think_us, _access(plan, random)) for number, role in enumerate(roles)]
+    clients = [PlannedClient(number, role, think_us, _access(plan, role, random)) for number, role in enumerate(roles)]
+    kinds = dict.fromkeys(fault.kind for fault in plan.faults)
+    # In a full storm, the cluster is often down, and then little can race in a client.
+    share = 1 if plan.only_stalls else random.choice((0, 0.2, 1))
+    kept = [kind for kind in kinds if kind in _DAMAGE or random.random() < share]
     # The recipes require clocks that run at the same rate.
-    faults = [fault for fault in plan.faults if fault.kind != "drift"]
-    for each in () if plan.only_stalls else plan.rounds:
-        at_us = random.randint(each.begin_us, max(each.begin_us, each.quiet_us - 7 * SECOND_US))
-        until_us = min(each.quiet_us, at_us + random.choice((2, 4, 7, 9)) * SECOND_US)
-        if random.random() < 0.5:  # long enough for a client to give up on the member
-            number = max((fault.number for fault in faults), default=-1) + 1
-            faults.append(Fault(number, at_us, until_us, "pause", (random.randrange(plan.settings.members),)))
-    return replace(plan, clients=tuple(clients), faults=tuple(faults))
+    faults = tuple(fault for fault in plan.faults if fault.kind in kept and fault.kind != "drift")
+    return replace(plan, clients=tuple(clients), faults=faults)
 
 
 def _maybe_program(plan: RunPlan, client: PlannedClient, random: Random) -> PlannedClient:
     is_program = client.role in RECORDED_ROLES and random.random() < 0.6
-    return replace(client, access=_access(plan, random)) if is_program else client
+    return replace(client, access=_access(plan, client.role, random)) if is_program else client
 
 
-def _access(plan: RunPlan, random: Random) -> str:
-    """An embedded program prefers a member that will be damaged."""
-    if random.random() < 0.7:
+def _access(plan: RunPlan, role: str, random: Random) -> str:
+    """An embedded program prefers a member that will be damaged, because a repair ends its watches."""
+    damaged = [fault.members[0] for fault in plan.faults if fault.kind in _DAMAGE and fault.value != STOPPED]
+    if random.random() >= (0.7 if damaged and role in _FOLLOWERS else 0.2):
         return REMOTE
-    damaged = [fault.members[0] for fault in plan.faults if fault.kind in _DAMAGE]
     return f"m{random.choice(damaged or range(plan.settings.members))}"
 
 
 def _faults(plan: RunPlan, random: Random) -> Iterator[Fault]:
     names = [name_of(client) for client in plan.clients if client.access == REMOTE]
-    kinds = [kind for kind in _KINDS if random.random() < 0.5]
+    share = random.choice((0.1, 0.5))
+    kinds = [kind for kind in _KINDS if random.random() < share]
     for each in plan.rounds if names and kinds else ():
         for _ in range(random.randint(2, 8)):
             yield from _fault(plan, each, random.choice(kinds), random.choice(names), random)
+    for each in plan.rounds if names and not plan.only_stalls else ():
+        if random.random() < 0.7:
+            yield _member_pause(each, random.choice(names[:3]), random)
     # A renewal through a distant shared log is slow already.
     is_slow = plan.settings.order == SHARED_LOG and plan.weather.latency_us[0] > 100
     for client in plan.clients:
         if client.role == "session" and client.access == REMOTE and not is_slow and random.random() < 0.5:
             at_us = plan.rounds[0].begin_us
             yield Fault(0, at_us, at_us, "distance", (), random.randrange(200_000, 900_000), name_of(client))
+
+
+def _member_pause(storm: Round, name: str, random: Random) -> Fault:
+    """Often long enough for the program to repeat its request elsewhere."""
+    length_us = random.randrange(3 * SECOND_US, 12 * SECOND_US)
+    at_us = random.randint(storm.begin_us, max(storm.begin_us, storm.quiet_us - length_us))
+    until_us = min(storm.quiet_us - 1, at_us + length_us)
+    return Fault(0, at_us, until_us, "member pauses at request", (), random.choice((0, 100_000)), name)
 
 
 #: The values of each kind of fault.

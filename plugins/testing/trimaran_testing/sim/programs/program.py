@@ -16,7 +16,7 @@ from trimaran_client.client import Client
 from trimaran_client.requests import Op, reads_only
 from trimaran_client.values import KeyValue, OpResult
 from trimaran_testing.sim.loop import SECOND_US
-from trimaran_testing.sim.plan_types import PlannedClient
+from trimaran_testing.sim.plan_types import LAST_QUIET_US, PlannedClient
 from trimaran_testing.sim.process import Process
 from trimaran_testing.sim.programs.truth import Contents, Truth
 from trimaran_testing.sim.violation import Violation
@@ -57,21 +57,28 @@ class Program:
     client: the real client, remote or embedded, with a timeout of `timeout_s`.
     opened: the client that `client` is a view of.
     is_idle: its work is done, and it only keeps its sessions and caches open.
+    before_work: each is called once, when it begins its next piece of work.
     """
 
     def __init__(
-        self, world: World, wanted: PlannedClient, process: Process, opened: Client, is_dead: Callable[[], bool]
+        self,
+        world: World,
+        wanted: PlannedClient,
+        process: Process,
+        opened: Client,
+        is_dead: Callable[[], bool] = lambda: False,
     ) -> None:
         self.world = world
         self.wanted = wanted
         self.process = process
         self.started_us = world.loop.now_us
         self.random = random = Random(f"program {world.plan.seed} {wanted.number} {self.started_us}")
-        self.timeout_s = random.choice((2.0, 4.0, 8.0))
+        self.timeout_s = random.choice((2.0, 4.0, 8.0, 8.0))
         self.opened = opened
         self._unsure: list[Op] = []
         self.client = Client(_NotingUnsure(opened.backend, self._unsure)).using(timeout_s=self.timeout_s)
         self.is_idle = False
+        self.before_work: list[Callable[[], None]] = []
         self._is_dead = is_dead
         self._cancelled_share = random.choice((0, 0.05, 0.25))
         self.closing = trio.Event()
@@ -104,7 +111,14 @@ class Program:
     async def continues(self) -> bool:
         """Rest, and return whether to start more work."""
         await trio.sleep(self.random.random() * 2 * self.wanted.think_us / SECOND_US)
+        while self.before_work:
+            self.before_work.pop()()
         return not self.world.draining
+
+    async def sleep(self, seconds: float) -> None:
+        """No longer than the clients work."""
+        working_s = self.world.plan.settings.seconds - (LAST_QUIET_US + self.world.loop.now_us) / SECOND_US
+        await trio.sleep(max(0, min(seconds, working_s)))
 
     async def linger(self) -> None:
         """Call this after the work. It returns once the run has inspected the programs."""
@@ -125,11 +139,12 @@ class Program:
         Any exception but an ApiError, a TimeoutError and the `expected` ones ends the run.
         """
         began, pauses, unsure = trio.current_time(), self.process.pauses, len(self._unsure)
+        tolerated: tuple[type[Exception], ...] = (ApiError, TimeoutError, *expected)
         is_ok, value, error = False, None, None
         with self._cancelling():
             try:
                 is_ok, value = True, await call()
-            except (ApiError, TimeoutError, *expected) as raised:
+            except tolerated as raised:
                 error = raised
         if not self.is_alive:
             await trio.sleep_forever()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
@@ -27,6 +28,7 @@ class Route(trio.abc.HostnameResolver):
     stalled: the packets that wait, as (sent by the program, the member's address or "" for any).
     slow_us, distance_us: the additional time of responses, during a fault and permanently.
     lookup_us: the time of a name lookup.
+    on_request: called once, with the member's address, just before the program's next data arrives.
     """
 
     def __init__(self, world: World, name: str, random: Random) -> None:
@@ -37,6 +39,7 @@ class Route(trio.abc.HostnameResolver):
         self.stalled: list[tuple[bool, str]] = []
         self.slow_us = self.distance_us = self.lookup_us = 0
         self.loses_responses = False
+        self.on_request: Callable[[str], None] | None = None
         self._world = world
         self._random = random
         self._dialed: list[SimulatedSocket] = []
@@ -146,6 +149,9 @@ class Route(trio.abc.HostnameResolver):
             self._reset(end)
             self._reset(other)
         else:
+            if self.on_request is not None and end.is_client and isinstance(packet, bytes):
+                on_request, self.on_request = self.on_request, None
+                on_request(end.address)
             other.arrive(packet)
 
     def _accept(self, end: SimulatedSocket) -> None:

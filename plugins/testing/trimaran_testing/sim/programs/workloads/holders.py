@@ -9,8 +9,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-import trio
-
 from trimaran_client.requests import Compare, Put
 from trimaran_testing.sim.programs.program import Program
 
@@ -53,10 +51,13 @@ def holding(holder: Holder) -> Iterator[None]:
         holders.remove(holder)
 
 
-async def work(holder: Holder) -> None:
-    """Hold it for a while, and make a guarded write. If that is refused, another program may hold it already."""
-    program = holder.program
-    await trio.sleep(program.random.random() * program.random.choice((0.05, 0.5, 0.5, 4)))
+async def work(holder: Holder, *, had_trouble: bool = False) -> None:
+    """Hold it for a while, and make a guarded write. If that is refused, another program may hold it already.
+
+    After an earlier call `had_trouble`, it holds it for longer, so that late effects of that call can arrive.
+    """
+    program, random = holder.program, holder.program.random
+    await program.sleep(random.uniform(3, 8) if had_trouble else random.random() * random.choice((0.05, 0.5, 3)))
     write = partial(program.client.txn, compare=[holder.held], success=[Put("r/guarded", program.value())])
     outcome = await program.attempt("guarded write", write)
     if outcome and not outcome.value.succeeded and holder.passes_check:

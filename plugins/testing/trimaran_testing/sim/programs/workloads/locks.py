@@ -92,11 +92,15 @@ async def use_rw_locks(program: Program) -> None:
 
 async def _use(program: Program, kind: str, recipes: Sequence[Recipe]) -> None:
     random = program.random
+    # If it returns to a name after a write without a response, it takes over a key that this has left.
+    returns = random.random() < 0.3
     async with Sessions(program) as sessions:
         while await program.continues():
-            recipe, name, timeout_s = random.choice(recipes), program.name(kind), random.choice((0.3, 2.0, 7.0))
+            recipe, name, timeout_s = random.choice(recipes), program.name(kind), random.choice((0.3, 2.0, 7.0, 7.0))
             is_own = recipe not in (_tried_lock, _rw_lock) and random.random() < 0.25
             session = None if is_own else await sessions.get()
+            if session is not None and sessions.use(session, name).excuse and not returns:
+                continue
             if is_own or session is not None:
                 block, share = recipe(program, session, name, timeout_s)
                 use = Use() if session is None else sessions.use(session, name)
@@ -105,18 +109,18 @@ async def _use(program: Program, kind: str, recipes: Sequence[Recipe]) -> None:
                 entered = await program.attempt(f"acquire {kind}", block.__aenter__, limit_s)
                 sessions.note(use, entered)
                 if entered and entered.value is not None:
-                    await _hold(program, name, entered.value, share)
+                    await _hold(program, name, entered.value, share, use)
                     sessions.note(use, await leave(program, f"release {kind}", block, RELEASE_S * (1 + is_own)))
         await program.linger()
 
 
-async def _hold(program: Program, name: bytes, held: Any, share: int) -> None:
+async def _hold(program: Program, name: bytes, held: Any, share: int, use: Use) -> None:
     holder = Holder(program, name, lambda: held.lost, held.held, share)
     with holding(holder):
         if hasattr(held, "proclaim"):
             await program.attempt("proclaim", partial(held.proclaim, program.value()))
         with suppress(ApiError), held.cancel_on_loss():  # it raises the loss
-            await work(holder)
+            await work(holder, had_trouble=use.has_failed and bool(use.excuse))
 
 
 async def observe(program: Program) -> None:

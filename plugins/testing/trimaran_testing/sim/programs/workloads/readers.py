@@ -14,7 +14,7 @@ from trimaran_client.requests import Get, Key, Put
 from trimaran_testing.sim.programs.program import Program
 from trimaran_testing.sim.programs.workloads import followers
 from trimaran_testing.sim.programs.workloads.followers import shows
-from trimaran_testing.sim.programs.workloads.sessions import leave
+from trimaran_testing.sim.programs.workloads.sessions import RELEASE_S, leave, within
 
 LINEARIZABLE: Final = "leasing: linearizable"
 ORDERED: Final = "ordered reads"
@@ -25,7 +25,8 @@ _KEYS: Final = (_PREFIX + b"a", _PREFIX + b"b")
 async def use_leasing(program: Program) -> None:
     while await program.continues():
         view = leasing(program.client, "r/owners/", ttl_s=3)
-        if await program.attempt("open leasing", view.__aenter__):
+        # It creates a watch, which has no deadline.
+        if await program.attempt("open leasing", partial(within, 4, view.__aenter__), 4 + RELEASE_S):
             try:
                 while program.random.random() < 0.97 and await program.continues():
                     await (_read if program.random.random() < 0.7 else _write)(program, view)

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 from functools import partial
 
-import trio
-
 from trimaran.api.errors import ApiError, ContextCanceled
 from trimaran_testing.sim import rpc
 from trimaran_testing.sim.clients import SimulatedClient
 from trimaran_testing.sim.loop import SECOND_US
-from trimaran_testing.sim.plan_types import LAST_QUIET_US
 from trimaran_testing.sim.programs.program import Program
 
 #: The client chooses the member.
@@ -26,7 +23,7 @@ async def run_script(program: Program) -> None:
         step = scripted._script.send(result)
         if isinstance(step, int):
             result = None
-            await _rest(program, step / SECOND_US)
+            await program.sleep(step / SECOND_US)
         else:
             result = await _request(program, scripted, step)
     await program.linger()
@@ -34,12 +31,6 @@ async def run_script(program: Program) -> None:
 
 def _scripts(_world: object) -> dict[int, SimulatedClient]:
     return {}
-
-
-async def _rest(program: Program, seconds: float) -> None:
-    """No longer than the clients work."""
-    drained_s = program.world.plan.settings.seconds - (LAST_QUIET_US + program.world.loop.now_us) / SECOND_US
-    await trio.sleep(max(0, min(seconds, drained_s)))
 
 
 async def _request(program: Program, scripted: SimulatedClient, request: rpc.Request) -> rpc.Result:

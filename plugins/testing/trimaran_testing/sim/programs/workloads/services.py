@@ -54,14 +54,14 @@ async def campaign(program: Program) -> None:
 async def _use(program: Program, kind: str, acquire: Acquire) -> None:
     """After a failed call, it retries with the same lease, skips the name, or gets a new lease."""
     random = program.random
-    retries = random.random() < 0.7 and program.looks_for("failed-lock-call-deletes-key")
+    retries = random.random() < 0.8 and program.looks_for("failed-lock-call-deletes-key")
     async with Sessions(program) as sessions:
         while await program.continues():
             name, session = program.name(kind), await sessions.get()
             if session is None or (sessions.use(session, name).has_failed and not retries):
                 continue
             has_failed = not await _call(program, sessions, session, name, acquire)
-            if has_failed and retries:
+            if has_failed and retries and not program.world.draining:
                 await _call(program, sessions, session, name, acquire)
             elif has_failed and random.random() < 0.3:
                 await sessions.drop()
@@ -76,13 +76,13 @@ async def _call(program: Program, sessions: Sessions, session: Session, name: by
     )
     if not acquired:
         # A member that is down or cut off cannot delete the key.
-        was_calm = calm_since_us is not None and calm_since_us == world.calm_since_us < began_us - _RECOVERY_US
+        was_calm = calm_since_us == world.calm_since_us and (calm_since_us or began_us) + _RECOVERY_US < began_us
         use.has_failed, use.excuse = True, use.excuse or ("cancelled-lock-call-leaves-key" if was_calm else LIMIT)
         return False
     key, release = acquired.value
     holder = Holder(program, name, lambda: session.lost, Key(key).exists)
     with holding(holder):
-        await work(holder)
+        await work(holder, had_trouble=use.has_failed)
     if not await program.attempt(f"{program.wanted.role}: release", release, 2 * program.timeout_s):
         await sessions.drop()  # the request may still be applied, and would delete the key of a later call
     return True
