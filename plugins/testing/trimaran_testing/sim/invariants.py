@@ -116,6 +116,7 @@ class InvariantObserver:
 
     def role(self, host: Host, role: Role) -> None:
         term = host.member.order.term
+        self._reigns.pop(host, None)  # over a shared log, a member may lead the same term again
         if role is not Role.LEADER:
             return
         before = self.leaders.setdefault(term, host.id)

@@ -60,7 +60,7 @@ def seeds_with(settings, *kinds):
 @pytest.mark.long
 @pytest.mark.parametrize("members", [3, 5])
 def test_wiped_members_rejoin_under_faults(members):
-    settings = RunSettings(members, auto_join=True)
+    settings = RunSettings(members, auto_join=True, recipes=False)
     seeds = itertools.islice(seeds_with(settings, "wipe", "impostor"), 3)
     reports = [run(seed, settings, trace=True) for seed in seeds]
     assert [report.violation for report in reports] == [None] * 3
@@ -92,6 +92,25 @@ MISTAKES = [
 @pytest.mark.source
 @pytest.mark.parametrize(("mutation", "fault"), MISTAKES, ids=[mutation.name for mutation, _ in MISTAKES])
 def test_simulator_detects_mistake(mutation, fault):
-    settings = RunSettings(3, auto_join=True, backup=False)
+    settings = RunSettings(3, auto_join=True, backup=False, recipes=False)
     with mutated(mutation):
         assert any(run(seed, settings).violation for seed in itertools.islice(seeds_with(settings, fault), 10))
+
+
+LASTING_REFUSAL = Mutation(
+    "a founder's refusal is evidence of a cluster", Admission.refuse, "Standing.UNSURE if is_founding else ", ""
+)
+
+
+@pytest.mark.long
+@pytest.mark.source
+def test_simulator_detects_that_a_handshake_during_the_bootstrap_blocks_a_new_cluster():
+    settings = RunSettings(3, auto_join=True, backup=False, recipes=False)
+    seeds = (seed for seed in itertools.count() if make_plan(seed, settings).weather.handshake_us > 200_000)
+    with mutated(LASTING_REFUSAL):
+        reports = (run(seed, settings, trace=True) for seed in itertools.islice(seeds, 30))
+        failed = next((report for report in reports if report.violation), None)
+    assert failed is not None
+    assert failed.violation.invariant == "liveness"
+    assert any("waiting_to_join" in line and "certificate or key" in line for line in failed.trace)
+    assert run(failed.plan.seed, settings).violation is None

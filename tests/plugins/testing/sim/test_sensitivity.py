@@ -6,6 +6,7 @@ from itertools import count, islice
 
 import pytest
 
+from tests.plugins.testing.sim.plans import changes_members_during
 from tests.system.mutations.inject import Mutation, load, mutated
 from trimaran_testing.sim.plan import make_plan
 from trimaran_testing.sim.plan_types import RunSettings
@@ -13,7 +14,7 @@ from trimaran_testing.sim.run import run
 
 pytestmark = [pytest.mark.long, pytest.mark.source]
 
-SETTINGS = RunSettings(members=3, seconds=36, order="raft")
+SETTINGS = RunSettings(members=3, seconds=36, order="raft", recipes=False)
 SEEDS_MAX = 30
 KNOWN = load()
 
@@ -46,6 +47,10 @@ def cannot_dial_for_long(plan):
 
 def stalls(kind):
     return lambda plan: plan.only_stalls and has(plan, kind)
+
+
+def abandons_a_long_lease(plan):
+    return any(fault.kind == "abandoned lease" and fault.value >= 12 for fault in plan.faults)
 
 
 BUGS = [
@@ -172,6 +177,60 @@ BUGS = [
         ),
         cannot_dial_for_long,
         "lost leader",
+    ),
+    (
+        Mutation(
+            "the remaining time of a lease is not saved",
+            "trimaran.state.leases:Lessor._take_checkpoint",
+            "remaining >= (lease.remaining or lease.ttl)",
+            "True",
+        ),
+        abandons_a_long_lease,
+        "lease: expires in time.*the log still has",
+    ),
+    (
+        Mutation(
+            "leases expire only while all members are connected",
+            "trimaran.member.parts.lease_expiry:LeaseExpiry.tick",
+            "lessor.has_expired()",
+            "lessor.has_expired() and len(self._member.linked_since) >= 2",
+        ),
+        lambda plan: plan.clients[0].role == "holder" and changes_members_during("outage")(plan),
+        "lease: expires in time.*after its end",
+    ),
+    (
+        Mutation(
+            "the sizes of the store add up",
+            "trimaran.member.member:Member.measured",
+            "self.used_bytes = in_use",
+            "self.used_bytes += in_use",
+        ),
+        lambda plan: plan.weather.quota_bytes,
+        "alarm: has a cause",
+    ),
+    (
+        Mutation(
+            "a membership change counts on members that are down",
+            "trimaran.member.services.cluster:Reconfiguration._validate",
+            " or self._check_health(change)",
+            "",
+        ),
+        changes_members_during("outage"),
+        "membership: quorum kept",
+    ),
+    (
+        Mutation(
+            "a range ignores its descending order", "trimaran.state.kv:is_descending", "return ", "return False and "
+        ),
+        lambda plan: has(plan, "queries"),
+        "queries",
+    ),
+    (
+        Mutation(
+            "a user keeps a deleted role", "trimaran.state.auth:AuthState._role_delete", "_in_order(self._users)", "()"
+        ),
+        lambda plan: has(plan, "administration"),
+        "expected response",
     ),
     (KNOWN["a response is sent before the entries it acknowledges are on disk"], bool, "durable on a quorum"),
     (KNOWN["a member answers reads without asking its leader"], bool, "real time"),
