@@ -13,8 +13,10 @@ from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, StatusCode
 from trimaran.api.services import RPCS
+from trimaran.state.version import VERSIONS
 from trimaran_testing.sim.access import APP, ROOT, SIGNED_OUT
 from trimaran_testing.sim.call import SimCall
+from trimaran_testing.sim.callbacks import CHECKED_PREFIX, DENIED_KEY, REJECTED_KEY, VALUE_BYTES_MAX
 from trimaran_testing.sim.loop import SECOND_US
 from trimaran_testing.sim.plan_types import Fault
 from trimaran_testing.sim.violation import Violation
@@ -28,8 +30,6 @@ RESPONSES: Final = "expected response"
 _DEFINITE: Final = (StatusCode.INVALID_ARGUMENT, StatusCode.FAILED_PRECONDITION, StatusCode.NOT_FOUND)
 #: No member, lease or revision has this number, and no client writes this key.
 _UNKNOWN, _ABSENT_KEY = 1 << 40, b"absent"
-#: Values under this prefix are limited, if the run has admission checks.
-LIMITED_PREFIX, LIMITED_BYTES = "qq/", 64
 
 
 class _Step(NamedTuple):
@@ -150,11 +150,14 @@ def _inspection(host: Host, random: Random) -> Iterator[_Step]:
     if not host.world.is_shared:
         urls = [host.world.peer_url(host.address)]
         yield _Step("Cluster/MemberUpdate", pb.MemberUpdateRequest(ID=_UNKNOWN, peerURLs=urls), errors.MemberNotFound)
+        yield _Step("Cluster/MemberUpdate", pb.MemberUpdateRequest(ID=host.id, peerURLs=urls), None)
         yield _Step("Cluster/MemberRemove", pb.MemberRemoveRequest(ID=_UNKNOWN), errors.MemberNotFound)
         yield _Step("Cluster/MemberPromote", pb.MemberPromoteRequest(ID=_UNKNOWN), errors.MemberNotFound)
         yield _Step("Cluster/MemberAdd", pb.MemberAddRequest(peerURLs=["no scheme"]), errors.MemberBadURLs)
     yield _Step("Maintenance/Downgrade", pb.DowngradeRequest(version="x"), errors.WrongDowngradeVersionFormat)
     yield _Step("Maintenance/Downgrade", pb.DowngradeRequest(version="1.0"), errors.InvalidDowngradeTargetVersion)
+    yield _Step("Maintenance/Downgrade", pb.DowngradeRequest(version=str(VERSIONS[-2])), None)
+    yield _Step("Maintenance/Downgrade", pb.DowngradeRequest(action=pb.DowngradeRequest.CANCEL))
 
 
 def _mistakes(host: Host, random: Random) -> Iterator[_Step]:
@@ -190,8 +193,10 @@ def _mistakes(host: Host, random: Random) -> Iterator[_Step]:
         ("Lease/LeaseRevoke", pb.LeaseRevokeRequest(ID=_UNKNOWN), errors.LeaseNotFound),
     ]
     if host.world.weather.has_limits:
-        too_long = pb.PutRequest(key=LIMITED_PREFIX.encode(), value=bytes(LIMITED_BYTES + 1))
-        mistakes.append(("KV/Put", too_long, ApiError))
+        too_long = pb.PutRequest(key=CHECKED_PREFIX.encode(), value=bytes(VALUE_BYTES_MAX + 1))
+        mistakes += [("KV/Put", too_long, ApiError), ("KV/Put", pb.PutRequest(key=REJECTED_KEY), ApiError)]
+        if host.world.plan.features.policy:
+            mistakes.append(("KV/Put", pb.PutRequest(key=DENIED_KEY), ApiError))
     for rpc, request, error in random.sample(mistakes, len(mistakes)):
         yield _Step(rpc, request, error, ROOT if rpc == "KV/Compact" else APP)
 

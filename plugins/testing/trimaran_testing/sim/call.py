@@ -134,7 +134,16 @@ class SimCall:
         host.enter(host.life, begin, message)
 
     def _begin(self, message: bytes) -> None:
-        self._host.node.methods[self.path].start(self, message)
+        host = self._host
+        if not host.world.weather.has_traces:
+            host.node.methods[self.path].start(self, message)
+            return
+        traces = host.member.start_tracing(lambda: host.world.loop.now_us)
+        traces.current = traces.begin()
+        try:
+            host.node.methods[self.path].start(self, message)
+        finally:
+            traces.current = None
 
     def _begin_stream(self, message: bytes) -> None:
         self._stream = self._host.node.methods[self.path].start(self)

@@ -9,7 +9,7 @@ from trimaran.hooks.transport import scheme_of
 from trimaran_encrypted.cipher import KEY_BYTES, Key
 from trimaran_encrypted.key_file import KeyFile, write_key_file
 from trimaran_testing.sim.access import audit_file, policy
-from trimaran_testing.sim.administration import LIMITED_BYTES, LIMITED_PREFIX
+from trimaran_testing.sim.callbacks import CHECKED_PREFIX, VALUE_BYTES_MAX, admission_check, authorizer
 from trimaran_testing.sim.links import transport_plugin
 from trimaran_testing.sim.plan_types import RunPlan
 
@@ -37,7 +37,7 @@ class FeatureSettings:
         if features.auth:
             self._options["auth.argon2"] = {"opslimit": 1, "memlimit": 8192}
         if plan.weather.has_limits:
-            self._options["admission.limits"] = {"prefixes": {LIMITED_PREFIX: {"max_value_bytes": LIMITED_BYTES}}}
+            self._options["admission.limits"] = {"prefixes": {CHECKED_PREFIX: {"max_value_bytes": VALUE_BYTES_MAX}}}
         if features.policy:
             (folder / "policy.toml").write_text(policy(auth=features.auth), encoding="ascii")
             self._options["authorizer.policy"] = {"file": str(folder / "policy.toml"), "poll_s": 5.0}
@@ -48,14 +48,15 @@ class FeatureSettings:
         options = {"file": str(audit_file(host)), "on_failure": "refuse" if features.audit_first else "drop"}
         audit = {"observer.audit": options} if features.audit else {}
         weather, urls = host.world.weather, (host.world.peer_url(host.address),)
+        callbacks = (authorizer(),) if weather.has_limits else ()
         return {
             "transports": {scheme_of(urls[0]): transport_plugin(host)},
             "listen_peer_urls": urls,
             "initial_advertise_peer_urls": urls,
             "quota_backend_bytes": weather.quota_bytes,
             "auto_disarm_nospace": weather.disarms,
-            "authorization": ("policy", "rbac") if features.policy else ("rbac",),
-            "admission": ("limits",) if weather.has_limits else (),
+            "authorization": (*callbacks, "policy", "rbac") if features.policy else ("rbac",),
+            "admission": ("limits", admission_check()) if weather.has_limits else (),
             "observers": ("audit",) if features.audit else (),
             "auto_compaction_retention": _RETENTION_S if features.compaction else 0,
             "stream_max_age_s": _STREAM_AGE_S if features.stream_age else 0.0,

@@ -81,7 +81,8 @@ def _with_rare_requests(plan: RunPlan, random: Random) -> RunPlan:
     if not plan.weather.quota_bytes and random.random() < 0.6:
         at_us = random.randrange(storm.begin_us, storm.quiet_us + 2 * SECOND_US)
         faults.append(Fault(0, at_us, at_us + 5 * SECOND_US, "queries", (), 100_000))
-    return _adding(replace(plan, weather=replace(plan.weather, has_limits=random.random() < 0.4)), faults)
+    weather = replace(plan.weather, has_limits=random.random() < 0.5, has_traces=random.random() < 0.3)
+    return _adding(replace(plan, weather=weather), faults)
 
 
 def _with_small_quota(plan: RunPlan, random: Random) -> RunPlan:

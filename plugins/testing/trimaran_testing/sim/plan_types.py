@@ -103,7 +103,9 @@ class Weather:
     disarms: bool = False
     """Whether members clear their NOSPACE alarms automatically."""
     has_limits: bool = False
-    """Whether requests pass an admission check. Only an operator's mistakes exceed its limits."""
+    """Whether requests pass the checks of callbacks.py and the plugin `limits`. Only an operator's mistakes fail them."""
+    has_traces: bool = False
+    """Whether members trace the stages of requests."""
 
 
 @dataclass(frozen=True, slots=True)

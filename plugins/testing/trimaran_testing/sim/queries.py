@@ -35,6 +35,8 @@ _CLIENT, _LEASES = 5_002, 5_002_000_000
 _FIRST_KEY, _END_KEY = b"qq/", b"qq0"
 _KEYS: Final = 48
 _WATCHES: Final = 12
+#: Field 100, as a newer client might send it. The member's own parsers leave such a request to protobuf.
+_UNKNOWN_FIELD: Final = b"\xa0\x06\x01"
 #: The fields of a KeyValue, by the number of a sort target and of a comparison's target.
 _SORTED_BY: Final = ("key", "version", "create_revision", "mod_revision", "value")
 _COMPARED: Final = ("version", "create_revision", "mod_revision", "value", "lease")
@@ -179,7 +181,8 @@ class Queries:
             world.loop.at(self._fault.until_us, call.abandon)
 
     def _call(self, host: Host, name: str, request: Any, responded: Callable[[bytes], None]) -> None:
-        SimCall(host, _KV + name, responded, _ignore, APP).send_request(request.SerializeToString())
+        data = request.SerializeToString() + (_UNKNOWN_FIELD if self._random.random() < 0.2 else b"")
+        SimCall(host, _KV + name, responded, _ignore, APP).send_request(data)
 
     def _verify(self, host: Host, revision: int, request: object, response: object, is_right: _Check) -> None:
         def responded(data: bytes) -> None:
