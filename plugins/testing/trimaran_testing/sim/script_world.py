@@ -60,17 +60,8 @@ class ScriptedWorld(World):
 
     def heal(self) -> None:
         """End every fault. Unlike the calm of a plan, this promises nothing: the script may keep members stopped."""
-        self.network.heal()
-        self.log_server.heal()
-        self.heals += 1
-        for host in self.present:
-            host.disk_slow = 0
-            host.worker_slow.clear()
-            host.end_hang()
-            host.guard.clear()
-            host.storage_faults.clear()
-            if host.paused:
-                host.resume()
+        self._heal()
+        self.calm_since_us = self.recorder.calm = None
 
     def logged(self, host: Host, event: str, values: Mapping[str, Any]) -> None:
         self.log.append((host, event, values))
