@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from trimaran_testing.sim.plan_types import Fault
 from trimaran_testing.sim.process import Process
@@ -12,6 +12,8 @@ from trimaran_testing.sim.programs.machine import Machine
 
 if TYPE_CHECKING:
     from trimaran_testing.sim.world import World
+
+_WAITING_US: Final = 100_000
 
 
 class ProgramFaults:
@@ -29,7 +31,8 @@ class ProgramFaults:
             "broken streams": lambda machine, _: machine.route.break_all(),
             "silent streams": self._silence,
             "distance": lambda machine, fault: setattr(machine.route, "distance_us", fault.value),
-            "member pauses at request": self._pause_member,
+            "member pauses at request": self._pause_at_request,
+            "member pauses during call": self._pause_during_call,
             "paused program": self._pause,
             "killed program": self._kill,
             "program's wall clock": lambda machine, fault: setattr(machine, "wall_offset_s", fault.value),
@@ -59,19 +62,28 @@ class ProgramFaults:
         machine.route.forget_all()
         machine.silenced_us = self._world.loop.now_us
 
-    def _pause_member(self, machine: Machine, fault: Fault) -> None:
-        """The member that gets the first request of the program's next work pauses, at once or after `value` us."""
-        world = self._world
-
-        def pause(address: str) -> None:
-            host = world.network.machines[address]
-            if host.alive and world.loop.now_us < fault.until_us:
-                host.pause()
-                world.loop.at(fault.until_us, _resume, host.process)
-
-        on_request = partial(world.loop.after, fault.value, pause) if fault.value else pause
+    def _pause_at_request(self, machine: Machine, fault: Fault) -> None:
+        """A member pauses before it reads the first request of the program's next work."""
         if machine.program is not None:
-            machine.program.before_work.append(partial(setattr, machine.route, "on_request", on_request))
+            pause = partial(self._pause_member, fault)
+            machine.program.before_work.append(partial(setattr, machine.route, "on_request", pause))
+
+    def _pause_during_call(self, machine: Machine, fault: Fault) -> None:
+        """A member pauses once a call has waited there for a moment."""
+        loop, began_us = self._world.loop, machine.program and machine.program.calling_since_us
+        is_waiting = began_us is not None and loop.now_us >= began_us + _WAITING_US
+        if is_waiting and (address := machine.route.first_called(began_us or 0)):
+            self._pause_member(fault, address)
+        elif loop.now_us < fault.until_us:
+            loop.after(_WAITING_US, self._pause_during_call, machine, fault)
+
+    def _pause_member(self, fault: Fault, address: str) -> None:
+        """For `value` microseconds, or until the fault ends."""
+        loop, host = self._world.loop, self._world.network.machines[address]
+        if host.alive and loop.now_us < fault.until_us:
+            self._world.trace("pauses", host)
+            host.pause()
+            loop.at(min(fault.until_us, loop.now_us + fault.value), _resume, host.process)
 
     def _pause(self, machine: Machine, fault: Fault) -> None:
         machine.process.paused = True

@@ -113,10 +113,9 @@ def _faults(plan: RunPlan, random: Random) -> Iterator[Fault]:
 
 def _member_pause(storm: Round, name: str, random: Random) -> Fault:
     """Often long enough for the program to repeat its request elsewhere."""
-    length_us = random.randrange(3 * SECOND_US, 12 * SECOND_US)
-    at_us = random.randint(storm.begin_us, max(storm.begin_us, storm.quiet_us - length_us))
-    until_us = min(storm.quiet_us - 1, at_us + length_us)
-    return Fault(0, at_us, until_us, "member pauses at request", (), random.choice((0, 100_000)), name)
+    at_us = storm.begin_us + random.randrange(2 * SECOND_US)
+    kind = random.choice(("member pauses at request", "member pauses during call"))
+    return Fault(0, at_us, storm.quiet_us - 1, kind, (), random.randrange(3 * SECOND_US, 12 * SECOND_US), name)
 
 
 #: The values of each kind of fault.

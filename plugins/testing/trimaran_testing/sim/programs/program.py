@@ -78,6 +78,7 @@ class Program:
         self._unsure: list[Op] = []
         self.client = Client(_NotingUnsure(opened.backend, self._unsure)).using(timeout_s=self.timeout_s)
         self.is_idle = False
+        self.calling_since_us: int | None = None
         self.before_work: list[Callable[[], None]] = []
         self._is_dead = is_dead
         self._cancelled_share = random.choice((0, 0.05, 0.25))
@@ -141,11 +142,13 @@ class Program:
         began, pauses, unsure = trio.current_time(), self.process.pauses, len(self._unsure)
         tolerated: tuple[type[Exception], ...] = (ApiError, TimeoutError, *expected)
         is_ok, value, error = False, None, None
+        self.calling_since_us = self.world.loop.now_us
         with self._cancelling():
             try:
                 is_ok, value = True, await call()
             except tolerated as raised:
                 error = raised
+        self.calling_since_us = None
         if not self.is_alive:
             await trio.sleep_forever()
         result = "ok" if is_ok else "cancelled" if error is None else type(error).__name__

@@ -42,6 +42,8 @@ class Route(trio.abc.HostnameResolver):
         self.on_request: Callable[[str], None] | None = None
         self._world = world
         self._random = random
+        #: When the program has sent data, and to which member.
+        self._sent: list[tuple[int, str]] = []
         self._dialed: list[SimulatedSocket] = []
         self._holding: dict[SimulatedSocket, None] = {}
         self._forgotten: list[SimulatedSocket] = []
@@ -114,9 +116,15 @@ class Route(trio.abc.HostnameResolver):
 
     def send(self, end: SimulatedSocket, packet: Packet) -> None:
         loop = self._world.loop
+        if end.is_client and isinstance(packet, bytes):
+            self._sent.append((loop.now_us, end.address))
         slow_us = 0 if end.is_client else self.slow_us + self.distance_us
         end.arrives_us = max(end.arrives_us, loop.now_us + self._delay_us() + slow_us)
         loop.at(end.arrives_us, self._arrive, end, packet)
+
+    def first_called(self, since_us: int) -> str | None:
+        """The first member to which the program has sent data since that time."""
+        return next((address for at_us, address in self._sent if at_us >= since_us), None)
 
     def was_read(self, end: SimulatedSocket, size: int) -> None:
         if self.buffer_bytes < _PLENTY_BYTES and end.other is not None and not end.is_silenced:

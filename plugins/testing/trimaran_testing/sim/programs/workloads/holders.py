@@ -54,10 +54,12 @@ def holding(holder: Holder) -> Iterator[None]:
 async def work(holder: Holder, *, had_trouble: bool = False) -> None:
     """Hold it for a while, and make a guarded write. If that is refused, another program may hold it already.
 
-    After an earlier call `had_trouble`, it holds it for longer, so that late effects of that call can arrive.
+    If an earlier call `had_trouble`, it also outlasts the pauses of members, which may yet act on that call.
     """
     program, random = holder.program, holder.program.random
-    await program.sleep(random.uniform(3, 8) if had_trouble else random.random() * random.choice((0.05, 0.5, 3)))
+    await program.sleep(random.random() * random.choice((0.05, 0.5, 0.5, 3)))
+    while had_trouble and any(host.paused for host in program.world.present):
+        await program.sleep(1)
     write = partial(program.client.txn, compare=[holder.held], success=[Put("r/guarded", program.value())])
     outcome = await program.attempt("guarded write", write)
     if outcome and not outcome.value.succeeded and holder.passes_check:

@@ -25,15 +25,19 @@ _RECOVERY_US: Final = 6 * SECOND_US
 Acquire = Callable[[Program, bytes, int], Awaitable[tuple[bytes, Callable[[], Awaitable[object]]]]]
 
 
+def _impatient(program: Program) -> Client:
+    return program.client.using(timeout_s=program.random.choice((1, 2, program.timeout_s)))
+
+
 async def _lock(program: Program, name: bytes, lease: int) -> tuple[bytes, Callable[[], Awaitable[object]]]:
     client = program.client
-    key = (await client.call(_LOCK + "Lock", pb.LockRequest(name=name, lease=lease), pb.LockResponse)).key
+    key = (await _impatient(program).call(_LOCK + "Lock", pb.LockRequest(name=name, lease=lease), pb.LockResponse)).key
     return key, partial(client.call, _LOCK + "Unlock", pb.UnlockRequest(key=key), pb.UnlockResponse)
 
 
 async def _campaign(program: Program, name: bytes, lease: int) -> tuple[bytes, Callable[[], Awaitable[object]]]:
     request = pb.CampaignRequest(name=name, lease=lease, value=program.value())
-    leader = (await program.client.call(_ELECTION + "Campaign", request, pb.CampaignResponse)).leader
+    leader = (await _impatient(program).call(_ELECTION + "Campaign", request, pb.CampaignResponse)).leader
     return leader.key, partial(_resign, program.client, leader, program.value())
 
 
@@ -61,9 +65,9 @@ async def _use(program: Program, kind: str, acquire: Acquire) -> None:
             if session is None or (sessions.use(session, name).has_failed and not retries):
                 continue
             has_failed = not await _call(program, sessions, session, name, acquire)
-            if has_failed and retries and not program.world.draining:
-                await _call(program, sessions, session, name, acquire)
-            elif has_failed and random.random() < 0.3:
+            while has_failed and retries and not session.lost and await program.continues():
+                has_failed = not await _call(program, sessions, session, name, acquire)
+            if has_failed and random.random() < 0.3:
                 await sessions.drop()
         await program.linger()
 
