@@ -9,11 +9,14 @@ from typing import TYPE_CHECKING, Final
 from trimaran_testing.sim.plan_types import Fault
 from trimaran_testing.sim.process import Process
 from trimaran_testing.sim.programs.machine import Machine
+from trimaran_testing.sim.programs.program import NO_CALL
 
 if TYPE_CHECKING:
     from trimaran_testing.sim.world import World
 
-_WAITING_US: Final = 100_000
+#: The names of the calls that wait for other programs have one of these words.
+_WAITS: Final = ("acquire", "enter", "take")
+_WAITING_US: Final = 200_000
 
 
 class ProgramFaults:
@@ -69,10 +72,11 @@ class ProgramFaults:
             machine.program.before_work.append(partial(setattr, machine.route, "on_request", pause))
 
     def _pause_during_call(self, machine: Machine, fault: Fault) -> None:
-        """A member pauses once a call has waited there for a moment."""
-        loop, began_us = self._world.loop, machine.program and machine.program.calling_since_us
-        is_waiting = began_us is not None and loop.now_us >= began_us + _WAITING_US
-        if is_waiting and (address := machine.route.first_called(began_us or 0)):
+        """A member pauses once a call has waited there for another program."""
+        loop, leader = self._world.loop, self._world.leader()
+        what, began_us = machine.program.call if machine.program else NO_CALL
+        is_waiting = any(word in what for word in _WAITS) and loop.now_us >= began_us + _WAITING_US
+        if is_waiting and leader is not None and (address := machine.route.first_called(began_us)):
             self._pause_member(fault, address)
         elif loop.now_us < fault.until_us:
             loop.after(_WAITING_US, self._pause_during_call, machine, fault)

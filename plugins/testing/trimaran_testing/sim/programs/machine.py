@@ -13,6 +13,7 @@ from trimaran_testing.sim.loop import SECOND_US
 from trimaran_testing.sim.plan_types import PlannedClient
 from trimaran_testing.sim.process import DriftingClock, Process
 from trimaran_testing.sim.programs.environment import OPEN_SOCKET, UNIX_TIME
+from trimaran_testing.sim.programs.plan import are_patient
 from trimaran_testing.sim.programs.program import Program, Workload
 from trimaran_testing.sim.programs.route import SERVICE, Route
 from trimaran_testing.sim.programs.sockets import SimulatedSocket
@@ -41,8 +42,8 @@ class Machine:
     def _draw_settings(self) -> dict[str, Any]:
         random, plan = self._random, self._world.plan
         every = [f"{SERVICE}{number}" for number in range(plan.settings.members)]
-        names = random.choice(
-            (every, every[:3], random.sample(every, min(2, len(every))), [random.choice(every)], [SERVICE])
+        names = (
+            every if are_patient(plan) else random.choice((every[:3], every[-2:], [random.choice(every)], [SERVICE]))
         )
         user = ROOT if self._wanted.role == "operator" else APP
         return {

@@ -51,6 +51,11 @@ def name_of(client: PlannedClient) -> str:
     return f"client {client.number}"
 
 
+def are_patient(plan: RunPlan) -> bool:
+    """Whether its programs outlast a member's long pause: they know every member, wait long, and have long TTLs."""
+    return Random(f"patient programs {plan.seed}").random() < 0.4
+
+
 def with_programs(plan: RunPlan) -> RunPlan:
     random = Random(f"programs {plan.seed} {plan.settings.members}")
     drawn = random.random()
@@ -73,7 +78,7 @@ def _with_recipes(plan: RunPlan, random: Random) -> RunPlan:
     clients = [PlannedClient(number, role, think_us, _access(plan, role, random)) for number, role in enumerate(roles)]
     kinds = dict.fromkeys(fault.kind for fault in plan.faults)
     # In a full storm, the cluster is often down, and then little can race in a client.
-    share = 1 if plan.only_stalls else random.choice((0, 0.2, 1))
+    share = 1 if plan.only_stalls else random.choice((0, 0.2) if are_patient(plan) else (0.2, 1))
     kept = [kind for kind in kinds if kind in _DAMAGE or random.random() < share]
     # The recipes require clocks that run at the same rate.
     faults = tuple(fault for fault in plan.faults if fault.kind in kept and fault.kind != "drift")
@@ -95,14 +100,14 @@ def _access(plan: RunPlan, role: str, random: Random) -> str:
 
 def _faults(plan: RunPlan, random: Random) -> Iterator[Fault]:
     names = [name_of(client) for client in plan.clients if client.access == REMOTE]
-    share = random.choice((0.1, 0.5))
+    share = 0.1 if are_patient(plan) else 0.5
     kinds = [kind for kind in _KINDS if random.random() < share]
     for each in plan.rounds if names and kinds else ():
         for _ in range(random.randint(2, 8)):
             yield from _fault(plan, each, random.choice(kinds), random.choice(names), random)
     for each in plan.rounds if names and not plan.only_stalls else ():
-        if random.random() < 0.7:
-            yield _member_pause(each, random.choice(names[:3]), random)
+        if random.random() < 0.8:
+            yield _member_pause(each, random.choice(names[:2]), random)
     # A renewal through a distant shared log is slow already.
     is_slow = plan.settings.order == SHARED_LOG and plan.weather.latency_us[0] > 100
     for client in plan.clients:
@@ -115,7 +120,7 @@ def _member_pause(storm: Round, name: str, random: Random) -> Fault:
     """Often long enough for the program to repeat its request elsewhere."""
     at_us = storm.begin_us + random.randrange(2 * SECOND_US)
     kind = random.choice(("member pauses at request", "member pauses during call"))
-    return Fault(0, at_us, storm.quiet_us - 1, kind, (), random.randrange(3 * SECOND_US, 12 * SECOND_US), name)
+    return Fault(0, at_us, storm.quiet_us - 1, kind, (), random.randrange(4 * SECOND_US, 16 * SECOND_US), name)
 
 
 #: The values of each kind of fault.

@@ -18,6 +18,7 @@ from trimaran_client.values import KeyValue, OpResult
 from trimaran_testing.sim.loop import SECOND_US
 from trimaran_testing.sim.plan_types import LAST_QUIET_US, PlannedClient
 from trimaran_testing.sim.process import Process
+from trimaran_testing.sim.programs.plan import are_patient
 from trimaran_testing.sim.programs.truth import Contents, Truth
 from trimaran_testing.sim.violation import Violation
 
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 DEADLINE: Final = "deadline"
+NO_CALL: Final = ("", 0)
 #: After its deadline, a call may take this long to report it.
 _REPORT_S: Final = 0.25
 #: docs/client.md: a recipe raises at most a second after its timeout, but gives the cluster three seconds to respond.
@@ -57,6 +59,7 @@ class Program:
     client: the real client, remote or embedded, with a timeout of `timeout_s`.
     opened: the client that `client` is a view of.
     is_idle: its work is done, and it only keeps its sessions and caches open.
+    call: the name of its current call, and when that began.
     before_work: each is called once, when it begins its next piece of work.
     """
 
@@ -73,15 +76,16 @@ class Program:
         self.process = process
         self.started_us = world.loop.now_us
         self.random = random = Random(f"program {world.plan.seed} {wanted.number} {self.started_us}")
-        self.timeout_s = random.choice((2.0, 4.0, 8.0, 8.0))
+        self.is_patient = are_patient(world.plan)
+        self.timeout_s = 8.0 if self.is_patient else random.choice((2.0, 4.0, 8.0))
         self.opened = opened
         self._unsure: list[Op] = []
         self.client = Client(_NotingUnsure(opened.backend, self._unsure)).using(timeout_s=self.timeout_s)
         self.is_idle = False
-        self.calling_since_us: int | None = None
+        self.call = NO_CALL
         self.before_work: list[Callable[[], None]] = []
         self._is_dead = is_dead
-        self._cancelled_share = random.choice((0, 0.05, 0.25))
+        self._cancelled_share = random.choice((0, 0.02) if self.is_patient else (0.05, 0.25))
         self.closing = trio.Event()
 
     def __str__(self) -> str:
@@ -142,13 +146,13 @@ class Program:
         began, pauses, unsure = trio.current_time(), self.process.pauses, len(self._unsure)
         tolerated: tuple[type[Exception], ...] = (ApiError, TimeoutError, *expected)
         is_ok, value, error = False, None, None
-        self.calling_since_us = self.world.loop.now_us
+        self.call = what, self.world.loop.now_us
         with self._cancelling():
             try:
                 is_ok, value = True, await call()
             except tolerated as raised:
                 error = raised
-        self.calling_since_us = None
+        self.call = NO_CALL
         if not self.is_alive:
             await trio.sleep_forever()
         result = "ok" if is_ok else "cancelled" if error is None else type(error).__name__

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
+from itertools import groupby
 from typing import Any, Final
 
 import trio
 
 from trimaran.api.errors import ApiError
+from trimaran.mvcc.revision import Revision
 from trimaran_client.recipes.rwmutex import RWMutex
 from trimaran_client.recipes.session import Session
 from trimaran_testing.sim.programs.program import Program
@@ -93,11 +95,12 @@ async def use_rw_locks(program: Program) -> None:
 async def _use(program: Program, kind: str, recipes: Sequence[Recipe]) -> None:
     random = program.random
     # If it returns to a name after a write without a response, it takes over a key that this has left.
-    returns = random.random() < 0.3
+    returns = not program.is_patient and random.random() < 0.5
     async with Sessions(program) as sessions:
         while await program.continues():
-            recipe, name, timeout_s = random.choice(recipes), program.name(kind), random.choice((0.3, 2.0, 7.0, 7.0))
-            is_own = recipe not in (_tried_lock, _rw_lock) and random.random() < 0.25
+            recipe, name = random.choice(recipes), program.name(kind)
+            timeout_s = 7.0 if program.is_patient else random.choice((0.3, 2.0, 7.0))
+            is_own = recipe not in (_tried_lock, _rw_lock) and not program.is_patient and random.random() < 0.4
             session = None if is_own else await sessions.get()
             if session is not None and sessions.use(session, name).excuse and not returns:
                 continue
@@ -147,14 +150,14 @@ async def observe_with(
 
 
 def _check_seen(program: Program, name: bytes, seen: list[bytes], may_skip: bool, truth: Truth) -> None:
-    led = list(dict.fromkeys(_leaders(truth, name)))
-    known = [value for value in led if value in seen]
-    first = led.index(known[0]) if known else 0
-    if seen != (known if may_skip else led[first : first + len(seen)]):
+    led = [value_of(record) for record, _ in groupby(_leaders(truth, name))]
+    remaining = iter(led)
+    is_in_order = all(value in remaining for value in seen)
+    if not is_in_order or not (may_skip or any(seen == led[at : at + len(seen)] for at in range(len(led) + 1))):
         raise Violation(OBSERVED, f"{program} has observed {seen} in {name!r}, whose leaders had the values {led}")
 
 
-def _leaders(truth: Truth, name: bytes) -> Iterator[bytes]:
+def _leaders(truth: Truth, name: bytes) -> Iterator[Revision]:
     for contents in truth.states(name + b"/", 1, truth.revision):
         if contents:
-            yield value_of(min(contents.values(), key=lambda record: record.create_revision))
+            yield min(contents.values(), key=lambda record: record.create_revision)

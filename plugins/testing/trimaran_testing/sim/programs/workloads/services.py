@@ -56,9 +56,9 @@ async def campaign(program: Program) -> None:
 
 
 async def _use(program: Program, kind: str, acquire: Acquire) -> None:
-    """After a failed call, it retries with the same lease, skips the name, or gets a new lease."""
+    """After a failed call, it retries with the same lease. While that is unsafe, it skips the name, or gets a new lease."""
     random = program.random
-    retries = random.random() < 0.8 and program.looks_for("failed-lock-call-deletes-key")
+    retries = program.looks_for("failed-lock-call-deletes-key")
     async with Sessions(program) as sessions:
         while await program.continues():
             name, session = program.name(kind), await sessions.get()

@@ -44,7 +44,7 @@ class Sessions:
 
     def __init__(self, program: Program, ttl_s: int = 0) -> None:
         self._program = program
-        self._ttl_s = ttl_s or program.random.choice((3, 10, 60, 60))
+        self._ttl_s = ttl_s or (60 if program.is_patient else program.random.choice((3, 10, 60)))
         self._session: Session | None = None
         self._uses: dict[tuple[int, bytes], Use] = {}
 
