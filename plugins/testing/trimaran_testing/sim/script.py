@@ -14,7 +14,7 @@ Violation, as does a wait that reaches its limit.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from itertools import count
@@ -30,7 +30,9 @@ from trimaran_testing.sim.checks import check_history
 from trimaran_testing.sim.links import peer_url
 from trimaran_testing.sim.loop import SECOND_US
 from trimaran_testing.sim.plan_types import Fault, Features, PlannedClient, RunPlan, RunSettings, Weather
+from trimaran_testing.sim.programs.program import Program
 from trimaran_testing.sim.script_calls import RecordedCall, RpcCall, ScriptedCall
+from trimaran_testing.sim.script_program import ScriptedProgram
 from trimaran_testing.sim.script_world import ScriptedWorld
 from trimaran_testing.sim.violation import Violation
 
@@ -282,6 +284,15 @@ class ScriptedCluster:
         """A linearizable read."""
         found = self.call(Get(key), through).kvs
         return found[0].value if found else None
+
+    def start_program(
+        self, main: Callable[[Program], Awaitable[T]], embedded_in: Host | None = None
+    ) -> ScriptedProgram[T]:
+        """Begin `main` with the real client, remote or embedded. Its writes are not recorded: do not mix them with `call`."""
+        return ScriptedProgram(self.world, next(self._callers), main, embedded_in)
+
+    def run_program(self, main: Callable[[Program], Awaitable[T]], embedded_in: Host | None = None) -> T:
+        return self.run_until(self.start_program(main, embedded_in).results)[0]
 
     # Faults.
 

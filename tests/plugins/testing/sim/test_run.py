@@ -12,9 +12,11 @@ import pytest
 import trio
 from click.testing import CliRunner
 
+from tests.build import REPOSITORY
 from tests.seeds import seeds
 from trimaran_cli import main
 from trimaran_testing.sim.history import CallOutcome
+from trimaran_testing.sim.known_faults import KNOWN_FAULTS
 from trimaran_testing.sim.plan import make_plan
 from trimaran_testing.sim.plan_types import DESTINATION_FAULTS, MALFORMED, SHARED_LOG, Kept, RunSettings
 from trimaran_testing.sim.run import run
@@ -22,7 +24,7 @@ from trimaran_testing.sim.storage_faults import CALLS
 from trimaran_testing.sim.wrong_bytes import CHANGES
 
 #: For a longer search: `trimaran sim --seeds 1000`.
-SEEDS = int(os.environ.get("TRIMARAN_SIM_SEEDS", "8"))
+SEEDS = int(os.environ.get("TRIMARAN_SIM_SEEDS", "100"))
 DAMAGE = {"wrong bytes", "older state", "older data", "malformed log", "divergence"}
 
 
@@ -31,18 +33,21 @@ def test_cluster_under_faults_has_no_violations(seed: int) -> None:
     settings = RunSettings(members=(5, 3, 4, 1)[seed % 4])
     report = run(seed, settings)
     assert report.violation is None, f"{report.violation}\ntrimaran sim --seed {seed} --members {settings.members}"
-    assert any(operation.outcome is CallOutcome.OK for operation in report.history.operations)
+    outcomes = [*(each.outcome.value for each in report.history.operations), *(result for _, result in report.calls)]
+    assert CallOutcome.OK.value in outcomes
 
 
-def _digests(hash_seed: str) -> str:
-    command = [sys.executable, "-m", "trimaran", "sim", "--seeds", "4", "--members", "3", "--digest"]
+def _digests(hash_seed: str, clients: str) -> str:
+    command = [sys.executable, "-m", "trimaran", "sim", "--seeds", "4", "--members", "3", "--digest", clients]
     environment = os.environ | {"PYTHONHASHSEED": hash_seed}
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=True).stdout
 
 
 @pytest.mark.long
-def test_seed_gives_the_same_run_in_every_process() -> None:
-    assert _digests("1") == _digests("2"), "a run depends on hash order, on an address or on the time of day"
+@pytest.mark.parametrize("clients", ["--recipes", "--no-recipes"])
+def test_seed_gives_the_same_run_in_every_process(clients: str) -> None:
+    """It must not depend on hash order, on an address or on the time of day."""
+    assert _digests("1", clients) == _digests("2", clients)
 
 
 def seed_with_every_feature(order: str) -> int:
@@ -53,12 +58,13 @@ def seed_with_every_feature(order: str) -> int:
     return next(filter(has_all, count()))
 
 
-@pytest.mark.parametrize("order", ["raft", SHARED_LOG])
-def test_run_with_every_feature_replays_exactly_and_uses_no_thread(order: str, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("order", "recipes"), [("raft", False), ("raft", True), (SHARED_LOG, False)])
+def test_run_with_every_feature_replays_exactly_and_uses_no_thread(order, recipes, monkeypatch) -> None:
     monkeypatch.delattr(threading.Thread, "start")
     monkeypatch.delattr(trio.to_thread, "run_sync")
     seed = seed_with_every_feature(order)
-    first, second = (run(seed, RunSettings(3, 30, order=order, backup=True), trace=traced) for traced in (True, False))
+    settings = RunSettings(3, 30, order=order, backup=True, recipes=recipes)
+    first, second = (run(seed, settings, trace=traced) for traced in (True, False))
     assert first.violation is None
     assert first.digest == second.digest
     for event in ("policy_loaded", "AuthEnable", "backup_expired"):
@@ -91,7 +97,7 @@ def test_seeds_draw_every_storage_fault() -> None:
 )
 def test_damage_is_noticed(kind: str, event: str) -> None:
     """A fault does nothing if the fault model forbids it, so this tries several seeds."""
-    settings = RunSettings(3, 30, order="raft", backup=False)
+    settings = RunSettings(3, 30, order="raft", backup=False, recipes=False)
 
     def has_only_this_damage(seed: int) -> bool:
         plan = make_plan(seed, settings)
@@ -114,6 +120,17 @@ def test_replay_filter_round_trips() -> None:
     assert Kept.parse(str(Kept())) == Kept()
     plan = make_plan(3)
     assert [fault.number for fault in plan.only(kept).faults] == [n for n in (0, 1, 2, 7) if n < len(plan.faults)]
+
+
+def test_unknown_known_fault_is_refused() -> None:
+    result = CliRunner().invoke(main, ["sim", "--known-fault", "nope"])
+    assert result.exit_code == 1
+    assert "unknown fault 'nope'" in result.output
+
+
+def test_release_has_no_known_fault() -> None:
+    newest = next(line for line in (REPOSITORY / "CHANGELOG.md").read_text().splitlines() if line.startswith("## "))
+    assert "Unreleased" in newest or not KNOWN_FAULTS
 
 
 def test_invalid_replay_filter_is_refused() -> None:

@@ -34,8 +34,8 @@ class ProgramFaults:
             "broken streams": lambda machine, _: machine.route.break_all(),
             "silent streams": self._silence,
             "distance": lambda machine, fault: setattr(machine.route, "distance_us", fault.value),
-            "member pauses at request": self._pause_at_request,
-            "member pauses during call": self._pause_during_call,
+            "follower pauses at request": self._pause_at_request,
+            "follower pauses during call": self._pause_during_call,
             "paused program": self._pause,
             "killed program": self._kill,
             "program's wall clock": lambda machine, fault: setattr(machine, "wall_offset_s", fault.value),
@@ -66,28 +66,33 @@ class ProgramFaults:
         machine.silenced_us = self._world.loop.now_us
 
     def _pause_at_request(self, machine: Machine, fault: Fault) -> None:
-        """A member pauses before it reads the first request of the program's next work."""
-        if machine.program is not None:
-            pause = partial(self._pause_member, fault)
+        """A follower pauses before it reads the first request of the program's next work."""
+
+        def pause(address: str) -> None:
+            if not self._pause_follower(fault, address):
+                self._pause_at_request(machine, fault)
+
+        if machine.program is not None and self._world.loop.now_us < fault.until_us:
             machine.program.before_work.append(partial(setattr, machine.route, "on_request", pause))
 
     def _pause_during_call(self, machine: Machine, fault: Fault) -> None:
-        """A member pauses once a call has waited there for another program."""
-        loop, leader = self._world.loop, self._world.leader()
+        """A follower pauses once a call has waited there for another program."""
+        loop = self._world.loop
         what, began_us = machine.program.call if machine.program else NO_CALL
         is_waiting = any(word in what for word in _WAITS) and loop.now_us >= began_us + _WAITING_US
-        if is_waiting and leader is not None and (address := machine.route.first_called(began_us)):
-            self._pause_member(fault, address)
-        elif loop.now_us < fault.until_us:
+        address = machine.route.first_called(began_us) if is_waiting else None
+        if not (address and self._pause_follower(fault, address)) and loop.now_us < fault.until_us:
             loop.after(_WAITING_US, self._pause_during_call, machine, fault)
 
-    def _pause_member(self, fault: Fault, address: str) -> None:
-        """For `value` microseconds, or until the fault ends."""
+    def _pause_follower(self, fault: Fault, address: str) -> bool:
+        """For `value` microseconds, or until the fault ends. Unlike a leader, it can still get its writes committed."""
         loop, host = self._world.loop, self._world.network.machines[address]
-        if host.alive and loop.now_us < fault.until_us:
-            self._world.trace("pauses", host)
-            host.pause()
-            loop.at(min(fault.until_us, loop.now_us + fault.value), _resume, host.process)
+        if not host.serving or self._world.leader() in (None, host) or loop.now_us >= fault.until_us:
+            return False
+        self._world.trace("pauses", host)
+        host.pause()
+        loop.at(min(fault.until_us, loop.now_us + fault.value), _resume, host.process)
+        return True
 
     def _pause(self, machine: Machine, fault: Fault) -> None:
         machine.process.paused = True

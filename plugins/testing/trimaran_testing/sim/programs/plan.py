@@ -107,7 +107,7 @@ def _faults(plan: RunPlan, random: Random) -> Iterator[Fault]:
             yield from _fault(plan, each, random.choice(kinds), random.choice(names), random)
     for each in plan.rounds if names and not plan.only_stalls else ():
         if random.random() < 0.8:
-            yield _member_pause(each, random.choice(names[:2]), random)
+            yield _follower_pause(each, random.choice(names[:2]), random)
     # A renewal through a distant shared log is slow already.
     is_slow = plan.settings.order == SHARED_LOG and plan.weather.latency_us[0] > 100
     for client in plan.clients:
@@ -116,10 +116,10 @@ def _faults(plan: RunPlan, random: Random) -> Iterator[Fault]:
             yield Fault(0, at_us, at_us, "distance", (), random.randrange(200_000, 900_000), name_of(client))
 
 
-def _member_pause(storm: Round, name: str, random: Random) -> Fault:
+def _follower_pause(storm: Round, name: str, random: Random) -> Fault:
     """Often long enough for the program to repeat its request elsewhere."""
-    at_us = storm.begin_us + random.randrange(2 * SECOND_US)
-    kind = random.choice(("member pauses at request", "member pauses during call"))
+    at_us = storm.begin_us + random.randrange(SECOND_US)
+    kind = random.choice(("follower pauses at request", "follower pauses during call"))
     return Fault(0, at_us, storm.quiet_us - 1, kind, (), random.randrange(4 * SECOND_US, 16 * SECOND_US), name)
 
 

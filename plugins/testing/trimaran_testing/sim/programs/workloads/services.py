@@ -26,7 +26,7 @@ Acquire = Callable[[Program, bytes, int], Awaitable[tuple[bytes, Callable[[], Aw
 
 
 def _impatient(program: Program) -> Client:
-    return program.client.using(timeout_s=program.random.choice((1, 2, program.timeout_s)))
+    return program.client.using(timeout_s=program.random.choice((1, 1, 2, 2, program.timeout_s)))
 
 
 async def _lock(program: Program, name: bytes, lease: int) -> tuple[bytes, Callable[[], Awaitable[object]]]:

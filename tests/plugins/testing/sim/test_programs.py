@@ -1,0 +1,222 @@
+"""Programs in seeded runs: every role does its work, and the invariants find known faults and injected bugs."""
+
+import re
+from dataclasses import replace
+from itertools import count, islice
+
+import pytest
+
+from tests.system.mutations.inject import Mutation, mutated
+from trimaran_testing.sim.plan import make_plan
+from trimaran_testing.sim.plan_types import Kept, RunSettings
+from trimaran_testing.sim.programs.known_faults import FOUND_BY_PROGRAMS
+from trimaran_testing.sim.programs.plan import REMOTE, are_patient
+from trimaran_testing.sim.programs.workloads import WORKLOADS
+from trimaran_testing.sim.run import run
+from trimaran_testing.sim.world import World
+
+SETTINGS = RunSettings(members=3, seconds=36, order="raft", backup=False, recipes=True)
+SERVICES = ("lock service", "election service")
+
+
+def has(plan, *roles):
+    return any(client.role in roles for client in plan.clients)
+
+
+def hits(plan, kind, *roles):
+    """Whether a program with one of these roles has such a fault."""
+    names = {f"client {client.number}" for client in plan.clients if client.role in roles}
+    return any(fault.kind == kind and fault.detail in names for fault in plan.faults)
+
+
+def first_failure(settings, can_show, seeds_max):
+    seeds = islice((seed for seed in count() if can_show(make_plan(seed, settings))), seeds_max)
+    return next((report for seed in seeds if (report := run(seed, settings)).violation), None)
+
+
+def test_seeds_draw_every_role_and_every_fault_of_a_program():
+    plans = [make_plan(seed, RunSettings(3)) for seed in range(1000)]
+    programs = [client for plan in plans for client in plan.clients if client.access]
+    assert {client.role for client in programs if client.access == REMOTE} == set(WORKLOADS)
+    assert {client.role for client in programs if client.access != REMOTE} == set(WORKLOADS)
+    assert {fault.kind for plan in plans for fault in plan.faults} >= set(World(plans[0]).programs.faults)
+
+
+#: By role, calls that must succeed in a run without faults.
+WORK = {
+    "lock": ("acquire lock", "guarded write", "release lock"),
+    "election service": ("election service: acquire", "election service: release"),
+    "double barrier": ("enter", "leave"),
+    "work queue": ("enqueue job", "take", "ack"),
+    "queue": ("enqueue", "dequeue"),
+    "counter": ("increment", "stm"),
+    "leasing": ("leasing read", "leasing write"),
+    "cache": ("put with a TTL", "get from cache"),
+}
+
+
+@pytest.mark.parametrize("role", WORK)
+def test_role_does_its_work(role):
+    """A workload whose calls all fail would break no invariant."""
+    settings = replace(SETTINGS, members=1, seconds=30)
+    plans = (make_plan(seed, settings) for seed in count())
+    plan = next(plan for plan in plans if has(plan, role) and plan.clients[0].think_us < 200_000)
+    report = run(plan.seed, settings, kept=Kept(faults=frozenset()))
+    assert report.violation is None
+    assert [call for call in WORK[role] if not report.calls.get((call, "ok"))] == []
+
+
+def has_embedded_follower(plan):
+    damaged = {f"m{fault.members[0]}" for fault in plan.faults if fault.kind == "wrong bytes"}
+    return any(client.role == "cache" and client.access in damaged for client in plan.clients)
+
+
+#: By name: the plans that can show the fault, and its violation.
+FAULTS = {
+    "failed-lock-call-deletes-key": (
+        lambda plan: are_patient(plan) and hits(plan, "follower pauses during call", *SERVICES),
+        "one holder",
+    ),
+    "cancelled-lock-call-leaves-key": (
+        lambda plan: has(plan, *SERVICES) and plan.rounds[0].quiet_us < 11_000_000,
+        "no key left.* service.*a call failed",
+    ),
+    "observe-skips-values": (
+        lambda plan: has(plan, "observer service") and not plan.features.compaction,
+        "observed in order",
+    ),
+    "late-request-revives-lock": (
+        lambda plan: are_patient(plan) and hits(plan, "follower pauses at request", "lock", "read-write lock"),
+        "no key left.*every call succeeded",
+    ),
+    "late-request-leaves-key": (
+        lambda plan: not are_patient(plan) and hits(plan, "follower pauses at request", "semaphore", "read-write lock"),
+        "no key left.*a call failed",
+    ),
+    "slow-responses-lose-lease": (lambda plan: hits(plan, "distance", "session"), "session kept"),
+    "embedded-cache-stays-stale": (has_embedded_follower, "cache: converges.*Repairing"),
+    "dequeue-outlasts-timeout": (lambda plan: hits(plan, "stalled responses", "queue"), "deadline.*dequeue"),
+    "lookup-outlasts-timeout": (lambda plan: hits(plan, "stalled responses", "lock"), "deadline.*acquire"),
+}
+
+
+def test_every_known_fault_of_the_programs_is_tested():
+    assert set(FAULTS) == set(FOUND_BY_PROGRAMS)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", FAULTS)
+def test_known_fault_is_found_only_if_it_is_switched_on(name):
+    can_show, expected = FAULTS[name]
+    failed = first_failure(replace(SETTINGS, known_faults=(name,)), can_show, 100)
+    assert failed is not None
+    assert re.search(expected, str(failed.violation))
+    assert run(failed.plan.seed, SETTINGS).violation is None
+
+
+RECIPES = "trimaran_client.recipes."
+#: The bug, the roles that can show it, and the invariant that it breaks.
+BUGS = [
+    (
+        Mutation(
+            "a holder ignores its lease's deadline",
+            "trimaran_client.lease_expiry:Expiry.extend",
+            "sent_at + ttl_s",
+            "sent_at + 3 * ttl_s",
+        ),
+        lambda plan: hits(plan, "paused program", "lock", "semaphore", "work queue"),
+        "one holder|session kept",
+    ),
+    (
+        Mutation("a semaphore admits one more", RECIPES + "semaphore:Permit._wait", "== self._limit", "> self._limit"),
+        lambda plan: has(plan, "semaphore"),
+        "one holder",
+    ),
+    (
+        Mutation("a failed wait keeps its key", RECIPES + "claim:Claim.abandon", "await self.leave()", "pass"),
+        lambda plan: has(plan, "read-write lock") and not are_patient(plan),
+        "no key left",
+    ),
+    (
+        Mutation(
+            "a cancelled dequeue drops its value",
+            RECIPES + "queue:take",
+            "return page.kvs[0].value",
+            "await anyio.sleep(0.01); return page.kvs[0].value",
+        ),
+        lambda plan: has(plan, "queue") and not are_patient(plan),
+        "no value lost",
+    ),
+    (
+        Mutation(
+            "a failed job is dropped", RECIPES + "job:Job._move", "[Put(place, self.value, self._own_lease)]", "[]"
+        ),
+        lambda plan: has(plan, "work queue"),
+        "no job lost",
+    ),
+    (
+        Mutation(
+            "a call ignores its timeout",
+            "trimaran_client.bounded:BoundedBackend._within",
+            "(self._timeout_s)",
+            "(9 * self._timeout_s)",
+        ),
+        lambda plan: any(client.access != REMOTE for client in plan.clients) and not are_patient(plan),
+        "deadline",
+    ),
+    (
+        Mutation(
+            "a cache misses the first change",
+            RECIPES + "prefix_feed:PrefixFeed._begin",
+            "snapshot.revision + 1",
+            "snapshot.revision + 9",
+        ),
+        lambda plan: has(plan, "cache"),
+        "cache: consistent",
+    ),
+    (
+        Mutation("a barrier does not block", RECIPES + "barrier:Barrier.wait", "if page.kvs:", "if False:"),
+        lambda plan: has(plan, "barrier"),
+        "barrier blocks",
+    ),
+    (
+        Mutation(
+            "a double barrier is left early",
+            RECIPES + "double_barrier:DoubleBarrier.leave",
+            "self._leave_together(claim)",
+            "claim.leave()",
+        ),
+        lambda plan: has(plan, "double barrier"),
+        "barrier blocks",
+    ),
+    (
+        Mutation(
+            "an ordered client forgets",
+            RECIPES + "ordering:Seen.note",
+            "revision: int) -> None:",
+            "revision): return\ndef unused(self, revision):",
+        ),
+        lambda plan: has(plan, "ordered"),
+        "ordered reads",
+    ),
+    (
+        Mutation(
+            "the client repeats a write",
+            "trimaran_client.remote.retrying:classify_error",
+            "if read_only and error.code",
+            "if error.code",
+        ),
+        lambda plan: hits(plan, "lost responses", "counter", "queue"),
+        "no update lost|no value lost",
+    ),
+]
+
+
+@pytest.mark.long
+@pytest.mark.source
+@pytest.mark.parametrize(("mutation", "can_show", "invariant"), BUGS, ids=[bug[0].name for bug in BUGS])
+def test_bug_is_found(mutation, can_show, invariant):
+    with mutated(mutation):
+        failed = first_failure(SETTINGS, can_show, 30)
+    assert failed is not None
+    assert re.match(invariant, str(failed.violation))
