@@ -7,9 +7,11 @@ that has blamed the member; damage.py checks that blame. An operator may raise e
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from trimaran.api import messages as pb
+from trimaran.mvcc.batch import WriteBatch
+from trimaran.state import meta
 from trimaran.state.cost import KV_OVERHEAD
 from trimaran_testing.sim.known_faults import FAILED_WRITES_RAISE_NOSPACE
 from trimaran_testing.sim.violation import Violation
@@ -23,13 +25,21 @@ CAUSED: Final = "alarm: has a cause"
 _OVERHEAD_BYTES: Final = 2 * KV_OVERHEAD
 
 
+class _Save(NamedTuple):
+    """The applied index in a batch. Just before it: the bytes in use, and the number of proposals that had failed."""
+
+    applied: int
+    stored_bytes: int
+    failed: int
+
+
 class AlarmCauses:
     def __init__(self, world: World) -> None:
         self._world = world
         #: The alarms that may be active, as (type, member).
         self._caused: set[tuple[int, int]] = set()
-        #: By member, before its last two saves: the bytes in use, and the number of its proposals that had failed.
-        self._saves: dict[Host, list[tuple[int, int]]] = {}
+        #: By member, its last two saves. Reading its state instead would run into the faults of its disk.
+        self._saves: dict[Host, list[_Save]] = {}
 
     def requested(self, message: bytes) -> None:
         """An operator has sent this AlarmRequest."""
@@ -37,14 +47,15 @@ class AlarmCauses:
         if request.action == pb.AlarmRequest.ACTIVATE:
             self._caused.add((request.alarm, request.memberID))
 
-    def saves(self, host: Host) -> None:
+    def saves(self, host: Host, batch: WriteBatch) -> None:
         """The member learns its new size only after the save."""
-        if host.running and host.member.config.quota_bytes == self._world.weather.quota_bytes:
-            now = (_stored_bytes(host), host.member.metrics.proposals_failed)
+        applied = batch.pairs.get(meta.BUCKET, {}).get(meta.APPLIED_KEY)
+        if applied and host.running and host.member.config.quota_bytes == self._world.weather.quota_bytes:
+            now = _Save(meta.decode_applied(applied)[0], _stored_bytes(host), host.member.metrics.proposals_failed)
             self._saves[host] = [*self._saves.get(host, ())[-1:], now]
 
     def started(self, host: Host) -> None:
-        self._saves[host] = [(0, 0)]
+        self._saves[host] = [_Save(host.member.machine.applied_index, 0, 0)]
 
     def logged(self, host: Host, event: str, values: Mapping[str, Any]) -> None:
         if event == "no_space":
@@ -61,12 +72,12 @@ class AlarmCauses:
 
     def _check_space(self, host: Host) -> None:
         world, member, saves = self._world, host.member, self._saves[host]
-        failed = member.metrics.proposals_failed - saves[0][1]
+        failed = member.metrics.proposals_failed - saves[0].failed
         if failed and not world.plan.settings.looks_for(FAILED_WRITES_RAISE_NOSPACE):
             return
-        stored = max(_stored_bytes(host), *(size for size, _ in saves))
+        stored = max(_stored_bytes(host), *(save.stored_bytes for save in saves))
         refused = (world.weather.value_bytes or member.config.max_request_bytes) + _OVERHEAD_BYTES
-        coming = refused + _unsaved_bytes(host)
+        coming = refused + _unsaved_bytes(host, saves[0].applied)
         if stored + coming < member.config.quota_bytes and not world.damage.is_impaired(host):
             raise Violation(
                 CAUSED,
@@ -79,9 +90,9 @@ def _stored_bytes(host: Host) -> int:
     return 0 if host.store is None else host.store.size().in_use
 
 
-def _unsaved_bytes(host: Host) -> int:
+def _unsaved_bytes(host: Host, saved_index: int) -> int:
     """Of its proposals, and of the entries that its state store lacks. A write may count as both."""
     queues, log = host.member.queues(), host.member.consensus
-    entries = [] if log is None else log.tail(max(host.saved_index, log.first_index - 1), log.last_index)
+    entries = [] if log is None else log.tail(max(saved_index, log.first_index - 1), log.last_index)
     count = queues["proposals"][0] + len(entries)
     return queues["proposal_bytes"][0] + sum(len(entry.data) for entry in entries) + count * _OVERHEAD_BYTES

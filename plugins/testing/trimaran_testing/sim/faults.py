@@ -123,8 +123,12 @@ class Faults:
             await host.node.stop()
             world.loop.after(0, self._crash_anyway, host, life, heals)
 
+        def signalled() -> None:
+            if host.member.stopped is None and not host.node.failed:  # otherwise it is ending already
+                host.node.start_soon(stop)
+
         if host.in_service:
-            host.enter(life, host.node.start_soon, stop)
+            host.enter(life, signalled)
             self._at_end(fault, self._crash_anyway, host, life, heals)
 
     def _outage(self, fault: Fault) -> None:

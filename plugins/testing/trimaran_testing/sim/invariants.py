@@ -304,7 +304,7 @@ class InvariantObserver:
 
     def saved(self, host: Host, batch: WriteBatch) -> None:
         self._check_records(host, batch.revisions)
-        self.alarms.saves(host)
+        self.alarms.saves(host, batch)
 
     def installed(self, host: Host, records: Sequence[Revision]) -> None:
         self._check_records(host, records)

@@ -96,10 +96,11 @@ def _with_small_quota(plan: RunPlan, random: Random) -> RunPlan:
     faults, members = [], plan.settings.members
     for each in plan.rounds:
         at_us = each.begin_us + random.randrange(SECOND_US)
-        full_after_us = (each.quiet_us - at_us) * random.choice((30, 75, 90)) // 100
-        target = (random.randrange(members),) if random.random() < 0.8 else ()
+        has_outage = members > 1 and random.random() < 0.7
+        full_after_us = (each.quiet_us - at_us) * (90 if has_outage else random.choice((30, 75))) // 100
+        target = (random.randrange(members),) if has_outage or random.random() < 0.5 else ()
         faults.append(Fault(0, at_us, each.quiet_us, "large writes", target, full_after_us // values))
-        if members > 1 and random.random() < 0.6:
+        if has_outage:
             majority = random.sample(range(members), (members + 1) // 2)
             faults.append(Fault(0, at_us, each.quiet_us, "outage", tuple(majority)))
     return _adding(replace(plan, weather=weather), faults)
@@ -113,7 +114,7 @@ def _with_risky_changes(plan: RunPlan, random: Random) -> RunPlan:
     settings = plan.settings
     is_fixed = settings.order == SHARED_LOG or settings.auto_join or any(each.kind in _LOSSES for each in plan.faults)
     is_checked = plan.weather.config.strict_reconfig_check and settings.members >= 3
-    if is_fixed or plan.only_stalls or not is_checked or random.random() >= 0.4:
+    if is_fixed or plan.only_stalls or plan.weather.quota_bytes or not is_checked or random.random() >= 0.4:
         return plan
     storm = max(plan.rounds, key=lambda each: each.quiet_us - each.begin_us)
     kept = [fault for fault in plan.faults if not storm.begin_us <= fault.at_us < storm.quiet_us]

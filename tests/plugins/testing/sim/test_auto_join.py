@@ -61,11 +61,15 @@ def seeds_with(settings, *kinds):
 @pytest.mark.parametrize("members", [3, 5])
 def test_wiped_members_rejoin_under_faults(members):
     settings = RunSettings(members, auto_join=True, recipes=False)
-    seeds = itertools.islice(seeds_with(settings, "wipe", "impostor"), 3)
-    reports = [run(seed, settings, trace=True) for seed in seeds]
-    assert [report.violation for report in reports] == [None] * 3
-    for event in ("loses its volume", "member_replaced", "impostor0 waiting_to_join"):
-        assert any(event in line for report in reports for line in report.trace), event
+    unseen = {"loses its volume", "member_replaced", "impostor0 waiting_to_join"}
+    # A fault does nothing if the cluster could not survive it, so three seeds may not be enough.
+    for runs, seed in enumerate(itertools.islice(seeds_with(settings, "wipe", "impostor"), 12), 1):
+        report = run(seed, settings, trace=True)
+        assert report.violation is None, f"seed {seed}"
+        unseen = {event for event in unseen if not any(event in line for line in report.trace)}
+        if runs >= 3 and not unseen:
+            break
+    assert not unseen
 
 
 def test_only_one_of_two_simultaneous_newcomers_with_one_name_is_admitted():
