@@ -10,7 +10,7 @@ from typing import Final
 
 from trimaran.order import ConfChange, EntryKind
 from trimaran.state.membership import ChangeKind, MemberChange, decode_change
-from trimaran_testing.sim.known_faults import MEMBER_IN_REPAIR_COUNTS, STALLED_MEMBER_COUNTS
+from trimaran_testing.sim.known_faults import MEMBER_IN_REPAIR_COUNTS, MUTE_MEMBER_COUNTS, STALLED_MEMBER_COUNTS
 from trimaran_testing.sim.reign import Absence, Reign
 from trimaran_testing.sim.violation import Violation
 
@@ -18,7 +18,11 @@ KEEPS_QUORUM: Final = "membership: quorum kept"
 #: In election timeouts: 2.5 until a silent link is closed, and some slack.
 _NOTICED_ELECTIONS: Final = 3
 #: The absences that the leader overlooks.
-_OVERLOOKED: Final = {Absence.REPAIRING: MEMBER_IN_REPAIR_COUNTS, Absence.HUNG: STALLED_MEMBER_COUNTS}
+_OVERLOOKED: Final = {
+    Absence.REPAIRING: MEMBER_IN_REPAIR_COUNTS,
+    Absence.HUNG: STALLED_MEMBER_COUNTS,
+    Absence.MUTE: MUTE_MEMBER_COUNTS,
+}
 
 
 class Reconfigurations:

@@ -21,6 +21,7 @@ FAULTS = {
     known_faults.FAILED_WRITES_RAISE_NOSPACE: (writes_during_an_outage, r"raises NOSPACE.*; [1-9]\d* of its recent"),
     known_faults.MEMBER_IN_REPAIR_COUNTS: (changes_members_during("nearly full"), "quorum kept.*is repairing itself"),
     known_faults.STALLED_MEMBER_COUNTS: (changes_members_during("hung disk"), "quorum kept.*has a hung disk"),
+    known_faults.MUTE_MEMBER_COUNTS: (changes_members_during("one way"), "quorum kept.*cannot dial the leader"),
 }
 
 
