@@ -157,7 +157,9 @@ def test_duty_imports_no_io(duty: str) -> None:
 def test_client_takes_clocks_and_randomness_from_its_system() -> None:
     """Otherwise a simulated run would not repeat. The simulator runs no thread, and reverts without a spool."""
     exempt = ("trimaran_client.system", "trimaran_client.blocking", "trimaran_client.undo.spool")
-    found = [(path, name) for path, name in imported(PLUGINS["trimaran_client"]) if not is_below(module_of(path), exempt)]
+    found = [
+        (path, name) for path, name in imported(PLUGINS["trimaran_client"]) if not is_below(module_of(path), exempt)
+    ]
     assert not [(path, name) for path, name in found if name.split(".")[0] in ("random", "secrets", "time", "uuid")]
 
 

@@ -1,6 +1,5 @@
 """A semaphore admits at most its limit, in order of arrival, and a permit ends with its holder."""
 
-
 import anyio
 import pytest
 
