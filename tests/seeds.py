@@ -15,8 +15,8 @@ def seeds(quick: int, count: int) -> list[object]:
     return [seed if seed < quick else pytest.param(seed, marks=pytest.mark.long) for seed in range(count)]
 
 
-def fault_seed(default: int | None = None) -> int:
-    """The variable's seed, or `default`, or a random one. Assign it to the module's `SEED`, which a failure prints."""
+def fault_seed() -> int:
+    """The variable's seed, or a random one. Assign it to the module's `SEED`, which a failure prints."""
     if given := os.environ.get(SEED_VARIABLE):
         return int(given)
-    return Random().getrandbits(32) if default is None else default
+    return Random().getrandbits(32)

@@ -2,7 +2,6 @@
 
 `--landing` keeps the short tests, the contract suites and the tests that docs/guarantees.md names, as amended by landing.txt.
 `--step NAME` keeps the tests of one step. Each test belongs to exactly one.
-Together, they leave out the kernel's short tests, which the README's command has run.
 """
 
 import re
@@ -95,13 +94,6 @@ def pytest_collection_modifyitems(config, items):
     if config.option.landing:
         promised, amended = promised_tests(), amendments()
         _keep(config, items, lambda item: _lands(item, promised, amended))
-    if config.option.landing and config.option.step:
-        _keep(config, items, lambda item: not _is_quick(item))
-
-
-def _is_quick(item):
-    """Whether it is a short test of the kernel. A landing run has those only once, in the quick tier."""
-    return is_within(item.nodeid, KERNEL) and not item.get_closest_marker("long")
 
 
 def _lands(item, promised, amended):

@@ -27,7 +27,7 @@ from trimaran_segments.log import SegmentLog
 from trimaran_sqlite.log import SqliteLog
 from trimaran_testing.storage import run_of
 
-SEED = fault_seed(1)
+SEED = fault_seed()
 COPIES = int(os.environ.get("TRIMARAN_FUZZ_EXAMPLES", "300"))
 OPENERS = {
     "segments": lambda path: SegmentLog(path / "log", segment_bytes=16_384),

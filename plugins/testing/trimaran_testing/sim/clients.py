@@ -65,7 +65,7 @@ class SimulatedClient:
         self._open = False
         self._asked_us = 0
         self._call: SimCall | None = None
-        self._script: Script = _ROLES[wanted.role](self)
+        self.script: Script = _ROLES[wanted.role](self)
 
     def start(self) -> None:
         self._next(None)
@@ -81,7 +81,7 @@ class SimulatedClient:
     def _next(self, result: Result) -> None:
         if self.world.draining:
             return
-        wanted = self._script.send(result)
+        wanted = self.script.send(result)
         if isinstance(wanted, int):
             self.world.loop.after(wanted, self._next, None)
         else:

@@ -65,6 +65,7 @@ class Host:
         member: that of the last node. It exists if `has_member`.
         id: that of `member`; before, the one that it is expected to get.
         gone: it was removed, or has lost its data: it does not start again.
+        is_off: it has lost power, so it does not even refuse a program's packets.
         lost_log: what it had on a volume that is lost, until it has joined under a new ID.
         store: the open state store, below all wrappers and faults. `state` is above them.
         disk_slow, worker_slow: the additional time for every job, and for those of one worker, in microseconds.
@@ -91,7 +92,7 @@ class Host:
         self.durable = DurableLog()
         self.lost_log: DurableLog | None = None
         self.life = 0
-        self.alive = self.running = self.serving = self.has_member = self.gone = False
+        self.alive = self.running = self.serving = self.has_member = self.gone = self.is_off = False
         self.disk_slow = 0
         self.worker_slow: dict[str, int] = {}
         self.hung: set[str] = set()
@@ -175,7 +176,8 @@ class Host:
     def start(self) -> None:
         assert not self.alive, f"{self} is already running"
         self.life += 1
-        self.alive = True
+        self.alive, self.is_off = True, False
+        self.world.loop.after(0, self.world.programs.resend)
         self.guard = Guard()
         self.volume.files.clear()
         self.folder.mkdir(exist_ok=True)
@@ -204,6 +206,7 @@ class Host:
             window.limit = weather.window_bytes
         self.observe(self.world.observer.started)
         node.at_turn_end(partial(self.observe, self.world.observer.turned))
+        node.at_turn_end(partial(self.observe, self.world.programs.turned))
 
     def observe(self, check: Callable[..., None], *args: Any) -> None:
         """Run a check from inside the node, which must not be able to catch its violation."""
@@ -250,10 +253,10 @@ class Host:
         for call in calls:
             call.broken()
         links, self.links = self.links, {}
-        is_silent = self.random.random() < _POWER_FAILURES
-        for link in () if is_silent else links:
+        self.is_off = self.random.random() < _POWER_FAILURES
+        for link in () if self.is_off else links:
             self.world.network.send(link, Control.RESET)
-        self.process.descriptors.abandon(is_silent=is_silent)
+        self.process.descriptors.abandon(is_silent=self.is_off)
         self.disk.crash(self.random)
         self.process.kill()
 

@@ -302,7 +302,7 @@ class ScriptedCluster:
         self.world.faults.begin(Fault(next(self._faults), now_us, now_us + _us(seconds), kind, slots, value, detail))
 
     def heal(self) -> None:
-        """End the faults of the network, the disks and the processes. Stopped members stay down."""
+        """End the faults of the network, the disks and the processes. Stopped members and killed programs stay down."""
         self.world.heal()
 
     def pause(self, host: Host, seconds: float = _FOREVER_S) -> None:
@@ -353,6 +353,7 @@ class ScriptedCluster:
         verdict = check_history(self.world.recorder.history(), stored=self.world.observer.stored)
         if verdict.violations:
             raise verdict.violations[0]
+        self.world.programs.check_seen()
 
     def _check_not_failed(self, host: Host) -> None:
         if error := self.world.errors.get(host):

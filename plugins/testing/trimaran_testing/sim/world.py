@@ -197,10 +197,12 @@ class World:
                 self._schedule_starts()
                 yield
             finally:
-                self.programs.kill()
-                for host in self.network.machines.values():
-                    if host.alive:
-                        host.crash()
+                try:
+                    for host in self.network.machines.values():
+                        if host.alive:
+                            host.crash()
+                finally:
+                    self.programs.kill()
 
     def advance(self, until_us: int) -> None:
         """Run all events before that time. Raises Violation."""

@@ -10,7 +10,7 @@ from tests.system.mutations.inject import Mutation, mutated
 from trimaran_testing.sim.plan import make_plan
 from trimaran_testing.sim.plan_types import Kept, RunSettings
 from trimaran_testing.sim.programs.known_faults import FOUND_BY_PROGRAMS
-from trimaran_testing.sim.programs.plan import REMOTE, are_patient
+from trimaran_testing.sim.programs.plan import RECORDED_ROLES, REMOTE, are_patient
 from trimaran_testing.sim.programs.workloads import WORKLOADS
 from trimaran_testing.sim.run import run
 from trimaran_testing.sim.world import World
@@ -42,28 +42,44 @@ def test_seeds_draw_every_role_and_every_fault_of_a_program():
     assert {fault.kind for plan in plans for fault in plan.faults} >= set(World(plans[0]).programs.faults)
 
 
-#: By role, calls that must succeed in a run without faults.
+#: By role, calls that must succeed in a run without faults. The other roles only follow, and must converge.
 WORK = {
+    "session": ("session", "resume session"),
     "lock": ("acquire lock", "guarded write", "release lock"),
+    "election": ("acquire election", "proclaim", "release election"),
+    "semaphore": ("acquire semaphore", "release semaphore"),
+    "read-write lock": ("acquire read-write lock", "release read-write lock"),
+    "observer": ("observer",),
+    "lock service": ("lock service: acquire", "lock service: release"),
     "election service": ("election service: acquire", "election service: release"),
+    "observer service": ("observer service",),
+    "barrier": ("hold barrier", "wait", "release barrier"),
     "double barrier": ("enter", "leave"),
     "work queue": ("enqueue job", "take", "ack"),
     "queue": ("enqueue", "dequeue"),
     "counter": ("increment", "stm"),
     "leasing": ("leasing read", "leasing write"),
-    "cache": ("put with a TTL", "get from cache"),
+    "writer": ("put with a TTL", "add endpoint", "txn"),
+    "cache": ("get from cache", "wait for revision"),
+    "resolver": ("next endpoints",),
+    "live value": ("next value",),
+    "ordered": ("ordered read",),
+    "operator": ("snapshot", "history", "members"),
 }
 
 
-@pytest.mark.parametrize("role", WORK)
-def test_role_does_its_work(role):
-    """A workload whose calls all fail would break no invariant."""
-    settings = replace(SETTINGS, members=1, seconds=30)
-    plans = (make_plan(seed, settings) for seed in count())
-    plan = next(plan for plan in plans if has(plan, role) and plan.clients[0].think_us < 200_000)
-    report = run(plan.seed, settings, kept=Kept(faults=frozenset()))
-    assert report.violation is None
-    assert [call for call in WORK[role] if not report.calls.get((call, "ok"))] == []
+def test_every_role_does_its_work():
+    """A workload that makes no successful call would break no invariant."""
+    assert set(WORK) == set(WORKLOADS) - {*RECORDED_ROLES, "watch", "mirror"}
+    settings, untested = replace(SETTINGS, members=1, seconds=30), set(WORK)
+    for plan in (make_plan(seed, settings) for seed in count()):
+        roles = untested & {client.role for client in plan.clients}
+        if roles and plan.clients[0].think_us < 200_000:
+            report = run(plan.seed, settings, kept=Kept(faults=frozenset()))
+            assert report.violation is None
+            assert [call for role in roles for call in WORK[role] if not report.calls.get((call, "ok"))] == []
+            if not (untested := untested - roles):
+                break
 
 
 def has_embedded_follower(plan):
@@ -117,6 +133,18 @@ def test_known_fault_is_found_only_if_it_is_switched_on(name):
 RECIPES = "trimaran_client.recipes."
 #: The bug, the roles that can show it, and the invariant that it breaks.
 BUGS = [
+    (
+        Mutation(
+            "a barrier always fails",
+            RECIPES + "barrier:Barrier.hold",
+            'Put(self._key, b"", lease)',
+            'Put(self._key, b"", 1)',
+        ),
+        lambda plan: (
+            has(plan, "barrier") and plan.clients[0].think_us < 200_000 and plan.rounds[0].quiet_us < 10_000_000
+        ),
+        "liveness: hold barrier has failed",
+    ),
     (
         Mutation(
             "a holder ignores its lease's deadline",

@@ -82,10 +82,33 @@ def test_lock_passes_on_when_its_holder_is_paused_and_the_holder_knows():
     with scripted(3) as cluster:
         holder = cluster.start_program(hold)
         cluster.run(1)
-        cluster.fault("paused program", detail=holder.name, seconds=10)
+        cluster.fault("paused program", detail=holder.name)
         assert cluster.run_program(wait, embedded_in=cluster.followers()[0])
         assert not holder.results()
+        cluster.heal()
         assert cluster.run_until(holder.results) == [True]
+
+
+def test_request_to_a_machine_without_power_waits_until_it_is_on_again():
+    with scripted(1) as cluster:
+        program = cluster.start_program(put_after_a_second)
+        cluster.run(0.5)
+        [host] = cluster.hosts
+        host.process.descriptors.abandon(is_silent=True)
+        cluster.crash(host)
+        host.is_off = True
+        cluster.run(3)
+        assert not program.results()
+        cluster.launch(host)
+        assert isinstance(cluster.run_until(program.results, within_s=0.1)[0], ConnectionLost)
+
+
+def test_script_checks_what_its_programs_expect():
+    async def main(program):
+        program.expect("expectation", "it has seen a key", b"k", 1, bool)
+
+    with pytest.raises(Violation, match="it has seen a key"), scripted(1) as cluster:
+        cluster.run_program(main)
 
 
 def test_remote_program_logs_in():

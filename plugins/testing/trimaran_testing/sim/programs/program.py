@@ -29,6 +29,8 @@ T = TypeVar("T")
 
 DEADLINE: Final = "deadline"
 NO_CALL: Final = ("", 0)
+#: After the last fault, the time until every client has found a member that serves.
+RECOVERY_US: Final = 8 * SECOND_US
 #: After its deadline, a call may take this long to report it.
 _REPORT_S: Final = 0.25
 #: docs/client.md: a recipe raises at most a second after its timeout, but gives the cluster three seconds to respond.
@@ -42,13 +44,13 @@ _NAME_US: Final = 8 * SECOND_US
 class Outcome(Generic[T]):
     """True if the call has returned. If it has not and there is no `error`, it was cancelled.
 
-    `is_unsure`: one of its writes got no response, and may be applied at any later time.
+    If one of its writes got no response, `unsure_at` is the revision at which the client gave up on the first.
     """
 
     is_ok: bool
     value: T
     error: Exception | None
-    is_unsure: bool
+    unsure_at: int | None
 
     def __bool__(self) -> bool:
         return self.is_ok
@@ -79,10 +81,12 @@ class Program:
         self.is_patient = are_patient(world.plan)
         self.timeout_s = 8.0 if self.is_patient else random.choice((2.0, 4.0, 8.0))
         self.opened = opened
-        self._unsure: list[Op] = []
-        self.client = Client(_NotingUnsure(opened.backend, self._unsure)).using(timeout_s=self.timeout_s)
+        self._unsure: list[int] = []
+        self.client = Client(_NotingUnsure(opened.backend, lambda: self._unsure.append(world.programs.revision))).using(
+            timeout_s=self.timeout_s
+        )
         self.is_idle = False
-        self.call = NO_CALL
+        self.call: tuple[str, int] = NO_CALL
         self.before_work: list[Callable[[], None]] = []
         self._is_dead = is_dead
         self._cancelled_share = random.choice((0, 0.02) if self.is_patient else (0.05, 0.25))
@@ -121,7 +125,7 @@ class Program:
         return not self.world.draining
 
     async def sleep(self, seconds: float) -> None:
-        """No longer than the clients work."""
+        """Sleep, but not past the end of the workload."""
         working_s = self.world.plan.settings.seconds - (LAST_QUIET_US + self.world.loop.now_us) / SECOND_US
         await trio.sleep(max(0, min(seconds, working_s)))
 
@@ -141,27 +145,43 @@ class Program:
     ) -> Outcome[T]:
         """Make a call that must end within `limit_s`; by default, the client's timeout.
 
-        Any exception but an ApiError, a TimeoutError and the `expected` ones ends the run.
+        Any exception but an ApiError and the `expected` ones ends the run. With a limit of its own, the call is a wait,
+        and may also raise TimeoutError.
         """
+        world, programs = self.world, self.world.programs
         began, pauses, unsure = trio.current_time(), self.process.pauses, len(self._unsure)
-        tolerated: tuple[type[Exception], ...] = (ApiError, TimeoutError, *expected)
-        is_ok, value, error = False, None, None
-        self.call = what, self.world.loop.now_us
-        with self._cancelling():
-            try:
-                is_ok, value = True, await call()
-            except tolerated as raised:
-                error = raised
-        self.call = NO_CALL
+        is_calm = world.calm_since_us is not None and world.loop.now_us > world.calm_since_us + RECOVERY_US
+        value, error = await self._call(
+            what, call, (ApiError, *expected, *(() if limit_s is None else (TimeoutError,)))
+        )
         if not self.is_alive:
             await trio.sleep_forever()
-        result = "ok" if is_ok else "cancelled" if error is None else type(error).__name__
-        self.world.programs.calls[what, result] += 1
+        result = "ok" if value else "cancelled" if error is None else type(error).__name__
+        programs.calls[what, result] += 1
+        if is_calm and (value or error):
+            has_failed = isinstance(error, ApiError) and not isinstance(error, expected)
+            programs.failures_in_calm[what].append(error if has_failed else None)
         took_s, limit_s = trio.current_time() - began, self.timeout_s if limit_s is None else limit_s
-        self.world.trace(f"{self}: {what} took {took_s:.3f} s:", None, error or result)
+        world.trace(f"{self}: {what} took {took_s:.3f} s:", None, error or result)
         if took_s > limit_s + _REPORT_S and self.process.pauses == pauses:
             self.fail(DEADLINE, f"{what} took {took_s:.2f} s ({result}), and its limit is {limit_s:g} s")
-        return Outcome(is_ok, cast(T, value), error, len(self._unsure) > unsure)
+        return Outcome(
+            bool(value), cast(T, value[0] if value else None), error, min(self._unsure[unsure:], default=None)
+        )
+
+    async def _call(
+        self, what: str, call: Callable[[], Awaitable[T]], tolerated: tuple[type[Exception], ...]
+    ) -> tuple[tuple[T, ...], Exception | None]:
+        """Returns its value, in a tuple, or its error; neither if it was cancelled."""
+        self.call = what, self.world.loop.now_us
+        try:
+            with self._cancelling():
+                return (await call(),), None
+        except tolerated as error:
+            return (), error
+        finally:
+            self.call = NO_CALL
+        return (), None
 
     async def repeat(self, what: str, call: Callable[[], Awaitable[T]], limit_s: float | None = None) -> T:
         """Attempt it until it succeeds."""
@@ -202,7 +222,7 @@ class Program:
         def check(truth: Truth) -> None:
             if not any(map(holds, truth.states(prefix, since, until))):
                 raise Violation(
-                    invariant, f"{self} at {at_s:.6f}: {text}, but no revision from {since} to {until} explains that"
+                    invariant, f"{self} at {at_s:.6f}: {text}, but no revision from {since} to {until} matches"
                 )
 
         if self.is_alive:
@@ -225,9 +245,9 @@ class _CancelAtAwait(trio.abc.Instrument):
 
 
 class _NotingUnsure(View):
-    """Adds the writes whose result is unknown to `unsure`, including those that a recipe repeats or hides."""
+    """Calls `unsure` for each write whose result is unknown, including those that a recipe repeats or hides."""
 
-    def __init__(self, inner: Backend, unsure: list[Op]) -> None:
+    def __init__(self, inner: Backend, unsure: Callable[[], None]) -> None:
         super().__init__(inner)
         self._unsure = unsure
 
@@ -242,7 +262,7 @@ class _NotingUnsure(View):
             return await self.inner.do(op, endpoint=endpoint)
         except BaseException as error:
             if not reads_only(op) and not (isinstance(error, ApiError) and error.retry_safe):
-                self._unsure.append(op)
+                self._unsure()
             raise
 
 

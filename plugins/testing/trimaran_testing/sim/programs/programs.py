@@ -5,7 +5,7 @@ A remote program has a machine of its own. An embedded one runs in each life of 
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from contextlib import ExitStack
 from itertools import count
@@ -23,7 +23,7 @@ from trimaran_testing.sim.programs.faults import ProgramFaults
 from trimaran_testing.sim.programs.machine import Machine
 from trimaran_testing.sim.programs.plan import REMOTE, name_of
 from trimaran_testing.sim.programs.program import Program, Workload
-from trimaran_testing.sim.programs.truth import Truth
+from trimaran_testing.sim.programs.truth import AppliedRecords, Truth
 from trimaran_testing.sim.programs.workloads import WORKLOADS
 from trimaran_testing.sim.violation import Violation, unexpected_failure
 
@@ -37,12 +37,15 @@ T = TypeVar("T")
 _INSPECTION_US: Final = 4_500_000
 #: By then, they must have seen everything that was applied this long before.
 _LAG_US: Final = 3 * SECOND_US
+#: Failures break no other invariant. So many calls of one name in a row may fail for good reasons.
+_FAILURES_MAX: Final = 10
 
 
 class Programs:
     """Attributes:
     calls: the number of calls, by their name and outcome.
     final_checks: they raise Violation if what a program has seen contradicts the store's history.
+    failures_in_calm: by name, the error of each call since the cluster has recovered from the last fault, or None.
     settled_revision: at the inspection, a revision that every cache must have reached.
     """
 
@@ -51,10 +54,12 @@ class Programs:
         self.faults = ProgramFaults(world, self.machines).by_kind()
         self.calls: Counter[tuple[str, str]] = Counter()
         self.final_checks: list[Callable[[Truth], None]] = []
+        self.failures_in_calm: dict[str, list[Exception | None]] = defaultdict(list)
         self.serial_numbers = count(1)
         self.settled_revision = 0
         self._world = world
         self._revision = 1
+        self._applied = AppliedRecords()
         self._running: list[Program] = []
         self._is_closing = False
         self._shared: dict[Callable[[World], Any], Any] = {}
@@ -74,6 +79,10 @@ class Programs:
         self._revision = max([self._revision, *(host.member.store.revision for host in hosts)])
         return self._revision
 
+    def turned(self, host: Host) -> None:
+        if self._environment is not None:
+            self._applied.collect(host, host.member.store)
+
     def shared(self, make: Callable[[World], T]) -> T:
         """The run's one instance of a record that several programs keep."""
         if make not in self._shared:
@@ -84,7 +93,7 @@ class Programs:
     # Their lives.
 
     def start(self, wanted: PlannedClient, workload: Workload | None = None) -> None:
-        """Without a `workload`, it does that of its role."""
+        """Without a `workload`, it runs that of its role."""
         workload = workload or WORKLOADS[wanted.role]
         if self._environment is None:
             self._environment = ExitStack()
@@ -131,9 +140,18 @@ class Programs:
         finally:
             self._running.remove(program)
 
+    def resend(self) -> None:
+        """A member's machine is on again."""
+        for machine in self.machines.values():
+            machine.route.release()
+
     def heal(self) -> None:
+        """A killed program starts again only when its fault ends."""
+        self.failures_in_calm.clear()
         for machine in self.machines.values():
             machine.route.heal()
+            if machine.process.alive and machine.process.paused:
+                machine.process.resume()
 
     def kill(self) -> None:
         """At the end of a run, after the members."""
@@ -162,6 +180,14 @@ class Programs:
         for program in self._running:
             if program.is_idle:
                 raise Violation("liveness", f"{program} cannot close its sessions and caches, without faults")
-        truth = Truth(self._world.observer.stored if self.final_checks else ())
+        for what, failures in self.failures_in_calm.items():
+            if len(failures) > _FAILURES_MAX and all(failures):
+                raise Violation(
+                    "liveness", f"{what} has failed all {len(failures)} times, without faults: {failures[-1]!r}"
+                )
+        self.check_seen()
+
+    def check_seen(self) -> None:
+        truth = Truth([*self._applied.by_position.values(), *self._world.observer.stored] if self.final_checks else ())
         for check in self.final_checks:
             check(truth)

@@ -83,14 +83,14 @@ class Route(trio.abc.HostnameResolver):
     def end_stall(self, stall: tuple[bool, str]) -> None:
         if stall in self.stalled:
             self.stalled.remove(stall)
-            self._release()
+            self.release()
 
     def heal(self) -> None:
         """The members notice the forgotten connections, as TCP's keepalive would. The program must do so itself."""
         self.stalled.clear()
         self.slow_us = self.lookup_us = 0
         self.loses_responses = False
-        self._release()
+        self.release()
         while self._forgotten:
             self._reset(self._forgotten.pop())
 
@@ -101,7 +101,8 @@ class Route(trio.abc.HostnameResolver):
     def _reset(self, end: SimulatedSocket) -> None:
         self._world.loop.after(self._delay_us(), end.arrive, Control.RESET)
 
-    def _release(self) -> None:
+    def release(self) -> None:
+        """Deliver the packets that nothing stops any more."""
         for end in [end for end in self._holding if not self._is_stalled(end)]:
             del self._holding[end]
             held, end.held = end.held, []
@@ -134,10 +135,13 @@ class Route(trio.abc.HostnameResolver):
         return between(self._random, self._world.weather.latency_us)
 
     def _is_stalled(self, end: SimulatedSocket) -> bool:
+        host = self._world.network.machines[end.address]
+        if end.is_client and host.is_off and not host.gone:
+            return True
         return any(by_client == end.is_client and to in ("", end.address) for by_client, to in self.stalled)
 
     def _arrive(self, end: SimulatedSocket, packet: Packet) -> None:
-        if end.held or (self.stalled and self._is_stalled(end)):
+        if end.held or self._is_stalled(end):
             end.held.append(packet)
             self._holding[end] = None
         else:
@@ -150,7 +154,7 @@ class Route(trio.abc.HostnameResolver):
         if packet is Control.DIAL:
             self._accept(end)
         elif other is None or not other.is_open:
-            if packet is not Control.CLOSE:
+            if packet not in (Control.CLOSE, Control.RESET):
                 self._reset(end)
         elif self.loses_responses and other.is_client and self._random.random() < _LOST:
             end.is_silenced = True

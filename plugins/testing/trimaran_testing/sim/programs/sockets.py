@@ -130,17 +130,17 @@ class SimulatedSocket(Descriptor):
         return data
 
     def shutdown(self, how: int) -> None:
-        self._end_output()
+        self._end_output(Control.CLOSE)
         self._is_at_end |= how == socket.SHUT_RDWR
         self.wake()
 
     def close(self) -> None:
-        self._end_output()
+        self._end_output(Control.RESET if self._received else Control.CLOSE)
         super().close()
 
-    def _end_output(self) -> None:
+    def _end_output(self, how: Control) -> None:
         if not self._is_shut and self.other is not None:
-            self.route.send(self, Control.CLOSE)
+            self.route.send(self, how)
         self._is_shut = True
 
 

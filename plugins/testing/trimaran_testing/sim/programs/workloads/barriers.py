@@ -47,7 +47,7 @@ async def use_double_barriers(program: Program) -> None:
             sessions.note(use, entered)
             if entered:
                 waiters = name + b"/waiters/"
-                program.expect(BLOCKS, f"it has entered {name!r}", waiters, since, lambda all: len(all) >= _COUNT)
+                program.expect(BLOCKS, f"it has entered {name!r}", waiters, since, lambda found: len(found) >= _COUNT)
                 await trio.sleep(program.random.random())
                 leave = partial(within, _TIMEOUT_S, barrier.leave)
                 sessions.note(use, left := await program.attempt("leave", leave, _TIMEOUT_S + 2 * RELEASE_S))

@@ -12,7 +12,7 @@ from typing import Any, Final, TypeVar
 
 import trio
 
-from trimaran.api.errors import ApiError, Repairing
+from trimaran.api.errors import ApiError, Repairing, StatusCode
 from trimaran_client.codec import JSON
 from trimaran_client.recipes.cache import Cache
 from trimaran_client.recipes.mirror import Copy
@@ -21,7 +21,7 @@ from trimaran_client.requests import Delete, Put
 from trimaran_client.values import WatchCompacted
 from trimaran_testing.sim.programs.plan import REMOTE
 from trimaran_testing.sim.programs.program import Program
-from trimaran_testing.sim.programs.truth import Contents, Truth, values_of
+from trimaran_testing.sim.programs.truth import Contents, Truth, is_slice, value_of, values_of
 from trimaran_testing.sim.programs.workloads.sessions import within
 from trimaran_testing.sim.violation import Violation
 
@@ -147,6 +147,10 @@ async def follow_watch(program: Program) -> None:
             if isinstance(error, WatchCompacted):
                 _expect_changes(program, first, seen, 0)
                 first, seen = error.compact_revision + 1, []
+            elif (
+                program.wanted.access == REMOTE and isinstance(error, ApiError) and error.code is StatusCode.UNAVAILABLE
+            ):
+                program.fail(EVERY_CHANGE, f"its watch was not resumed after {error!r}")
             await trio.sleep(0.2)
 
     await _until_inspected(program, keep_watching)
@@ -204,3 +208,13 @@ async def follow_with_mirror(program: Program) -> None:
 
     await _until_inspected(program, keep_copying)
     programs.final_checks.append(partial(check, programs.settled_revision, programs.revision))
+    programs.final_checks.append(partial(_check_copied_in_order, program, destination))
+
+
+def _check_copied_in_order(program: Program, destination: bytes, truth: Truth) -> None:
+    for key in KEYS:
+        written, copied = (
+            [value_of(each) for each in truth.changes(at)] for at in (key, destination + key[len(PREFIX) :])
+        )
+        if not is_slice(copied, written):
+            raise Violation(EVERY_CHANGE, f"{program} has copied {copied} of {key!r}, whose values were {written}")

@@ -63,4 +63,4 @@ async def work(holder: Holder, *, had_trouble: bool = False) -> None:
     write = partial(program.client.txn, compare=[holder.held], success=[Put("r/guarded", program.value())])
     outcome = await program.attempt("guarded write", write)
     if outcome and not outcome.value.succeeded and holder.passes_check:
-        program.fail(ONE_HOLDER, f"its key of {holder.name!r} is gone, although it still holds that")
+        program.fail(ONE_HOLDER, f"its key of {holder.name!r} is gone, although its check still passes")

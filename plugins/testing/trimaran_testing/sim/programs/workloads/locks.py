@@ -10,12 +10,12 @@ from typing import Any, Final
 
 import trio
 
-from trimaran.api.errors import ApiError
+from trimaran.api.errors import ApiError, ElectionNoLeader
 from trimaran.mvcc.revision import Revision
 from trimaran_client.recipes.rwmutex import RWMutex
 from trimaran_client.recipes.session import Session
 from trimaran_testing.sim.programs.program import Program
-from trimaran_testing.sim.programs.truth import Truth, value_of
+from trimaran_testing.sim.programs.truth import Truth, is_slice, value_of
 from trimaran_testing.sim.programs.workloads.holders import ALL, Holder, holding, work
 from trimaran_testing.sim.programs.workloads.sessions import RELEASE_S, Sessions, Use, leave
 from trimaran_testing.sim.violation import Violation
@@ -94,7 +94,7 @@ async def use_rw_locks(program: Program) -> None:
 
 async def _use(program: Program, kind: str, recipes: Sequence[Recipe]) -> None:
     random = program.random
-    # If it returns to a name after a write without a response, it takes over a key that this has left.
+    # If it returns to a name after a write without a response, it takes over any key that the write left behind.
     returns = not program.is_patient and random.random() < 0.5
     async with Sessions(program) as sessions:
         while await program.continues():
@@ -140,9 +140,10 @@ async def observe_with(
     """`follow` passes each value of an election's leaders to a function."""
     while await program.continues():
         name, seen = program.name("election"), list[bytes]()
-        await program.attempt("leader", program.client.election(name).leader)
+        await program.attempt("leader", program.client.election(name).leader, expected=(ElectionNoLeader,))
         with trio.move_on_after(4):
             await program.attempt("observe", partial(follow, name, seen.append), 4)
+        program.world.programs.calls[program.wanted.role, "ok"] += len(seen)
         hosts = [host for host in program.world.hosts if host.has_member]
         is_compacted = any(host.member.store.compact_revision > 0 for host in hosts)
         program.world.programs.final_checks.append(partial(_check_seen, program, name, seen, may_skip or is_compacted))
@@ -153,7 +154,7 @@ def _check_seen(program: Program, name: bytes, seen: list[bytes], may_skip: bool
     led = [value_of(record) for record, _ in groupby(_leaders(truth, name))]
     remaining = iter(led)
     is_in_order = all(value in remaining for value in seen)
-    if not is_in_order or not (may_skip or any(seen == led[at : at + len(seen)] for at in range(len(led) + 1))):
+    if not is_in_order or not (may_skip or is_slice(seen, led)):
         raise Violation(OBSERVED, f"{program} has observed {seen} in {name!r}, whose leaders had the values {led}")
 
 

@@ -33,5 +33,5 @@ async def operate(program: Program) -> None:
         "snapshot": partial(within, program.timeout_s, lambda: stream_snapshot(client, discard, SnapshotProgress())),
     }
     while await program.continues():
-        await program.attempt(*program.random.choice(list(calls.items())), expected=(SnapshotIncomplete,))
+        await program.attempt(*program.random.choice(list(calls.items())), expected=(SnapshotIncomplete, TimeoutError))
     await program.linger()

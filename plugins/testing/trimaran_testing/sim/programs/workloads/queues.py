@@ -71,7 +71,7 @@ async def _dequeue(program: Program, queue: Queue | PriorityQueue, values: _Valu
     )
     if taken:
         values.taken.append(taken.value)
-    if taken or isinstance(taken.error, QueueEmpty) or not taken.is_unsure:
+    if taken or isinstance(taken.error, QueueEmpty) or taken.unsure_at is None:
         values.unsure -= 1
 
 
@@ -94,7 +94,9 @@ class _Jobs:
 
 async def use_work_queue(program: Program) -> None:
     random, jobs = program.random, program.world.programs.shared(_Jobs)
-    queue = WorkQueue(program.client, _JOBS, ttl_s=3, retry_delay_s=0.5, attempts_max=_ATTEMPTS_MAX)
+    queue = WorkQueue(
+        program.client, _JOBS, ttl_s=3, retry_delay_s=0.5, retry_delay_max_s=1, attempts_max=_ATTEMPTS_MAX
+    )
     while await program.continues():
         drawn, value = random.random(), program.value()
         if drawn < 0.6:
@@ -106,11 +108,13 @@ async def use_work_queue(program: Program) -> None:
                 await program.attempt("requeue", partial(queue.requeue, letter.id))
         elif await program.attempt("enqueue job", partial(queue.enqueue, value)):
             jobs.enqueued.append(value)
+    while await program.repeat("count", queue.count):  # it never ends if a job is hidden
+        await _take(program, queue, jobs)
     await program.linger()
 
 
 async def _take(program: Program, queue: WorkQueue, jobs: _Jobs) -> None:
-    timeout_s = program.random.choice((0, 2))
+    timeout_s = 0.5 if program.world.draining else program.random.choice((0, 2))
     delivery = queue.take(timeout_s=timeout_s)
     taken = await program.attempt(
         "take", delivery.__aenter__, program.recipe_limit_s(timeout_s), expected=(QueueEmpty,)
@@ -123,7 +127,10 @@ async def _take(program: Program, queue: WorkQueue, jobs: _Jobs) -> None:
 
 async def _process(program: Program, job: Job, jobs: _Jobs) -> Exception | None:
     """Returns the error with which its block ends."""
-    holder, drawn = Holder(program, job.key, lambda: job.lost, job.held), program.random.random()
+    holder, drawn = (
+        Holder(program, job.key, lambda: job.lost, job.held),
+        1 if program.world.draining else program.random.random(),
+    )
     with holding(holder), suppress(ApiError), job.cancel_on_loss():  # it raises the loss
         await work(holder)
     if drawn < 0.3:

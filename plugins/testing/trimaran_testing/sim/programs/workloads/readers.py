@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
@@ -31,7 +30,7 @@ async def use_leasing(program: Program) -> None:
                 while program.random.random() < 0.97 and await program.continues():
                     await (_read if program.random.random() < 0.7 else _write)(program, view)
             finally:
-                await leave(program, "close leasing", view, math.inf)
+                await leave(program, "close leasing", view)
     await program.linger()
 
 

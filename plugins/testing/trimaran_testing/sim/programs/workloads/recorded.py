@@ -20,7 +20,7 @@ async def run_script(program: Program) -> None:
     scripted = world.programs.shared(_scripts).setdefault(wanted.number, SimulatedClient(world, wanted))
     result: rpc.Result = None
     while await program.continues():
-        step = scripted._script.send(result)
+        step = scripted.script.send(result)
         if isinstance(step, int):
             result = None
             await program.sleep(step / SECOND_US)

@@ -10,16 +10,13 @@ from trimaran.api import messages as pb
 from trimaran_client.client import Client
 from trimaran_client.recipes.session import Session
 from trimaran_client.requests import Key
-from trimaran_testing.sim.loop import SECOND_US
-from trimaran_testing.sim.programs.program import Program
+from trimaran_testing.sim.programs.program import RECOVERY_US, Program
 from trimaran_testing.sim.programs.workloads.holders import Holder, holding, work
 from trimaran_testing.sim.programs.workloads.locks import observe_with
 from trimaran_testing.sim.programs.workloads.sessions import LIMIT, Sessions
 
 _LOCK: Final = "/v3lockpb.Lock/"
 _ELECTION: Final = "/v3electionpb.Election/"
-#: After the last fault, the time until a member can delete the key of a call that has ended.
-_RECOVERY_US: Final = 6 * SECOND_US
 
 #: Acquires a name with a lease. Returns the key, and the call that releases it.
 Acquire = Callable[[Program, bytes, int], Awaitable[tuple[bytes, Callable[[], Awaitable[object]]]]]
@@ -80,7 +77,7 @@ async def _call(program: Program, sessions: Sessions, session: Session, name: by
     )
     if not acquired:
         # A member that is down or cut off cannot delete the key.
-        was_calm = calm_since_us == world.calm_since_us and (calm_since_us or began_us) + _RECOVERY_US < began_us
+        was_calm = calm_since_us == world.calm_since_us and (calm_since_us or began_us) + RECOVERY_US < began_us
         use.has_failed, use.excuse = True, use.excuse or ("cancelled-lock-call-leaves-key" if was_calm else LIMIT)
         return False
     key, release = acquired.value

@@ -13,7 +13,7 @@ import trio
 from trimaran_client.recipes.session import Session
 from trimaran_testing.sim.loop import SECOND_US
 from trimaran_testing.sim.programs.plan import NOTICED_US, name_of
-from trimaran_testing.sim.programs.program import Outcome, Program
+from trimaran_testing.sim.programs.program import RECOVERY_US, Outcome, Program
 from trimaran_testing.sim.programs.truth import Truth
 from trimaran_testing.sim.violation import Violation
 
@@ -23,16 +23,18 @@ NO_KEY_LEFT: Final = "no key left"
 KEPT: Final = "session kept"
 #: docs/client.md: releasing a lock or a lease gives up after this time.
 RELEASE_S: Final = 5.0
-#: After the last fault, the time until every client has found a member that serves.
-_RECOVERY_US: Final = 8 * SECOND_US
 
 
 @dataclass(slots=True)
 class Use:
-    """The calls of one lease for one name. `excuse` is the known fault, or the limit, that may leave a key."""
+    """The calls of one lease for one name.
+
+    `excuse` is the known fault, or the limit, that may leave a key. It covers only a key created after `excused_after`.
+    """
 
     has_failed: bool = False
     excuse: str = ""
+    excused_after: int = 0
 
 
 #: An excuse that always applies.
@@ -62,7 +64,7 @@ class Sessions:
         """None if it has none that is alive, and could not get one."""
         program = self._program
         if self._session is not None and self._session.lost and program.random.random() < 0.5:
-            await program.attempt("restart", partial(within, program.timeout_s, self._session.restart))
+            await program.attempt("restart", partial(within, 4, self._session.restart), 4)
         if self._session is not None and self._session.lost:
             await self.drop()
         if self._session is None:
@@ -81,7 +83,8 @@ class Sessions:
     def note(self, use: Use, outcome: Outcome[Any]) -> None:
         """The outcome of a recipe's call."""
         use.has_failed |= not outcome
-        if outcome.is_unsure or use.excuse:
+        use.excused_after = use.excused_after or outcome.unsure_at or 0
+        if use.excused_after:
             use.excuse = "late-request-leaves-key" if use.has_failed else "late-request-revives-lock"
 
     def _expect_no_keys(self) -> None:
@@ -93,12 +96,17 @@ class Sessions:
         def check(truth: Truth) -> None:
             for key, record in truth.at(b"r/", revision).items():
                 use = self._uses.get((lease, b"/".join(key.split(b"/")[:3]))) if record.lease == lease else None
-                if use is not None and (not use.excuse or (use.excuse != LIMIT and program.looks_for(use.excuse))):
+                if use is not None and not _is_excused(program, use, record.create_revision):
                     calls = "a call failed" if use.has_failed else "every call succeeded"
                     text = f"{program} has left {key!r} since revision {record.create_revision}; {calls}"
                     raise Violation(NO_KEY_LEFT, text)
 
         program.world.programs.final_checks.append(check)
+
+
+def _is_excused(program: Program, use: Use, create_revision: int) -> bool:
+    is_covered = bool(use.excuse) and create_revision > use.excused_after
+    return is_covered and (use.excuse == LIMIT or not program.looks_for(use.excuse))
 
 
 async def within(timeout_s: float, call: Callable[[], Awaitable[T]]) -> T:
@@ -145,7 +153,7 @@ def _check_loss(program: Program, session: Session) -> None:
     machine = world.programs.machines.get(name_of(program.wanted))
     if world.calm_since_us is None:
         return
-    since_us = world.calm_since_us + _RECOVERY_US
+    since_us = world.calm_since_us + RECOVERY_US
     if machine is not None and machine.silenced_us is not None:
         since_us = max(since_us, machine.silenced_us + NOTICED_US)
     # A member may need half a second to respond.
