@@ -20,7 +20,6 @@ import trio
 from trimaran.api.learner_policy import MANUAL
 from trimaran.hooks.loader import PluginError
 from trimaran.hooks.storage import StateStore
-from trimaran.hooks.transport import Transport, TransportOptions, TransportPlugin
 from trimaran.hooks.wrapper import WrapperPlugin
 from trimaran.member.member import Member
 from trimaran.order import ConfState, Consensus
@@ -34,7 +33,7 @@ from trimaran.state.membership import MemberInfo
 from trimaran.state.version import VERSIONS
 from trimaran_testing.sim.disk import Disk
 from trimaran_testing.sim.guard import DurableLog, Guard
-from trimaran_testing.sim.links import Control, SimulatedLink, SimulatedTransport, address_of, peer_url
+from trimaran_testing.sim.links import Control, SimulatedLink, SimulatedTransport, address_of
 from trimaran_testing.sim.node_plugins import EventLogger, GuardWrapper, VolumeWrapper, frontend_plugin, storage_plugin
 from trimaran_testing.sim.process import DriftingClock, Process
 from trimaran_testing.sim.programs.frontend import FAILURE_EVENTS
@@ -123,7 +122,7 @@ class Host:
 
     def _settings(self) -> dict[str, Any]:
         """The fields of its NodeConfig."""
-        world, urls = self.world, (peer_url(self.address),)
+        world = self.world
         weather, config = world.weather, world.weather.config
         guard = WrapperPlugin("guard", "injects faults", lambda _: GuardWrapper(self))
         volume = WrapperPlugin("volume", "limits the disk space", lambda _: VolumeWrapper(self))
@@ -133,11 +132,8 @@ class Host:
             "storage": storage_plugin(self),
             "frontend": frontend_plugin(self),
             "pages": (),
-            "transports": {"tcp": TransportPlugin("tcp", "the simulator's network", self._open_transport)},
             "order": world.plan.settings.order,
             "listen_client_urls": (f"http://{self.address}:2379",),
-            "listen_peer_urls": urls,
-            "initial_advertise_peer_urls": urls,
             "initial_cluster": self.initial_cluster,
             "initial_cluster_state": self.initial_cluster_state,
             "initial_cluster_token": world.token,
@@ -155,10 +151,6 @@ class Host:
         if world.backup is not None:
             settings = world.backup.added_to(settings, self)
         return {**settings, "wrappers": (guard, *world.features.wrappers, volume)}
-
-    def _open_transport(self, options: TransportOptions) -> Transport:
-        self.transport = SimulatedTransport(self, options)
-        return self.transport
 
     def worker(self, purpose: str, arrivals: Arrivals) -> Worker:
         return SimulatedJobs(self, purpose, arrivals)

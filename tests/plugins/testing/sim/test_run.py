@@ -67,7 +67,7 @@ def test_run_with_every_feature_replays_exactly_and_uses_no_thread(order, recipe
     first, second = (run(seed, settings, trace=traced) for traced in (True, False))
     assert first.violation is None
     assert first.digest == second.digest
-    for event in ("policy_loaded", "AuthEnable", "backup_expired"):
+    for event in ("policy_loaded", "AuthEnable", "guarded write" if recipes else "backup_expired"):
         assert any(event in line for line in first.trace), event
 
 

@@ -34,9 +34,9 @@ _HOLDING: Final[tuple[_Team, ...]] = (
     (("work queue",),) * 2,
 )
 _OTHERS: Final[tuple[_Team, ...]] = (
-    (("writer",), ("cache",), ("resolver", "live value")),
-    (("writer",), ("cache",), ("watch", "mirror")),
-    (("writer",), ("watch", "mirror"), ("ordered", "operator")),
+    (("writer",), ("cache",), ("resolver",), ("live value",)),
+    (("writer",), ("cache", "resolver"), ("watch",), ("ordered",)),
+    (("writer",), ("mirror",), ("ordered", "operator")),
     (("barrier",),) * 2,
     (("queue",),) * 2,
     (("counter",),) * 2,

@@ -71,16 +71,25 @@ async def _follow(
     programs = program.world.programs
     try:
         while await program.continues():
-            program.expect(CONSISTENT, f"it shows {(shown := look())}", prefix, 1, shows(shown))
+            if (shown := _shown(look)) is not None:
+                program.expect(CONSISTENT, f"it shows {shown}", prefix, 1, shows(shown))
             await use()
         await program.linger()
-        error = getattr(follower, "error", None)
-        is_excused = isinstance(error, Repairing) and not program.looks_for("embedded-cache-stays-stale")
-        if not is_excused or program.wanted.access == REMOTE:
-            text = f"it still shows {(shown := look())}, and its error is {error!r}"
-            program.expect(CONVERGES, text, prefix, programs.settled_revision, shows(shown))
+        shown, error = _shown(look), getattr(follower, "error", None)
+        has_ended = shown is None or isinstance(error, Repairing)
+        if not has_ended or program.wanted.access == REMOTE or program.looks_for("embedded-cache-stays-stale"):
+            text = f"it still shows {shown}, and its error is {Repairing() if shown is None else error!r}"
+            program.expect(CONVERGES, text, prefix, programs.settled_revision, lambda at: values_of(at) == shown)
     finally:
         await follower.__aexit__(None, None, None)
+
+
+def _shown(look: Callable[[], Mapping[bytes, bytes]]) -> Mapping[bytes, bytes] | None:
+    """None if a repair has ended the follower, and it raises that error."""
+    try:
+        return look()
+    except Repairing:
+        return None
 
 
 async def follow_cache(program: Program) -> None:
@@ -93,9 +102,10 @@ async def follow_cache(program: Program) -> None:
         key, since, revision = program.random.choice(KEYS), program.world.programs.revision, cache.revision
         program.expect(CONSISTENT, f"it shows {look()}", PREFIX, revision, shows(look()), revision)
         if program.random.random() < 0.5:
-            if await program.attempt("wait for revision", partial(within, 2, partial(cache.wait_revision, since)), 2):
+            wait = partial(within, 2, partial(cache.wait_revision, since))
+            if await program.attempt("wait for revision", wait, 2, expected=(Repairing,)):
                 program.expect(CONSISTENT, f"it has waited, and shows {look()}", PREFIX, since, shows(look()))
-        elif found := await program.attempt("get from cache", partial(cache.get, key)):
+        elif found := await program.attempt("get from cache", partial(cache.get, key), expected=(Repairing,)):
             value = {} if found.value is None else {key: found.value.value}
             program.expect(CONSISTENT, f"a linearizable get returns {value}", key, since, shows(value))
 
@@ -107,7 +117,7 @@ async def follow_resolver(program: Program) -> None:
     resolver = await _opened(program, manager.resolver)
 
     async def use() -> None:
-        await program.attempt("next endpoints", partial(within, 1, resolver.__anext__), 1)
+        await program.attempt("next endpoints", partial(within, 1, resolver.__anext__), 1, expected=(Repairing,))
 
     await _follow(program, resolver, PREFIX, lambda: _encoded(resolver.endpoints), use)
 
@@ -121,7 +131,7 @@ async def follow_live_value(program: Program) -> None:
     live = await _opened(program, partial(program.client.typed(JSON).live, key, default=missing))
 
     async def use() -> None:
-        await program.attempt("next value", partial(within, 1, live.__anext__), 1)
+        await program.attempt("next value", partial(within, 1, live.__anext__), 1, expected=(Repairing,))
 
     def look() -> dict[bytes, bytes]:
         return {} if live.value == missing else {key: Endpoint(live.value["Addr"]).encode()}
