@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from trimaran_testing.sim.world import World
 
 RESPONSES: Final = "expected response"
-#: Errors with these codes are about the request. Others may be the result of a fault.
-_DEFINITE: Final = (StatusCode.INVALID_ARGUMENT, StatusCode.FAILED_PRECONDITION, StatusCode.NOT_FOUND)
+#: A fault may explain an error with one of these codes.
+_FAULT_CODES: Final = (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED, StatusCode.RESOURCE_EXHAUSTED)
 #: No member, lease or revision has this number, and no client writes this key.
 _UNKNOWN, _ABSENT_KEY = 1 << 40, b"absent"
 
@@ -49,14 +49,23 @@ class Administration:
 
     def __init__(self, world: World, fault: Fault) -> None:
         self._world = world
+        self._fault = fault
+        self._begin()
+
+    def _begin(self) -> None:
+        world, fault = self._world, self._fault
         self._host = host = world.host_at(fault.members[0])
-        if host.in_service and not host.member.is_learner:
+        if host.in_service and host.member.has_leader and not host.member.is_learner:
             self._steps = PROCEDURES[fault.detail](host, Random(f"administration {world.plan.seed} {fault.number}"))
             self._next()
+        elif not world.draining:
+            world.loop.after(SECOND_US, self._begin)
 
     def _next(self) -> None:
         if step := next(self._steps, None):
             self._send(step, attempts=3)
+        else:
+            self._world.trace("has completed the procedure", self._host, self._fault.detail)
 
     def _send(self, step: _Step, attempts: int) -> None:
         path = step.rpc if step.rpc.startswith("/") else f"/etcdserverpb.{step.rpc}"
@@ -71,7 +80,9 @@ class Administration:
                 raise wrong(response)
 
         def ended(error: ApiError) -> None:
-            if (
+            if error.code in _FAULT_CODES or isinstance(error, errors.NotSupportedForLearner):
+                self._world.trace(f"gives up at {path}:", self._host, error)
+            elif (
                 error.code == StatusCode.OK
                 or expected is None
                 or (isinstance(expected, type) and isinstance(error, expected))
@@ -80,7 +91,7 @@ class Administration:
             elif isinstance(error, SIGNED_OUT):
                 if attempts > 1:
                     self._world.loop.after(SECOND_US // 4, self._send, step, attempts - 1)
-            elif error.code in _DEFINITE and not isinstance(error, errors.NotSupportedForLearner):
+            else:
                 raise wrong(error)
 
         if not self._world.draining:

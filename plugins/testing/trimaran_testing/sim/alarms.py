@@ -36,7 +36,7 @@ class _Save(NamedTuple):
 class AlarmCauses:
     def __init__(self, world: World) -> None:
         self._world = world
-        #: The alarms that may be active, as (type, member).
+        #: The alarms that have had a cause, as (type, member). A member that lags may still apply one after its disarming.
         self._caused: set[tuple[int, int]] = set()
         #: By member, its last two saves. Reading its state instead would run into the faults of its disk.
         self._saves: dict[Host, list[_Save]] = {}
@@ -78,6 +78,7 @@ class AlarmCauses:
         stored = max(_stored_bytes(host), *(save.stored_bytes for save in saves))
         refused = (world.weather.value_bytes or member.config.max_request_bytes) + _OVERHEAD_BYTES
         coming = refused + _unsaved_bytes(host, saves[0].applied)
+        # Damage or a repair may have changed the stored size behind the member's back.
         if stored + coming < member.config.quota_bytes and not world.damage.is_impaired(host):
             raise Violation(
                 CAUSED,
@@ -91,7 +92,7 @@ def _stored_bytes(host: Host) -> int:
 
 
 def _unsaved_bytes(host: Host, saved_index: int) -> int:
-    """Of its proposals, and of the entries that its state store lacks. A write may count as both."""
+    """The bytes of its proposals, and of the entries that its state store lacks. A write may count as both."""
     queues, log = host.member.queues(), host.member.consensus
     entries = [] if log is None else log.tail(max(saved_index, log.first_index - 1), log.last_index)
     count = queues["proposals"][0] + len(entries)

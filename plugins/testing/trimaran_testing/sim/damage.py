@@ -74,7 +74,7 @@ class Damage:
     def allows_removal(self, victim: Host) -> bool:
         """If so, it no longer counts as a voter: the request may take effect at any later time.
 
-        An operator may rely on the leader to refuse it, if that must know of all the damage.
+        An operator may rely on the leader to refuse it, if the leader must already know about all the damage.
         """
         missing = self._world.observer.missing()
         is_hidden = any(

@@ -95,7 +95,7 @@ class InvariantObserver:
             self.role(host, Role[values["role"].upper()])
         elif event in ("snapshot_begun", "snapshot_sent") and "peer" in values:
             self._snapshot_progress(host, values["peer"], delivered=event == "snapshot_sent")
-        elif event == "policy_plugin_failed" and "the member is not running" in values["error"]:
+        elif event == "policy_plugin_failed" and "not running" in values["error"] and host.member.stopped is not None:
             if self._world.plan.settings.looks_for(STOP_BLAMES_PLUGIN):
                 raise Violation("no unexpected failure", f"{host} logs {event}: {values}")
         elif (event == "task_failed" and "traceback" in values) or event in (

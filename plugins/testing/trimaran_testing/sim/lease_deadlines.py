@@ -32,19 +32,20 @@ class _Deadline(NamedTuple):
     """`renewal` changes with each renewal that reaches the leader, even a failed one. `at_s` is a time of the reign."""
 
     lease: Lease
-    renewal: tuple[int, float]
+    renewal: tuple[int, float, int]
     at_s: float
 
 
 class LeaseDeadlines:
-    """Of one reign."""
+    """Checks the leases during one leader's term."""
 
     def __init__(self, reign: Reign) -> None:
         self._reign = reign
         self._host, self._member = reign.leader, reign.leader.member
         self._deadlines: dict[int, _Deadline] = {}
         self._is_primary = False
-        self._steady_since_s = 0.0
+        #: Since when it has committed promptly, and since when every member has also responded.
+        self._steady_since_s = self._responsive_since_s = 0.0
         #: The oldest entry that it is known to wait for, and since when.
         self._awaited = (0, 0.0)
 
@@ -63,10 +64,12 @@ class LeaseDeadlines:
         now_s, before = self._reign.served_s, self._deadlines
         if not (self._commits_promptly() and self._has_quorum()):
             self._steady_since_s = now_s
+        if self._steady_since_s > self._responsive_since_s or not self._all_respond():
+            self._responsive_since_s = now_s
         self._deadlines = {}
         for lease in self._member.machine.lessor.all():
             deadline = before.get(lease.id)
-            if deadline is None or deadline.lease is not lease or deadline.renewal != _renewal(lease) or lease.holds:
+            if deadline is None or deadline.lease is not lease or deadline.renewal != _renewal(lease):
                 # A failed renewal does not shorten the time from the takeover.
                 earlier_s = deadline.at_s if deadline is not None and deadline.lease is lease else now_s
                 deadline = _Deadline(lease, _renewal(lease), max(earlier_s, now_s + lease.ttl))
@@ -74,8 +77,9 @@ class LeaseDeadlines:
             self._check(lease, deadline.at_s - now_s, now_s - self._steady_since_s)
 
     def _check(self, lease: Lease, left_s: float, steady_s: float) -> None:
-        late_s = _PROPOSED_S + _UNRESPONSIVE_ELECTIONS * self._member.config.election_s + _COMMIT_S
-        if min(-left_s, steady_s) > late_s:
+        prompt_s, responsive_s = _PROPOSED_S + _COMMIT_S, self._reign.served_s - self._responsive_since_s
+        late_s = prompt_s + _UNRESPONSIVE_ELECTIONS * self._member.config.election_s
+        if min(-left_s, steady_s) > late_s or (-left_s > prompt_s and responsive_s > late_s):
             raise Violation(EXPIRES, f"{self._host} still has lease {lease.id}, {-left_s:.1f} s after its end")
         # A failed renewal spares a lease without changing the time that is saved.
         is_saved = self._member.leader_requests.fenced and lease.spared_until <= lease.expiry
@@ -92,6 +96,13 @@ class LeaseDeadlines:
         if member.machine.applied_index >= self._awaited[0]:
             self._awaited = (status.last_index, now_s)
         return now_s - self._awaited[1] < _COMMIT_S and not status.transferee and not member.machine.alarms.corrupt
+
+    def _all_respond(self) -> bool:
+        """Over a shared log, the leader also waits for former members."""
+        world = self._host.world
+        others = [host for host in world.present if host is not self._host]
+        is_linked = all(host.id in self._member.linked_since and not _is_slow(host) for host in others)
+        return is_linked and not (world.is_shared or self._reign.absent)
 
     def _has_quorum(self) -> bool:
         world, leader = self._host.world, self._host
@@ -110,5 +121,5 @@ def _is_slow(host: Host) -> bool:
     return bool(host.hung or host.disk_slow or any(host.worker_slow.values()))
 
 
-def _renewal(lease: Lease) -> tuple[int, float]:
-    return lease.refreshed, lease.spared_until
+def _renewal(lease: Lease) -> tuple[int, float, int]:
+    return lease.refreshed, lease.spared_until, lease.holds

@@ -1,7 +1,7 @@
 """Adds to a plan what the invariants of leases, alarms and membership changes need, clean stops, rare requests, and
 links that prove an identity.
 
-Each draw has a generator of its own, so it does not change what the others draw.
+Each draw has a generator of its own, so a change to one leaves the others' random numbers as they are.
 """
 
 from __future__ import annotations

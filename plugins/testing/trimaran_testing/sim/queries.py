@@ -144,7 +144,7 @@ class Queries:
         return request
 
     def _transaction(self, host: Host) -> None:
-        """One that is nested goes through the log."""
+        """A nested transaction goes through the log."""
         request = self._any_transaction(host, self._random.choice((0, 2)))
 
         def responded(data: bytes) -> None:

@@ -26,7 +26,7 @@ _OVERLOOKED: Final = {
 
 
 class Reconfigurations:
-    """Of one reign."""
+    """Checks the membership changes during one leader's term."""
 
     def __init__(self, reign: Reign) -> None:
         self._reign = reign

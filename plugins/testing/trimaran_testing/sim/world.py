@@ -108,7 +108,7 @@ class World:
         self.stalls = Stalls(self)
         self.space = Space(self)
         self.tracing = trace is not None
-        self._trace = trace
+        self.lines = trace
         shrinks_in_steps = self.random.random() < 0.5
         self._make_disk = make_disk or (lambda _slot: SimulatedDisk(shrinks_in_steps=shrinks_in_steps))
         self.programs = Programs(self)
@@ -171,9 +171,9 @@ class World:
         return has_old_keys(self.features.key_file)
 
     def trace(self, what: str, host: Host | None, detail: object = "") -> None:
-        if self._trace is not None:
+        if self.lines is not None:
             who = f" {host}" if host is not None else ""
-            self._trace.append(f"{self.loop.now_us / SECOND_US:11.6f}{who} {what} {detail}".rstrip())
+            self.lines.append(f"{self.loop.now_us / SECOND_US:11.6f}{who} {what} {detail}".rstrip())
 
     # The run.
 

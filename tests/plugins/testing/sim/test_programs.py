@@ -143,7 +143,7 @@ BUGS = [
         lambda plan: (
             has(plan, "barrier") and plan.clients[0].think_us < 200_000 and plan.rounds[0].quiet_us < 10_000_000
         ),
-        "liveness: hold barrier has failed",
+        "liveness.*hold barrier has failed",
     ),
     (
         Mutation(

@@ -122,7 +122,7 @@ def test_replay_filter_round_trips() -> None:
     assert [fault.number for fault in plan.only(kept).faults] == [n for n in (0, 1, 2, 7) if n < len(plan.faults)]
 
 
-def test_unknown_known_fault_is_refused() -> None:
+def test_invalid_fault_name_is_refused() -> None:
     result = CliRunner().invoke(main, ["sim", "--known-fault", "nope"])
     assert result.exit_code == 1
     assert "unknown fault 'nope'" in result.output

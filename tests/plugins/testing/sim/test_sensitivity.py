@@ -15,10 +15,8 @@ from trimaran_testing.sim.run import run
 pytestmark = [pytest.mark.long, pytest.mark.source]
 
 SETTINGS = RunSettings(members=3, seconds=36, order="raft", recipes=False)
-SEEDS_MAX = 30
+SEEDS_MAX = 150
 KNOWN = load()
-#: Few runs show these bugs, and with the draws of plan_member.py, SEEDS_MAX runs are not enough.
-RARE = {"the old index reads the new store"}
 
 
 def has(plan, kind):
@@ -280,10 +278,8 @@ BACKUP_BUGS = [
 
 
 @pytest.mark.parametrize("bug", BUGS + BACKUP_BUGS, ids=lambda bug: bug[0].name)
-def test_bug_is_found(bug, monkeypatch):
+def test_bug_is_found(bug):
     mutation, can_show, invariant = bug
-    if mutation.name in RARE:
-        monkeypatch.setattr("trimaran_testing.sim.plan.with_member_faults", lambda plan: plan)
     settings = replace(SETTINGS, backup=bug in BACKUP_BUGS)
     seeds = islice((seed for seed in count() if can_show(make_plan(seed, settings))), SEEDS_MAX)
     with mutated(mutation):

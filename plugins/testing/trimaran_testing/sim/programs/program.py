@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, Generic, Self, TypeVar, cast
 
 import trio
 
-from trimaran.api.errors import ApiError
+from trimaran.api.errors import ApiError, NoSpace
 from trimaran_client.backend import Backend, View
 from trimaran_client.client import Client
 from trimaran_client.requests import Op, reads_only
@@ -36,6 +36,8 @@ _REPORT_S: Final = 0.25
 #: docs/client.md: a recipe raises at most a second after its timeout, but gives the cluster three seconds to respond.
 _FINISH_S, _RESPONSE_S_MIN = 1.0, 3.0
 _LOOKUP_S: Final = 0.5
+#: Up to this many calls of one name in a row may fail for good reasons.
+_FAILURES_MAX: Final = 10
 #: Locks and barriers get new names at this interval. So a key that is left behind stays, and blocks no later work.
 _NAME_US: Final = 8 * SECOND_US
 
@@ -151,37 +153,42 @@ class Program:
         world, programs = self.world, self.world.programs
         began, pauses, unsure = trio.current_time(), self.process.pauses, len(self._unsure)
         is_calm = world.calm_since_us is not None and world.loop.now_us > world.calm_since_us + RECOVERY_US
-        value, error = await self._call(
-            what, call, (ApiError, *expected, *(() if limit_s is None else (TimeoutError,)))
-        )
+        tolerated = (ApiError, *expected, *(() if limit_s is None else (TimeoutError,)))
+        is_ok, value, error = await self._call(what, call, tolerated)
         if not self.is_alive:
             await trio.sleep_forever()
-        result = "ok" if value else "cancelled" if error is None else type(error).__name__
+        result = "ok" if is_ok else "cancelled" if error is None else type(error).__name__
         programs.calls[what, result] += 1
-        if is_calm and (value or error):
-            has_failed = isinstance(error, ApiError) and not isinstance(error, expected)
-            programs.failures_in_calm[what].append(error if has_failed else None)
+        if is_ok:
+            programs.failures_in_calm[what] = 0
+        elif is_calm and isinstance(error, ApiError) and not isinstance(error, (NoSpace, *expected)):
+            self._count_failure(what, error)
         took_s, limit_s = trio.current_time() - began, self.timeout_s if limit_s is None else limit_s
         world.trace(f"{self}: {what} took {took_s:.3f} s:", None, error or result)
         if took_s > limit_s + _REPORT_S and self.process.pauses == pauses:
             self.fail(DEADLINE, f"{what} took {took_s:.2f} s ({result}), and its limit is {limit_s:g} s")
-        return Outcome(
-            bool(value), cast(T, value[0] if value else None), error, min(self._unsure[unsure:], default=None)
-        )
+        return Outcome(is_ok, cast(T, value), error, min(self._unsure[unsure:], default=None))
 
     async def _call(
         self, what: str, call: Callable[[], Awaitable[T]], tolerated: tuple[type[Exception], ...]
-    ) -> tuple[tuple[T, ...], Exception | None]:
-        """Returns its value, in a tuple, or its error; neither if it was cancelled."""
+    ) -> tuple[bool, T | None, Exception | None]:
+        """Returns whether it has returned, its value and its error."""
         self.call = what, self.world.loop.now_us
         try:
             with self._cancelling():
-                return (await call(),), None
+                return True, await call(), None
         except tolerated as error:
-            return (), error
+            return False, None, error
         finally:
             self.call = NO_CALL
-        return (), None
+        return False, None, None
+
+    def _count_failure(self, what: str, error: ApiError) -> None:
+        """A call that always fails would break no other invariant."""
+        failures = self.world.programs.failures_in_calm
+        failures[what] += 1
+        if failures[what] > _FAILURES_MAX:
+            self.fail("liveness", f"{what} has failed {failures[what]} times in a row, without faults: {error!r}")
 
     async def repeat(self, what: str, call: Callable[[], Awaitable[T]], limit_s: float | None = None) -> T:
         """Attempt it until it succeeds."""

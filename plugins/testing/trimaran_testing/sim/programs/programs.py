@@ -5,7 +5,7 @@ A remote program has a machine of its own. An embedded one runs in each life of 
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack
 from itertools import count
@@ -37,15 +37,13 @@ T = TypeVar("T")
 _INSPECTION_US: Final = 4_500_000
 #: By then, they must have seen everything that was applied this long before.
 _LAG_US: Final = 3 * SECOND_US
-#: Failures break no other invariant. So many calls of one name in a row may fail for good reasons.
-_FAILURES_MAX: Final = 10
 
 
 class Programs:
     """Attributes:
     calls: the number of calls, by their name and outcome.
     final_checks: they raise Violation if what a program has seen contradicts the store's history.
-    failures_in_calm: by name, the error of each call since the cluster has recovered from the last fault, or None.
+    failures_in_calm: by name, how many calls in a row have failed since the cluster recovered from the last fault.
     settled_revision: at the inspection, a revision that every cache must have reached.
     """
 
@@ -54,7 +52,7 @@ class Programs:
         self.faults = ProgramFaults(world, self.machines).by_kind()
         self.calls: Counter[tuple[str, str]] = Counter()
         self.final_checks: list[Callable[[Truth], None]] = []
-        self.failures_in_calm: dict[str, list[Exception | None]] = defaultdict(list)
+        self.failures_in_calm: Counter[str] = Counter()
         self.serial_numbers = count(1)
         self.settled_revision = 0
         self._world = world
@@ -180,11 +178,6 @@ class Programs:
         for program in self._running:
             if program.is_idle:
                 raise Violation("liveness", f"{program} cannot close its sessions and caches, without faults")
-        for what, failures in self.failures_in_calm.items():
-            if len(failures) > _FAILURES_MAX and all(failures):
-                raise Violation(
-                    "liveness", f"{what} has failed all {len(failures)} times, without faults: {failures[-1]!r}"
-                )
         self.check_seen()
 
     def check_seen(self) -> None:
