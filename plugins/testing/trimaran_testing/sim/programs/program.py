@@ -153,7 +153,9 @@ class Program:
         world, programs = self.world, self.world.programs
         began, pauses, unsure = trio.current_time(), self.process.pauses, len(self._unsure)
         is_calm = world.calm_since_us is not None and world.loop.now_us > world.calm_since_us + RECOVERY_US
-        tolerated = (ApiError, *expected, *(() if limit_s is None else (TimeoutError,)))
+        tolerated: tuple[type[Exception], ...] = (ApiError, *expected)
+        if limit_s is not None:
+            tolerated += (TimeoutError,)
         is_ok, value, error = await self._call(what, call, tolerated)
         if not self.is_alive:
             await trio.sleep_forever()
