@@ -47,7 +47,7 @@ class Result(NamedTuple):
 @click.option("--seeds", default=100, type=click.IntRange(1), help="Number of runs.")
 @click.option("--first-seed", default=0, type=click.IntRange(0), help="Seed of the first run.")
 @click.option(
-    "--seed", type=click.IntRange(0), default=None, help="Replay the run with this seed and print its events."
+    "--seed", type=click.IntRange(0), default=None, help="Run only this seed. If it fails, print its last events."
 )
 @click.option("--members", default=5, type=click.IntRange(1, 9), help="Number of members in the cluster.")
 @click.option("--seconds", default=SECONDS, type=click.IntRange(30), help="Length of a run, in simulated seconds.")
@@ -124,7 +124,7 @@ def sim(
     invariant, the shortest trace found, and the command to replay the run. The exit code is then 1.
     """
     try:
-        known = tuple(KNOWN_FAULTS) if "all" in known_faults else known_faults
+        known = tuple(each for name in known_faults for each in (KNOWN_FAULTS if name == "all" else (name,)))
         plugins = (storage, order, wrappers, plugin_options)
         settings = RunSettings(members, seconds, *plugins, auto_join, backup, recipes, known)
         if seed is not None:
@@ -284,9 +284,10 @@ def _show(report: RunReport, settings: RunSettings) -> None:
     click.echo(f"seed {report.plan.seed} violates an invariant: {report.violation}")
     for fault in report.plan.faults:
         click.echo(f"  {fault}")
-    shown = report.trace[-_TRACE_LINES:]
+    # The members' messages would hide the few calls of programs.
+    shown = [line for line in report.trace if not (report.plan.settings.recipes and " tells " in line)][-_TRACE_LINES:]
     if len(shown) < len(report.trace):
-        click.echo(f"  ... {len(report.trace) - len(shown)} earlier lines; --trace FILE writes all")
+        click.echo(f"  ... {len(report.trace) - len(shown)} more lines; --trace FILE writes all")
     for line in shown:
         click.echo(f"  {line}")
     storage = f" --storage {settings.storage}" if settings.storage else ""

@@ -27,7 +27,12 @@ if TYPE_CHECKING:
 
 RESPONSES: Final = "expected response"
 #: A fault may explain an error with one of these codes.
-_FAULT_CODES: Final = (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED, StatusCode.RESOURCE_EXHAUSTED)
+_FAULT_CODES: Final = (
+    StatusCode.UNAVAILABLE,
+    StatusCode.DEADLINE_EXCEEDED,
+    StatusCode.RESOURCE_EXHAUSTED,
+    StatusCode.DATA_LOSS,
+)
 #: No member, lease or revision has this number, and no client writes this key.
 _UNKNOWN, _ABSENT_KEY = 1 << 40, b"absent"
 

@@ -44,7 +44,7 @@ class LeaseDeadlines:
         self._host, self._member = reign.leader, reign.leader.member
         self._deadlines: dict[int, _Deadline] = {}
         self._is_primary = False
-        #: Since when it has committed promptly, and since when every member has also responded.
+        #: When the leader began to commit promptly, and when all members also began to respond.
         self._steady_since_s = self._responsive_since_s = 0.0
         #: The oldest entry that it is known to wait for, and since when.
         self._awaited = (0, 0.0)
@@ -98,7 +98,7 @@ class LeaseDeadlines:
         return now_s - self._awaited[1] < _COMMIT_S and not status.transferee and not member.machine.alarms.corrupt
 
     def _all_respond(self) -> bool:
-        """Over a shared log, the leader also waits for former members."""
+        """Always false over a shared log, where the leader also waits for former members."""
         world = self._host.world
         others = [host for host in world.present if host is not self._host]
         is_linked = all(host.id in self._member.linked_since and not _is_slow(host) for host in others)

@@ -30,6 +30,7 @@ from trimaran_testing.sim.checks import check_history
 from trimaran_testing.sim.links import peer_url
 from trimaran_testing.sim.loop import SECOND_US
 from trimaran_testing.sim.plan_types import Fault, Features, PlannedClient, RunPlan, RunSettings, Weather
+from trimaran_testing.sim.programs.plan import FAULT_VALUES
 from trimaran_testing.sim.programs.program import Program
 from trimaran_testing.sim.script_calls import RecordedCall, RpcCall, ScriptedCall
 from trimaran_testing.sim.script_program import ScriptedProgram
@@ -89,6 +90,8 @@ def scripted(
     `config` has fields of NodeConfig. `clients` make requests in the background: each is a role of clients.py, or a
     planned client. `seed` only varies delays, and the test should pass with any.
     """
+    if features.learners:
+        raise ValueError("a script has no plan that adds a learner: call add_member(learner=True)")
     settings = RunSettings(
         members, order=order, auto_join=auto_join, backup=False, recipes=False, known_faults=known_faults
     )
@@ -298,6 +301,11 @@ class ScriptedCluster:
 
     def fault(self, kind: str, *hosts: Host, seconds: float = _FOREVER_S, value: int = 0, detail: str = "") -> None:
         """Begin any fault of faults.py. It ends after `seconds`, or at `heal`."""
+        programs = self.world.programs
+        if kind in programs.faults and detail not in programs.machines:
+            raise ValueError(f"{kind!r} needs the name of a remote program as its detail: {list(programs.machines)}")
+        if not value and any(FAULT_VALUES.get(kind, ())):
+            raise ValueError(f"{kind!r} needs a value, such as {FAULT_VALUES[kind][0]}")
         now_us, slots = self.world.loop.now_us, tuple(map(self.hosts.index, hosts))
         self.world.faults.begin(Fault(next(self._faults), now_us, now_us + _us(seconds), kind, slots, value, detail))
 

@@ -87,6 +87,11 @@ def has_embedded_follower(plan):
     return any(client.role == "cache" and client.access in damaged for client in plan.clients)
 
 
+def has_embedded_session(plan):
+    is_slow = any(fault.kind in ("hung disk", "slow disks", "isolate", "outage") for fault in plan.faults)
+    return is_slow and any(client.role == "session" and client.access != REMOTE for client in plan.clients)
+
+
 #: By name: the plans that can show the fault, and its violation.
 FAULTS = {
     "failed-lock-call-deletes-key": (
@@ -113,6 +118,7 @@ FAULTS = {
     "embedded-cache-stays-stale": (has_embedded_follower, "cache: converges.*Repairing"),
     "dequeue-outlasts-timeout": (lambda plan: hits(plan, "stalled responses", "queue"), "deadline.*dequeue"),
     "lookup-outlasts-timeout": (lambda plan: hits(plan, "stalled responses", "lock"), "deadline.*acquire"),
+    "embedded-revoke-outlasts-its-limit": (has_embedded_session, "deadline.*close session"),
 }
 
 

@@ -103,6 +103,15 @@ def test_request_to_a_machine_without_power_waits_until_it_is_on_again():
         assert isinstance(cluster.run_until(program.results, within_s=0.1)[0], ConnectionLost)
 
 
+def test_fault_that_would_do_nothing_is_refused():
+    with scripted(1) as cluster:
+        program = cluster.start_program(read)
+        with pytest.raises(ValueError, match="needs the name of a remote program"):
+            cluster.fault("broken streams")
+        with pytest.raises(ValueError, match="needs a value"):
+            cluster.fault("lost responses", detail=program.name)
+
+
 def test_script_checks_what_its_programs_expect():
     async def main(program):
         program.expect("expectation", "it has seen a key", b"k", 1, bool)

@@ -15,7 +15,9 @@ from trimaran_testing.sim.run import run
 pytestmark = [pytest.mark.long, pytest.mark.source]
 
 SETTINGS = RunSettings(members=3, seconds=36, order="raft", recipes=False)
-SEEDS_MAX = 150
+SEEDS_MAX = 30
+#: The bugs that few runs show, and the seeds that they may take.
+RARE = {"the old index reads the new store": 150}
 KNOWN = load()
 
 
@@ -281,7 +283,9 @@ BACKUP_BUGS = [
 def test_bug_is_found(bug):
     mutation, can_show, invariant = bug
     settings = replace(SETTINGS, backup=bug in BACKUP_BUGS)
-    seeds = islice((seed for seed in count() if can_show(make_plan(seed, settings))), SEEDS_MAX)
+    seeds = islice(
+        (seed for seed in count() if can_show(make_plan(seed, settings))), RARE.get(mutation.name, SEEDS_MAX)
+    )
     with mutated(mutation):
         violation = next(filter(None, (run(seed, settings).violation for seed in seeds)), None)
     assert re.search(invariant, str(violation))

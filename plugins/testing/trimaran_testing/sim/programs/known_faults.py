@@ -15,4 +15,5 @@ FOUND_BY_PROGRAMS: Final[Mapping[str, str]] = {
     "embedded-cache-stays-stale": "a repair ends an embedded client's caches, resolvers and live values for good",
     "dequeue-outlasts-timeout": "dequeue waits for a response up to 10 s beyond its timeout",
     "lookup-outlasts-timeout": "a wait that has used up its time takes another 0.5 s to look up the holder",
+    "embedded-revoke-outlasts-its-limit": "an embedded client does not give up revoking a lease after 5 s",
 }

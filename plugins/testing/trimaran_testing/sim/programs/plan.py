@@ -101,7 +101,7 @@ def _access(plan: RunPlan, role: str, random: Random) -> str:
 def _faults(plan: RunPlan, random: Random) -> Iterator[Fault]:
     names = [name_of(client) for client in plan.clients if client.access == REMOTE]
     share = 0.1 if are_patient(plan) else 0.5
-    kinds = [kind for kind in _KINDS if random.random() < share]
+    kinds = [kind for kind in FAULT_VALUES if random.random() < share]
     for each in plan.rounds if names and kinds else ():
         for _ in range(random.randint(2, 8)):
             yield from _fault(plan, each, random.choice(kinds), random.choice(names), random)
@@ -124,7 +124,7 @@ def _follower_pause(storm: Round, name: str, random: Random) -> Fault:
 
 
 #: The values of each kind of fault.
-_KINDS: Final = {
+FAULT_VALUES: Final = {
     "stalled requests": (0,),
     "stalled responses": (0,),
     "slow responses": (200_000, 900_000, 2_500_000),
@@ -143,4 +143,4 @@ def _fault(plan: RunPlan, storm: Round, kind: str, name: str, random: Random) ->
     until_us = min(storm.quiet_us - 1, at_us + random.randrange(50_000, 9 * SECOND_US))
     members = (random.randrange(plan.settings.members),) if "stalled" in kind and random.random() < 0.6 else ()
     if kind != "silent streams" or at_us + NOTICED_US < plan.settings.seconds * SECOND_US - LAST_QUIET_US:
-        yield Fault(0, at_us, until_us, kind, members, random.choice(_KINDS[kind]), name)
+        yield Fault(0, at_us, until_us, kind, members, random.choice(FAULT_VALUES[kind]), name)

@@ -36,7 +36,7 @@ _REPORT_S: Final = 0.25
 #: docs/client.md: a recipe raises at most a second after its timeout, but gives the cluster three seconds to respond.
 _FINISH_S, _RESPONSE_S_MIN = 1.0, 3.0
 _LOOKUP_S: Final = 0.5
-#: Up to this many calls of one name in a row may fail for good reasons.
+#: The number of consecutive failures of one call that is tolerated without faults.
 _FAILURES_MAX: Final = 10
 #: Locks and barriers get new names at this interval. So a key that is left behind stays, and blocks no later work.
 _NAME_US: Final = 8 * SECOND_US
@@ -174,7 +174,7 @@ class Program:
     async def _call(
         self, what: str, call: Callable[[], Awaitable[T]], tolerated: tuple[type[Exception], ...]
     ) -> tuple[bool, T | None, Exception | None]:
-        """Returns whether it has returned, its value and its error."""
+        """Returns (succeeded, value, error). A cancelled call has neither a value nor an error."""
         self.call = what, self.world.loop.now_us
         try:
             with self._cancelling():

@@ -85,7 +85,7 @@ async def _follow(
 
 
 def _shown(look: Callable[[], Mapping[bytes, bytes]]) -> Mapping[bytes, bytes] | None:
-    """None if a repair has ended the follower, and it raises that error."""
+    """What the follower shows, or None if it raises Repairing because a repair has ended it."""
     try:
         return look()
     except Repairing:

@@ -12,7 +12,7 @@ import trio
 
 from trimaran_client.recipes.session import Session
 from trimaran_testing.sim.loop import SECOND_US
-from trimaran_testing.sim.programs.plan import NOTICED_US, name_of
+from trimaran_testing.sim.programs.plan import NOTICED_US, REMOTE, name_of
 from trimaran_testing.sim.programs.program import RECOVERY_US, Outcome, Program
 from trimaran_testing.sim.programs.truth import Truth
 from trimaran_testing.sim.violation import Violation
@@ -120,6 +120,8 @@ async def leave(
     program: Program, what: str, block: AbstractAsyncContextManager[Any], limit_s: float = RELEASE_S
 ) -> Outcome[Any]:
     """End a block normally."""
+    if program.wanted.access != REMOTE and not program.looks_for("embedded-revoke-outlasts-its-limit"):
+        limit_s = max(limit_s, program.timeout_s)
     return await program.attempt(what, partial(block.__aexit__, None, None, None), limit_s)
 
 
