@@ -342,7 +342,10 @@ class ServerLink:
     async def _write(self, size: int) -> None:
         """Runs while the socket is full. `size` bytes of output count as sent when the next write succeeds."""
         while self._unsent is not None:
-            await anyio.wait_writable(self._socket)
+            try:
+                await anyio.wait_writable(self._socket)
+            except anyio.ClosedResourceError:
+                continue  # `wake` interrupts every task that waits for the socket
             unsent = self._unsent
             if unsent is None:
                 return

@@ -57,6 +57,22 @@ def test_client_notices_a_silent_connection_by_its_pings():
         assert cluster.run_program(read) is None
 
 
+def test_connection_survives_a_call_that_times_out_while_the_socket_is_full():
+    async def main(program):
+        route = program.world.programs.machines[started.name].route
+        route.buffer_bytes, stall = 500, (True, "")
+        await program.client.get("k")
+        route.stalled.append(stall)
+        with pytest.raises(errors.DeadlineExceeded):
+            await program.client.using(timeout_s=1).put("k", bytes(1_000))
+        program.world.loop.after(0, route.end_stall, stall)
+        return await program.client.put("other", b"v")
+
+    with scripted(1) as cluster:
+        started = cluster.start_program(main)
+        cluster.run_until(started.results)
+
+
 def test_write_is_applied_although_its_member_crashes_before_the_response_arrives():
     with scripted(1) as cluster:
         program = cluster.start_program(put_after_a_second)
