@@ -202,6 +202,16 @@ BUGS = [
     ),
     (
         Mutation(
+            "leases expire a little late",
+            "trimaran.state.leases:Lessor.has_expired",
+            "self._next_expired(self.now)",
+            "self._next_expired(self.now - 1.5)",
+        ),
+        lambda plan: has(plan, "abandoned lease"),
+        "lease: expires in time.* 1\\.. s after its end",
+    ),
+    (
+        Mutation(
             "the size of the store is counted in bits",
             "trimaran.member.member:Member.measured",
             "self.used_bytes = in_use",
