@@ -284,7 +284,7 @@ def _show(report: RunReport, settings: RunSettings) -> None:
     click.echo(f"seed {report.plan.seed} violates an invariant: {report.violation}")
     for fault in report.plan.faults:
         click.echo(f"  {fault}")
-    # The members' messages would hide the few calls of programs.
+    # The members' messages would drown out the programs' few calls.
     shown = [line for line in report.trace if not (report.plan.settings.recipes and " tells " in line)][-_TRACE_LINES:]
     if len(shown) < len(report.trace):
         click.echo(f"  ... {len(report.trace) - len(shown)} more lines; --trace FILE writes all")

@@ -36,7 +36,7 @@ class _Save(NamedTuple):
 class AlarmCauses:
     def __init__(self, world: World) -> None:
         self._world = world
-        #: The alarms that have had a cause, as (type, member). A member that lags may still apply one after it was disarmed.
+        #: The alarms that have had a cause, as (type, member). A member that lags may still apply a disarmed alarm.
         self._caused: set[tuple[int, int]] = set()
         #: By member, its last two saves. Reading its state instead would run into the faults of its disk.
         self._saves: dict[Host, list[_Save]] = {}

@@ -91,7 +91,7 @@ def scripted(
     planned client. `seed` only varies delays, and the test should pass with any.
     """
     if features.learners:
-        raise ValueError("a script has no plan that adds a learner: call add_member(learner=True)")
+        raise ValueError("scripts do not support Features.learners: call add_member(learner=True) instead")
     settings = RunSettings(
         members, order=order, auto_join=auto_join, backup=False, recipes=False, known_faults=known_faults
     )

@@ -5,6 +5,7 @@ from dataclasses import replace
 from itertools import count, islice
 
 import pytest
+import trio
 
 from tests.system.mutations.inject import Mutation, mutated
 from trimaran_testing.sim.plan import make_plan
@@ -12,10 +13,14 @@ from trimaran_testing.sim.plan_types import Kept, RunSettings
 from trimaran_testing.sim.programs.known_faults import FOUND_BY_PROGRAMS
 from trimaran_testing.sim.programs.plan import RECORDED_ROLES, REMOTE, are_patient
 from trimaran_testing.sim.programs.workloads import WORKLOADS
+from trimaran_testing.sim.programs.workloads.sessions import leave
 from trimaran_testing.sim.run import run
+from trimaran_testing.sim.script import scripted
+from trimaran_testing.sim.violation import Violation
 from trimaran_testing.sim.world import World
 
 SETTINGS = RunSettings(members=3, seconds=36, order="raft", backup=False, recipes=True)
+SLOW_REVOKE = "embedded-revoke-outlasts-its-limit"
 SERVICES = ("lock service", "election service")
 
 
@@ -87,11 +92,6 @@ def has_embedded_follower(plan):
     return any(client.role == "cache" and client.access in damaged for client in plan.clients)
 
 
-def has_embedded_session(plan):
-    is_slow = any(fault.kind in ("hung disk", "slow disks", "isolate", "outage") for fault in plan.faults)
-    return is_slow and any(client.role == "session" and client.access != REMOTE for client in plan.clients)
-
-
 #: By name: the plans that can show the fault, and its violation.
 FAULTS = {
     "failed-lock-call-deletes-key": (
@@ -118,12 +118,32 @@ FAULTS = {
     "embedded-cache-stays-stale": (has_embedded_follower, "cache: converges.*Repairing"),
     "dequeue-outlasts-timeout": (lambda plan: hits(plan, "stalled responses", "queue"), "deadline.*dequeue"),
     "lookup-outlasts-timeout": (lambda plan: hits(plan, "stalled responses", "lock"), "deadline.*acquire"),
-    "embedded-revoke-outlasts-its-limit": (has_embedded_session, "deadline.*close session"),
 }
 
 
 def test_every_known_fault_of_the_programs_is_tested():
-    assert set(FAULTS) == set(FOUND_BY_PROGRAMS)
+    assert {*FAULTS, SLOW_REVOKE} == set(FOUND_BY_PROGRAMS)
+
+
+def test_embedded_client_waits_too_long_for_a_revocation():
+    """Too few seeds show this, so it is scripted."""
+
+    async def main(program):
+        program.timeout_s = 8
+        session = await program.client.session().__aenter__()
+        await trio.sleep(1)
+        return await leave(program, "close session", session)
+
+    def close_while_the_disk_hangs(*known):
+        with scripted(1, known_faults=known) as cluster:
+            program = cluster.start_program(main, embedded_in=cluster.hosts[0])
+            cluster.run(0.5)
+            cluster.hang_disk(cluster.hosts[0], seconds=6.5)
+            cluster.run_until(program.results)
+
+    close_while_the_disk_hangs()
+    with pytest.raises(Violation, match="close session took 6"):
+        close_while_the_disk_hangs(SLOW_REVOKE)
 
 
 @pytest.mark.long

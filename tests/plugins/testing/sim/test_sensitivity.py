@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.long, pytest.mark.source]
 
 SETTINGS = RunSettings(members=3, seconds=36, order="raft", recipes=False)
 SEEDS_MAX = 30
-#: The bugs that few runs show, and the seeds that they may take.
+#: Bugs that few runs reveal, and the maximum number of seeds to try for each.
 RARE = {"the old index reads the new store": 150}
 KNOWN = load()
 

@@ -36,7 +36,7 @@ _REPORT_S: Final = 0.25
 #: docs/client.md: a recipe raises at most a second after its timeout, but gives the cluster three seconds to respond.
 _FINISH_S, _RESPONSE_S_MIN = 1.0, 3.0
 _LOOKUP_S: Final = 0.5
-#: The number of consecutive failures of one call that is tolerated without faults.
+#: How many times in a row a call may fail while there are no faults.
 _FAILURES_MAX: Final = 10
 #: Locks and barriers get new names at this interval. So a key that is left behind stays, and blocks no later work.
 _NAME_US: Final = 8 * SECOND_US
