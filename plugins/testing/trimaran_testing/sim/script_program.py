@@ -31,6 +31,7 @@ class ScriptedProgram(Generic[T]):
 
         async def workload(program: Program) -> None:
             program.client = program.opened  # with the default timeout
+            program.cancelled_share = 0
             self._results.append(await main(program))
 
         world.programs.start(wanted, workload)

@@ -91,7 +91,7 @@ class Program:
         self.call: tuple[str, int] = NO_CALL
         self.before_work: list[Callable[[], None]] = []
         self._is_dead = is_dead
-        self._cancelled_share = random.choice((0, 0.02) if self.is_patient else (0.05, 0.25))
+        self.cancelled_share = random.choice((0, 0.02) if self.is_patient else (0.05, 0.25))
         self.closing = trio.Event()
 
     def __str__(self) -> str:
@@ -202,7 +202,7 @@ class Program:
     @contextmanager
     def _cancelling(self) -> Iterator[None]:
         """Some blocks are cancelled at one of their awaits, or after some time."""
-        is_drawn = self.random.random() < self._cancelled_share
+        is_drawn = self.random.random() < self.cancelled_share
         with trio.CancelScope() as scope:
             if is_drawn and self.random.random() < 0.3:
                 scope.relative_deadline = self.random.choice((0.002, 0.05, 2.0)) * self.random.random()
