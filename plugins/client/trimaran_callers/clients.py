@@ -3,28 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import Final
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
 
 from trimaran.member.pipeline.pipeline import Pipeline
 from trimaran.runtime.interface import Node
 from trimaran_callers.calls import Caller, CallerCalls
 from trimaran_client.client import Client
-from trimaran_client.detached import finishing_clean_ups
+from trimaran_client.detached import finish_detached
 from trimaran_client.embedded.backend import EmbeddedBackend
-
-#: How long a client stays open to undo its cancelled calls.
-_CLEAN_UP_S: Final = 5.0
 
 
 @asynccontextmanager
 async def open_client(node: Node, pipeline: Pipeline, caller: Caller) -> AsyncIterator[Client]:
     calls = CallerCalls(node, pipeline, caller)
-    try:
-        async with finishing_clean_ups(_CLEAN_UP_S):
-            yield Client(EmbeddedBackend(calls.calls))
-    finally:
-        calls.close()
+    backend = EmbeddedBackend(calls.calls)
+    with closing(calls):
+        try:
+            yield Client(backend)
+        finally:
+            await finish_detached(backend)
 
 
 def frontend_client(

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Coroutine
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Any, Final, Protocol, Self, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Protocol, Self, TypeAlias, TypeVar, cast
 
 from trimaran.api import errors
 from trimaran.api import messages as pb
@@ -27,6 +27,9 @@ from trimaran_client.values import (
     TxnResult,
     WatchBatch,
 )
+
+if TYPE_CHECKING:
+    from trimaran_client.detached import DetachedCalls
 
 T = TypeVar("T")
 
@@ -91,10 +94,15 @@ class LeaseHold(Protocol):
         """Whether the lease is known to be gone, or was not renewed within its TTL. Reads the clock."""
         ...
 
+    @property
+    def ends_at(self) -> float:
+        """When it is lost without another renewal, by `lease_expiry.now`."""
+        ...
+
     async def wait_lost(self) -> None: ...
 
     async def stop(self, *, revoke: bool) -> None:
-        """Stop renewing the lease. With `revoke`, it is revoked even if this call is cancelled."""
+        """Stop renewing the lease. With `revoke`, also revoke it, unless it is lost. Can be repeated."""
         ...
 
 
@@ -146,6 +154,11 @@ class Backend(Protocol):
     @property
     def call_timeout_s(self) -> float | None:
         """The `timeout_s` of its options, for calls that make several requests."""
+        return None
+
+    @property
+    def detached_calls(self) -> DetachedCalls | None:
+        """The interrupted calls that closing waits for; None if it waits for none."""
         return None
 
     async def staged(self, call: Coroutine[Any, Any, T], stages: list[Stage]) -> T:
@@ -240,6 +253,10 @@ class View(Backend):
     @property
     def call_timeout_s(self) -> float | None:
         return self.inner.call_timeout_s
+
+    @property
+    def detached_calls(self) -> DetachedCalls | None:
+        return self.inner.detached_calls
 
     def using(self, options: CallOptions) -> Backend:
         return self.over(self.inner.using(options))

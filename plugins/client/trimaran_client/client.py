@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import replace
 from datetime import datetime
+from functools import partial
+from math import inf
 from typing import TypeVar, overload
 
 from google.protobuf.message import Message
@@ -21,6 +23,7 @@ from trimaran_client.backend import Backend, CallOptions
 from trimaran_client.cluster import Cluster
 from trimaran_client.codec import Codec
 from trimaran_client.counting import Counters
+from trimaran_client.detached import clean_up
 from trimaran_client.expiring import ExpiringPuts
 from trimaran_client.leasing import HeldLease
 from trimaran_client.maintenance import Maintenance
@@ -40,6 +43,7 @@ from trimaran_client.requests import (
     SortBy,
     Txn,
     WatchFrom,
+    checked_lease,
     encode_key,
     prefix_bounds,
     range_bounds,
@@ -356,7 +360,9 @@ class Client:
         return await self.backend.lease_grant(ttl_s, lease_id)
 
     async def lease_revoke(self, lease_id: int) -> None:
-        await self.backend.lease_revoke(lease_id)
+        """End the lease, which deletes its keys. The request is sent even if the call is cancelled."""
+        revoke = partial(self.backend.lease_revoke, checked_lease(lease_id))
+        await clean_up(self.backend, f"revoking lease {lease_id:x}", revoke, timeout_s=inf)
 
     async def lease_renew(self, lease_id: int) -> int:
         """Renew the lease once; returns its remaining seconds. Raises LeaseNotFound."""
@@ -378,7 +384,10 @@ class Client:
         return Session(self, ttl_s=ttl_s, lease_id=lease_id)
 
     def lock(self, name: KeyLike, *, ttl_s: int = TTL_S, timeout_s: float | None = None) -> OwnSessionMutex:
-        """A lock with its own session: `async with client.lock("jobs") as lock:`. TimeoutError after `timeout_s`."""
+        """A lock with its own session: `async with client.lock("jobs") as lock:`.
+
+        Raises TimeoutError after `timeout_s`; with 0, it tries once.
+        """
         return OwnSessionMutex(self, name, ttl_s=ttl_s, timeout_s=timeout_s)
 
     def semaphore(self, name: KeyLike, limit: int, *, ttl_s: int = TTL_S, timeout_s: float | None = None) -> Permit:

@@ -1,83 +1,287 @@
-"""A call that creates something on the server, and must clean up even if its caller is cancelled.
+"""What happens to an interrupted call: its caller returns on time, and its effect is undone or handed over.
 
-It runs in a task of its own, so the cancellation is not delayed. The task ends at the latest when the client closes.
+A request that must not be forgotten runs in a task of the client, for which the caller only waits. There are two kinds:
+
+    detached    creates or takes something. If its caller has left, it sends nothing more, but waits for the response to
+                what it has sent, and passes the result to its `undo`.
+    clean_up    releases something. It is sent even if its caller is already cancelled, and continues without it.
+
+Threads and the asyncio programs of an embedded node reach this code through portal.py, which turns any interruption of
+their waits into a cancellation.
+
+Invariants: a caller stays until its deadline at most, and no longer than GRACE_S after it is cancelled. Closing a client
+waits for these tasks for CLEAN_UP_S, and then cancels them.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
-from concurrent.futures import Future
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar, copy_context
 from math import inf
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 import anyio
+import anyio.lowlevel
 
-from trimaran.api.errors import ApiError
-from trimaran_client.closed import ClientClosed
+from trimaran.api.errors import ApiError, Canceled
+from trimaran_client.backend import Backend
+from trimaran_client.closed import ClientClosed, running_loop
+from trimaran_client.log_relay import log
 from trimaran_client.tasks import spawn
-from trimaran_client.timeouts import CALL_DEADLINE
+from trimaran_client.timeouts import CLEAN_UP_S, GRACE_S, TIMEOUT_S, TIMER_SLACK_S, CallTimeout, ending_at, limit_s
 
 T = TypeVar("T")
 
 _LOG: Final = logging.getLogger("trimaran.client")
-#: The ends of the clean-ups that are running for the enclosing `finishing_clean_ups` block.
-_CLEAN_UPS: Final[ContextVar[set[anyio.Event] | None]] = ContextVar("CLEAN_UPS", default=None)
 
 
-async def detached(call: Callable[[], Awaitable[T]], undo: Callable[[T], Awaitable[None]] | None = None) -> T:
-    """Start `call`, even if already cancelled, and wait for it. `undo` gets a result that the caller has missed."""
-    outcome: Future[T] = Future()
-    ended = anyio.Event()
+class Abandoned(Canceled):
+    text = "the request was not sent, because its caller has left"
+    retry_safe = True
 
-    async def run() -> None:
-        try:
-            outcome.set_result(await call())
-        except Exception as error:
-            outcome.set_exception(error)
 
-    async def clean_up() -> None:
-        CALL_DEADLINE.set(inf)
-        await ended.wait()
-        try:
-            if outcome.done() and undo is not None:
-                await undo(outcome.result())
-        except Exception as error:
-            level = logging.DEBUG if isinstance(error, ApiError) else logging.ERROR
-            _LOG.log(level, "a cancelled call could not be undone: %r", error)
+class Detachment:
+    """What the requests of a detached task know about it."""
 
-    spawn(run, ended.set, copy_context())
+    is_abandoned = False
+
+    def check(self) -> None:
+        """Call this before a request is sent."""
+        if self.is_abandoned:
+            raise Abandoned
+
+    @staticmethod
+    def patience_s(timeout_s: float) -> float:
+        """How long to wait for a response. It is still needed after the caller's timeout."""
+        return max(timeout_s, TIMEOUT_S)
+
+
+#: None in an ordinary task.
+DETACHMENT: Final[ContextVar[Detachment | None]] = ContextVar("DETACHMENT", default=None)
+
+
+def check_not_abandoned() -> None:
+    """Raises Abandoned if this task's caller has left."""
+    if detachment := DETACHMENT.get():
+        detachment.check()
+
+
+@contextmanager
+def cleaning_up() -> Iterator[None]:
+    """In a detached task: the requests of this block are sent even if the caller has left, or its deadline has passed."""
+    token = DETACHMENT.set(Detachment())
     try:
-        await ended.wait()
-    except anyio.get_cancelled_exc_class():
-        _start_clean_up(clean_up)
-        raise
-    if not outcome.done():  # the loop is ending
-        raise ClientClosed
-    return outcome.result()
-
-
-def _start_clean_up(clean_up: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    running, ended = _CLEAN_UPS.get(), anyio.Event()
-    if running is not None:
-        running -= {each for each in running if each.is_set()}
-        running.add(ended)
-    spawn(clean_up, ended.set, copy_context())
-
-
-@asynccontextmanager
-async def finishing_clean_ups(timeout_s: float) -> AsyncIterator[None]:
-    """At the end of the block, wait until its cancelled calls have been undone. For a client that is about to close."""
-    running: set[anyio.Event] = set()
-    outer = _CLEAN_UPS.get()
-    _CLEAN_UPS.set(running)
-    try:
-        yield
+        with ending_at(inf):
+            yield
     finally:
-        _CLEAN_UPS.set(outer)
-        if running:
-            with anyio.move_on_after(timeout_s, shield=True):
-                while running:
-                    await running.pop().wait()
+        DETACHMENT.reset(token)
+
+
+class DetachedCalls:
+    """The detached tasks of one client. An embedded node's can be in several event loops."""
+
+    def __init__(self) -> None:
+        #: Each with its loop.
+        self.running: dict[_Task[Any], object] = {}
+        #: Those that a caller has waited for in vain. While there is one, no interrupted caller waits.
+        self.overdue: set[_Task[Any]] = set()
+
+    async def finish(self, *, wait: bool) -> None:
+        """End the tasks of this loop."""
+        if not self._own():
+            return
+        try:
+            with anyio.move_on_after(CLEAN_UP_S if wait else 0, shield=True):
+                await self._until_ended()
+        finally:
+            if unfinished := self._own():
+                log(_LOG, logging.WARNING, "the client closes with %d unfinished clean-ups", len(unfinished))
+            for task in unfinished:
+                task.scope.cancel()
+        with anyio.CancelScope(shield=True):
+            await self._until_ended()
+
+    def _own(self) -> list[_Task[Any]]:
+        own = running_loop()
+        return [task for task, loop in self.running.copy().items() if loop == own]
+
+    async def _until_ended(self) -> None:
+        while tasks := self._own():
+            for task in tasks:
+                await task.ended.wait()
+
+
+class _Task(Detachment, Generic[T]):
+    """Its states, in order: running, `responded`, taken or abandoned by its caller, `ended` after any undo."""
+
+    _result: T
+
+    def __init__(
+        self, backend: Backend, call: Callable[[], Awaitable[T]], undo: Callable[[T], Awaitable[object]] | None = None
+    ) -> None:
+        self.scope = anyio.CancelScope()
+        self.responded = anyio.Event()
+        self.ended = anyio.Event()
+        self._calls = backend.detached_calls or DetachedCalls()
+        self._call = call
+        self._undo = undo
+        self._decided = anyio.Event()
+        #: Stays if the task is cancelled, or never starts.
+        self._error: Exception | None = ClientClosed()
+        spawn(self._run, self._end, copy_context())
+        self._calls.running[self] = running_loop()
+
+    def take(self) -> T:
+        self._decided.set()
+        if self._error is not None:
+            raise self._error
+        return self._result
+
+    def abandon(self) -> None:
+        self.is_abandoned = True
+        self._decided.set()
+
+    async def wait_shielded(self, timeout_s: float, *, is_interrupted: bool = False) -> bool:
+        """Whether it has responded in time. A cancelled scope shortens the wait to the grace period, and is not raised.
+
+        If the wait fails or asyncio cancels the task, the call is abandoned.
+        """
+        ends_at = anyio.current_time() + (timeout_s + TIMER_SLACK_S if timeout_s else 0)
+        try:
+            if is_interrupted or _is_cancelled():
+                await self._linger(self.responded, timeout_s)
+            else:
+                while not (self.responded.is_set() or _is_cancelled()) and (now := anyio.current_time()) < ends_at:
+                    with anyio.CancelScope(deadline=min(now + GRACE_S, ends_at), shield=True):
+                        await self.responded.wait()
+        except BaseException as error:
+            self.abandon()
+            if isinstance(error, asyncio.CancelledError):
+                await self._linger(self.ended, timeout_s)
+            raise
+        if not self.responded.is_set():
+            self.abandon()
+            self._calls.overdue.add(self)
+        return self.responded.is_set()
+
+    async def _linger(self, event: anyio.Event, timeout_s: float) -> None:
+        if not self._calls.overdue:
+            with anyio.move_on_after(limit_s(min(GRACE_S, timeout_s)), shield=True):
+                await event.wait()
+        if not event.is_set():
+            self._calls.overdue.add(self)
+
+    async def _run(self) -> None:
+        DETACHMENT.set(self)
+        with self.scope:
+            try:
+                self._result, self._error = await self._call(), None
+            except Exception as error:  # for the caller
+                self._error = error
+            self.responded.set()
+            await self._decided.wait()
+            if self.is_abandoned:
+                await self._finish_alone()
+
+    async def _finish_alone(self) -> None:
+        try:
+            result = self.take()
+            if self._undo is not None:
+                with cleaning_up():
+                    await self._undo(result)
+        except Exception as error:
+            level = logging.INFO if isinstance(error, ApiError) else logging.ERROR
+            log(_LOG, level, "a call has failed after its caller had left: %r", error)
+
+    def _end(self) -> None:
+        del self._calls.running[self]
+        self._calls.overdue.discard(self)
+        self.responded.set()
+        self.ended.set()
+
+
+def _is_cancelled() -> bool:
+    return anyio.current_effective_deadline() == -inf
+
+
+def _is_unwinding() -> bool:
+    """Whether asyncio has cancelled this task. It raises that only once, so the task's clean-up would not notice."""
+    task = asyncio._get_running_loop() and asyncio.current_task()
+    return bool(task and task.cancelling())
+
+
+async def finish_detached(backend: Backend, *, wait: bool = True) -> None:
+    """Call this before a client closes. It is shielded."""
+    if backend.detached_calls is not None:
+        await backend.detached_calls.finish(wait=wait)
+
+
+async def detached(
+    backend: Backend,
+    call: Callable[[], Awaitable[T]],
+    undo: Callable[[T], Awaitable[object]] | None = None,
+    *,
+    hand_over: bool = False,
+) -> T:
+    """Start `call`, even if already cancelled, and wait for it. `undo` gets a result that the caller has missed.
+
+    With `hand_over`, a cancelled caller stays for the grace period, and gets a result that arrives in it. That is for
+    effects that other clients would notice until they are undone.
+    """
+    task = _Task(backend, call, undo)
+    if not hand_over:
+        try:
+            await task.responded.wait()
+        except BaseException:
+            task.abandon()
+            raise
+    elif not await task.wait_shielded(limit_s(None)):
+        await anyio.lowlevel.checkpoint_if_cancelled()
+        raise CallTimeout("no response in time; if the request is applied, it will be undone")
+    return task.take()
+
+
+async def clean_up(
+    backend: Backend,
+    what: str,
+    call: Callable[[], Awaitable[T]],
+    *,
+    error: BaseException | None = None,
+    timeout_s: float = CLEAN_UP_S,
+) -> T | None:
+    """Start `call`, and wait for it. Raises its error, or CallTimeout. `what` names it: "revoking lease 7".
+
+    A cancelled scope is not raised, so that further clean-ups follow. The result is then None if it is not known yet.
+    `error` is the exception that the caller is handling: it counts as an interruption, and a failure becomes its note.
+    """
+    timeout_s = limit_s(min(timeout_s, backend.call_timeout_s or inf))
+    task, is_interrupted = _Task(backend, _as_clean_up(call)), error is not None or _is_unwinding()
+    try:
+        if await task.wait_shielded(timeout_s, is_interrupted=is_interrupted):
+            return task.take()
+        if error is not None:
+            error.add_note(f"{what} continues in the background")
+        if is_interrupted or _is_cancelled():
+            return None
+        raise CallTimeout(f"{what} got no response within {timeout_s:.2g} s, and continues in the background")
+    except ApiError as failed:
+        if error is None:
+            raise
+        error.add_note(f"{what} has failed: {failed!r}")
+        return None
+
+
+def start_clean_up(backend: Backend, call: Callable[[], Awaitable[object]]) -> None:
+    """A clean-up that no caller waits for. Its failure is logged."""
+    _Task(backend, _as_clean_up(call)).abandon()
+
+
+def _as_clean_up(call: Callable[[], Awaitable[T]]) -> Callable[[], Awaitable[T]]:
+    async def run() -> T:
+        with cleaning_up():
+            return await call()
+
+    return run

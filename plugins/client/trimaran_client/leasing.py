@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+from functools import partial
 from types import TracebackType
 
 import anyio.lowlevel
@@ -9,9 +11,11 @@ import anyio.lowlevel
 from trimaran.api.errors import ApiError, LeaseNotFound, Stopped
 from trimaran_client import lease_expiry
 from trimaran_client.backend import Backend, LeaseHold
-from trimaran_client.detached import detached
+from trimaran_client.detached import clean_up, detached, start_clean_up
 from trimaran_client.lease_expiry import TimedGrant
 from trimaran_client.lifetime import Lifetime
+from trimaran_client.outage import until_known
+from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import one_call
 from trimaran_client.values import LeaseGrant
 
@@ -44,7 +48,7 @@ class HeldLease:
     async def __aenter__(self) -> HeldLease:
         with self._lifetime.opening(), one_call(self._backend, "obtaining a lease"):
             await anyio.lowlevel.checkpoint_if_cancelled()
-            self._grant, self._hold = await detached(self._obtain, lambda held: held[1].stop(revoke=not self._existing))
+            self._grant, self._hold = await detached(self._backend, self._obtain, self._undo)
         return self
 
     async def __aexit__(
@@ -52,17 +56,9 @@ class HeldLease:
     ) -> None:
         self._was_lost = self.lost
         self._lifetime.close()
-        if self._orphaned:
-            return
-        try:
-            with one_call(self._backend, f"revoking lease {self.id:x}"):
-                await self._held().stop(revoke=self._revoke)
-        except (LeaseNotFound, Stopped):
-            return  # already gone; or it expires soon, because it is no longer renewed
-        except ApiError as failed:
-            if error is None:
-                raise
-            error.add_note(f"lease {self.id:x} could not be revoked ({failed!r}), and is left to expire")
+        if not self._orphaned:
+            stop = partial(self._stop, self._held(), revoke=self._revoke)
+            await clean_up(self._backend, f"revoking lease {self.id:x}", stop, error=error)
 
     @property
     def id(self) -> int:
@@ -75,6 +71,11 @@ class HeldLease:
     @property
     def lost(self) -> bool:
         return self._was_lost if self._lifetime.is_closed else self._held().lost
+
+    @property
+    def ends_at(self) -> float:
+        """When it is lost without another renewal, by `lease_expiry.now`."""
+        return self._held().ends_at
 
     async def wait_lost(self) -> None:
         """Return once the lease is lost."""
@@ -100,14 +101,42 @@ class HeldLease:
     async def _obtain(self) -> tuple[LeaseGrant, LeaseHold]:
         (ttl_s, lease_id), sent_at = self._asked, lease_expiry.now()
         if self._existing:
-            ttl_s = await self._backend.lease_renew(lease_id)
-        else:
+            return await self._start_renewing(TimedGrant(lease_id, await self._backend.lease_renew(lease_id), sent_at))
+        # With an ID that the client knows, it can revoke the lease even if the response is lost.
+        lease_id, granted = lease_id or SYSTEM.random.randrange(1, 1 << 63), None
+        try:
             granted = await self._backend.lease_grant(ttl_s, lease_id)
-            ttl_s, lease_id = granted.ttl_s, granted.id
-        if (now := lease_expiry.now()) - sent_at > ttl_s / 2:  # for example, the request has waited for an election
-            sent_at, ttl_s = now, await self._backend.lease_renew(lease_id)
-        grant = TimedGrant(lease_id, ttl_s, sent_at)
+            return await self._start_renewing(TimedGrant(granted.id, granted.ttl_s, sent_at))
+        except ApiError as error:
+            if granted is not None or not (error.retry_safe or self._may_be_reused):
+                revoke = partial(self._backend.lease_revoke, lease_id)
+                start_clean_up(self._backend, partial(self._until_gone, revoke, sent_at + ttl_s))
+            raise
+
+    async def _start_renewing(self, grant: TimedGrant) -> tuple[LeaseGrant, LeaseHold]:
+        if (now := lease_expiry.now()) - grant.sent_at > grant.ttl_s / 2:  # for example, it has waited for an election
+            grant = TimedGrant(grant.id, await self._backend.lease_renew(grant.id), now)
         return grant, await self._backend.lease_hold(grant)
+
+    async def _undo(self, obtained: tuple[LeaseGrant, LeaseHold]) -> None:
+        await self._stop(obtained[1], revoke=not self._existing)
+
+    async def _stop(self, hold: LeaseHold, *, revoke: bool) -> None:
+        await self._until_gone(partial(hold.stop, revoke=revoke), hold.ends_at)
+
+    async def _until_gone(self, revoke: Callable[[], Awaitable[None]], ends_at: float) -> None:
+        def repeats(error: ApiError) -> bool:
+            return lease_expiry.now() < ends_at and (error.retry_safe or not self._may_be_reused)
+
+        try:
+            await until_known(self._backend, revoke, repeats)
+        except (LeaseNotFound, Stopped):
+            return  # already gone; or it expires soon, because it is no longer renewed
+
+    @property
+    def _may_be_reused(self) -> bool:
+        """An ID that the program has chosen may belong to another lease by the time that a revocation arrives."""
+        return bool(self._asked[1])
 
     def _granted(self) -> LeaseGrant:
         if self._grant is None:

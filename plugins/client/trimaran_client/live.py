@@ -6,16 +6,16 @@ import logging
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
-import anyio
-
 from trimaran.api.errors import ApiError
 from trimaran_client.codec import Codec, decoded
 from trimaran_client.lifetime import Lifetime
-from trimaran_client.recipes.outage import RETRY_S, is_outage
+from trimaran_client.log_relay import log
 from trimaran_client.recipes.signal import Notifier
+from trimaran_client.recipes.waiting import read_again
 from trimaran_client.requests import Get
 from trimaran_client.tasks import Tasks
 from trimaran_client.values import EventKind, KeyValue, WatchCompacted
+from trimaran_client.watching import outlasting
 
 if TYPE_CHECKING:
     from trimaran_client.client import Client
@@ -53,9 +53,10 @@ class Live(Generic[V]):
 
     async def __aenter__(self) -> Live[V]:
         with self._lifetime.opening():
-            kv, revision = await self._read()
+            page = await self._client.request(Get(self._key))
+            kv = next(iter(page), None)
             self._value, self._seen = self._decoded(kv), _revision_of(kv)
-        self._tasks.start_soon(self._follow, revision)
+        self._tasks.start_soon(self._follow, page.revision)
         return self
 
     async def __aexit__(
@@ -85,35 +86,21 @@ class Live(Generic[V]):
         value, self._is_unread = self.value, False
         return value
 
-    async def _read(self) -> tuple[KeyValue | None, int]:
-        page = await self._client.request(Get(self._key))
-        return next(iter(page), None), page.revision
-
     async def _follow(self, revision: int) -> None:
-        """`revision` is 0 while the key has to be read again."""
-        compacted = 0
-        while True:
-            try:
-                if not revision:
-                    kv, revision = await self._read()
-                    self._update(kv)
-                await self._watch(max(revision, compacted))  # a leasing client's read may report an older revision
-            except WatchCompacted as error:
-                compacted = error.compact_revision
-            except ApiError as error:
-                if not is_outage(self._client, error):
-                    _LOG.error("key %r is no longer followed: %s", self._key, error)
-                    self.error = error
-                    self._changed.send()
-                    return
-                compacted = 0  # the cluster may come back from a backup
-                await anyio.sleep(RETRY_S)
-            revision = 0
-
-    async def _watch(self, revision: int) -> None:
-        async with self._client.watch(self._key, start_revision=revision + 1) as watch:
-            async for event in watch:
-                self._update(event.kv if event.kind is EventKind.PUT else None)
+        try:
+            while True:
+                try:
+                    async with outlasting(self._client.watch(self._key, start_revision=revision + 1)) as watch:
+                        async for event in watch:
+                            self._update(event.kv if event.kind is EventKind.PUT else None)
+                except WatchCompacted as error:
+                    page = await read_again(self._client, Get(self._key))
+                    self._update(next(iter(page), None))
+                    revision = max(page.revision, error.compact_revision)  # a leasing client may report an older one
+        except ApiError as error:
+            log(_LOG, logging.ERROR, "key %r is no longer followed: %s", self._key, error)
+            self.error = error
+            self._changed.send()
 
     def _update(self, kv: KeyValue | None) -> None:
         if _revision_of(kv) == self._seen:
@@ -124,7 +111,7 @@ class Live(Generic[V]):
         except Exception as error:  # a codec may raise anything. Its message may quote the value, so it is not logged
             self.error = error
             problem = "was deleted" if kv is None else f"has an invalid value ({type(error).__name__})"
-            _LOG.warning("key %r %s; its last valid value stays in use", self._key, problem)
+            log(_LOG, logging.WARNING, "key %r %s; its last valid value stays in use", self._key, problem)
         self._changed.send()
 
     def _decoded(self, kv: KeyValue | None) -> V:

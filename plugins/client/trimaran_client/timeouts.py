@@ -1,7 +1,12 @@
-"""One deadline for a call that consists of several requests and waits.
+"""The deadline of a call, and every time limit that derives from it.
 
-Requests to a server read the deadline, so that they can raise a precise error such as NotSent. Whatever else the call
-waits for is cancelled a moment later.
+A call has one deadline, however many requests and waits it consists of. Requests read it, so that they can raise a
+precise error such as NotSent (remote/deadlines.py, embedded/deadlines.py). Whatever else the call waits for is cancelled
+when they have had their turn.
+
+    an ordinary call                 the client's `timeout_s`
+    a wait with a `timeout_s`        that plus GRACE_S, and at least WAIT_DEADLINE_S_MIN (recipes/deadline.py)
+    a clean-up, or closing           CLEAN_UP_S; GRACE_S once its caller is interrupted (detached.py)
 """
 
 from __future__ import annotations
@@ -20,10 +25,16 @@ from trimaran_client.system import SYSTEM
 
 #: The default of `connect`.
 TIMEOUT_S: Final = 30.0
+#: A working cluster responds sooner, even during an election.
+CLEAN_UP_S: Final = 5.0
+#: However short a wait is, its first attempt gets this long.
+WAIT_DEADLINE_S_MIN: Final = 3.0
+#: The time that a call gets to put things in order after its wait has timed out, or it was cancelled.
+GRACE_S: Final = 1.0
+#: Orders two timers for the same deadline: that of a request fires first.
+TIMER_SLACK_S: Final = 0.1
 #: When this task's call must end, by `time.monotonic`.
 CALL_DEADLINE: ContextVar[float] = ContextVar("CALL_DEADLINE", default=inf)
-#: The time after the deadline in which a request can still raise its own error.
-REPORT_S: Final = 0.1
 
 
 class Deadline(DeadlineExceeded):
@@ -38,6 +49,11 @@ def left_s() -> float:
     return CALL_DEADLINE.get() - SYSTEM.monotonic()
 
 
+def limit_s(timeout_s: float | None) -> float:
+    """How long a step with its own timeout may take. Infinite if there is no limit."""
+    return min(inf if timeout_s is None else timeout_s, max(left_s(), 0.0))
+
+
 def one_call(backend: Backend, what: str) -> AbstractContextManager[None]:
     """Apply the backend's timeout to the whole block. `what` names the call in the error."""
     timeout_s = backend.call_timeout_s
@@ -46,17 +62,18 @@ def one_call(backend: Backend, what: str) -> AbstractContextManager[None]:
 
 def shared_deadline(backend: Backend) -> AbstractContextManager[float]:
     """Like `one_call`, but it cancels nothing: for the steps of a clean-up, which handle their own timeouts."""
-    return _ending_within(backend.call_timeout_s or inf)
+    return ending_at(min(SYSTEM.monotonic() + (backend.call_timeout_s or inf), CALL_DEADLINE.get()))
 
 
 @contextmanager
 def deadline(timeout_s: float, text: str) -> Iterator[None]:
     """Raises CallTimeout with `text`. An earlier deadline around the block still applies."""
-    with _ending_within(timeout_s) as ends_at, anyio.move_on_after(max(left_s(), 0) + REPORT_S) as scope:
+    ends_at = SYSTEM.monotonic() + timeout_s
+    with ending_at(min(ends_at, CALL_DEADLINE.get())), anyio.move_on_after(limit_s(None) + TIMER_SLACK_S) as scope:
         try:
             yield
         except DeadlineExceeded as error:
-            if SYSTEM.monotonic() + REPORT_S < ends_at:
+            if SYSTEM.monotonic() + TIMER_SLACK_S < ends_at:
                 raise
             raise CallTimeout(f"{text} ({error})") from error
     if scope.cancelled_caught:
@@ -64,9 +81,10 @@ def deadline(timeout_s: float, text: str) -> Iterator[None]:
 
 
 @contextmanager
-def _ending_within(timeout_s: float) -> Iterator[float]:
-    ends_at, outer = SYSTEM.monotonic() + timeout_s, CALL_DEADLINE.get()
-    CALL_DEADLINE.set(min(ends_at, outer))
+def ending_at(ends_at: float) -> Iterator[float]:
+    """Replace the deadline during the block."""
+    outer = CALL_DEADLINE.get()
+    CALL_DEADLINE.set(ends_at)
     try:
         yield ends_at
     finally:

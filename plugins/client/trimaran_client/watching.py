@@ -6,10 +6,12 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from types import TracebackType
 
-from trimaran.api.errors import Canceled, Stopped, WatchCanceled
+from trimaran.api.errors import ApiError, Canceled, Repairing, Stopped, WatchCanceled
 from trimaran_client.backend import Backend, WatchStream
 from trimaran_client.lifetime import Lifetime, NotOpen
+from trimaran_client.outage import is_outage
 from trimaran_client.requests import WatchFrom
+from trimaran_client.resuming import ResumingStream
 from trimaran_client.values import Event, WatchBatch
 
 
@@ -22,9 +24,9 @@ class WatchClosed(NotOpen, WatchCanceled, Canceled):
 class Watch:
     """A watch. It delivers all changes that are made after its block was entered.
 
-    Iterate over the watch for single events, or over `batches()`, but not over both. It ends with its block, or with an
-    error: WatchCompacted if events that it needs were compacted, another ApiError if the connection or the node is
-    gone.
+    Iterate over the watch for single events, or over `batches()`, but not over both. It resumes after a lost connection
+    or a repair. It ends with its block, or with an error: WatchCompacted if events that it needs were compacted, another
+    ApiError if its permission or its embedded node is gone.
 
     Attributes:
         next_revision: the `start_revision` for a new watch that continues here: all events before this revision were
@@ -39,11 +41,13 @@ class Watch:
         self._lifetime = Lifetime("watch", "client.watch(...)")
         self._left: list[Event] = []
         self._reached = 0
+        self._outlasts_outages = False
         self.next_revision = request.start_revision
 
     async def __aenter__(self) -> Watch:
         with self._lifetime.opening():
-            self._stream = await self._backend.watch(self._request)
+            self._stream = stream = ResumingStream(self._backend, self._request, self._waits_out)
+            await stream.open()
         self.next_revision = self._request.start_revision or self._stream.created_revision + 1
         return self
 
@@ -91,11 +95,21 @@ class Watch:
         """Ask for a batch without events, which arrives when all events up to its revision are delivered."""
         await self._entered().request_progress()
 
+    def _waits_out(self, error: ApiError) -> bool:
+        """A program's own watch reports what it was asked to: NoLeader, or the maximum age of a plugin's stream."""
+        return is_outage(self._backend, error) if self._outlasts_outages else isinstance(error, Repairing)
+
     def _entered(self) -> WatchStream:
         if self._lifetime.is_closed:
             raise WatchClosed
         self._lifetime.check()
         return self._stream
+
+
+def outlasting(watch: Watch) -> Watch:
+    """For a recipe's own watch, which must resume after any outage, whatever the options of its client are."""
+    watch._outlasts_outages = True
+    return watch
 
 
 class Batches:

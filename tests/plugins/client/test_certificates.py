@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from trimaran_cli import main
-from trimaran_client.remote.certificates import client_context
+from trimaran_client.remote.certificates import CertificateFiles, client_context
 
 _PEM = serialization.Encoding.PEM
 
@@ -97,3 +97,29 @@ def test_encrypted_key_is_rejected_by_name_without_a_prompt(tmp_path: Path) -> N
     result = CliRunner().invoke(main, [*words, "get", "x"])
     assert "client.key is encrypted" in result.output
     assert result.exit_code == 128
+
+
+def test_renewed_files_are_used_once_they_are_complete(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def issue(authority: trustme.CA) -> None:
+        server = authority.issue_cert("localhost")
+        server.cert_chain_pems[0].write_to_path(tmp_path / "server.pem")
+        server.private_key_pem.write_to_path(tmp_path / "server.key")
+
+    old, new = trustme.CA(), trustme.CA()
+    old.cert_pem.write_to_path(tmp_path / "ca.pem")
+    monkeypatch.chdir(tmp_path)
+    files = CertificateFiles("ca.pem")
+    first = files.context()
+    monkeypatch.chdir("/")
+    assert files.context() is first
+
+    issue(old)
+    for replace in ((tmp_path / "ca.pem").unlink, (tmp_path / "ca.pem").touch):
+        replace()
+        shake_hands(files.context(), tmp_path)
+
+    issue(new)
+    with pytest.raises(ssl.SSLCertVerificationError):
+        shake_hands(files.context(), tmp_path)
+    new.cert_pem.write_to_path(tmp_path / "ca.pem")
+    shake_hands(files.context(), tmp_path)

@@ -354,13 +354,13 @@ async def test_too_many_pings_halves_the_ping_rate() -> None:
     assert intervals == [1, 2, 4]
 
 
-async def test_no_pings_are_sent_without_open_calls() -> None:
-    """etcd's servers close a connection that sends pings without calls."""
+async def test_idle_connection_is_pinged_only_once_before_the_next_call() -> None:
+    """etcd's servers close a connection that keeps sending pings without calls."""
 
     async def script(peer: Peer) -> None:
         await peer.greet()
         stream_id, _ = await peer.request()
-        assert peer.pings == 0
+        assert peer.pings == 1
         await peer.say(peer.response(stream_id, b"response"))
         await peer.until_gone()
 

@@ -9,6 +9,7 @@ from tests.plugins.client.ends import SOON_S
 from trimaran import errors, recipes
 from trimaran_client import JSON, Client, Permission
 from trimaran_client.backend import View
+from trimaran_client.detached import finish_detached
 
 pytestmark = pytest.mark.anyio
 
@@ -143,45 +144,41 @@ async def test_call_that_is_cancelled_at_any_request_leaves_nothing(own_end):
                     break
 
 
-async def test_put_with_a_ttl_revokes_the_leases_that_cancelled_ones_have_left(own_end):
+async def test_cancelled_put_with_a_ttl_leaves_no_unused_lease(own_end):
     async with own_end.open() as plain:
         client = Client(backend := Cancelling(plain.backend, 0))
         await client.put("k", b"", ttl_s=TTL_S)
-        for number in (2, 3, 3):  # the put itself, after the grant and the check of the previous lease
+        for number in (1, 2, 3):  # the grant, the put, and the check of the previous lease
             backend.left, backend.scope = number, anyio.CancelScope()
             with backend.scope:
                 await client.put("k", b"", ttl_s=TTL_S)
             assert backend.scope.cancelled_caught
-        await client.put("k", b"", ttl_s=TTL_S)
+            await finish_detached(backend)
         assert len(await plain.leases()) == 1
 
 
 class LatePut(View):
-    """The first put times out, and is applied just after its lease was found unused."""
+    """The first put times out, and is kept in `late`."""
 
     late = None
 
     async def do(self, op, *, endpoint=None):
         if self.late is None:
-            self.late = [op]
+            self.late = op
             raise errors.Timeout
         return await self.inner.do(op)
 
-    async def call(self, path, request, *, endpoint=None):
-        response = await self.inner.call(path, request)
-        if path.endswith("/LeaseTimeToLive") and self.late:
-            await self.inner.do(self.late.pop())
-        return response
 
-
-async def test_revoking_the_lease_of_a_late_put_does_not_delete_the_next_value(own_end):
+async def test_put_that_is_applied_after_its_timeout_keeps_its_lease(own_end):
     async with own_end.open() as plain:
         client = Client(backend := LatePut(plain.backend))
         with pytest.raises(errors.Timeout):
             await client.put("k", b"late", ttl_s=TTL_S)
         await client.put("k", b"next", ttl_s=TTL_S)
-        assert backend.late == []
-        assert [kv.value for kv in await plain.get_prefix("k")] == [b"next"]
+        await plain.do(backend.late)
+        assert (await plain.get("k")).value == b"late"
+        await client.put("k", b"last", ttl_s=TTL_S)
+        assert await plain.leases() == ((await plain.get("k")).lease,)
 
 
 class SlowPuts(View):

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from tests.plugins.client.embedded.nodes import settings
+from tests.plugins.client.ends import SOON_S
 from trimaran.api import errors
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageError, StorageOptions, StoragePlugin
@@ -91,8 +92,9 @@ def test_cancelling_an_asyncio_task_cancels_its_call_in_the_node(tmp_path: Path)
             waiting.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await waiting
-            await node.get("a round trip later")
-            assert portal.calls == 0
+            async with asyncio.timeout(SOON_S):
+                while portal.calls:
+                    await node.get("a round trip")
             assert await node.leases() == (lease.id,)
 
     asyncio.run(main())

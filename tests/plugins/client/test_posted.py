@@ -19,7 +19,6 @@ from trimaran.api import errors
 from trimaran.api.messages import LockRequest
 from trimaran_client import Client, open_node, open_node_asyncio, open_node_blocking
 from trimaran_client.closed import ClientClosed
-from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.mailbox import Mailbox
 
 LOCK = "/v3lockpb.Lock/Lock"
@@ -154,7 +153,7 @@ def test_renewal_from_a_thread_has_the_clients_timeout(tmp_path: Path, monkeypat
 
     with open_node_blocking(**settings(tmp_path)) as node:
         assert node.using(timeout_s=60).lease_renew(node.lease_grant(60).id) == 60
-        monkeypatch.setattr(EmbeddedBackend, "_renew_once", unanswered)
+        monkeypatch.setattr("trimaran_client.embedded.backend.renew_once", unanswered)
         with pytest.raises(errors.DeadlineExceeded):
             node.using(timeout_s=0.01).lease_renew(1)
 

@@ -43,7 +43,7 @@ SAFE = {
     "it is returned only for reads": """
         ElectionNoLeader RangeStreamSorted RangeStreamFiltered WatchCompacted OrderingViolation HistoryCompacted TimesUnavailable
     """,
-    "no server has acted on it": "NotSent OldCluster",
+    "no server has acted on it": "NotSent OldCluster Abandoned",
 }
 UNKNOWN = {
     "etcd applies the write before it checks the quota (apply/quota.go)": "NoSpace",

@@ -22,6 +22,7 @@ _SHOWN_DECORATORS = {"abstractmethod", "asynccontextmanager", "classmethod", "co
 #: Public in the source because other modules of the client use them, but not meant for applications.
 _PLUMBING = {"inner", "portal", "here", "run", "closing", "next_steps", "counted", "change", "wait_change"}
 _PLUMBING |= {"Session.reserve", "Session.add", "Session.lose", "Session.forget", "Job.end_block"}
+_PLUMBING |= {"Session.leftovers", "Claim.is_leaving", "HeldLease.ends_at", "Queue.values", "PriorityQueue.values"}
 _PLUMBING |= {
     f"Claim.{name}" for name in ("leave", "abandon", "end_block", "lose", "session_lost", "wait_first", "wait_turn")
 }
@@ -29,7 +30,14 @@ _PLUMBING |= {
 _DESCRIBED_BASES = {"Client", "BlockingClient", "ApiError"}
 
 #: The functions that make a blocking method from an async one, each with the form of its return type.
-_ADAPTERS = {"blocking": "", "on_thread": "", "deriving": "{}", "entering": "AbstractContextManager[{}]"}
+_ADAPTERS = {
+    "blocking": "",
+    "acquiring": "",
+    "releasing": "",
+    "on_thread": "",
+    "deriving": "{}",
+    "entering": "AbstractContextManager[{}]",
+}
 
 Definitions = list[griffe.Object]
 

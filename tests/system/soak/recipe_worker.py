@@ -23,7 +23,7 @@ async def main(seed, endpoints, options, pause_in):
     from trimaran import errors, recipes
     from trimaran_client import Client
     from trimaran_client.backend import View
-    from trimaran_client.recipes.outage import is_outage
+    from trimaran_client.outage import is_outage
 
     chance, pauses = Random(seed), []
     signal.signal(signal.SIGUSR1, lambda *_: pauses.append(pause_in))
@@ -43,7 +43,7 @@ async def main(seed, endpoints, options, pause_in):
         except (recipes.LockLost, recipes.LeadershipLost, recipes.JobLost, errors.LeaseNotFound, ZeroDivisionError):
             pass
         except errors.ApiError as error:
-            if not is_outage(client, error):
+            if not is_outage(client.backend, error):
                 raise
 
     async def hold(kind, name, held):

@@ -1,6 +1,6 @@
 """The client for plain threads: it runs in its own thread, and any number of threads can call it and wait.
 
-waiting.py     how a thread waits, and what ends its wait
+waiting.py     how a thread waits, and what ends its wait; ../crossing.py has the primitives
 pulling.py     async iterators, used from threads
 holding.py     async context managers, used from threads
 callbacks.py   the caller's functions, called from async code

@@ -1,6 +1,8 @@
 """Adapters for async objects, which make them usable from threads: the same names and parameters, without `await`.
 
     blocking(Client.put)              a coroutine method: blocks until it returns
+    acquiring(Mutex.acquire, undo)    the same, with the clean-up for a result that an interrupted thread has missed
+    releasing(Mutex.release)          the same, for a clean-up: neither a loss nor an interruption keeps it from being sent
     on_thread(Session.check)          a plain method that uses data of the client's thread
     deriving(Client.scan, Scan)       a plain method that returns another object, which is adapted too
     entering(Client.watch, Watch)     a method that returns an async context manager, adapted to a context manager
@@ -12,16 +14,16 @@ threads.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
 from functools import partial, wraps
-from types import TracebackType
-from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar
 
-from trimaran_client.blocking.holding import EnteredBlock, Entering
+from trimaran_client.blocking.holding import BlockManager, EnteredBlock, Entering
 from trimaran_client.blocking.pulling import Pull
-from trimaran_client.blocking.waiting import call_in
+from trimaran_client.blocking.waiting import call_in, complete
 from trimaran_client.closed import ClientClosed
+from trimaran_client.crossing import PortalCall
 from trimaran_client.portal import Portal
 
 B = TypeVar("B")
@@ -48,6 +50,34 @@ def blocking(method: Callable[Concatenate[C, P], Coroutine[Any, Any, T]]) -> Cal
     @wraps(method)
     def call(self: Adapter[C], /, *args: P.args, **kwargs: P.kwargs) -> T:
         return self.run(method, *args, **kwargs)
+
+    return call
+
+
+def acquiring(
+    method: Callable[Concatenate[C, P], Coroutine[Any, Any, T]], undo: Callable[[C, T], Awaitable[object]]
+) -> Callable[Concatenate[Adapter[C], P], T]:
+    @wraps(method)
+    def call(self: Adapter[C], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        acquisition: PortalCall[T] = PortalCall(partial(method, self.inner, *args, **kwargs), partial(undo, self.inner))
+        try:
+            return complete(self.portal, acquisition)
+        except BaseException:  # also an interruption while `complete` returns
+            self.portal.abandon(acquisition)
+            raise
+
+    return call
+
+
+def releasing(
+    method: Callable[Concatenate[C, P], Coroutine[Any, Any, T]], *, waits_for_others: bool = False
+) -> Callable[Concatenate[Adapter[C], P], T]:
+    """If it `waits_for_others` afterwards, a loss ends that wait."""
+
+    @wraps(method)
+    def call(self: Adapter[C], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        release = PortalCall(partial(method, self.inner, *args, **kwargs), is_clean_up=True)
+        return complete(self.portal, release, despite_loss=not waits_for_others)
 
     return call
 
@@ -106,7 +136,7 @@ _LOG = logging.getLogger("trimaran.client")
 class IteratorAdapter(Generic[T]):
     """Iterate over it, or call `next` with a timeout. Several threads can do so; each item goes to one of them."""
 
-    _items: Pull[T]
+    _items: Pull[Any]
     portal: Portal[Any]
 
     def __iter__(self) -> Self:
@@ -114,39 +144,51 @@ class IteratorAdapter(Generic[T]):
 
     def __next__(self) -> T:
         """Stops when the client is closed, so that threads reading a stream exit too."""
+        taken: list[Any] = []
         try:
-            return self.next()
-        except ClientClosed:
-            if not self.portal.is_closing:
+            return self._take(taken, None)
+        except BaseException as error:
+            self._items.put_back(taken)
+            if not (isinstance(error, ClientClosed) and self.portal.is_closing):
                 raise
-            _LOG.warning("%s stopped: the client is closed", type(self).__name__)
-            raise StopIteration from None
+        _LOG.warning("%s stopped: the client is closed", type(self).__name__)
+        raise StopIteration
 
     def next(self, timeout_s: float | None = None) -> T:
-        """Raises TimeoutError after `timeout_s`, without losing an item; StopIteration at the end."""
+        """Raises TimeoutError after `timeout_s`, without losing an item; StopIteration at the end.
+
+        With 0, it returns only an item that has already arrived.
+        """
+        taken: list[Any] = []
         try:
-            return self._items.next(timeout_s)
+            return self._take(taken, timeout_s)
+        except BaseException:
+            self._items.put_back(taken)
+            raise
+
+    def _take(self, taken: list[Any], timeout_s: float | None) -> T:
+        """Only the outermost function can put the item back after an interruption at any point."""
+        try:
+            self._items.take(taken, timeout_s)
         except StopAsyncIteration:
             raise StopIteration from None
+        item: T = taken[0]
+        return item
 
 
-class ContextAdapter(Generic[C]):
+class ContextAdapter(BlockManager[Any], Generic[C]):
     """A context manager, for an async context manager that returns itself."""
 
     portal: Portal[Any]
     inner: C
-    _hold: EnteredBlock[Any] | None = None
 
-    def __enter__(self) -> Self:
+    if TYPE_CHECKING:
+
+        def __enter__(self) -> Self: ...
+
+    def _new_block(self) -> EnteredBlock[Any]:
         inner: Any = self.inner
-        hold = EnteredBlock(self.portal, lambda: inner)
-        hold.enter()
-        self._hold = hold
-        return self
+        return EnteredBlock(self.portal, lambda: inner)
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> bool | None:
-        hold, self._hold = self._hold, None
-        assert hold is not None, "exited without being entered"
-        return hold.leave((kind, error, trace))
+    def _adapt(self, _value: Any) -> Self:
+        return self

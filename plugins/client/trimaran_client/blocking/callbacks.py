@@ -7,12 +7,13 @@ Invariant: it runs only while the call waits for it.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from concurrent.futures import Future
-from queue import SimpleQueue
+from functools import partial
 from typing import Any, Generic, TypeVar
 
 import anyio
 
+from trimaran_client.blocking.waiting import begin, wait_unless_lost
+from trimaran_client.crossing import Outcome, PortalCall
 from trimaran_client.portal import Portal
 
 A = TypeVar("A")
@@ -23,47 +24,47 @@ T = TypeVar("T")
 class _Callback(Generic[A, R]):
     """One call of the function. Created and awaited in the client's thread, run in the caller's."""
 
-    def __init__(self, portal: Portal[Any], argument: A) -> None:
+    def __init__(self, argument: A) -> None:
         self.argument = argument
-        self._portal = portal
-        self._done = anyio.Event()
-        self._outcome: Future[R] = Future()
+        self.outcome: Outcome[R] = Outcome()
+        self.done = anyio.Event()
+        self.following: Outcome[_Callback[A, R]] = Outcome()
 
     def do(self, function: Callable[[A], R]) -> None:
-        """The callback's exception is raised in the async call; KeyboardInterrupt and SystemExit here too."""
+        """The callback's exception is raised in the async call; KeyboardInterrupt and SystemExit here."""
         try:
-            self._outcome.set_result(function(self.argument))
+            value = function(self.argument)
         except Exception as error:
-            self._outcome.set_exception(error)
-        except BaseException:
-            self._outcome.cancel()
-            raise
-        finally:
-            self._portal.post(self._done.set)
-
-    async def outcome(self) -> R:
-        await self._done.wait()
-        return self._outcome.result()
+            self.outcome.fail(error)
+        else:
+            self.outcome.succeed(value)
 
 
 def call_with(
     portal: Portal[Any], call: Callable[[Callable[[A], Awaitable[R]]], Awaitable[T]], function: Callable[[A], R]
 ) -> T:
     """Wait for `call(ask)`. In it, `await ask(argument)` runs `function(argument)` in this thread."""
-    callbacks: SimpleQueue[_Callback[A, R] | None] = SimpleQueue()
+    asked: Outcome[_Callback[A, R]] = Outcome()
+    next_asked = asked
 
     async def ask(argument: A) -> R:
-        callback: _Callback[A, R] = _Callback(portal, argument)
-        callbacks.put(callback)
-        return await callback.outcome()
+        nonlocal next_asked
+        callback: _Callback[A, R] = _Callback(argument)
+        next_asked.succeed(callback)
+        next_asked = callback.following
+        await callback.done.wait()
+        return callback.outcome.result()
 
     portal.check_may_wait()
-    future = portal.submit(call, ask)
-    future.add_done_callback(lambda _: callbacks.put(None))
+    whole = PortalCall(partial(call, ask))
     try:
-        while (callback := callbacks.get()) is not None:
+        begin(portal, whole)
+        while wait_unless_lost(asked, whole) and not whole.is_done:
+            callback = asked.result()
             callback.do(function)
-        return future.result()
+            portal.post(callback.done.set)
+            asked = callback.following
+        return whole.result()
     except BaseException:
-        future.cancel()
+        portal.abandon(whole)
         raise

@@ -1,7 +1,7 @@
 """The client for threads: the methods of trimaran_client.Client without `await`. Any number of threads can use it.
 
-A KeyboardInterrupt in a waiting call cancels it. After the client is closed, all calls, including pending ones, raise
-ClientClosed. In a forked child, all calls raise ForkedClient.
+An exception from a signal handler, such as KeyboardInterrupt, cancels a waiting call. After the client is closed, all
+calls, including pending ones, raise ClientClosed. In a forked child, all calls raise ForkedClient.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar, overload
 
 from google.protobuf.message import Message
 
-from trimaran_client.blocking.adapters import Adapter, blocking, deriving, entering
+from trimaran_client.blocking.adapters import Adapter, blocking, deriving, entering, releasing
 from trimaran_client.blocking.calling import BlockingBackend, BlockingResponses
 from trimaran_client.blocking.holding import Entering
 from trimaran_client.blocking.operating import BlockingAuth, BlockingCluster, BlockingMaintenance
@@ -36,8 +36,8 @@ V = TypeVar("V")
 class BlockingClient(Adapter[Client]):
     """The methods of `Client` without `await`, for any number of threads.
 
-    A KeyboardInterrupt cancels a waiting call. After the client is closed, calls raise ClientClosed; in a forked child,
-    ForkedClient.
+    Signal handlers may call it. An exception from one, such as KeyboardInterrupt, cancels a waiting call. After the client
+    is closed, calls raise ClientClosed; in a forked child, ForkedClient.
 
     `inner` is the async client, for use in the portal's thread only.
 
@@ -137,7 +137,7 @@ class BlockingClient(Adapter[Client]):
     watch_prefix = entering(Client.watch_prefix, BlockingWatch)
     lease = entering(Client.lease, BlockingHeldLease)
     lease_grant = blocking(Client.lease_grant)
-    lease_revoke = blocking(Client.lease_revoke)
+    lease_revoke = releasing(Client.lease_revoke)
     lease_renew = blocking(Client.lease_renew)
     lease_time_to_live = blocking(Client.lease_time_to_live)
     leases = blocking(Client.leases)

@@ -2,23 +2,27 @@
 
 It must be one task, because the context manager may contain cancel scopes and task groups, which belong to the task
 that opens them.
-Invariants: every block that was entered is exited, even if the client closes first or the thread is interrupted,
-including while it enters. A forked child exits no block, because the blocks belong to the parent.
+Invariants: every block that was entered is exited, even if the client closes first or the thread is interrupted at any
+point of its `with` statement. A forked child exits no block, because the blocks belong to the parent.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from concurrent.futures import CancelledError, Future
-from contextlib import AbstractAsyncContextManager
+import threading
+import weakref
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager
+from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 import anyio
+import trio
 
-from trimaran_client.blocking.waiting import raise_if_lost, wait
+from trimaran_client.blocking.waiting import LOSSES, begin, wait_unless_lost
 from trimaran_client.closed import ClientClosed
-from trimaran_client.portal import Portal, fail, succeed
+from trimaran_client.crossing import Outcome, PortalCall, wait_any
+from trimaran_client.portal import Portal
 
 B = TypeVar("B")
 C = TypeVar("C")
@@ -27,59 +31,48 @@ _Body = tuple[type[BaseException] | None, BaseException | None, TracebackType | 
 
 
 class EnteredBlock(Generic[C]):
-    """Enters and exits one context manager. `make` is called in the client's thread."""
+    """Enters and exits one context manager. `make` is called in the client's thread.
+
+    Call `abandon` if the thread is interrupted in `enter` or `leave`, or cannot call `leave`.
+    """
 
     def __init__(self, portal: Portal[Any], make: Callable[[], AbstractAsyncContextManager[C]]) -> None:
         self._portal = portal
         self._make = make
-        self._entered: Future[C] = Future()
-        self._over: Future[bool] | None = None
-        self._leaving: anyio.Event | None = None
+        self._entered: Outcome[C] = Outcome()
+        self._leaving = trio.Event()
         self._body: _Body = (None, None, None)
+        self._call = PortalCall(self._run)
+        #: Abandons the block if its `with` statement ends without `leave`.
+        self.guard: object = None
 
     def enter(self) -> C:
         self._portal.check_may_wait()
-        raise_if_lost()
-        self._over = self._portal.submit(self._run)
-        self._over.add_done_callback(self._ended)
-        try:
-            return wait(self._entered)
-        except BaseException:
-            self._over.cancel()
-            raise
+        begin(self._portal, self._call)
+        wait_unless_lost(self._entered, self._call)
+        if not self._entered.is_done:
+            self._call.result()
+        return self._entered.result()
 
     def leave(self, body: _Body) -> bool:
         """Returns whether the body's exception is suppressed."""
-        assert self._over is not None, "exited without being entered"
         if self._portal.is_forked:
             return False
-        assert self._leaving is not None
         self._body = body
         self._portal.post(self._leaving.set)
-        try:
-            return self._over.result()
-        except ClientClosed:
+        wait_any((self._call,))
+        if isinstance(self._call.error, ClientClosed):
             return False  # the client has closed, and its own block raises the reason
-        except BaseException:
-            self._over.cancel()
-            raise
+        return self._call.result()
 
-    def _ended(self, over: Future[bool]) -> None:
-        """If a thread still waits to enter, its wait ends with the error."""
-        try:
-            over.result()
-        except CancelledError:
-            self._entered.cancel()
-        except Exception as error:
-            fail(self._entered, error)
+    def abandon(self, _guard: object = None) -> None:
+        """Exit the block as cancelled, unless it has ended. Does not wait."""
+        self._portal.abandon(self._call)
 
     async def _run(self) -> bool:
         manager = self._make()
-        value = await manager.__aenter__()
-        self._leaving = anyio.Event()
-        succeed(self._entered, value)
+        self._entered.succeed(await manager.__aenter__())
         try:
-            # If the thread was interrupted while it entered, it has cancelled this task, or will do so.
             await self._leaving.wait()
         except BaseException as error:
             await manager.__aexit__(type(error), error, error.__traceback__)
@@ -87,7 +80,79 @@ class EnteredBlock(Generic[C]):
         return bool(await manager.__aexit__(*self._body))
 
 
-class Entering(Generic[B]):
+class _Statement(threading.local):
+    """The `with` statement that this thread is beginning: the ID of its manager, and the `__exit__` that it has bound."""
+
+    bound: tuple[int, weakref.ref[Any]] | None = None
+
+
+_statement = _Statement()
+
+
+class _GuardedExit:
+    """A descriptor for `__exit__`, which lets a block notice that its `with` statement has ended.
+
+    A signal handler can raise before the first bytecode of `__exit__`, where no `try` reaches. But the statement binds
+    `__exit__` before it calls `__enter__`, and releases the bound object however it ends.
+    """
+
+    def __init__(self, function: Callable[..., bool | None]) -> None:
+        self._function = function
+
+    def __get__(self, manager: object, _owner: type | None = None) -> Callable[..., bool | None]:
+        if manager is None:
+            return self._function
+        bound = partial(self._function, manager)  # not a method, which the interpreter releases before calling it
+        _statement.bound = id(manager), weakref.ref(bound)
+        return bound
+
+
+class BlockManager(Generic[B]):
+    """A context manager for threads. Subclasses say which block it enters, and what that gives."""
+
+    _block: EnteredBlock[Any] | None = None
+
+    def _new_block(self) -> EnteredBlock[Any]:
+        raise NotImplementedError
+
+    def _adapt(self, value: Any) -> B:
+        raise NotImplementedError
+
+    def __enter__(self) -> B:
+        bound, _statement.bound = _statement.bound, None
+        block = self._new_block()
+        try:
+            if bound is not None and bound[0] == id(self) and (bound_exit := bound[1]()) is not None:
+                block.guard = weakref.ref(bound_exit, block.abandon)
+                del bound_exit  # a traceback would keep it
+            value = self._adapt(block.enter())
+            self._block = block
+            return value  # noqa: TRY300  # an interruption may come here too
+        except BaseException:
+            block.abandon()
+            block.guard = None
+            raise
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> bool | None:
+        block = self._block
+        assert block is not None, "exited without being entered"
+        try:
+            self._block = None
+            is_suppressed = block.leave((kind, error, trace))
+        except BaseException:
+            block.abandon()
+            block.guard = None
+            raise
+        block.guard = None
+        return is_suppressed
+
+    if not TYPE_CHECKING:
+        __exit__ = _GuardedExit(__exit__)
+
+
+class Entering(BlockManager[B]):
     """A context manager that can be entered once. Exiting may block, for example until a lock is released."""
 
     def __init__(
@@ -97,23 +162,71 @@ class Entering(Generic[B]):
         adapter: Callable[[Portal[Any], C], B],
     ) -> None:
         self._portal = portal
-        self._hold = EnteredBlock(portal, make)
+        self._make: Callable[[], AbstractAsyncContextManager[Any]] = make
         self._adapter: Callable[[Portal[Any], Any], B] = adapter
         self._entered = False
 
-    def __enter__(self) -> B:
+    def _new_block(self) -> EnteredBlock[Any]:
         if self._entered:
             raise RuntimeError("this block was already entered: create a new one, as in `with client.lock(...)`")
         self._entered = True
-        return self._adapter(self._portal, self._hold.enter())
+        return EnteredBlock(self._portal, self._make)
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> bool | None:
-        return self._hold.leave((kind, error, trace))
+    def _adapt(self, value: Any) -> B:
+        return self._adapter(self._portal, value)
 
     if not TYPE_CHECKING:  # a type checker would accept any name
 
         def __getattr__(self, name: str) -> object:
             hint = "use `with ... as value:` and access it on `value`"
             raise AttributeError(f"this context manager has no attribute {name!r}: {hint}", name=name, obj=self)
+
+
+class Losable(Protocol):
+    """A session, a lock or a leadership."""
+
+    def cancel_on_loss(self) -> AbstractContextManager[anyio.CancelScope]: ...
+
+
+class _LossBlock(EnteredBlock[None]):
+    """A task waits in the async `cancel_on_loss` block. The error that ends it also ends the waits of this thread."""
+
+    def __init__(self, portal: Portal[Any], held: Losable) -> None:
+        super().__init__(portal, partial(_cancelled_on_loss, held))
+        self._losses = LOSSES.outcomes
+
+    def enter(self) -> None:
+        super().enter()
+        self._losses.append(self._call)
+
+    def leave(self, _body: _Body) -> bool:
+        self.abandon()
+        return False
+
+    def abandon(self, _guard: object = None) -> None:
+        if self._call in self._losses:
+            self._losses.remove(self._call)
+        super().abandon()
+
+
+@asynccontextmanager
+async def _cancelled_on_loss(held: Losable) -> AsyncIterator[None]:
+    with held.cancel_on_loss():
+        yield
+
+
+class _CancellingOnLoss(BlockManager[None]):
+    def __init__(self, portal: Portal[Any], held: Losable) -> None:
+        self._portal = portal
+        self._held = held
+
+    def _new_block(self) -> _LossBlock:
+        return _LossBlock(self._portal, self._held)
+
+    def _adapt(self, _value: None) -> None:
+        return None
+
+
+def cancelling_on_loss(portal: Portal[Any], held: Losable) -> AbstractContextManager[None]:
+    """See BlockingSession.cancel_on_loss."""
+    return _CancellingOnLoss(portal, held)

@@ -25,9 +25,9 @@ class OpenClient(BlockingClient):
     def close(self) -> None:
         """Revokes the leases that it holds. Threads blocked in a call raise ClientClosed."""
         self.portal.check_may_wait()
-        closed = self.portal.close()
-        self.portal.join()
-        closed.result()
+        self.portal.close_and_wait()
+        if not self.portal.is_forked:
+            self.portal.closed.result()
 
     def __enter__(self) -> Self:
         return self

@@ -22,7 +22,7 @@ from trimaran_client.blocking.adapters import (
 from trimaran_client.blocking.client import BlockingClient
 from trimaran_client.blocking.holding import Entering
 from trimaran_client.blocking.pulling import Pull
-from trimaran_client.blocking.waiting import wait
+from trimaran_client.blocking.waiting import call_in
 from trimaran_client.blocking.watching import BlockingScan, BlockingWatch
 from trimaran_client.client import Client
 from trimaran_client.portal import Portal
@@ -93,7 +93,7 @@ def copy_blocking(
     """The blocking form of `copy`. Runs until it is interrupted, or until one of the clients is closed."""
     to = _as_destination(source, destination)
     call = partial(copy, start_revision=start_revision, txn_ops_max=txn_ops_max)
-    wait(source.portal.submit(call, source.inner, to, prefix, dest_prefix))
+    call_in(source.portal, call, source.inner, to, prefix, dest_prefix)
 
 
 def _as_destination(source: BlockingClient, destination: BlockingClient) -> Client:

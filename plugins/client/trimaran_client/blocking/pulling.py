@@ -1,20 +1,22 @@
 """Lets threads read from an async iterator. One call runs at a time, and its result is kept until a thread takes it.
 
 Invariants: no item is lost if a thread times out or is interrupted. Several threads can read; each item goes to one of
-them. The next read resumes an abandoned call; if there is no next read, the call ends with its owner.
+them. The next read continues a call that has timed out; if there is no next read, the call ends with its owner.
 """
 
 from __future__ import annotations
 
-import threading
+import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
-from concurrent.futures import CancelledError, Future
+from functools import partial
 from typing import Any, Generic, TypeVar
 
 import anyio
+import anyio.lowlevel
 
-from trimaran_client.blocking.waiting import deadline_after, left_until, wait
+from trimaran_client.blocking.waiting import begin, call_in, deadline_after, left_until, wait_unless_lost
+from trimaran_client.crossing import PortalCall
 from trimaran_client.portal import Portal
 
 T = TypeVar("T")
@@ -25,28 +27,24 @@ class _Source(Generic[T]):
 
     def __init__(self, bring: Callable[[deque[T]], Awaitable[None]]) -> None:
         self._bring = bring
-        self._scope: anyio.CancelScope | None = None
         self._turn: anyio.Lock | None = None
-        self._stopped = False
         self.brought: deque[T] = deque()
+        #: While a call continues after a timeout: abandons it when the Pull is deleted.
+        self.guard: object = None
 
     async def fetch(self) -> None:
-        """Stores the received item before it returns, so that cancelling a future loses nothing."""
+        """Stores the received item before it returns, so that abandoning the call loses nothing."""
         if self._turn is None:
-            self._turn = anyio.Lock()
-        async with self._turn:  # a cancelled call may still be running
-            with anyio.CancelScope() as self._scope:
-                if not self._stopped:
-                    await self._bring(self.brought)
-
-    def stop(self) -> None:
-        self._stopped = True
-        if self._scope is not None:
-            self._scope.cancel()
+            self._turn = anyio.Lock(fast_acquire=True)
+        async with self._turn:  # another thread's call may be running
+            if not self.brought:
+                await self._bring(self.brought)
 
 
 class Pull(Generic[T]):
     """Returns what `receive` returns, one item at a time. `PullSeveral` is for a `receive` that returns sequences."""
+
+    _NOTHING = "nothing arrived"
 
     def __init__(self, portal: Portal[Any], receive: Callable[[], Awaitable[T]]) -> None:
         async def bring(brought: deque[T]) -> None:
@@ -57,44 +55,67 @@ class Pull(Generic[T]):
     def _begin(self, portal: Portal[Any], bring: Callable[[deque[T]], Awaitable[None]]) -> None:
         self._portal = portal
         self._source = _Source(bring)
-        self._lock = threading.Lock()
-        self._pending: Future[None] | None = None
+        self._pending: PortalCall[None] | None = None
 
     def next(self, timeout_s: float | None = None) -> T:
-        """The next item. Raises TimeoutError after `timeout_s`.
+        """The next item. Raises as `take`."""
+        self.take(taken := list[T](), timeout_s)
+        return taken[0]
 
-        An error of `receive` is raised in all waiting threads.
+    def take(self, taken: list[T], timeout_s: float | None) -> None:
+        """Move the next item to `taken`. A caller that is interrupted before it returns the item calls `put_back`.
+
+        Raises TimeoutError after `timeout_s`; with 0, unless an item has already arrived. An error of `receive` is raised
+        in all waiting threads.
         """
         deadline = deadline_after(timeout_s)
-        while True:
-            with self._lock:
-                if self._source.brought:
-                    return self._source.brought.popleft()
-                pending = self._pending
-                if pending is None:
-                    pending = self._pending = self._portal.submit(self._source.fetch)
-            try:
-                wait(pending, left_until(deadline))
-            except CancelledError:
-                pass  # another thread that waited for the same item was interrupted
-            except TimeoutError:
-                if pending.done():
-                    self._ended(pending)
-                    raise
-                raise TimeoutError(f"nothing arrived within {timeout_s:g} s") from None
-            except BaseException:
-                self._ended(pending)
+        while not self._move(taken):
+            if not self._fetch(left_until(deadline)):
+                raise TimeoutError(f"{self._NOTHING} within {timeout_s:g} s")
+
+    def put_back(self, taken: list[T]) -> None:
+        self._source.brought.extendleft(taken)
+
+    def _move(self, taken: list[T]) -> bool:
+        try:
+            taken.extend(map(deque.popleft, (self._source.brought,)))  # one step, which no signal handler divides
+        except IndexError as error:
+            if error.__traceback__ and error.__traceback__.tb_next:  # a signal handler has raised it
                 raise
-            self._ended(pending)
+        return bool(taken)
 
-    def _ended(self, pending: Future[None]) -> None:
-        with self._lock:
-            if self._pending is pending:
-                self._pending = None
+    def _fetch(self, timeout_s: float | None) -> bool:
+        """Whether a call for more items has ended in time."""
+        portal, call = self._portal, self._pending or PortalCall(self._source.fetch)
+        portal.check_may_wait()
+        try:
+            self._pending = call
+            begin(portal, call)
+            if timeout_s == 0 and not call.is_done:
+                call_in(portal, _let_others_run)
+            if not wait_unless_lost(call, timeout_s=timeout_s):
+                self._source.guard = weakref.ref(self, partial(_abandon, portal.abandon, call))
+                return False
+        except BaseException:
+            self._pending = None
+            portal.abandon(call)
+            raise
+        self._source.guard = None
+        if self._pending is call:
+            self._pending = None
+        if call.error is not None and not call.is_abandoned:  # otherwise, another thread was interrupted
+            raise call.error
+        return True
 
-    def __del__(self) -> None:
-        if self._pending is not None and not self._portal.is_forked:
-            self._portal.post(self._source.stop)
+
+async def _let_others_run() -> None:
+    """Twice, because trio runs the tasks of a turn in random order."""
+    await anyio.lowlevel.checkpoint()
+    await anyio.lowlevel.checkpoint()
+
+
+def _abandon(abandon: Callable[[PortalCall[None]], None], call: PortalCall[None], _pull: object) -> None:
+    abandon(call)
 
 
 class PullSeveral(Pull[T]):
@@ -105,3 +126,34 @@ class PullSeveral(Pull[T]):
             brought.extend(await receive())
 
         self._begin(portal, bring)
+
+
+class PullEvents(Pull[tuple[T, int]]):
+    """For a watch. `receive` returns events, each with the revision to resume from after it; None is only progress.
+
+    Each item is an event, and the revision to resume from before it.
+    """
+
+    _NOTHING = "no event"
+
+    def __init__(
+        self, portal: Portal[Any], receive: Callable[[], Awaitable[Iterable[tuple[T | None, int]]]], first_revision: int
+    ) -> None:
+        reached = self._reached = [first_revision]
+
+        async def bring(brought: deque[tuple[T, int]]) -> None:
+            for event, after in await receive():
+                if event is not None:
+                    brought.append((event, reached[0]))
+                reached[0] = after
+
+        self._begin(portal, bring)
+
+    @property
+    def next_revision(self) -> int:
+        """Threads have taken all events before it."""
+        reached = self._reached[0]  # first: it passes an event only after that was brought
+        try:
+            return self._source.brought[0][1]
+        except IndexError:
+            return reached

@@ -3,14 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
-from trimaran_client.blocking.adapters import Adapter, ContextAdapter, blocking, entering, on_thread, run_on_thread
+from trimaran_client.blocking.adapters import (
+    Adapter,
+    ContextAdapter,
+    acquiring,
+    blocking,
+    entering,
+    on_thread,
+    releasing,
+    run_on_thread,
+)
 from trimaran_client.blocking.callbacks import call_with
 from trimaran_client.blocking.client import BlockingClient
 from trimaran_client.blocking.sessions import BlockingSession, ClaimAdapter
-from trimaran_client.blocking.waiting import call_in
+from trimaran_client.blocking.waiting import call_in, complete
+from trimaran_client.crossing import PortalCall
 from trimaran_client.recipes.barrier import Barrier
 from trimaran_client.recipes.double_barrier import DoubleBarrier
 from trimaran_client.recipes.job import Job
@@ -26,6 +37,7 @@ from trimaran_client.requests import KeyLike
 if TYPE_CHECKING:
     from opentelemetry.trace import TracerProvider
 
+Q = TypeVar("Q", Queue, PriorityQueue)
 T = TypeVar("T")
 
 
@@ -34,7 +46,7 @@ class BlockingBarrier(Adapter[Barrier]):
         super().__init__(client.portal, Barrier(client.inner, name))
 
     hold = blocking(Barrier.hold)
-    release = blocking(Barrier.release)
+    release = releasing(Barrier.release)
     wait = blocking(Barrier.wait)
 
 
@@ -44,31 +56,40 @@ class BlockingDoubleBarrier(ContextAdapter[DoubleBarrier], Adapter[DoubleBarrier
     def __init__(self, session: BlockingSession, name: KeyLike, count: int) -> None:
         super().__init__(session.portal, DoubleBarrier(session.inner, name, count))
 
-    enter = blocking(DoubleBarrier.enter)
-    leave = blocking(DoubleBarrier.leave)
+    enter = acquiring(DoubleBarrier.enter, lambda barrier, _: barrier.leave())
+    leave = releasing(DoubleBarrier.leave, waits_for_others=True)
 
 
-class BlockingQueue(Adapter[Queue]):
+class _Dequeuing(Adapter[Q]):
+    def dequeue(self, *, timeout_s: float | None = None) -> bytes:
+        """Take the next value, as `Queue.dequeue` does. An interrupted call takes none."""
+        taking = PortalCall(partial(self.inner.values.take, timeout_s), self.inner.values.put_back)
+        try:
+            return complete(self.portal, taking).value
+        except BaseException:  # also an interruption while `complete` returns
+            self.portal.abandon(taking)
+            raise
+
+
+class BlockingQueue(_Dequeuing[Queue]):
     def __init__(self, client: BlockingClient, name: KeyLike) -> None:
         super().__init__(client.portal, Queue(client.inner, name))
 
     enqueue = blocking(Queue.enqueue)
-    dequeue = blocking(Queue.dequeue)
 
 
-class BlockingPriorityQueue(Adapter[PriorityQueue]):
+class BlockingPriorityQueue(_Dequeuing[PriorityQueue]):
     def __init__(self, client: BlockingClient, name: KeyLike) -> None:
         super().__init__(client.portal, PriorityQueue(client.inner, name))
 
     enqueue = blocking(PriorityQueue.enqueue)
-    dequeue = blocking(PriorityQueue.dequeue)
 
 
 class BlockingJob(ClaimAdapter[Job]):
     """A job that this consumer holds; see `Job`."""
 
     ack = blocking(Job.ack)
-    release = blocking(Job.release)
+    release = releasing(Job.release)
     wait_lost = blocking(Job.wait_lost)
     check = on_thread(Job.check)
 

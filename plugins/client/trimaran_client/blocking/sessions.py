@@ -13,14 +13,16 @@ from trimaran_client.blocking.adapters import (
     Adapter,
     ContextAdapter,
     IteratorAdapter,
+    acquiring,
     blocking,
     deriving,
     entering,
     is_lost,
     on_thread,
+    releasing,
 )
+from trimaran_client.blocking.holding import Losable, cancelling_on_loss
 from trimaran_client.blocking.pulling import Pull
-from trimaran_client.blocking.waiting import Losable, cancelling_on_loss
 from trimaran_client.portal import Portal
 from trimaran_client.recipes.claim import Claim
 from trimaran_client.recipes.election import Election, Leader, Leaders, Leadership
@@ -71,6 +73,11 @@ class ClaimAdapter(Adapter[H]):
         return cancelling_on_loss(self.portal, self.inner)
 
 
+async def _release(mutex: Mutex, was_acquired: bool | None) -> None:
+    if was_acquired is not False:
+        await mutex.release()
+
+
 class BlockingMutex(ContextAdapter[Mutex], ClaimAdapter[Mutex]):
     """`with session.lock("jobs") as lock:`, or `acquire`, `try_acquire` and `release`.
 
@@ -81,9 +88,9 @@ class BlockingMutex(ContextAdapter[Mutex], ClaimAdapter[Mutex]):
     def session(self) -> BlockingSession:
         return BlockingSession(self.portal, self.inner.session)
 
-    acquire = blocking(Mutex.acquire)
-    try_acquire = blocking(Mutex.try_acquire)
-    release = blocking(Mutex.release)
+    acquire = acquiring(Mutex.acquire, _release)
+    try_acquire = acquiring(Mutex.try_acquire, _release)
+    release = releasing(Mutex.release)
     wait_lost = blocking(Mutex.wait_lost)
     check = on_thread(Mutex.check)
 
@@ -109,7 +116,7 @@ class BlockingLeadership(ClaimAdapter[Leadership]):
         return BlockingSession(self.portal, self.inner.session)
 
     proclaim = blocking(Leadership.proclaim)
-    resign = blocking(Leadership.resign)
+    resign = releasing(Leadership.resign)
     wait_lost = blocking(Leadership.wait_lost)
     check = on_thread(Leadership.check)
 
@@ -132,7 +139,7 @@ class BlockingElection(Adapter[Election]):
 class BlockingSession(Adapter[Session]):
     wait_lost = blocking(Session.wait_lost)
     check = on_thread(Session.check)
-    orphan = blocking(Session.orphan)
+    orphan = releasing(Session.orphan)
     restart = blocking(Session.restart)
     lock = deriving(Session.lock, BlockingMutex)
     semaphore = entering(Session.semaphore, BlockingClaim)
@@ -153,8 +160,8 @@ class BlockingSession(Adapter[Session]):
     def cancel_on_loss(self) -> AbstractContextManager[None]:
         """`with session.cancel_on_loss():` ends this thread's waits in client calls when the session is lost.
 
-        The call is cancelled, and raises SessionLost. Code that makes no call is not interrupted: call `check()` in a
-        long computation.
+        The call is cancelled, and raises SessionLost. Clean-up calls such as `release` still run. Code that makes no
+        call is not interrupted: call `check()` in a long computation.
         """
         return cancelling_on_loss(self.portal, self.inner)
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from trimaran_client.blocking.adapters import Adapter, IteratorAdapter
 from trimaran_client.blocking.holding import Entering
-from trimaran_client.blocking.pulling import Pull
+from trimaran_client.blocking.pulling import Pull, PullEvents
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.codec import Codec
 from trimaran_client.live import Live
@@ -25,27 +25,27 @@ V = TypeVar("V")
 class BlockingTypedWatch(IteratorAdapter[TypedEvent[V]], Adapter[TypedWatch[V]]):
     def __init__(self, portal: Portal[Any], inner: TypedWatch[V]) -> None:
         super().__init__(portal, inner)
-        self._next_revision = inner.next_revision
-        self._steps = Pull(portal, partial(_step, inner))
+        self._items = self._events = PullEvents(portal, partial(_step, inner), inner.next_revision)
 
-    def next(self, timeout_s: float | None = None) -> TypedEvent[V]:
-        """Raises TimeoutError after `timeout_s`, without losing an event."""
-        step, self._next_revision = self._steps.next(timeout_s)
+    def _take(self, taken: list[tuple[TypedEvent[V] | Exception, int]], timeout_s: float | None) -> TypedEvent[V]:
+        self._events.take(taken, timeout_s)
+        step = taken[0][0]
         if isinstance(step, Exception):
+            taken.clear()
             raise step
         return step
 
     @property
     def next_revision(self) -> int:
-        return self._next_revision
+        return self._events.next_revision
 
 
-async def _step(watch: TypedWatch[V]) -> tuple[TypedEvent[V] | Exception, int]:
-    """The position travels with the event, which a thread may take much later."""
+async def _step(watch: TypedWatch[V]) -> list[tuple[TypedEvent[V] | Exception, int]]:
+    """An invalid value is an item too, because the watch continues after it."""
     try:
-        return await anext(watch), watch.next_revision
+        return [(await anext(watch), watch.next_revision)]
     except Exception as error:  # raised in the thread that takes this step
-        return error, watch.next_revision
+        return [(error, watch.next_revision)]
 
 
 class BlockingLive(IteratorAdapter[V], Adapter[Live[V]]):

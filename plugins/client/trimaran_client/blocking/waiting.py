@@ -1,100 +1,80 @@
-"""How a thread waits for a call in the client's thread, and how a `cancel_on_loss` block ends such a wait.
+"""How a thread waits for a call in the client's thread.
 
-Invariants: an interrupted wait (for example by KeyboardInterrupt) cancels its call. If the thread's lock, leadership or
-session is lost, the wait raises the error for that loss, and the call is cancelled.
+Invariant: whatever ends a wait early abandons its call (../crossing.py): an exception from a signal handler, such as
+KeyboardInterrupt, or the loss that a `cancel_on_loss` block of the thread waits for.
 """
 
 from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Coroutine, Iterator
-from concurrent.futures import FIRST_COMPLETED, Future
-from concurrent.futures import wait as wait_for_any
-from contextlib import contextmanager
-from typing import Any, Protocol, TypeVar
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any, TypeVar
 
+from trimaran_client.crossing import Outcome, PortalCall, wait_any
 from trimaran_client.portal import Portal
 
 T = TypeVar("T")
 
 
-class Losable(Protocol):
-    """A session, a lock or a leadership."""
-
-    async def wait_lost(self) -> None: ...
-
-    def check(self) -> None: ...
-
-
 class _Losses(threading.local):
-    """The `cancel_on_loss` blocks of this thread, the outermost first: futures that raise when the loss happens."""
+    """The `cancel_on_loss` blocks of this thread, the outermost first: each fails when its loss happens."""
 
     def __init__(self) -> None:
-        self.futures: list[Future[None]] = []
+        self.outcomes: list[Outcome[Any]] = []
 
 
-_losses = _Losses()
+LOSSES = _Losses()
 
 
 def may_be_lost() -> bool:
     """Whether this thread is in a `cancel_on_loss` block."""
-    return bool(_losses.futures)
+    return bool(LOSSES.outcomes)
 
 
 def raise_if_lost() -> None:
-    """Raise the loss error if a `cancel_on_loss` block of this thread has ended: no call may start after that."""
-    for loss in _losses.futures:
-        if loss.done():
-            loss.result()
+    """Raise the loss error if a `cancel_on_loss` block of this thread has ended."""
+    for loss in LOSSES.outcomes:
+        if loss.error is not None:
+            raise loss.error
 
 
 def call_in(portal: Portal[Any], function: Callable[..., Coroutine[Any, Any, T]], *args: Any, **kwargs: Any) -> T:
     """Call a coroutine function in the client's thread, and wait for its result."""
+    return complete(portal, PortalCall(partial(function, *args, **kwargs)))
+
+
+def complete(portal: Portal[Any], call: PortalCall[T], *, despite_loss: bool = False) -> T:
+    """Begin the call, and wait for its result."""
     portal.check_may_wait()
-    raise_if_lost()
-    return wait(portal.submit(function, *args, **kwargs))
-
-
-def wait(future: Future[T], timeout_s: float | None = None) -> T:
-    """Raises TimeoutError after `timeout_s`, and leaves the call running. Any other interruption cancels the call."""
     try:
-        if _losses.futures:
-            _wait_unless_lost(future, timeout_s)
-            timeout_s = 0 if timeout_s is not None else None
-        return future.result(timeout_s)
-    except TimeoutError:
-        raise  # the call's own error, or a timeout after which the caller may wait again
+        begin(portal, call)
+        if despite_loss:
+            wait_any((call,))
+        else:
+            wait_unless_lost(call)
+        return call.result()
     except BaseException:
-        future.cancel()
+        portal.abandon(call)
         raise
 
 
-def _wait_unless_lost(future: Future[Any], timeout_s: float | None) -> None:
-    wait_for_any((future, *_losses.futures), timeout_s, FIRST_COMPLETED)
-    if not future.done():
+def begin(portal: Portal[Any], call: PortalCall[Any]) -> None:
+    """After a loss, only a clean-up may begin."""
+    if not call.is_clean_up:
         raise_if_lost()
+    portal.begin(call)
 
 
-@contextmanager
-def cancelling_on_loss(portal: Portal[Any], held: Losable) -> Iterator[None]:
-    """See BlockingSession.cancel_on_loss."""
-
-    async def lost() -> None:
-        await held.wait_lost()
-        held.check()
-
-    async def check() -> None:
-        held.check()
-
-    call_in(portal, check)
-    loss = portal.submit(lost)
-    _losses.futures.append(loss)
-    try:
-        yield
-    finally:
-        _losses.futures.remove(loss)
-        loss.cancel()
+def wait_unless_lost(*outcomes: Outcome[Any], timeout_s: float | None = None) -> bool:
+    """Whether one of them is done in time. Raises the error of a loss that comes first."""
+    wait_any((*outcomes, *LOSSES.outcomes), timeout_s)
+    for outcome in outcomes:
+        if outcome.is_done:
+            return True
+    raise_if_lost()
+    return False
 
 
 def deadline_after(timeout_s: float | None) -> float | None:

@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
-import threading
 from typing import Any
 
-from trimaran_client.blocking.adapters import Adapter, IteratorAdapter, blocking, deriving, is_lost, on_thread
-from trimaran_client.blocking.pulling import Pull, PullSeveral
-from trimaran_client.blocking.waiting import deadline_after, left_until
+from trimaran_client.blocking.adapters import (
+    Adapter,
+    IteratorAdapter,
+    blocking,
+    deriving,
+    is_lost,
+    on_thread,
+    releasing,
+)
+from trimaran_client.blocking.pulling import Pull, PullEvents, PullSeveral
 from trimaran_client.leasing import HeldLease
 from trimaran_client.portal import Portal
 from trimaran_client.scanning import Scan
@@ -36,34 +42,28 @@ class BlockingWatch(IteratorAdapter[Event], Adapter[Watch]):
 
     def __init__(self, portal: Portal[Any], inner: Watch) -> None:
         super().__init__(portal, inner)
-        self._events = PullSeveral(portal, inner.next_steps)
+        self._items = self._events = PullEvents(portal, inner.next_steps, inner.next_revision)
         self._batches = Pull(portal, inner.next_batch)
-        self._lock = threading.Lock()
-        self._next_revision = 0
+        self._reads_events = False
 
-    def next(self, timeout_s: float | None = None) -> Event:
-        deadline = deadline_after(timeout_s)
-        self._resume_from(self.next_revision)  # from now on, it counts the events that threads have taken
-        while True:
-            try:
-                event, next_revision = self._events.next(left_until(deadline))
-            except TimeoutError:
-                raise TimeoutError(f"no event within {timeout_s:g} s") from None
-            self._resume_from(next_revision)
-            if event is not None:
-                return event
-
-    def _resume_from(self, revision: int) -> None:
-        with self._lock:
-            self._next_revision = max(self._next_revision, revision)
+    def _take(self, taken: list[tuple[Event, int]], timeout_s: float | None) -> Event:
+        self._reads_events = True
+        self._events.take(taken, timeout_s)
+        return taken[0][0]
 
     @property
     def next_revision(self) -> int:
-        return self._next_revision or self.inner.next_revision
+        return self._events.next_revision if self._reads_events else self.inner.next_revision
 
     def next_batch(self, timeout_s: float | None = None) -> WatchBatch:
         """Raises TimeoutError after `timeout_s`, without losing a batch."""
-        return self._batches.next(timeout_s)
+        taken: list[WatchBatch] = []
+        try:
+            self._batches.take(taken, timeout_s)
+            return taken[0]
+        except BaseException:
+            self._batches.put_back(taken)
+            raise
 
     batches = deriving(Watch.batches, BlockingBatches)
     request_progress = blocking(Watch.request_progress)
@@ -84,4 +84,4 @@ class BlockingHeldLease(Adapter[HeldLease]):
 
     wait_lost = blocking(HeldLease.wait_lost)
     check = on_thread(HeldLease.check)
-    orphan = blocking(HeldLease.orphan)
+    orphan = releasing(HeldLease.orphan)

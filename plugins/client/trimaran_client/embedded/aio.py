@@ -18,15 +18,17 @@ import anyio
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
 from trimaran_client.backend import Backend, CallOptions, LeaseHold, ResponseStream, Stage, WatchStream
-from trimaran_client.bounded import bounded
 from trimaran_client.client import Client
+from trimaran_client.crossing import PortalCall
+from trimaran_client.detached import finish_detached
 from trimaran_client.embedded.aio_tasks import in_running_loop
 from trimaran_client.embedded.backend import EmbeddedBackend
+from trimaran_client.embedded.deadlines import bounded
 from trimaran_client.embedded.opening import EmbeddedNode, NodeSettings, open_node
 from trimaran_client.embedded.posted import PostedBackend, PostedCalls
 from trimaran_client.mailbox import Mailbox
 from trimaran_client.opening import Opening, OpeningBlock
-from trimaran_client.portal import Portal, Receiver, Undoable
+from trimaran_client.portal import Portal, Receiver
 from trimaran_client.requests import WatchFrom
 from trimaran_client.values import LeaseGrant, WatchBatch
 from trimaran_settings import syntax
@@ -84,11 +86,11 @@ class AsyncioBackend(PostedBackend):
         self, undo: Callable[[T], Awaitable[None]], call: Callable[..., Awaitable[T]], *args: Any, **kwargs: Any
     ) -> T:
         """Like `in_task`, for a result that must be closed if the task is cancelled before it arrives."""
-        opening = Undoable(self._portal, undo)
+        opening = PortalCall(partial(call, *args, **kwargs), undo)
         try:
-            return await asyncio.wrap_future(opening.submit(call, *args, **kwargs))
+            return await asyncio.wrap_future(self._portal.future_of(opening))
         except asyncio.CancelledError:
-            opening.give_up()
+            self._portal.abandon(opening)
             raise
 
     def using(self, options: CallOptions) -> Backend:
@@ -189,6 +191,10 @@ class AsyncioHold:
     def lost(self) -> bool:
         return self._hold.lost
 
+    @property
+    def ends_at(self) -> float:
+        return self._hold.ends_at
+
     async def wait_lost(self) -> None:
         await asyncio.wrap_future(self._portal.submit(self._hold.wait_lost))
 
@@ -251,7 +257,10 @@ async def _run_node(
             if not opened.cancelled():
                 raise
             raise TimeoutError(f"node {name} was not ready within {timeout_s:g} s: is a majority running?") from error
-        yield AsyncioNode(_backend(portal, node), node.client_urls)
+        try:
+            yield AsyncioNode(_backend(portal, node), node.client_urls)
+        finally:
+            await finish_detached(node.backend)
     finally:
         # Shielded, so that the node stops even if the task is cancelled again.
         with anyio.CancelScope(shield=True):

@@ -18,6 +18,7 @@ import trio
 
 from trimaran.hooks.tasks import Task, TaskFunction
 from trimaran_client.client import Client
+from trimaran_client.detached import finish_detached
 from trimaran_client.portal import Portal, Runner
 
 #: How often to check whether the program has closed its loop, which would never report a task's end.
@@ -47,7 +48,7 @@ class _StandIn:
 
     async def __call__(self, client: Client) -> None:
         async with _RunPortal().serving() as portal:
-            run = _AsyncioRun(self._loop, partial(self.__wrapped__, self._connect(portal, client)))
+            run = _AsyncioRun(self._loop, partial(self._run, self._connect(portal, client)))
             try:
                 await run.wait()
             finally:
@@ -55,6 +56,13 @@ class _StandIn:
                 with trio.CancelScope(shield=True):
                     await run.wait()
                 run.outcome.result()
+
+    async def _run(self, client: Client) -> None:
+        """In the asyncio loop."""
+        try:
+            await self.__wrapped__(client)
+        finally:
+            await finish_detached(client.backend)
 
 
 class _AsyncioRun:
@@ -105,7 +113,6 @@ class _RunPortal(Runner[None]):
     @asynccontextmanager
     async def serving(self) -> AsyncIterator[Portal[Any]]:
         """A cancellation does not reach the calls, so that the task can still make some while it cleans up."""
-        self._token = trio.lowlevel.current_trio_token()
         async with trio.open_nursery() as nursery:
             ready = trio.Event()
             nursery.start_soon(self._serve, ready)
@@ -120,6 +127,7 @@ class _RunPortal(Runner[None]):
         try:
             with trio.CancelScope(shield=True):
                 async with trio.open_nursery() as self._nursery:
+                    self._nursery.start_soon(self._inbox.serve)
                     ready.set()
                     await self._stop.wait()
                     self._nursery.cancel_scope.cancel()

@@ -17,13 +17,15 @@ from trimaran.api.errors import ApiError
 from trimaran.node import Node
 from trimaran_client import wire
 from trimaran_client.backend import LEASE_KEEP_ALIVE, Backend, CallOptions, Stage
-from trimaran_client.bounded import bounded
+from trimaran_client.detached import DetachedCalls
 from trimaran_client.embedded.calls import EmbeddedCalls
-from trimaran_client.embedded.hold import EmbeddedHold, open_renewals
+from trimaran_client.embedded.deadlines import bounded
+from trimaran_client.embedded.hold import renew_once
 from trimaran_client.embedded.responses import EmbeddedResponses
 from trimaran_client.embedded.task_calls import NO_METADATA, LocalStreamCall
 from trimaran_client.embedded.tracing import followed
 from trimaran_client.embedded.watch import EmbeddedWatch, open_watch
+from trimaran_client.renewals import RenewedLease
 from trimaran_client.requests import Op, Put, WatchFrom
 from trimaran_client.values import KeyValue, LeaseGrant, OpResult
 
@@ -56,6 +58,10 @@ class EmbeddedBackend(Backend):
     def endpoints(self) -> tuple[str, ...]:
         return ()
 
+    @property
+    def detached_calls(self) -> DetachedCalls:
+        return self.calls.detached_calls
+
     def using(self, options: CallOptions) -> Backend:
         return bounded(self.with_options(options), options)
 
@@ -77,7 +83,7 @@ class EmbeddedBackend(Backend):
     async def call(self, path: str, request: bytes, *, endpoint: str | None = None) -> bytes:
         _check_endpoint(endpoint)
         if path == LEASE_KEEP_ALIVE:
-            return await self._renew_once(request)
+            return await renew_once(self.calls, request, self.metadata)
         self.unary_method(path)
         return await self.calls.unary(path, request, self.metadata)
 
@@ -89,15 +95,6 @@ class EmbeddedBackend(Backend):
                 f"{path} is a streaming RPC: use `stream` for server streaming, or the watch and lease methods"
             )
         return method
-
-    async def _renew_once(self, request: bytes) -> bytes:
-        await self.calls.maybe_yield()
-        call, handler = open_renewals(self.calls, self.metadata)
-        try:
-            handler.on_message(request)
-            return await call.receive()
-        finally:
-            self.calls.end_call(call)
 
     async def stream(self, path: str, request: bytes, *, endpoint: str | None = None) -> EmbeddedResponses:
         _check_endpoint(endpoint)
@@ -131,12 +128,10 @@ class EmbeddedBackend(Backend):
 
     # -- leases
 
-    async def lease_hold(self, grant: LeaseGrant) -> EmbeddedHold:
+    async def lease_hold(self, grant: LeaseGrant) -> RenewedLease:
         """Not a checkpoint, so that a newly granted lease is always kept alive, even if the task is cancelled."""
         self.calls.check_open()
-        hold = EmbeddedHold(self.calls, grant)
-        self.calls.holds.add(hold)
-        return hold
+        return self.calls.renewals.hold(grant)
 
 
 def _check_endpoint(endpoint: str | None) -> None:

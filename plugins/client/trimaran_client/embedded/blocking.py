@@ -13,9 +13,9 @@ from trimaran.hooks.log import Logger
 from trimaran_client.backend import CallOptions
 from trimaran_client.blocking.opening import OpenClient
 from trimaran_client.blocking.waiting import call_in
-from trimaran_client.bounded import bounded
 from trimaran_client.client import Client
 from trimaran_client.embedded.backend import EmbeddedBackend
+from trimaran_client.embedded.deadlines import bounded
 from trimaran_client.embedded.opening import EmbeddedNode, NodeSettings, open_node
 from trimaran_client.embedded.posted import PostedBackend, PostedCalls
 from trimaran_client.portal import Portal

@@ -8,29 +8,25 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 import trio
 
 from trimaran.api import errors
 from trimaran.api.call import Method
 from trimaran.api.errors import ApiError
+from trimaran_client.detached import DetachedCalls
+from trimaran_client.embedded.hold import EmbeddedRenewals
 from trimaran_client.embedded.task_calls import NO_METADATA, LocalCall, LocalUnaryCall
 from trimaran_client.system import SYSTEM
 
 if TYPE_CHECKING:
-    from trimaran.node import Node, Timer
+    from trimaran.node import Node
 
 #: The number of reads without a wait before other tasks run: at about 5 us each, well below a millisecond.
 READS_PER_YIELD: Final = 64
 #: A task that is the only writer may continue for this long before others run.
 _ALONE_S: Final = 0.002
-
-
-class LeaseKeeper(Protocol):
-    """A renewed lease, which is notified when the node stops."""
-
-    def lose(self) -> None: ...
 
 
 class EmbeddedCalls:
@@ -47,7 +43,8 @@ class EmbeddedCalls:
         self.node = node
         self.closed: ApiError | None = None
         self.open: set[LocalCall] = set()
-        self.holds: set[LeaseKeeper] = set()
+        self.renewals = EmbeddedRenewals(self)
+        self.detached_calls = DetachedCalls()
         self.reads = 0
         self._methods = node.methods
         self._adapt = adapt
@@ -67,8 +64,7 @@ class EmbeddedCalls:
             calls, self.open = self.open, set()
             for call in calls:
                 call.abandon(error)
-            for hold in list(self.holds):
-                hold.lose()
+            self.renewals.close()
 
     def check_open(self) -> None:
         if self.closed is not None:
@@ -144,9 +140,3 @@ class EmbeddedCalls:
     def end_call(self, call: LocalCall) -> None:
         self.open.discard(call)
         call.cancel()
-
-    def end_hold(self, hold: LeaseKeeper) -> None:
-        self.holds.discard(hold)
-
-    def call_after(self, delay_s: float, callback: Callable[[], None]) -> Timer:
-        return self.node.timers.call_after(delay_s, callback)

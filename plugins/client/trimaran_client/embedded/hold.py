@@ -1,24 +1,26 @@
-"""Keeps a lease alive in the node's own process; also opens the stream for single renewals."""
+"""Carries a client's renewals (../renewals.py) to the node in its own process, each over a stream of its own."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import TYPE_CHECKING
 
 import trio
 
 from trimaran.api import messages as pb
 from trimaran.api.call import StreamHandler
-from trimaran.node import Timer
-from trimaran_client import lease_expiry
+from trimaran.api.errors import ApiError
 from trimaran_client.backend import LEASE_KEEP_ALIVE
-from trimaran_client.embedded.calls import EmbeddedCalls
 from trimaran_client.embedded.task_calls import NO_METADATA, LocalStreamCall
-from trimaran_client.lease_expiry import Expiry
-from trimaran_client.values import LeaseGrant
+from trimaran_client.renewals import Renewal, Renewals
+from trimaran_client.tasks import Tasks
+
+if TYPE_CHECKING:
+    from trimaran_client.embedded.calls import EmbeddedCalls
 
 _REVOKE = "/etcdserverpb.Lease/LeaseRevoke"
-#: How often a renewal that is due is checked for its response, or sent again.
-_POLL_S = 0.1
+#: The delay before a failed renewal is sent again.
+_RETRY_S = 0.1
 
 
 def open_renewals(
@@ -31,72 +33,44 @@ def open_renewals(
     return call, handler
 
 
-class EmbeddedHold:
-    """A lease renewed by the member's own timers (backend.LeaseHold): no task, and no gap while its owner computes."""
+async def renew_once(calls: EmbeddedCalls, request: bytes, metadata: Mapping[str, str] = NO_METADATA) -> bytes:
+    """Send one LeaseKeepAliveRequest and return the response. Raises ApiError."""
+    await calls.maybe_yield()
+    call, handler = open_renewals(calls, metadata)
+    try:
+        handler.on_message(request)
+        return await call.receive()
+    finally:
+        calls.end_call(call)
 
-    def __init__(self, calls: EmbeddedCalls, grant: LeaseGrant) -> None:
+
+class EmbeddedRenewals(Renewals):
+    def __init__(self, calls: EmbeddedCalls) -> None:
+        super().__init__(Tasks())
         self._calls = calls
-        self._grant = grant
-        self._lost = trio.Event()
-        self._stopped = False
-        self._expiry = Expiry.of(grant)
-        self._sent_at = 0.0
-        self._renewal: LocalStreamCall | None = None
-        self._timer = self._later()
+        self._pending: dict[trio.CancelScope, Renewal] = {}
 
-    @property
-    def lost(self) -> bool:
-        return self._expiry.has_passed
+    async def _revoke(self, lease_id: int) -> None:
+        await self._calls.start_unary(_REVOKE, pb.LeaseRevokeRequest(ID=lease_id).SerializeToString())
 
-    async def wait_lost(self) -> None:
-        await self._lost.wait()
+    def _send(self, renewal: Renewal, *, is_stuck: bool) -> None:
+        del is_stuck  # there is no other member to ask
+        scope = trio.CancelScope()
+        self._pending[scope] = renewal
+        self.tasks.start_soon(self._renew, renewal, scope)
 
-    async def stop(self, *, revoke: bool) -> None:
-        self._give_up()
-        if revoke and not self.lost:
-            request = pb.LeaseRevokeRequest(ID=self._grant.id)
-            await self._calls.start_unary(_REVOKE, request.SerializeToString())
+    def _tidy(self) -> None:
+        for scope, renewal in self._pending.items():
+            if not self.is_useful(renewal):
+                scope.cancel()
 
-    def _later(self) -> Timer:
-        due_in_s = 0.0 if self._renewal else self._expiry.renewal_due_at(self._grant.ttl_s) - lease_expiry.now()
-        return self._calls.call_after(max(due_in_s, _POLL_S), self._renew)
-
-    def _renew(self) -> None:
-        """Send a renewal, or check the result of the one that was sent."""
-        if self.lost:
-            self.lose()
-            return
-        if self._renewal is None:
-            self._sent_at = lease_expiry.now()
-            self._renewal, handler = open_renewals(self._calls)
-            handler.on_message(pb.LeaseKeepAliveRequest(ID=self._grant.id).SerializeToString())
-        self._collect()
-        if not self._stopped:
-            self._timer = self._later()
-
-    def _collect(self) -> None:
-        call = self._renewal
-        response = None if call is None else call.take()
-        if call is None or (response is None and call.error is None):
-            return
-        self._renewal = None
-        self._calls.end_call(call)
-        if response is None:
-            return  # a failed renewal is retried: the lease is lost only after its TTL
-        if pb.LeaseKeepAliveResponse.FromString(response).TTL > 0:
-            self._expiry.extend(self._sent_at, self._grant.ttl_s)
-        else:
-            self.lose()
-
-    def lose(self) -> None:
-        self._expiry.end()
-        self._lost.set()
-        self._give_up()
-
-    def _give_up(self) -> None:
-        self._stopped = True
-        self._calls.end_hold(self)
-        self._timer.cancel()
-        if self._renewal is not None:
-            self._calls.end_call(self._renewal)
-            self._renewal = None
+    async def _renew(self, renewal: Renewal, scope: trio.CancelScope) -> None:
+        request = pb.LeaseKeepAliveRequest(ID=renewal.lease_id).SerializeToString()
+        try:
+            with scope:
+                response = pb.LeaseKeepAliveResponse.FromString(await renew_once(self._calls, request))
+                self.acknowledge(renewal, response.TTL)
+        except ApiError:
+            self.resend([renewal], _RETRY_S)
+        finally:
+            del self._pending[scope]

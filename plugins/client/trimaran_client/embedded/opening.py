@@ -22,6 +22,7 @@ from trimaran.node import ConfigError, Node, NodeConfig
 from trimaran.node import open_node as assemble
 from trimaran_client import log_relay
 from trimaran_client.client import Client
+from trimaran_client.detached import finish_detached
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.embedded.discovery import Discovery
 from trimaran_client.opening import Opening, OpeningBlock
@@ -122,14 +123,22 @@ async def _run_node(plugins: Plugins | None, log: Logger | None, settings: NodeS
     async with assemble(config, plugins=plugins, log=logger) as node:
         try:
             with client_of(node) as client:
-                yield client
+                try:
+                    yield client
+                finally:
+                    await finish_detached(client.backend, wait=_is_running())
         finally:
             # No write may be acknowledged after the backup's last upload. A cancelled node makes no such upload.
-            if "backup" in config.tasks and trio.current_effective_deadline() > trio.current_time():
+            if "backup" in config.tasks and _is_running():
                 with trio.CancelScope(shield=True):
                     async with trio.open_nursery() as draining:
                         for frontend in node.frontends:
                             draining.start_soon(frontend.drain)
+
+
+def _is_running() -> bool:
+    """In the node's block: a cancellation around it has stopped the member's tasks too."""
+    return trio.current_effective_deadline() > trio.current_time()
 
 
 @contextmanager

@@ -16,6 +16,7 @@ from trimaran.api.call import Method
 from trimaran_client import wire
 from trimaran_client.backend import LEASE_KEEP_ALIVE, Backend
 from trimaran_client.closed import ClientClosed
+from trimaran_client.detached import DetachedCalls
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.embedded.calls import EmbeddedCalls
 from trimaran_client.embedded.task_calls import LocalUnaryCall
@@ -63,10 +64,10 @@ class PostedCalls:
 
     def __init__(self, portal: Portal[Any], calls: EmbeddedCalls) -> None:
         # Not the portal itself: its thread refers to this object, and a portal without other owners is closed.
-        self._check_open, self._ended, self._post = portal.check_open, portal.ended, portal.post
+        self._check_open, self._closed, self._post = portal.check_open, portal.closed, portal.post
         self._calls = calls
         self._mailbox: Mailbox[PostedCall] = Mailbox(self._post, self._begin)
-        self._ended.add_done_callback(lambda _: self._mailbox.empty())
+        self._closed.on_done(self._mailbox.empty)
 
     def start(
         self, method: Method, request: bytes, metadata: Mapping[str, str], done: Callable[[], None]
@@ -79,7 +80,7 @@ class PostedCalls:
         except BaseException:  # such as KeyboardInterrupt: the caller will not wait for the call
             call.done = None
             raise
-        if self._ended.done():  # it has just ended, so its thread may not have seen the call
+        if self._closed.is_done:  # it has just ended, so its thread may not have seen the call
             self._mailbox.empty()
         return call
 
@@ -122,6 +123,10 @@ class PostedBackend(Backend):
     @property
     def endpoints(self) -> tuple[str, ...]:
         return self._inner.endpoints
+
+    @property
+    def detached_calls(self) -> DetachedCalls:
+        return self._inner.detached_calls
 
     def start(self, path: str, request: bytes, done: Callable[[], None]) -> PostedCall:
         return self._posted.start(self._inner.unary_method(path), request, self._inner.metadata, done)

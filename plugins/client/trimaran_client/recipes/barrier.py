@@ -6,9 +6,12 @@ Source: etcd client/v3/experimental/recipes/barrier.go.
 
 from __future__ import annotations
 
+from functools import partial
+from math import inf
 from typing import TYPE_CHECKING
 
-from trimaran_client.recipes.deadline import within
+from trimaran_client.detached import clean_up
+from trimaran_client.recipes.deadline import waiting_for
 from trimaran_client.recipes.waiting import until_deleted
 from trimaran_client.requests import Get, Key, KeyLike, Put, encode_key
 
@@ -38,16 +41,17 @@ class Barrier:
             )
 
     async def release(self) -> None:
-        """Let all waiting clients continue. Does nothing if the barrier is not held."""
-        await self._client.delete(self._key)
+        """Let all waiting clients continue, even if cancelled. Does nothing if the barrier is not held."""
+        what = f"releasing barrier {self._key.decode(errors='backslashreplace')}"
+        await clean_up(self._client.backend, what, partial(self._client.delete, self._key), timeout_s=inf)
 
     async def wait(self, *, timeout_s: float | None = None) -> None:
         """Wait until the barrier is released; returns immediately if it is not held.
 
-        Raises TimeoutError after `timeout_s`.
+        Raises TimeoutError after `timeout_s`; with 0, it looks once.
         """
         what = f"barrier {self._key.decode(errors='backslashreplace')} was not released"
-        async with within(timeout_s, what, self._client, self._key):
+        async with waiting_for(timeout_s, what, self._client, self._key) as ends_at:
             page = await self._client.request(Get(self._key))
             if page.kvs:
-                await until_deleted(self._client, page.kvs[0], page.revision)
+                await until_deleted(self._client, page.kvs[0], page.revision, ends_at)

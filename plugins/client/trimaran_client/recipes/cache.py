@@ -21,6 +21,7 @@ changes kept for readers, of which there are at most `history`.
 
 from __future__ import annotations
 
+import logging
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
@@ -33,6 +34,7 @@ import anyio
 
 from trimaran.api.errors import ApiError
 from trimaran_client.lifetime import Lifetime
+from trimaran_client.log_relay import log
 from trimaran_client.recipes.catching_up import Goal, read_goal, reports_progress_early
 from trimaran_client.recipes.prefix_feed import PAGE_SIZE, Changes, PrefixContents, PrefixFeed, TooLarge, size_bytes
 from trimaran_client.recipes.signal import Notifier
@@ -44,6 +46,7 @@ from trimaran_client.values import Event, EventKind, KeyValue
 if TYPE_CHECKING:
     from trimaran_client.client import Client
 
+_LOG = logging.getLogger("trimaran.client")
 SIZE_BYTES_MAX = 64 * 1024 * 1024
 HISTORY = 10_000
 #: A server may ignore a progress request while the watch lags behind: the request is resent after this long.
@@ -230,6 +233,7 @@ class Cache:
             while True:
                 self._take(await self._following.next())
         except (ApiError, TooLarge) as error:
+            log(_LOG, logging.ERROR, "the cache of %r is no longer updated: %s", self.prefix, error)
             self.error = error
             self._moved.send()
 

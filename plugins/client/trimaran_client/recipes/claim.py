@@ -3,8 +3,8 @@
 Creates, watches and deletes such keys, so that a cancelled, rejected or timed-out attempt leaves no key behind.
 A lock or a leadership is a claim that has become the first.
 
-Invariants: after a failed `enter`, or after `leave`, the key is deleted; if the server could not be reached, the
-session keeps trying. `check` fails from the moment at which the key may be gone: when its deletion is requested, or the
+Invariants: after a failed `enter`, or after `leave`, the key is deleted, however late the server applies a request
+(leftovers.py). `check` fails from the moment at which the key may be gone: when its deletion is requested, or the
 lease's time has passed. A claim whose key was deleted is lost permanently, even if another client creates it again.
 Source: etcd client/v3/concurrency/mutex.go, election.go and client/v3/experimental/recipes/key.go (keys and their
 order).
@@ -16,18 +16,20 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, TypeVar
 
 import anyio
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, LeaseNotFound
+from trimaran_client.detached import check_not_abandoned, clean_up, detached
 from trimaran_client.lifetime import NotOpen
+from trimaran_client.outage import until_known
 from trimaran_client.recipes.deadline import first_of
 from trimaran_client.recipes.loss import Loss
 from trimaran_client.recipes.session import SessionLost
-from trimaran_client.recipes.shielded import ShieldedCall
-from trimaran_client.recipes.waiting import until_deleted, until_first
+from trimaran_client.recipes.waiting import read_again, until_deleted, until_first
 from trimaran_client.requests import Compare, Delete, Get, Key, Op, Put, SortBy, Txn
 from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import left_s, one_call
@@ -50,7 +52,7 @@ class Claim:
         self.create_revision = create_revision
         self.left = False
         self._what = what
-        self._is_leaving = False
+        self.is_leaving = False
         self._loss = Loss(lost_error, self._expired)
         self._watching = anyio.CancelScope()
         session.add(self, self._watch)
@@ -82,7 +84,7 @@ class Claim:
         return self._loss.cancelling()
 
     def _check_not_left(self) -> None:
-        if (self.left or self._is_leaving) and not self.lost:
+        if (self.left or self.is_leaving) and not self.lost:
             raise NotOpen(f"{self._what} is no longer held: it was released")
 
     def _expired(self) -> str | None:
@@ -95,17 +97,18 @@ class Claim:
     def lose(self, text: str) -> None:
         self._loss.report(f"{self._what} is lost: {text}")
 
-    async def wait_first(self, prefix: bytes, *, by: SortBy = "create_revision") -> None:
+    async def wait_first(self, prefix: bytes, *, by: SortBy = "create_revision", ends_at: float = inf) -> None:
         """Wait until no earlier key exists under `prefix`. Raises the claim's error as soon as it is lost."""
-        await self.wait_turn(partial(until_first, self.session.client, prefix, self.create_revision, by=by))
+        client, revision = self.session.client, self.create_revision
+        await self.wait_turn(partial(until_first, client, prefix, revision, by=by, ends_at=ends_at))
 
     async def wait_turn(self, wait: Callable[[], Awaitable[None]]) -> None:
         """Call `wait`, and confirm that the claim still exists afterwards."""
         with self._loss.cancelling():
             await wait()
             # This key's own watch may lag behind the watch of the other keys.
-            kv = await self.session.client.get(self.key)
-            if kv is None or kv.create_revision != self.create_revision:
+            page = await read_again(self.session.client, Get(self.key))
+            if not page.kvs or page.kvs[0].create_revision != self.create_revision:
                 self.lose("its key was deleted while waiting")
         self._loss.check()
 
@@ -113,40 +116,35 @@ class Claim:
         """Delete the key, even if cancelled. Raises ApiError; it can then be called again."""
         await self._leave()
 
-    async def _leave(self, *ops: Op) -> TxnResult:
+    async def abandon(self, error: BaseException) -> None:
+        """Like `leave`, while `error` is raised: a failure becomes a note, and does not replace `error`."""
+        await self._leave(error=error)
+
+    async def _leave(self, *ops: Op, error: BaseException | None = None) -> TxnResult | None:
         """`ops` run in the same transaction, if the claim is still held. With them, a failure is not retried."""
         self._loss.notice()
         self._watching.cancel()
-        was_leaving, self._is_leaving = self._is_leaving, True
-        delete = partial(self.session.client.txn, compare=[self.held], success=[*ops, Delete(self.key)])
-        deletion = ShieldedCall(delete)
+        if not self.is_leaving:  # afterwards, the key may belong to another claim
+            self.session.forget(self.key)
+        self.is_leaving = True
+        client = self.session.client
+
+        async def delete() -> TxnResult:
+            result = await client.txn(compare=[self.held], success=[*ops, Delete(self.key)])
+            self.left = True
+            return result
+
+        call = delete if ops else self.session.leftovers.deletion(self.key, delete)
         try:
-            return await deletion.run()
+            return await clean_up(client.backend, f"releasing {self._what}", call, error=error)
         finally:
-            if deletion.result is not None:
-                self.left = True
-            elif not self.left:
+            if not self.left:
                 self.lose("its release may have been applied")
-            if not was_leaving:  # afterwards, the key may belong to another claim
-                self.session.forget(self.key)
-                if not self.left and not ops:
-                    self.session.delete_later(self.key, delete)
 
     async def end_block(self, error: BaseException | None) -> None:
         """The block that holds the claim ends with `error`. An orphaned session keeps the key for its successor."""
-        if self.left or self.session.orphaned:
-            return
-        if error is None:
-            await self.leave()
-        else:
-            await self.abandon(error)
-
-    async def abandon(self, error: BaseException) -> None:
-        """Call `leave` while `error` is raised; a failure of `leave` becomes a note and does not replace `error`."""
-        try:
-            await self.leave()
-        except ApiError as failed:
-            error.add_note(f"{self._what}: its key could not be deleted yet ({failed!r})")
+        if not self.left and not self.session.orphaned:
+            await self._leave(error=error)
 
     async def _watch(self) -> None:
         with self._watching:
@@ -180,20 +178,14 @@ async def enter(
     compare = [(Key.prefix(prefix) if only_first else Key(key)).create_revision == 0]
     request = Txn(tuple(compare), (Put(key, value, session.lease_id), first), (Get(key), first))
 
-    async def make() -> Entered | None:
-        result = await _until_known(session, request)
-        oldest = _only(result, 1)
-        if result:
-            assert oldest is not None
-            revision, found = result.revision, None
-        else:
-            found = _only(result, 0)
-            if found is None or oldest is None or (only_first and oldest.key != key):
-                return None
-            revision = found.create_revision
+    def claim(result: TxnResult) -> Entered | None:
+        oldest, found = _only(result, 1), None if result else _only(result, 0)
+        if oldest is None or not (result or found) or (only_first and oldest.key != key):
+            return None
+        revision = result.revision if found is None else found.create_revision
         return Entered(Claim(session, key, revision, lost_error, what), oldest, found)
 
-    return await _reserved(session, key, make)
+    return await _create(session, key, request, claim)
 
 
 async def enter_unique(session: Session, prefix: bytes, lost_error: type[ApiError], what: str) -> Claim:
@@ -209,89 +201,86 @@ async def enter_unique_and_read(
     while True:
         # A coarse clock returns the same time repeatedly.
         key = prefix + b"/%d" % (SYSTEM.unix_time_ns() + next(SYSTEM.serial_numbers))
-        made = await _reserved(session, key, partial(_make_unique, session, key, lost_error, what, reads))
+        request = Txn((Key(key).version == 0,), (Put(key, b"", session.lease_id), *reads), (Get(key),))
+        made = await _create(session, key, request, partial(_unique_claim, session, key, lost_error, what))
         if made is not None:
             return made
 
 
-async def _make_unique(
-    session: Session, key: bytes, lost_error: type[ApiError], what: str, reads: tuple[Get, ...]
+def _unique_claim(
+    session: Session, key: bytes, lost_error: type[ApiError], what: str, result: TxnResult
 ) -> tuple[Claim, TxnResult | None] | None:
-    request = Txn((Key(key).version == 0,), (Put(key, b"", session.lease_id), *reads), (Get(key),))
-    result = await _until_known(session, request)
-    if result:
-        return Claim(session, key, result.revision, lost_error, what), result
-    found = _only(result, 0)
-    if found is None or found.lease != session.lease_id:
+    revision = _own_revision(result, session.lease_id)
+    if not revision:
         return None  # another client created it in the same nanosecond
-    return Claim(session, key, found.create_revision, lost_error, what), None
+    return Claim(session, key, revision, lost_error, what), result or None
 
 
-async def _reserved(session: Session, key: bytes, make: Callable[[], Awaitable[T | None]]) -> T | None:
-    """Create a claim on `key`. If that fails, make sure that no key remains."""
-    with one_call(session.client.backend, f"creating {key.decode(errors='backslashreplace')}"):
-        await session.until_cleared(key)
-        return await _create(session, key, make)
-
-
-async def _create(session: Session, key: bytes, make: Callable[[], Awaitable[T | None]]) -> T | None:
+async def _create(session: Session, key: bytes, request: Txn, claim: Callable[[TxnResult], T | None]) -> T | None:
+    """`request` creates the key or else reads it, and `claim` takes the result. If this fails, no key remains."""
+    await anyio.lowlevel.checkpoint_if_cancelled()
     session.check()
-    lease_id = session.lease_id
+    lease_id, made = session.lease_id, None
     session.reserve(key)
-    made = None
     try:
-        made = await make()
+        with one_call(session.client.backend, f"creating {key.decode(errors='backslashreplace')}"):
+            await session.until_cleared(key)
+            session.check()
+            result = await _send(session, key, lease_id, request)
+        if session.lease_id != lease_id:  # another task has restarted the session, which revoked the lease
+            raise LeaseNotFound
+        made = claim(result)
+    except SessionLost:
+        raise
     except LeaseNotFound:
         if lease_id == session.lease_id:
             session.lose()
         raise SessionLost(f"the session's lease {lease_id:x} no longer exists") from None
-    except BaseException as error:
-        await _remove(session, key, lease_id, error)
-        raise
     finally:
         if made is None:
             session.forget(key)
     return made
 
 
-async def _until_known(session: Session, request: Txn) -> TxnResult:
-    """Retry the request, which must be idempotent, until its result is known. Can be cancelled between attempts."""
-    lease_id = session.lease_id
-    while True:
-        await anyio.lowlevel.checkpoint_if_cancelled()
+async def _send(session: Session, key: bytes, lease_id: int, request: Txn) -> TxnResult:
+    """Repeat the request until its result is known. The key is busy until that is returned or undone."""
+    backend, leftovers = session.client.backend, session.leftovers
+    free = leftovers.occupy(key)
+
+    async def attempt() -> TxnResult:
+        check_not_abandoned()
         try:
-            result = await ShieldedCall(partial(session.client.backend.txn, request)).run()
-        except TimeoutError:
-            if left_s() <= 0:
-                raise
-        else:
-            if session.lease_id != lease_id:  # another task has restarted the session, which revoked the lease
-                raise LeaseNotFound
-            return result
+            return await backend.txn(request)
+        except BaseException as error:
+            if not (isinstance(error, ApiError) and error.retry_safe):
+                leftovers.expect(key, lease_id)
+            raise
+
+    async def create() -> TxnResult:
+        try:
+            return await until_known(backend, attempt, lambda error: not error.retry_safe and left_s() > 0)
+        except BaseException:
+            free()
+            raise
+
+    async def undo(result: TxnResult) -> None:
+        try:
+            if revision := _own_revision(result, lease_id):
+                await leftovers.delete(key, revision)
+        finally:
+            free()
+
+    result = await detached(backend, create, undo, hand_over=True)
+    free()
+    return result
 
 
-async def _remove(session: Session, key: bytes, lease_id: int, error: BaseException) -> None:
-    """Delete the session's key, if it exists."""
-
-    async def delete_version(create_revision: int) -> TxnResult:
-        compare = [Key(key).create_revision == create_revision]
-        return await session.client.txn(compare=compare, success=[Delete(key)], failure=[Get(key)])
-
-    async def delete() -> TxnResult:
-        # Only by revision: a request that is applied late must not delete the key of the next attempt. The first
-        # request only finds the revision, but as a write it cannot overtake a creation that is already in the log.
-        result = await delete_version(0)
-        found = None if result else _only(result, 0)
-        return await delete_version(found.create_revision) if found and found.lease == lease_id else result
-
-    deletion = ShieldedCall(delete)
-    try:
-        await deletion.run()
-    except ApiError as failed:
-        error.add_note(f"{key!r} may have been created, and could not be deleted yet ({failed!r})")
-    finally:
-        if deletion.result is None:
-            session.delete_later(key, delete)
+def _own_revision(result: TxnResult, lease_id: int) -> int:
+    """The create revision of the key that a request has created or found; 0 if the lease has no such key."""
+    if result:
+        return result.revision
+    found = _only(result, 0)
+    return found.create_revision if found is not None and found.lease == lease_id else 0
 
 
 def _only(result: TxnResult, index: int) -> KeyValue | None:

@@ -1,27 +1,29 @@
-"""A timeout for a wait, whose TimeoutError names what was waited for and who holds it."""
+"""The `timeout_s` of a recipe that waits for other clients.
+
+It limits only the waiting, so the first attempt is always made, and 0 means "try once". The call's requests, including
+its clean-up, have a deadline that is a grace period later (../timeouts.py).
+"""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext
+from math import inf
 from typing import TYPE_CHECKING
 
 import anyio
 
 from trimaran.api.errors import ApiError
-from trimaran_client.recipes.outage import is_outage
+from trimaran_client.outage import is_outage
 from trimaran_client.requests import Get, prefix_bounds
-from trimaran_client.timeouts import CallTimeout, deadline
+from trimaran_client.timeouts import GRACE_S, WAIT_DEADLINE_S_MIN, CallTimeout, deadline, left_s
 
 if TYPE_CHECKING:
     from trimaran_client.client import Client
 
-#: The time limit for looking up the holder, after the wait itself has timed out.
-_LOOKUP_S = 0.5
-#: The time after a wait's timeout for the requests in progress, and for the clean-up.
-_FINISH_S = 1.0
-#: However short the timeout is, the cluster gets this long to respond: enough for an election.
-RESPONSE_S_MIN = 3.0
+
+class WaitOver(Exception):
+    """A wait has timed out. The recipe raises its own error instead."""
 
 
 def first_of(prefix: bytes) -> Get:
@@ -31,38 +33,50 @@ def first_of(prefix: bytes) -> Get:
 
 
 def responding_within(timeout_s: float | None, what: str) -> AbstractContextManager[None]:
-    """Limits the requests of a call that stops waiting after `timeout_s`. `what` as for `within`."""
+    """The deadline of a call that stops waiting after `timeout_s`. `what` as for `waiting_for`."""
     if timeout_s is None:
         return nullcontext()
-    return deadline(max(timeout_s + _FINISH_S, RESPONSE_S_MIN), _no_response(timeout_s, what))
+    text = f"{what} within {timeout_s:g} s: the cluster did not respond"
+    return deadline(max(timeout_s + GRACE_S, WAIT_DEADLINE_S_MIN), text)
+
+
+def wait_end(timeout_s: float | None) -> float:
+    """When to stop waiting, by the loop's clock: soon enough to leave the grace period before the deadline."""
+    return inf if timeout_s is None else anyio.current_time() + min(timeout_s, left_s() - GRACE_S)
+
+
+@contextmanager
+def waiting_until(ends_at: float) -> Iterator[None]:
+    """Raises WaitOver at that time."""
+    if anyio.current_time() < ends_at:
+        with anyio.CancelScope(deadline=ends_at):
+            yield
+            return
+    raise WaitOver
 
 
 @asynccontextmanager
-async def within(timeout_s: float | None, what: str, client: Client, prefix: bytes) -> AsyncIterator[None]:
-    """Like `anyio.fail_after`. `what` begins the error message: "lock jobs was not acquired".
+async def waiting_for(timeout_s: float | None, what: str, client: Client, prefix: bytes) -> AsyncIterator[float]:
+    """Gives the time for `waiting_until`, and turns WaitOver into a TimeoutError that names the holder.
 
-    The holder has the first key. If the cluster does not respond, the TimeoutError is also a DeadlineExceeded.
+    `what` begins the message: "lock jobs was not acquired". The holder has the first key under `prefix`. If the cluster
+    does not respond, the TimeoutError is also a DeadlineExceeded.
     """
-    scope = anyio.move_on_after(timeout_s)
-    try:
-        with responding_within(timeout_s, what), scope:
-            yield
-            return
-    except ApiError as error:
-        if scope.cancel_called and is_outage(client, error) and not isinstance(error, TimeoutError):
-            raise CallTimeout(f"{what} within {timeout_s:g} s; {error}") from error
-        raise
-    with anyio.move_on_after(_LOOKUP_S):
+    with responding_within(timeout_s, what):
+        ends_at = wait_end(timeout_s)
         try:
-            holder = await _holder(client, prefix)
+            try:
+                yield ends_at
+            except WaitOver:
+                holder = await _holder(client, prefix)
+            else:
+                return
         except ApiError as error:
-            raise CallTimeout(f"{what} within {timeout_s:g} s; {error}") from error
-        raise TimeoutError(f"{what} within {timeout_s:g} s{holder}")
-    raise CallTimeout(_no_response(timeout_s, what))
-
-
-def _no_response(timeout_s: float | None, what: str) -> str:
-    return f"{what} within {timeout_s:g} s: the cluster did not respond"
+            is_late = anyio.current_time() >= ends_at and not isinstance(error, TimeoutError)
+            if is_late and is_outage(client.backend, error):
+                raise CallTimeout(f"{what} within {timeout_s:g} s; {error}") from error
+            raise
+    raise TimeoutError(f"{what} within {timeout_s:g} s{holder}")
 
 
 async def _holder(client: Client, prefix: bytes) -> str:

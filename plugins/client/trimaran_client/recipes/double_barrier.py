@@ -13,11 +13,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from types import TracebackType
 
-from trimaran.api.errors import ApiError, TooManyOps
+from trimaran.api.errors import ApiError, Compacted, TooManyOps
 from trimaran_client.recipes.claim import Claim, enter_unique_and_read
-from trimaran_client.recipes.deadline import within
+from trimaran_client.recipes.deadline import waiting_for
 from trimaran_client.recipes.session import Session
-from trimaran_client.recipes.waiting import until_deleted, until_put
+from trimaran_client.recipes.waiting import read_again, until_deleted, until_put
 from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, encode_key, prefix_bounds
 from trimaran_client.values import KeyValue, RangePage, TxnResult
 
@@ -69,32 +69,42 @@ class DoubleBarrier:
         if self._claim is not None:
             raise RuntimeError(f"the {self._what} is already taken: leave it first, or use another DoubleBarrier")
         what = f"{self._what}: fewer than {self.count} clients entered"
-        async with within(timeout_s, what, self.session.client, self._waiters):
-            await self._enter()
+        async with waiting_for(timeout_s, what, self.session.client, self._waiters) as ends_at:
+            await self._enter(ends_at)
 
-    async def _enter(self) -> None:
+    async def _enter(self, ends_at: float) -> None:
         if self._is_full(await self._read_state(), coming=1):
             raise self._full()
         claim, created = await enter_unique_and_read(self.session, self._waiters, PlaceLost, self._what, self._reads())
         try:
             with claim.cancel_on_loss():
-                self._round = await self._gather(claim, created)
+                self._round = await self._gather(claim, created, ends_at)
         except BaseException as error:
             await claim.abandon(error)
             raise
         self._claim = claim
 
-    async def _gather(self, claim: Claim, created: TxnResult | None) -> int:
+    async def _gather(self, claim: Claim, created: TxnResult | None, ends_at: float) -> int:
         """Returns the revision at which all had entered."""
         # Read at the revision of this key, so that a client that gives up later does not let one too many in.
         # Prefer what the creating transaction read, because that revision may be compacted by now.
         # The client that completes the count reports it, if all counted clients are still there.
-        seen = _state_of(created) if created else await self._read_state(claim.create_revision)
+        seen = _state_of(created) if created else await self._state_at_entry(claim)
         if self._is_full(seen):
             raise self._full()
         if len(seen.waiters) == self.count and (result := await self._report_ready(claim, seen)):
             return result.revision
-        return await until_put(self.session.client, self._ready, claim.create_revision)
+        return await until_put(self.session.client, self._ready, claim.create_revision, ends_at)
+
+    async def _state_at_entry(self, claim: Claim) -> _State:
+        """If that revision is compacted, what is left of that state now."""
+        revision = claim.create_revision
+        try:
+            return await self._read_state(revision)
+        except Compacted:
+            now = await self._read_state()
+        earlier = tuple(kv for kv in now.waiters if kv.create_revision <= revision)
+        return _State(now.ready if now.ready < revision else 0, earlier)
 
     async def _report_ready(self, claim: Claim, seen: _State) -> TxnResult | None:
         all_there = [Key(kv.key).create_revision == kv.create_revision for kv in seen.waiters]
@@ -125,7 +135,8 @@ class DoubleBarrier:
         start, end = prefix_bounds(self._waiters)
         # Only clients of this round, because the next round may already be starting.
         request = Get(start, end, sort_by="create_revision", max_create_revision=self._round)
-        while page := await client.request(request):
+        page = await client.request(request)
+        while page:
             first, last = page.kvs[0], page.kvs[-1]
             if first.key != claim.key:
                 if not claim.left:
@@ -136,6 +147,7 @@ class DoubleBarrier:
             else:
                 await client.txn(compare=[claim.held], success=[Delete(self._ready), Delete(claim.key)])
                 await claim.leave()
+            page = await read_again(client, request)
 
     async def _read_state(self, revision: int = 0) -> _State:
         """Read the barrier at `revision`, or now."""

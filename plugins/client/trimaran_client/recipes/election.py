@@ -19,11 +19,13 @@ import anyio
 
 from trimaran.api.errors import Compacted, ElectionNoLeader, ElectionNotLeader
 from trimaran_client.recipes.claim import Claim, enter
-from trimaran_client.recipes.deadline import first_of, responding_within, within
+from trimaran_client.recipes.deadline import first_of, responding_within, waiting_for
 from trimaran_client.recipes.session import TTL_S, Session
+from trimaran_client.recipes.waiting import read_again
 from trimaran_client.requests import Compare, KeyLike, Put, encode_key
 from trimaran_client.timeouts import one_call
 from trimaran_client.values import EventKind, KeyValue
+from trimaran_client.watching import outlasting
 
 if TYPE_CHECKING:
     from trimaran_client.client import Client
@@ -191,11 +193,11 @@ class Campaign:
                 self._leadership = await self._resume(session)
         else:
             what = f"{self._election.what} was not won"
-            async with within(self._timeout_s, what, session.client, self._election.prefix):
-                self._leadership = await self._campaign(session, self._value)
+            async with waiting_for(self._timeout_s, what, session.client, self._election.prefix) as ends_at:
+                self._leadership = await self._campaign(session, self._value, ends_at)
         return self._leadership
 
-    async def _campaign(self, session: Session, value: bytes) -> Leadership:
+    async def _campaign(self, session: Session, value: bytes, ends_at: float) -> Leadership:
         entered = await enter(session, self._election.prefix, value, LeadershipLost, self._election.what)
         assert entered is not None
         leadership = Leadership(entered.claim)
@@ -203,7 +205,7 @@ class Campaign:
             if entered.found is not None and entered.found.value != value:
                 await leadership.proclaim(value)
             if entered.first.create_revision != entered.claim.create_revision:
-                await entered.claim.wait_first(self._election.prefix)
+                await entered.claim.wait_first(self._election.prefix, ends_at=ends_at)
         except BaseException as error:
             await entered.claim.abandon(error)
             raise
@@ -264,21 +266,23 @@ class Leaders:
             await self._follow(self._leader)
 
     async def _read_leader(self, revision: int) -> None:
-        page = await self._client.request(replace(first_of(self._prefix), revision=revision))
+        request = replace(first_of(self._prefix), revision=revision)
+        page = await (read_again(self._client, request) if self._reached else self._client.request(request))
         self._look_at = self._leader = None
         self._reached = revision or page.revision
         if page.kvs:
             self._report(page.kvs[0])
 
     async def _wait_for_one(self) -> None:
-        async with self._client.watch_prefix(self._prefix, start_revision=self._reached + 1, deletes=False) as watch:
+        puts = self._client.watch_prefix(self._prefix, start_revision=self._reached + 1, deletes=False)
+        async with outlasting(puts) as watch:
             event = await anext(watch)
             # If there was no key, the first new key is the leader's.
             self._reached = event.revision
             self._report(event.kv)
 
     async def _follow(self, leader: KeyValue) -> None:
-        async with self._client.watch(leader.key, start_revision=self._reached + 1) as watch:
+        async with outlasting(self._client.watch(leader.key, start_revision=self._reached + 1)) as watch:
             batch = await watch.next_batch()
             self._reached = max(self._reached, batch.revision)
             for event in batch.events:

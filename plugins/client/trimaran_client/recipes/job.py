@@ -12,9 +12,9 @@ from typing import Final, NamedTuple, cast
 
 from trimaran.api.errors import ApiError
 from trimaran_client.lifetime import NotOpen
+from trimaran_client.outage import is_outage, retry_during_outage
 from trimaran_client.recipes.claim import Claim
 from trimaran_client.recipes.job_keys import QueueKeys, RetryPolicy
-from trimaran_client.recipes.outage import is_outage, retry_during_outage
 from trimaran_client.recipes.session import Session
 from trimaran_client.requests import Delete, Get, Key, Op, Put, Txn
 from trimaran_client.system import SYSTEM
@@ -78,7 +78,7 @@ class Job(Claim):
         self._ack_was_called = self._ack_is_running = True
         try:
             with one_call(client.backend, f"acknowledging job {self.id}"), self.cancel_on_loss():
-                result = await retry_during_outage(client, acknowledge)
+                result = await retry_during_outage(client.backend, acknowledge)
         finally:
             self._ack_is_running = False
         if not result and all(kv.create_revision != self.create_revision for kv in cast(RangePage, result.results[0])):
@@ -121,7 +121,7 @@ class Job(Claim):
         try:
             result = await self.session.client.do(self._move(place))
         except ApiError as error:
-            if is_outage(self.session.client, error):
+            if is_outage(self.session.client.backend, error):
                 raise
             _LOG.warning("job %s could not be moved to %r, and is delivered again: %s", self.id, place, error)
             self._is_stuck = True

@@ -1,4 +1,4 @@
-"""The lease of a leasing client: created, renewed, and replaced when it is lost.
+"""The lease of a leasing client: created, and replaced when it is lost.
 
 Also deletes leasing keys that are released. Owns the client's lease, the watch for revocations of leasing keys, and the
 time until which reads may be served from owned keys. Knows owned keys by name and revision only.
@@ -10,23 +10,23 @@ the renewal arrived. So a paused process sees that the session has expired, even
 
 from __future__ import annotations
 
+from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import anyio
 from anyio.abc import TaskGroup
 
-from trimaran.api.errors import ApiError, LeaseNotFound
+from trimaran.api.errors import ApiError
 from trimaran_client import lease_expiry
 from trimaran_client.batching import Batcher
-from trimaran_client.detached import detached
-from trimaran_client.lease_expiry import RENEWALS_PER_TTL, Expiry
+from trimaran_client.leasing import HeldLease
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.recipes.leasing_owned import OwnedKeys
 from trimaran_client.recipes.signal import Notifier
 from trimaran_client.requests import Delete, Key, Txn
 from trimaran_client.tasks import Tasks
-from trimaran_client.values import EventKind, LeaseGrant
+from trimaran_client.values import EventKind
 from trimaran_client.watching import Watch
 
 if TYPE_CHECKING:
@@ -38,8 +38,8 @@ REVOKE = b"REVOKE"
 BACKOFF_S = 2.0
 #: The delay after a server error, before the next request.
 RETRY_S = 0.5
-#: The time limit for revoking the lease at the end of the block; otherwise it is left to expire.
-LEAVE_S = 5.0
+#: How many of its leases a client recognises. The keys of an older one are treated like another client's.
+_LEASES_MAX = 64
 #: The number of leasing keys deleted in one transaction; a server allows 128 operations.
 GIVE_UP_MAX = 64
 #: The fraction of the TTL during which owned keys may be served locally. The rest allows for clock drift,
@@ -55,9 +55,8 @@ class LeasingSession:
         self.ttl_s = ttl_s
         self._background = Tasks()
         self.lifetime = Lifetime("leasing client", "leasing(client, prefix)")
-        self._expiry = Expiry(float("-inf"), 0)
-        #: All leases that this client was granted and that may still exist.
-        self._leases: set[int] = set()
+        self._lease: HeldLease | None = None
+        self._leases: deque[int] = deque(maxlen=_LEASES_MAX)
         self._tasks: TaskGroup | None = None
         self._changed = Notifier()
         self._failure: ApiError | None = None
@@ -71,7 +70,7 @@ class LeasingSession:
         self._background, self._failure = Tasks(), None
         try:
             self._background.start_soon(self._run)
-            while not self.valid:
+            while self._lease is None:
                 if self._failure is not None:
                     raise self._failure
                 await self._changed.wait()
@@ -91,7 +90,10 @@ class LeasingSession:
     @property
     def valid(self) -> bool:
         """Whether owned keys may be served locally."""
-        return not self._expiry.has_passed
+        lease = self._lease
+        if lease is None or lease.lost:
+            return False
+        return lease_expiry.now() < lease.ends_at - lease.ttl_s * (1 - _OWNING_PER_TTL)
 
     def is_own(self, lease_id: int) -> bool:
         return lease_id in self._leases
@@ -130,60 +132,26 @@ class LeasingSession:
             await anyio.sleep(RETRY_S)
 
     async def _session(self) -> None:
-        """Runs until the session is lost. Raises ApiError if it could not start."""
-        asked_at = lease_expiry.now()
-        grant = await detached(lambda: self._client.lease_grant(self.ttl_s), self._revoke)
-        self._leases.add(grant.id)
-        try:
-            async with self._client.watch_prefix(self._prefix) as watch, anyio.create_task_group() as tasks:
-                self._tasks = tasks
-                self._owned.begin_session(grant.id)
-                self._expiry = Expiry(asked_at, grant.ttl_s * _OWNING_PER_TTL)
-                self._failure = None
-                self._changed.send()
-                tasks.start_soon(self._renew, grant, tasks)
-                tasks.start_soon(self._handle_events, watch, tasks)
-                tasks.start_soon(self._give_up_all)
-        finally:
-            self._tasks = None
-            self._end()
-            await self._revoke(grant)
+        """Runs until the session is lost. Raises ApiError if it could not start, or its lease could not be revoked."""
+        async with self._client.lease(self.ttl_s) as lease:
+            self._leases.append(lease.id)
+            try:
+                async with self._client.watch_prefix(self._prefix) as watch, anyio.create_task_group() as tasks:
+                    self._tasks, self._lease, self._failure = tasks, lease, None
+                    self._owned.begin_session(lease.id)
+                    self._changed.send()
+                    tasks.start_soon(self._handle_events, watch, tasks)
+                    tasks.start_soon(self._give_up_all)
+                    with suppress(ApiError):  # the node is gone
+                        await lease.wait_lost()
+                    tasks.cancel_scope.cancel()
+            finally:
+                self._tasks = None
+                self._end()
 
     def _end(self) -> None:
-        self._expiry.end()
+        self._lease = None
         self._owned.end_session()
-
-    async def _revoke(self, grant: LeaseGrant) -> None:
-        """Revoke the lease, so that others need not wait for it to expire.
-
-        If that fails, it expires, or its keys are revoked.
-        """
-        with anyio.move_on_after(LEAVE_S, shield=True), suppress(ApiError):
-            try:
-                await self._client.lease_revoke(grant.id)
-            except LeaseNotFound:
-                pass  # already gone
-            self._leases.discard(grant.id)
-
-    async def _renew(self, grant: LeaseGrant, tasks: TaskGroup) -> None:
-        pause_s = grant.ttl_s / RENEWALS_PER_TTL
-        while True:
-            await anyio.sleep(pause_s)
-            asked_at = lease_expiry.now()
-            ttl_s = 0
-            try:
-                with anyio.move_on_after(self._expiry.ends_at - asked_at):
-                    ttl_s = await self._client.lease_renew(grant.id)
-            except LeaseNotFound:
-                break
-            except ApiError:
-                pass  # the session ends only when it expires
-            if not self.valid:
-                break
-            if ttl_s > 0:
-                self._expiry.extend(asked_at, ttl_s * _OWNING_PER_TTL)
-            pause_s = grant.ttl_s / RENEWALS_PER_TTL if ttl_s > 0 else RETRY_S
-        tasks.cancel_scope.cancel()
 
     async def _handle_events(self, watch: Watch, tasks: TaskGroup) -> None:
         """Handle revocations and deletions.

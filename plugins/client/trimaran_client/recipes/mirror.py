@@ -22,7 +22,7 @@ from trimaran_client.recipes.prefix_feed import PAGE_SIZE
 from trimaran_client.requests import Delete, KeyLike, Put, encode_key
 from trimaran_client.scanning import Scan
 from trimaran_client.values import Event, EventKind
-from trimaran_client.watching import Watch
+from trimaran_client.watching import Watch, outlasting
 
 if TYPE_CHECKING:
     from trimaran_client.client import Client
@@ -188,7 +188,7 @@ class Copy:
 
     async def _take_updates(self) -> None:
         if self._watch is None:
-            watch = self._mirror.updates()
+            watch = outlasting(self._mirror.updates())
             await watch.__aenter__()
             self._watch = watch
         batch = await self._watch.next_batch()

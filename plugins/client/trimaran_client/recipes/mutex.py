@@ -20,7 +20,7 @@ import anyio
 from trimaran.api.errors import ApiError
 from trimaran_client.lifetime import NotOpen
 from trimaran_client.recipes.claim import Claim, enter
-from trimaran_client.recipes.deadline import responding_within, within
+from trimaran_client.recipes.deadline import responding_within, waiting_for
 from trimaran_client.recipes.session import TTL_S, Session
 from trimaran_client.requests import Compare, KeyLike, encode_key
 
@@ -63,16 +63,17 @@ class Mutex:
     async def acquire(self, *, timeout_s: float | None = None) -> None:
         """Wait until the lock is held.
 
-        Raises TimeoutError after `timeout_s`; SessionLost or LockLost if it cannot be held. If it fails or is
-        cancelled, it deletes its key before it returns.
+        Raises TimeoutError after `timeout_s`; with 0, it tries once. Raises SessionLost or LockLost if it cannot be
+        held. If it fails or is cancelled, it deletes its key: before it returns, unless the server is slow.
         """
         self._check_not_held()
-        async with within(timeout_s, f"{self._what} was not acquired", self.session.client, self._prefix):
+        what = f"{self._what} was not acquired"
+        async with waiting_for(timeout_s, what, self.session.client, self._prefix) as ends_at:
             entered = await enter(self.session, self._prefix, b"", LockLost, self._what)
             assert entered is not None
             if entered.first.create_revision != entered.claim.create_revision:
                 try:
-                    await entered.claim.wait_first(self._prefix)
+                    await entered.claim.wait_first(self._prefix, ends_at=ends_at)
                 except BaseException as error:
                     await entered.claim.abandon(error)
                     raise
@@ -91,14 +92,17 @@ class Mutex:
         """Delete the key, so that the next client gets the lock. Completes even if cancelled.
 
         Releasing a lost lock is not an error. Raises ApiError if the server does not respond. The lock then counts
-        as lost, and the session keeps trying to delete its key.
+        as lost, and can be acquired again; the session keeps trying to delete its key.
         """
         claim = self._held()
         try:
             await claim.leave()
-        finally:
-            if claim.left:
-                self._claim = None
+        except ApiError:
+            raise  # it stays `acquired` and `lost`
+        except BaseException:
+            self._forget(claim)
+            raise
+        self._forget(claim)
 
     @property
     def key(self) -> bytes:
@@ -145,8 +149,13 @@ class Mutex:
         return self._claim
 
     def _check_not_held(self) -> None:
-        if self._claim is not None:
+        if self._claim is not None and not self._claim.is_leaving:
             raise RuntimeError(f"{self._what} is already held and is not reentrant: release it first")
+        self._claim = None
+
+    def _forget(self, claim: Claim) -> None:
+        if self._claim is claim:  # another task may have acquired it since
+            self._claim = None
 
 
 class OwnSessionMutex:

@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING
 import anyio
 
 from trimaran.api.errors import Compacted, Stopped
-from trimaran_client.recipes.outage import retry_during_outage
+from trimaran_client.outage import retry_during_outage
 from trimaran_client.requests import KeyLike, encode_key
 from trimaran_client.values import Event, KeyValue
-from trimaran_client.watching import Watch
+from trimaran_client.watching import Watch, outlasting
 
 if TYPE_CHECKING:
     from trimaran_client.client import Client
@@ -93,8 +93,10 @@ class PrefixFeed:
     async def next(self) -> PrefixContents | Changes:
         while True:
             try:
+                if self._watch is None and self._has_begun:
+                    return await retry_during_outage(self._client.backend, self._begin)
                 if self._watch is None:
-                    return await (retry_during_outage(self._client, self._begin) if self._has_begun else self._begin())
+                    return await self._begin()
                 batch = await self._watch.next_batch()
             except Compacted:
                 await self._unwatch()
@@ -112,7 +114,7 @@ class PrefixFeed:
 
     async def _begin(self) -> PrefixContents:
         snapshot = await self._read()
-        watch = self._client.watch_prefix(self.prefix, start_revision=snapshot.revision + 1)
+        watch = outlasting(self._client.watch_prefix(self.prefix, start_revision=snapshot.revision + 1))
         await watch.__aenter__()
         self._watch, self._has_begun = watch, True
         return snapshot

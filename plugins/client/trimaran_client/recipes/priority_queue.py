@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from trimaran_client.recipes.queue import take
+from trimaran_client.recipes.taking import QueuedValues
 from trimaran_client.requests import Get, Key, KeyLike, Put, encode_key, prefix_bounds
 from trimaran_client.timeouts import one_call
 
@@ -28,6 +28,7 @@ class PriorityQueue:
     def __init__(self, client: Client, name: KeyLike) -> None:
         self._client = client
         self._prefix = encode_key(name) + b"/"
+        self.values = QueuedValues(client, self._prefix, "key")
 
     async def enqueue(self, value: bytes, priority: int) -> bytes:
         """Add a value; returns its key. If it is cancelled, the value may or may not be in the queue."""
@@ -51,4 +52,4 @@ class PriorityQueue:
 
         Raises as `Queue.dequeue`.
         """
-        return await take(self._client, self._prefix, by="key", timeout_s=timeout_s)
+        return (await self.values.take(timeout_s)).value

@@ -11,7 +11,7 @@ from __future__ import annotations
 from types import TracebackType
 
 from trimaran_client.recipes.claim import Claim, enter_unique
-from trimaran_client.recipes.deadline import within
+from trimaran_client.recipes.deadline import waiting_for
 from trimaran_client.recipes.mutex import LockLost
 from trimaran_client.recipes.session import Session
 from trimaran_client.requests import KeyLike, encode_key
@@ -53,10 +53,11 @@ class Hold:
         if self._claim is not None:
             raise RuntimeError(f"a {self._kind} lock can be entered only once")
         what = f"{self._kind} lock {self._prefix[:-1].decode(errors='backslashreplace')}"
-        async with within(self._timeout_s, f"{what} was not acquired", self._session.client, self._prefix):
+        client, earlier = self._session.client, self._prefix + (b"write" if self._kind == "read" else b"")
+        async with waiting_for(self._timeout_s, f"{what} was not acquired", client, self._prefix) as ends_at:
             claim = await enter_unique(self._session, self._prefix + self._kind.encode(), LockLost, what)
             try:
-                await claim.wait_first(self._prefix + (b"write" if self._kind == "read" else b""), by="mod_revision")
+                await claim.wait_first(earlier, by="mod_revision", ends_at=ends_at)
             except BaseException as error:
                 await claim.abandon(error)
                 raise

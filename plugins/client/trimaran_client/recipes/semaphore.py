@@ -8,21 +8,20 @@ Invariant: an attempt that does not get a permit leaves no key.
 
 from __future__ import annotations
 
-import math
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from functools import partial
 from types import TracebackType
 
-import anyio
-
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.recipes.claim import Claim, enter_unique
-from trimaran_client.recipes.deadline import responding_within
+from trimaran_client.recipes.deadline import WaitOver, responding_within, wait_end, waiting_until
 from trimaran_client.recipes.mutex import LockLost
 from trimaran_client.recipes.session import Session
+from trimaran_client.recipes.waiting import read_again
 from trimaran_client.requests import Get, KeyLike, encode_key, prefix_bounds
 from trimaran_client.timeouts import shared_deadline
 from trimaran_client.values import RangePage, WatchCompacted
+from trimaran_client.watching import outlasting
 
 
 class Permit:
@@ -39,25 +38,25 @@ class Permit:
         self._session = session
         self._name = encode_key(name)
         self._limit = limit
-        self._timeout_s = math.inf if timeout_s is None else timeout_s
+        self._timeout_s = timeout_s
         self._what = f"semaphore {self._name.decode(errors='backslashreplace')}"
         self._lifetime = Lifetime("permit", "client.semaphore(...)")
         self._held = AsyncExitStack()
 
     async def __aenter__(self) -> Claim:
-        deadline = anyio.current_time() + self._timeout_s
         with self._lifetime.opening(), responding_within(self._timeout_s, f"{self._what} was not acquired"):
+            ends_at = wait_end(self._timeout_s)
             async with AsyncExitStack() as stack:
                 session = await stack.enter_async_context(self._session)
                 self._backend = session.client.backend
-                with anyio.CancelScope() as scope:  # gets its deadline when no permit is free
-                    claim = await enter_unique(session, self._name, LockLost, self._what)
-                    stack.push_async_exit(partial(_release, claim))
-                    await claim.wait_turn(partial(self._wait, claim, scope, deadline))
-                if scope.cancelled_caught:
+                claim = await enter_unique(session, self._name, LockLost, self._what)
+                stack.push_async_exit(partial(_release, claim))
+                try:
+                    await claim.wait_turn(partial(self._wait, claim, ends_at))
+                except WaitOver:
                     raise TimeoutError(
                         f"{self._what} was not acquired within {self._timeout_s:g} s: all {self._limit} permits are held"
-                    )
+                    ) from None
                 self._held = stack.pop_all()
         return claim
 
@@ -68,13 +67,13 @@ class Permit:
         with shared_deadline(self._backend):
             await self._held.__aexit__(kind, error, trace)
 
-    async def _wait(self, claim: Claim, scope: anyio.CancelScope, deadline: float) -> None:
+    async def _wait(self, claim: Claim, ends_at: float) -> None:
         start, end = prefix_bounds(self._name + b"/")
         before = claim.create_revision - 1
         request = Get(start, end, self._limit, sort_by="create_revision", order="descend", max_create_revision=before)
-        while len(earlier := await claim.session.client.request(request)) == self._limit:
-            scope.deadline = deadline
-            await self._until_one_leaves(claim, earlier)
+        while len(earlier := await read_again(claim.session.client, request)) == self._limit:
+            with waiting_until(ends_at):
+                await self._until_one_leaves(claim, earlier)
 
     async def _until_one_leaves(self, claim: Claim, earlier: RangePage) -> None:
         keys = {kv.key for kv in earlier}
@@ -82,7 +81,7 @@ class Permit:
             self._name + b"/", start_revision=earlier.revision + 1, puts=False
         )
         with suppress(WatchCompacted):  # the caller reads the keys again
-            async with deletions:
+            async with outlasting(deletions):
                 while (await anext(deletions)).kv.key not in keys:
                     pass
 

@@ -1,7 +1,7 @@
 """A session: a lease that is renewed during a block, with the locks, leaderships and other keys that depend on it.
 
 Owns the tasks that detect the loss of the lease and of claims (claim.py), and that end with the block. leasing.py
-renews the lease.
+renews the lease, and leftovers.py deletes the keys that no claim wants.
 
 Invariants: an exception of the body is raised unchanged, never in a group. If the lease is lost, all claims of the
 session are lost permanently, even if the session restarts with a new lease. No two claims of one session have the same
@@ -11,7 +11,6 @@ Source: etcd client/v3/concurrency/session.go (behaviour).
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
@@ -21,10 +20,12 @@ from typing import TYPE_CHECKING, Any
 import anyio
 
 from trimaran.api.errors import ApiError, LeaseNotFound
+from trimaran_client.detached import start_clean_up
 from trimaran_client.leasing import HeldLease, LeaseLost
 from trimaran_client.lifetime import Lifetime
+from trimaran_client.outage import RETRY_S, retry_during_outage
+from trimaran_client.recipes.leftovers import Leftovers
 from trimaran_client.recipes.loss import Loss
-from trimaran_client.recipes.outage import RETRY_S, retry_during_outage
 from trimaran_client.tasks import Tasks
 from trimaran_client.timeouts import shared_deadline
 
@@ -38,7 +39,6 @@ if TYPE_CHECKING:
 
 #: etcd's default for a session.
 TTL_S = 60
-_LOG = logging.getLogger("trimaran.client")
 
 
 class SessionLost(LeaseLost):
@@ -66,8 +66,7 @@ class Session:
         self._tasks = Tasks()
         self._lifetime = Lifetime("session", "client.session(ttl_s=...)")
         self._claims: dict[bytes, Claim | None] = {}
-        #: Keys that are being deleted in the background, each with the event for that.
-        self._deleting: dict[bytes, anyio.Event] = {}
+        self.leftovers = Leftovers(client, self._tasks, self._claims)
         self._restarting = anyio.Lock()
 
     async def __aenter__(self) -> Session:
@@ -81,6 +80,7 @@ class Session:
     ) -> None:
         self._loss.notice()
         self._lifetime.close()
+        self.leftovers.end()
         self._lose_claims("session is closed")  # other tasks may still hold them
         try:
             await self._tasks.close()
@@ -128,6 +128,7 @@ class Session:
         """
         self._lifetime.check()
         self.orphaned = True
+        self.leftovers.end()
         self._loss.report(f"session is orphaned: lease {self.lease_id:x} is no longer renewed here")
         self._tasks.start_soon(self._notice_orphan_expiry)
         await self._lease.orphan()
@@ -163,10 +164,12 @@ class Session:
                 await lease.__aexit__(None, None, None)
             self._lifetime.check()
             self._lease, self._loss = lease, Loss(SessionLost, self.expired)
+            self.leftovers = Leftovers(self.client, self._tasks, self._claims)
             self._tasks.start_soon(self._notice, lease)
 
     async def _exists(self, lease_id: int) -> bool:
-        return (await retry_during_outage(self.client, partial(self.client.lease_time_to_live, lease_id))).exists
+        ask = partial(self.client.lease_time_to_live, lease_id)
+        return (await retry_during_outage(self.client.backend, ask)).exists
 
     # -- locks and elections
 
@@ -210,26 +213,15 @@ class Session:
 
     def forget(self, key: bytes) -> None:
         self._claims.pop(key, None)
+        self.leftovers.notify()
 
     def delete_later(self, key: bytes, delete: Callable[[], Awaitable[object]]) -> None:
-        """Repeat `delete` in the background until it succeeds: the key would block others as long as the lease lives."""
-        if self._lifetime.is_open and key not in self._deleting:
-            self._deleting[key] = anyio.Event()
-            self._tasks.start_soon(self._delete, key, delete)
-
-    async def _delete(self, key: bytes, delete: Callable[[], Awaitable[object]]) -> None:
-        try:
-            with suppress(SessionLost), self._loss.cancelling():
-                await retry_during_outage(self.client, delete)
-        except ApiError as error:
-            _LOG.warning("%r could not be deleted, and stays until its session ends: %s", key, error)
-        finally:
-            self._deleting.pop(key).set()
+        """Repeat `delete` in the background until it succeeds. Kept for programs written for earlier releases."""
+        start_clean_up(self.client.backend, self.leftovers.deletion(key, delete))
 
     async def until_cleared(self, key: bytes) -> None:
-        """Wait for `delete_later`. A new claim must not take over a key whose deletion may still be applied."""
-        while key in self._deleting:
-            await self._deleting[key].wait()
+        """Wait until no request that creates or deletes the key is running."""
+        await self.leftovers.until_cleared(key)
 
     async def close_after(self, release: Awaitable[None], error: BaseException | None) -> None:
         """End a block that has this session for one claim: both steps share the client's timeout."""
@@ -259,6 +251,7 @@ class Session:
 
     def _lose(self, text: str) -> None:
         self._loss.report(text)
+        self.leftovers.end()
         self._lose_claims(text)
 
     def _lose_claims(self, text: str) -> None:

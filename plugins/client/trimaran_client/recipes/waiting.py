@@ -1,36 +1,49 @@
-"""Waits until keys are deleted or put. A watch starts right after the revision that was read, and survives compaction.
+"""Waits until keys are deleted or put. A watch starts right after the revision that was read.
 
-Keeps no state between calls; every wait can be cancelled.
+Every wait survives compactions and outages, and can be cancelled. It raises WaitOver at `ends_at` (deadline.py).
 Source: etcd client/v3/concurrency/key.go (which key is waited for, so that one deletion wakes one waiter).
 """
 
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
+from math import inf
 from typing import TYPE_CHECKING
 
+from trimaran_client.outage import retry_during_outage
+from trimaran_client.recipes.deadline import waiting_until
 from trimaran_client.requests import Get, SortBy, prefix_bounds
-from trimaran_client.values import KeyValue, WatchCompacted
+from trimaran_client.values import KeyValue, RangePage, WatchCompacted
+from trimaran_client.watching import outlasting
 
 if TYPE_CHECKING:
     from trimaran_client.client import Client
 
 
-async def until_deleted(client: Client, kv: KeyValue, revision: int) -> None:
+async def read_again(client: Client, request: Get) -> RangePage:
+    """A read in the course of a wait, which an outage must not end."""
+    return await retry_during_outage(client.backend, partial(client.request, request))
+
+
+async def until_deleted(client: Client, kv: KeyValue, revision: int, ends_at: float = inf) -> None:
     """Wait until this key, read at `revision`, is deleted. A new key with the same name does not count."""
-    while True:
-        try:
-            async with client.watch(kv.key, start_revision=revision + 1, puts=False) as watch:
-                await anext(watch)
-                return
-        except WatchCompacted as error:
-            page = await client.request(Get(kv.key))
-            if not page.kvs or page.kvs[0].create_revision != kv.create_revision:
-                return
-            revision = max(page.revision, error.compact_revision)  # a leasing client may report an older revision
+    with waiting_until(ends_at):
+        while True:
+            try:
+                async with outlasting(client.watch(kv.key, start_revision=revision + 1, puts=False)) as watch:
+                    await anext(watch)
+                    return
+            except WatchCompacted as error:
+                page = await read_again(client, Get(kv.key))
+                if not page.kvs or page.kvs[0].create_revision != kv.create_revision:
+                    return
+                revision = max(page.revision, error.compact_revision)  # a leasing client may report an older revision
 
 
-async def until_first(client: Client, prefix: bytes, revision: int, *, by: SortBy = "create_revision") -> None:
+async def until_first(
+    client: Client, prefix: bytes, revision: int, *, by: SortBy = "create_revision", ends_at: float = inf
+) -> None:
     """Wait until no key under `prefix` is older than `revision`: waits for the key just before it, then checks again.
 
     Each deletion therefore wakes one waiter.
@@ -41,27 +54,29 @@ async def until_first(client: Client, prefix: bytes, revision: int, *, by: SortB
         request = replace(request, max_create_revision=revision - 1)
     else:
         request = replace(request, max_mod_revision=revision - 1)
-    while page := await client.request(request):
-        await until_deleted(client, page.kvs[0], page.revision)
+    while page := await read_again(client, request):
+        await until_deleted(client, page.kvs[0], page.revision, ends_at)
 
 
-async def until_put(client: Client, key: bytes, revision: int) -> int:
+async def until_put(client: Client, key: bytes, revision: int, ends_at: float = inf) -> int:
     """Wait until the key is put at `revision` or later; returns the revision of the put."""
-    while True:
-        try:
-            async with client.watch(key, start_revision=revision, deletes=False) as watch:
-                return (await anext(watch)).revision
-        except WatchCompacted as error:
-            page = await client.request(Get(key))
-            if page.kvs and page.kvs[0].mod_revision >= revision:
-                return page.kvs[0].mod_revision
-            revision = max(page.revision, error.compact_revision) + 1
+    with waiting_until(ends_at):
+        while True:
+            try:
+                async with outlasting(client.watch(key, start_revision=revision, deletes=False)) as watch:
+                    return (await anext(watch)).revision
+            except WatchCompacted as error:
+                page = await read_again(client, Get(key))
+                if page.kvs and page.kvs[0].mod_revision >= revision:
+                    return page.kvs[0].mod_revision
+                revision = max(page.revision, error.compact_revision) + 1
 
 
-async def until_put_under(client: Client, prefix: bytes, revision: int) -> None:
+async def until_put_under(client: Client, prefix: bytes, revision: int, ends_at: float = inf) -> None:
     """Wait until a key under `prefix` is put at `revision` or later. Also returns if compaction has hidden this."""
     try:
-        async with client.watch_prefix(prefix, start_revision=revision, deletes=False) as watch:
-            await anext(watch)
+        with waiting_until(ends_at):
+            async with outlasting(client.watch_prefix(prefix, start_revision=revision, deletes=False)) as watch:
+                await anext(watch)
     except WatchCompacted:
         return

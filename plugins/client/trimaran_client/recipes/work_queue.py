@@ -20,16 +20,17 @@ import anyio
 
 from trimaran.api.errors import ApiError, LeaseNotFound
 from trimaran_client.lifetime import Lifetime
+from trimaran_client.outage import is_outage, retry_during_outage
 from trimaran_client.recipes.deadline import responding_within
 from trimaran_client.recipes.job import Job, claim_job
 from trimaran_client.recipes.job_keys import CLOCK_SKEW_S, QueueKeys, RetryPolicy, Waiting
-from trimaran_client.recipes.outage import is_outage, retry_during_outage
 from trimaran_client.recipes.queue import QueueEmpty
 from trimaran_client.recipes.session import Session
 from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, encode_key, prefix_bounds
 from trimaran_client.system import SYSTEM
-from trimaran_client.timeouts import left_s, one_call, shared_deadline
+from trimaran_client.timeouts import GRACE_S, left_s, one_call, shared_deadline
 from trimaran_client.values import EventKind, RangePage, WatchCompacted
+from trimaran_client.watching import outlasting
 
 if TYPE_CHECKING:
     from trimaran_client.client import Client
@@ -39,8 +40,6 @@ if TYPE_CHECKING:
 JOB_TTL_S: Final = 10
 #: A consumer that has lost the race for the oldest job chooses among this many, so that the losers rarely collide again.
 _CANDIDATES: Final = 32
-#: No claim begins with less time left than this.
-_CLAIM_S: Final = 0.8
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,7 +156,7 @@ class Delivery:
     async def __aenter__(self) -> Job:
         deadline = anyio.current_time() + self._timeout_s
         with self._lifetime.opening(), responding_within(self._timeout_s, f"no job was taken from {self._name}"):
-            self._job = await retry_during_outage(self._client, partial(self._take, deadline), deadline)
+            self._job = await retry_during_outage(self._client.backend, partial(self._take, deadline), deadline)
         return self._job
 
     async def __aexit__(
@@ -171,7 +170,7 @@ class Delivery:
             finally:
                 job.is_settled = job.left = True
                 job.session.forget(job.key)
-                await self._close(job.session)
+                await self._close(job.session, error)
 
     async def _take(self, deadline: float) -> Job:
         while True:
@@ -179,7 +178,7 @@ class Delivery:
             if front.free:
                 if job := await self._claim_one(front.free):
                     return job
-                if left_s() <= _CLAIM_S:  # all so far were dead letters, or went to other consumers
+                if left_s() <= GRACE_S:  # all so far were dead letters, or went to other consumers
                     break
                 continue
             due_at = anyio.current_time() + front.wait_s
@@ -206,7 +205,7 @@ class Delivery:
         """Wait until a job is added or a claim ends."""
         keys = self._keys
         with suppress(WatchCompacted):  # the caller reads the queue again
-            async with self._client.watch_prefix(keys.all, start_revision=revision + 1) as watch:
+            async with outlasting(self._client.watch_prefix(keys.all, start_revision=revision + 1)) as watch:
                 async for event in watch:
                     if event.kv.key.startswith(
                         (keys.jobs, keys.retries) if event.kind is EventKind.PUT else keys.claims
@@ -216,24 +215,24 @@ class Delivery:
     async def _claim_one(self, free: list[Waiting]) -> Job | None:
         """None if other consumers have taken them all. Closing the session undoes a claim with an unknown outcome."""
         with suppress(LeaseNotFound):  # it has expired already: the caller starts over
-            session, job = await Session(self._client, ttl_s=self._ttl_s).__aenter__(), None
+            session = await Session(self._client, ttl_s=self._ttl_s).__aenter__()
             try:
-                while free and not session.lost and left_s() > _CLAIM_S:
+                while free and not session.lost and left_s() > GRACE_S:
                     job = await claim_job(session, self._keys, self._policy, free[0].key, free[0].id)
                     if job is not None and not job.is_settled:
                         return job
-                    has_lost_race, job = job is None, None
                     free = (await self._front()).free
-                    if has_lost_race:
+                    if job is None:  # it has lost the race
                         SYSTEM.random.shuffle(free)
-            finally:
-                if job is None:
-                    await self._close(session)
+            except BaseException as error:
+                await self._close(session, error)
+                raise
+            await self._close(session, None)
         return None
 
-    async def _close(self, session: Session) -> None:
+    async def _close(self, session: Session, error: BaseException | None) -> None:
         try:
-            await session.__aexit__(None, None, None)
-        except ApiError as error:
-            if not is_outage(self._client, error):  # otherwise the lease expires, which has the same effect
+            await session.__aexit__(type(error) if error else None, error, None)
+        except ApiError as failed:
+            if not is_outage(self._client.backend, failed):  # otherwise the lease expires, which has the same effect
                 raise

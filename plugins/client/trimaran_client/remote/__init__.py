@@ -1,6 +1,7 @@
 """The client's side of the network: connections, the choice of an endpoint, retries, and streams that reconnect.
 
 endpoint.py    parses an endpoint's URL
+addresses.py   looks up its host, and remembers the result
 dialling.py    connects a socket to an endpoint, with TLS if required
 link.py        one open connection: reading, sending, keepalive
 grpc.py        encodes and decodes gRPC messages and response headers (pure)
@@ -12,6 +13,6 @@ retrying.py    decides which failed calls may be retried (pure)
 tokens.py      a user's token: requested, stored, renewed
 backend.py     implements trimaran_client.backend.Backend with these
 watches.py     all watches over one stream, resumed after a reconnect
-renewals.py    all kept-alive leases over one stream
+renewals.py    the streams that carry the renewals of leases
 connecting.py  `connect`
 """

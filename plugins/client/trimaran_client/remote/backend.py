@@ -6,10 +6,12 @@ import anyio
 
 from trimaran_client import wire
 from trimaran_client.backend import LEASE_KEEP_ALIVE, Backend, CallOptions, ResponseStream
+from trimaran_client.detached import DetachedCalls
 from trimaran_client.remote.caller import RemoteCaller
 from trimaran_client.remote.channel import Channel, ChannelStream, Metadata
-from trimaran_client.remote.renewals import RemoteHold, Renewals, renew_once
+from trimaran_client.remote.renewals import renew_once
 from trimaran_client.remote.watches import RemoteWatch, Watches
+from trimaran_client.renewals import Renewals, RenewedLease
 from trimaran_client.requests import Get, Op, WatchFrom, reads_only
 from trimaran_client.values import KeyValue, LeaseGrant, OpResult
 
@@ -34,6 +36,10 @@ class RemoteBackend(Backend):
     @property
     def call_timeout_s(self) -> float | None:
         return self._options.timeout_s
+
+    @property
+    def detached_calls(self) -> DetachedCalls:
+        return self.caller.detached_calls
 
     def using(self, options: CallOptions) -> RemoteBackend:
         return RemoteBackend(self.caller, self._watches, self._renewals, options)
@@ -73,7 +79,7 @@ class RemoteBackend(Backend):
     async def watch(self, request: WatchFrom) -> RemoteWatch:
         return await self._watches.begin(request)
 
-    async def lease_hold(self, grant: LeaseGrant) -> RemoteHold:
+    async def lease_hold(self, grant: LeaseGrant) -> RenewedLease:
         """Not a checkpoint, so that a newly granted lease is always kept alive, even if the task is cancelled."""
         return self._renewals.hold(grant)
 

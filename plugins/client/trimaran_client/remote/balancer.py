@@ -2,7 +2,7 @@
 
 Owns one connection and one task for each endpoint. An endpoint is skipped if it cannot be reached, has no leader, lags
 behind the others, is a learner, or has failed a call; it is used again when a status check succeeds. If no endpoint is
-healthy, all connected ones are used.
+healthy, all connected ones are used, and one that fails is dialled again: its address may be that of a load balancer.
 
 Invariants: when a subchannel is skipped or dropped, its `left` event is set, so that its streams move. A call never
 waits for an endpoint that does not respond while another is connected.
@@ -176,13 +176,19 @@ class Balancer:
 
     def report(self, sub: Subchannel, error: ApiError) -> None:
         """A call at this endpoint has failed. After a timeout, the member's status is checked before it is skipped."""
-        if sub.skip_reason or sub.dropped or len(self._subchannels) < 2:
-            return
         if member_at_fault(error):
-            self._skip(sub, str(error))
-        elif error.code is StatusCode.DEADLINE_EXCEEDED and not sub.suspected:
+            self._avoid(sub, str(error))
+        elif error.code is StatusCode.DEADLINE_EXCEEDED and not (sub.suspected or sub.skip_reason or sub.dropped):
             sub.suspected = True
             self._tasks.start_soon(self._check_status, sub)
+
+    def _avoid(self, sub: Subchannel, why: str) -> None:
+        if sub.dropped:
+            return
+        if not sub.skip_reason and len(self._subchannels) > 1:
+            self._skip(sub, why)
+        if not sub.endpoint.path and not self.has_better_than(sub):
+            sub.channel.reconnect(self._probe_interval_s)
 
     def _skip(self, sub: Subchannel, why: str) -> None:
         log(_LOG, logging.INFO, "%s is skipped: %s", sub.endpoint.url, why)
@@ -248,6 +254,7 @@ class Balancer:
                 self._reinstate(sub)
                 return
             sub.skip_reason = why
+            self._avoid(sub, why)
 
     async def _probe_all(self) -> None:
         """Check all members regularly, to notice one that lags or has no leader before a call fails."""
@@ -262,13 +269,15 @@ class Balancer:
     async def _check_status(self, sub: Subchannel) -> None:
         why = await self._diagnose(sub)
         sub.suspected = False
-        if why and not sub.skip_reason and not sub.dropped:
-            self._skip(sub, why)
+        if why:
+            self._avoid(sub, why)
 
     async def _diagnose(self, sub: Subchannel) -> str:
         """The reason why this endpoint should be skipped, or ""."""
         try:
             status = await self._status(sub.channel)
+        except errors.NoLeader:
+            return "it has no leader"
         except ApiError as error:
             # A member that refuses to send its status (with auth, only root may ask) has still responded, so it is up.
             passing = error.code in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED)

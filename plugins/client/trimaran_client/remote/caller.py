@@ -16,6 +16,7 @@ from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
 from trimaran_client.backend import CALL_METADATA, CallOptions
 from trimaran_client.closed import ClientClosed, OwnLoop
+from trimaran_client.detached import DETACHMENT, DetachedCalls
 from trimaran_client.remote.balancer import Balancer, Subchannel
 from trimaran_client.remote.channel import Channel, ChannelSettings, ChannelStream, Metadata
 from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
@@ -77,6 +78,7 @@ class RemoteCaller:
         self.tasks = tasks
         self.random = random
         self.tokens = tokens
+        self.detached_calls = DetachedCalls()
         self._closed = False
         self._own_loop = OwnLoop()
         self._metadata = metadata
@@ -146,7 +148,8 @@ class RemoteCaller:
     async def status(self, channel: Channel) -> pb.StatusResponse:
         """The status of one member. Raises ApiError: DeadlineExceeded if it does not respond in time."""
         with anyio.move_on_after(_STATUS_TIMEOUT_S):
-            metadata = self.metadata(require_leader=False)
+            # A user who may not ask for the status still learns that the member has no leader.
+            metadata = self.metadata(require_leader=True)
             response = await channel.unary(_STATUS, _STATUS_REQUEST, metadata, _STATUS_TIMEOUT_S)
             return pb.StatusResponse.FromString(response)
         raise errors.DeadlineExceeded(f"{channel.endpoint.url} did not send its status within {_STATUS_TIMEOUT_S:g} s")
@@ -297,6 +300,9 @@ class _Attempts(Generic[T]):
         metadata = self._caller.metadata(require_leader=require_leader, is_login=self._is_login)
         metadata = (*metadata, *CALL_METADATA.get())
         left_s = None if self._ends_at is None else max(self._ends_at - SYSTEM.monotonic(), 0.001)
+        if detachment := DETACHMENT.get():
+            detachment.check()
+            left_s = left_s and detachment.patience_s(left_s)
         self._in_flight = True
         try:
             response = await self._operation(channel, metadata, left_s)

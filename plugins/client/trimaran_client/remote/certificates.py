@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import ssl
+from pathlib import Path
 
+from trimaran_client.log_relay import log
 from trimaran_support.tls_files import FilePath, make_context
 
-__all__ = ["FilePath", "client_context"]
+__all__ = ["CertificateFiles", "FilePath", "client_context"]
+
+_LOG = logging.getLogger("trimaran.client")
 
 
 def client_context(
@@ -32,3 +37,44 @@ def client_context(
     if keys_file := os.environ.get("SSLKEYLOGFILE"):  # as in other Python clients: lets tools decrypt the traffic
         context.keylog_filename = keys_file
     return context
+
+
+class CertificateFiles:
+    """The arguments of `client_context`, for a client whose files are renewed while it runs."""
+
+    def __init__(
+        self,
+        ca_file: FilePath | None = None,
+        cert_file: FilePath | None = None,
+        key_file: FilePath | None = None,
+        *,
+        verify: bool = True,
+    ) -> None:
+        # The program may change its working directory. Links are not resolved, because a renewal may replace them.
+        self._files = [Path(each).absolute() if each else None for each in (ca_file, cert_file, key_file)]
+        self._verify = verify
+        self._context: ssl.SSLContext | None = None
+        self._contents: list[bytes | None] = []
+
+    def context(self) -> ssl.SSLContext:
+        """For the files as they are now. Raises ValueError if they have never been usable.
+
+        While they are being replaced, or after they were deleted, the last usable context stays.
+        """
+        contents = [_content(each) for each in self._files]
+        if self._context is None or contents != self._contents:
+            try:
+                self._context = client_context(*self._files, verify=self._verify)
+            except ValueError as error:
+                if self._context is None:
+                    raise
+                log(_LOG, logging.WARNING, "the previous certificates stay in use: %s", error)
+            self._contents = contents
+        return self._context
+
+
+def _content(path: Path | None) -> bytes | None:
+    try:
+        return path.read_bytes() if path else None
+    except OSError:
+        return None  # `client_context` reports it

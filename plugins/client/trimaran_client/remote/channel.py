@@ -8,17 +8,20 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from math import inf
 
 import anyio
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, StatusCode
+from trimaran_client.detached import check_not_abandoned
+from trimaran_client.remote.addresses import Address, Addresses
 from trimaran_client.remote.calls import StreamCall, UnaryCall
-from trimaran_client.remote.certificates import client_context
-from trimaran_client.remote.dialling import DialFailed, dial
+from trimaran_client.remote.certificates import CertificateFiles
+from trimaran_client.remote.dialling import dial
 from trimaran_client.remote.endpoint import ServerEndpoint
-from trimaran_client.remote.failures import ConnectionLost, NotSent
+from trimaran_client.remote.failures import ConnectionLost, DialFailed, NotSent
 from trimaran_client.remote.grpc import CONTENT_TYPE, GZIP_BYTES_MIN, Head, framed, parse_head
 from trimaran_client.remote.link import ServerLink
 from trimaran_client.system import SYSTEM
@@ -43,10 +46,10 @@ _TOO_MANY_PINGS = "too_many_pings"
 class ChannelSettings:
     """Settings for the connection to an endpoint.
 
-    With `tls` None, an https endpoint is verified with the system's CAs; a given context is changed to offer
-    h2. `gzip` compresses unary requests, but not streams, whose messages are short. The server decides about its
-    responses. PINGs are sent only during calls. etcd's servers close a connection with more than one PING in 5 s. After
-    that has happened, the next connection sends them half as often.
+    With `tls` None, an https endpoint uses `certificates`; a given context is changed to offer h2. `gzip` compresses
+    unary requests, but not streams, whose messages are short. The server decides about its responses. PINGs are sent
+    only during calls, or just before one. etcd's servers close a connection with more than one PING in 5 s. After that
+    has happened, the next connection sends them half as often.
     """
 
     tls: ssl.SSLContext | None = None
@@ -57,6 +60,7 @@ class ChannelSettings:
     receive_bytes_max: int = 2**31 - 1
     gzip: bool = False
     user_agent: str = "trimaran"
+    certificates: CertificateFiles = field(default_factory=CertificateFiles)
 
     def __post_init__(self) -> None:
         names = ("dial_timeout_s", "keepalive_interval_s", "keepalive_timeout_s", "send_bytes_max", "receive_bytes_max")
@@ -80,12 +84,15 @@ class _Dialling:
 class Channel:
     """The connection to one endpoint. Its tasks run in `tasks`, the owner's task group."""
 
-    def __init__(self, endpoint: ServerEndpoint, settings: ChannelSettings, tasks: Starter) -> None:
+    def __init__(
+        self, endpoint: ServerEndpoint, settings: ChannelSettings, tasks: Starter, addresses: Addresses | None = None
+    ) -> None:
         self.endpoint = endpoint
         self._dial_error: NotSent | None = None
         self._settings = settings
         self._tasks = tasks
-        self._tls = _tls_context(settings) if endpoint.secure else None
+        self._addresses = addresses or Addresses(endpoint, tasks)
+        self._dialled_at = -inf
         self._fields = _request_fields(settings)
         self._link: ServerLink | None = None
         self._links: dict[ServerLink, None] = {}
@@ -138,11 +145,9 @@ class Channel:
         compresses = self._compresses and len(request) >= GZIP_BYTES_MIN
         body = framed(request, settings.send_bytes_max, gzip=compresses)
         link = self._link
-        if link is None or not link.connection.accepting:
-            if timeout_s is None:
-                link = await self._dialled()
-            else:
-                link, timeout_s = await self._dialled_within(timeout_s)
+        if link is None or not link.connection.accepting or link.is_silent:
+            link, timeout_s = await self._usable_link(timeout_s)
+            check_not_abandoned()
         bytes_max = settings.receive_bytes_max
         call = UnaryCall(
             link, self.endpoint.url, response_bytes_max if 0 < response_bytes_max < bytes_max else bytes_max
@@ -172,10 +177,10 @@ class Channel:
         return call.message
 
     async def open(self, path: str, metadata: Metadata = (), timeout_s: float | None = None) -> ChannelStream:
-        """Start a call with any number of messages. A checkpoint only if it has to connect. Raises NotSent."""
+        """Start a call with any number of messages. A checkpoint only if it needs a link. Raises NotSent."""
         link = self._link
-        if link is None or not link.connection.accepting:
-            link = await self._dialled()
+        if link is None or not link.connection.accepting or link.is_silent:
+            link, timeout_s = await self._usable_link(timeout_s)
         call = StreamCall(link, self.endpoint.url, self._settings.receive_bytes_max)
         link.connection.open(call, path, metadata, timeout_s, b"", end=False)
         link.flush()
@@ -190,10 +195,7 @@ class Channel:
         """The current link, or a new one. All waiting callers share one task that dials."""
         if self._closed:
             raise NotSent(self.endpoint.url, _CLOSED)
-        dialling = self._dialling
-        if dialling is None:
-            dialling = self._dialling = _Dialling()
-            self._tasks.start_soon(self._dial, dialling)
+        dialling = self._dialling or self._start_dialling()
         await dialling.done.wait()
         link = dialling.link
         if link is None or not link.accepting:
@@ -202,23 +204,56 @@ class Channel:
             )
         return link
 
-    async def _dialled_within(self, timeout_s: float) -> tuple[ServerLink, float]:
-        """The same with a timeout; also returns the remaining time. Raises NotSent after the timeout."""
+    async def _usable_link(self, timeout_s: float | None) -> tuple[ServerLink, float | None]:
+        """A new link, or the current one once it has replied to a PING; and the remaining time. Raises NotSent."""
+        if timeout_s is None:
+            return await (self._confirmed(inf) if self.connected else self._dialled()), None
         ends_at = SYSTEM.monotonic() + timeout_s
         with anyio.move_on_after(timeout_s):
-            return await self._dialled(), max(ends_at - SYSTEM.monotonic(), 0.001)
+            link = await (self._confirmed(timeout_s) if self.connected else self._dialled())
+            return link, max(ends_at - SYSTEM.monotonic(), 0.001)
         # The last retry of a call may have too little time to find the cause again.
         earlier = "" if self._dial_error is None else f"{self._dial_error.reason}; then "
         raise NotSent(self.endpoint.url, f"{earlier}no connection within {timeout_s:g} s")
+
+    async def _confirmed(self, timeout_s: float) -> ServerLink:
+        """A firewall may have forgotten a silent connection. A write that is sent into it could not be retried."""
+        link = self._link
+        assert link is not None
+        if await link.responds(min(self._settings.keepalive_timeout_s, timeout_s / 2)):  # leaves time to connect again
+            return link
+        reason = link.lost or "the connection was idle, and the server did not acknowledge a PING"
+        link.retire(reason)
+        raise NotSent(self.endpoint.url, reason)
+
+    def reconnect(self, interval_s: float) -> None:
+        """Move to a new connection, which may reach another member, unless the last was dialled within `interval_s`.
+
+        The current one is used until then, and its running calls finish.
+        """
+        if self.connected and self._dialling is None and SYSTEM.monotonic() - self._dialled_at >= interval_s:
+            self._addresses.rotate()
+            self._start_dialling()
+
+    def spare(self) -> Channel:
+        """Another channel to the endpoint, which the caller must close."""
+        self._addresses.rotate()
+        return Channel(self.endpoint, self._settings, self._tasks, self._addresses)
+
+    def _start_dialling(self) -> _Dialling:
+        self._dialling, self._dialled_at = _Dialling(), SYSTEM.monotonic()
+        self._tasks.start_soon(self._dial, self._dialling)
+        return self._dialling
 
     async def _dial(self, dialling: _Dialling) -> None:
         timeout_s = self._settings.dial_timeout_s
         try:
             with dialling.scope, anyio.move_on_after(timeout_s):
+                dialling.reason = f"looking up {self.endpoint.host!r} took longer than {timeout_s:g} s"
+                addresses = await self._addresses.get()
                 dialling.reason = f"no connection within {timeout_s:g} s"
-                dialling.link = await self._established()
-                self._link = dialling.link
-                self._dial_error = None
+                dialling.link = await self._established(addresses)
+                self._move_to(dialling.link)
         except DialFailed as error:
             dialling.reason = str(error)
         except BaseException:
@@ -227,17 +262,34 @@ class Channel:
         finally:
             if self._closed:
                 dialling.reason = _CLOSED
-            if dialling.link is None:
+            if dialling.link is None and not self.connected:
                 self._link = None
                 self._dial_error = NotSent(self.endpoint.url, dialling.reason)
             self._dialling = None
             dialling.done.set()
 
-    async def _established(self) -> ServerLink:
+    def _move_to(self, link: ServerLink) -> None:
+        old, self._link, self._dial_error = self._link, link, None
+        self._dialled_at = SYSTEM.monotonic()
+        if old is not None and old.accepting:
+            old.retire("the client has moved to a new connection")
+            old.replaced.set()
+
+    def _tls_context(self) -> ssl.SSLContext | None:
+        if not self.endpoint.secure:
+            return None
+        try:
+            context = self._settings.tls or self._settings.certificates.context()
+        except ValueError as error:
+            raise DialFailed(str(error)) from error
+        context.set_alpn_protocols(["h2"])
+        return context
+
+    async def _established(self, addresses: list[Address]) -> ServerLink:
         """A link whose server has sent its settings. Raises DialFailed."""
         if self._link is not None and _TOO_MANY_PINGS in self._link.connection.goaway_text:
             self._keepalive_interval_s *= 2
-        sock, tls = await dial(self.endpoint, self._tls)
+        sock, tls = await dial(self.endpoint, self._tls_context(), addresses)
         link = ServerLink(sock, tls, self._connection, self._keepalive_interval_s, self._settings.keepalive_timeout_s)
         self._tasks.start_soon(self._run, link)
         self._links[link] = None
@@ -315,6 +367,25 @@ class ChannelStream:
         call.queue(body, end=False)
         call.link.flush()
 
+    def send_now(self, message: bytes) -> None:
+        """Send a short message without waiting. It is dropped if the stream has ended, which `receive` reports."""
+        if not self._call.ended:
+            self._call.queue(framed(message, self._settings.send_bytes_max, gzip=False), end=False)
+            self._call.link.flush()
+
+    def outlast_pings(self) -> None:
+        """Keep the stream open even if its connection fails a PING."""
+        self._call.link.outlast_pings(self._call)
+
+    @property
+    def is_retired(self) -> bool:
+        """Whether its connection accepts no new calls."""
+        return not self._call.link.accepting
+
+    async def wait_replaced(self) -> None:
+        """Wait until its channel has moved to a new connection."""
+        await self._call.link.replaced.wait()
+
     async def receive(self) -> bytes:
         """The next message. Raises anyio.EndOfStream after an OK status, ApiError otherwise. Cancelling loses nothing.
 
@@ -356,9 +427,3 @@ def _request_fields(settings: ChannelSettings) -> Fields:
         (b"user-agent", settings.user_agent.encode("ascii")),
         (b"grpc-accept-encoding", b"gzip"),
     )
-
-
-def _tls_context(settings: ChannelSettings) -> ssl.SSLContext:
-    context = settings.tls or client_context()
-    context.set_alpn_protocols(["h2"])
-    return context

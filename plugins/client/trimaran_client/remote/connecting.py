@@ -16,10 +16,10 @@ from trimaran_client.closed import ClientClosed
 from trimaran_client.opening import Opening
 from trimaran_client.remote.backend import RemoteBackend
 from trimaran_client.remote.caller import RemoteCaller
-from trimaran_client.remote.certificates import FilePath, client_context
+from trimaran_client.remote.certificates import CertificateFiles, FilePath
 from trimaran_client.remote.channel import ChannelSettings
 from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
-from trimaran_client.remote.renewals import Renewals
+from trimaran_client.remote.renewals import RemoteRenewals
 from trimaran_client.remote.tokens import ClientToken
 from trimaran_client.remote.watches import Watches
 from trimaran_client.system import SYSTEM
@@ -95,16 +95,16 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
         user, password: the user to log in as. The token is requested when needed, and renewed when a server rejects it.
         token: an existing token (for example a JWT), instead of user and password.
         ca_file, cert_file, key_file, verify: for https. Without `ca_file`, the system's CAs are trusted; `verify=False`
-            trusts any server.
+            trusts any server. If the files change, the next connection uses the new ones.
         tls: an `ssl.SSLContext`, instead of those four.
         timeout_s: the time limit for one call with all its retries; None for no limit. Does not apply to watches and
             kept-alive leases. `client.using(timeout_s=...)` returns the same client with another limit. In a call without
             a limit, such as a snapshot, this one still applies to the login.
         require_leader: calls fail with NoLeader if the responding member has no leader.
         dial_timeout_s: the time limit for opening a connection, and for calls while no endpoint can be reached.
-        keepalive_interval_s, keepalive_timeout_s: a connection with calls in progress is pinged after it has been idle
-            for the interval, and closed if the reply takes longer than the timeout. etcd closes connections that are pinged
-            more often than every 5 s.
+        keepalive_interval_s, keepalive_timeout_s: a connection that has been silent for the interval is pinged, during a
+            call or before the next one. It is replaced if the reply takes longer than the timeout. etcd closes
+            connections that are pinged more often than every 5 s.
         probe_interval_s: the interval between status checks of the members, if there are several.
         auto_sync_interval_s: the interval between calls of `sync`; None for never.
         send_bytes_max, receive_bytes_max: the maximum size of one message.
@@ -157,10 +157,12 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
         if password and not user:
             raise ValueError("password requires user")
         self._endpoints = parse_endpoints(endpoints)
+        certificates = CertificateFiles(ca_file, cert_file, key_file, verify=verify)
         if tls is None and any(endpoint.secure for endpoint in self._endpoints):
-            tls = client_context(ca_file, cert_file, key_file, verify=verify)
+            certificates.context()  # a mistake is reported now
         self._settings = ChannelSettings(
             tls=tls,
+            certificates=certificates,
             dial_timeout_s=dial_timeout_s,
             keepalive_interval_s=keepalive_interval_s,
             keepalive_timeout_s=keepalive_timeout_s,
@@ -192,7 +194,7 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
             login_timeout_s=self._options.timeout_s,
         )
         self._watches = Watches(self._caller)
-        self._renewals = Renewals(self._caller)
+        self._renewals = RemoteRenewals(self._caller)
         backend = RemoteBackend(self._caller, self._watches, self._renewals, self._options)
         client = RemoteClient(self._caller, backend)
         try:
@@ -210,11 +212,13 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
     ) -> None:
         """An exception of the body is raised unchanged, not in a group, because no task in here ever raises."""
         assert self._tasks is not None
-        await self._renewals.finish()
-        self._watches.on_failed(ClientClosed())
-        self._renewals.close()
-        self._caller.close()
-        await self._tasks.close()
+        try:
+            await self._caller.detached_calls.finish(wait=True)
+        finally:
+            self._watches.on_failed(ClientClosed())
+            self._renewals.close()
+            self._caller.close()
+            await self._tasks.close()
 
 
 async def reject_old(client: RemoteClient) -> None:

@@ -12,34 +12,31 @@ import socket
 import ssl
 from collections.abc import Sequence
 from contextlib import suppress
-from ipaddress import ip_address
 from typing import Any, Final
 
 import anyio
 
 from trimaran.disk.forks import release_in_children
+from trimaran_client.remote.addresses import Address, look_up
 from trimaran_client.remote.endpoint import ServerEndpoint
+from trimaran_client.remote.failures import DialFailed, describe_error
 from trimaran_client.system import SYSTEM
+from trimaran_support.keepalive import enable_keepalive
 from trimaran_support.tls_files import TlsPipe
 
 HANDSHAKE_READ_BYTES: Final = 16 * 1024
 #: RFC 8305 section 8: Connection Attempt Delay.
 ATTEMPT_DELAY_S: Final = 0.25
 
-#: (family, address): what `socket.connect` needs.
-_Address = tuple[int, Any]
 
-
-class DialFailed(Exception):
-    """Connecting failed. The message gives the reason, without the URL."""
-
-
-async def dial(endpoint: ServerEndpoint, context: ssl.SSLContext | None) -> tuple[socket.socket, TlsPipe | None]:
+async def dial(
+    endpoint: ServerEndpoint, context: ssl.SSLContext | None, addresses: Sequence[Address] = ()
+) -> tuple[socket.socket, TlsPipe | None]:
     """Connect to the endpoint; the caller must close the socket. Raises DialFailed.
 
-    Leaves nothing open if cancelled.
+    Without `addresses`, they are looked up. Leaves nothing open if cancelled.
     """
-    sock = await _connect_any(await _addresses(endpoint))
+    sock = await _connect_any(addresses or await look_up(endpoint))
     try:
         if context is None:
             return sock, None
@@ -54,31 +51,7 @@ async def dial(endpoint: ServerEndpoint, context: ssl.SSLContext | None) -> tupl
     return sock, tls
 
 
-async def _addresses(endpoint: ServerEndpoint) -> list[_Address]:
-    if endpoint.path:
-        return [(socket.AF_UNIX, endpoint.path)]
-    try:
-        version = ip_address(endpoint.host).version
-    except ValueError:
-        pass  # a host name, not an address
-    else:
-        return [(socket.AF_INET if version == 4 else socket.AF_INET6, (endpoint.host, endpoint.port))]
-    try:
-        found = await anyio.getaddrinfo(endpoint.host, endpoint.port, type=socket.SOCK_STREAM)
-    except OSError as error:
-        raise DialFailed(f"cannot resolve {endpoint.host!r}: {describe_error(error)}") from error
-    return _alternating([(family, address) for family, _, _, _, address in found])
-
-
-def _alternating(addresses: list[_Address]) -> list[_Address]:
-    """Alternates between the address families, starting with the resolver's first choice."""
-    first = [each for each in addresses if each[0] == addresses[0][0]]
-    other = [each for each in addresses if each[0] != addresses[0][0]]
-    mixed = [each for pair in zip(first, other, strict=False) for each in pair]
-    return mixed + first[len(other) :] + other[len(first) :]
-
-
-async def _connect_any(addresses: Sequence[_Address]) -> socket.socket:
+async def _connect_any(addresses: Sequence[Address]) -> socket.socket:
     if len(addresses) == 1:
         try:
             return await _connect(*addresses[0])
@@ -90,7 +63,7 @@ async def _connect_any(addresses: Sequence[_Address]) -> socket.socket:
 class _Race:
     """Tries several addresses. Each attempt starts when the one before has failed, or after a delay."""
 
-    def __init__(self, addresses: Sequence[_Address]) -> None:
+    def __init__(self, addresses: Sequence[Address]) -> None:
         self._addresses = addresses
         self._winner: socket.socket | None = None
         self._reasons: list[str] = []
@@ -111,7 +84,7 @@ class _Race:
             raise DialFailed("; ".join(dict.fromkeys(self._reasons)))
         return self._winner
 
-    async def _attempt(self, address: _Address, failed: anyio.Event, scope: anyio.CancelScope) -> None:
+    async def _attempt(self, address: Address, failed: anyio.Event, scope: anyio.CancelScope) -> None:
         try:
             sock = await _connect(*address)
         except OSError as error:
@@ -132,6 +105,7 @@ async def _connect(family: int, address: Any) -> socket.socket:
         sock.setblocking(False)
         if family != socket.AF_UNIX:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            enable_keepalive(sock)
         try:
             sock.connect(address)
         except BlockingIOError:
@@ -180,14 +154,3 @@ async def _send_all(sock: socket.socket, data: bytes) -> None:
             data = data[sock.send(data) :]
         except BlockingIOError:
             await anyio.wait_writable(sock)
-
-
-def describe_error(error: OSError) -> str:
-    """The system's error text without the number, or the TLS problem."""
-    if isinstance(error, ssl.SSLCertVerificationError):
-        return f"TLS: cannot verify the server's certificate: {error.verify_message}"
-    if isinstance(error, ssl.SSLError):
-        if error.reason in ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "PACKET_LENGTH_TOO_LONG"):
-            return f"TLS: {error.reason}: the URL says https, but the server may not be using TLS"
-        return f"TLS: {(error.reason or str(error)).replace('_', ' ').lower()}"
-    return (error.strerror or str(error) or type(error).__name__).lower()

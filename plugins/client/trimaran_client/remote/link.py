@@ -27,11 +27,11 @@ import anyio.abc
 import anyio.lowlevel
 
 from trimaran_client.remote.deadlines import Deadlines
-from trimaran_client.remote.dialling import describe_error
+from trimaran_client.remote.failures import describe_error
 from trimaran_client.remote.grpc import Head
 from trimaran_client.system import SYSTEM
 from trimaran_h2.client import ClientConnection
-from trimaran_h2.client_stream import ClientStream
+from trimaran_h2.client_stream import ClientStream, Ending
 from trimaran_support.tls_files import TlsPipe
 
 READ_BYTES: Final = 64 * 1024
@@ -56,20 +56,22 @@ class ServerLink:
         woken: the number of calls completed by the last received data, if they have a waiting task.
         ready: set when the server has sent its settings, or the link is lost.
         gone: set when no new call can be made.
+        replaced: set when its channel has moved to a new link although this one works. Its streams should follow.
         closed: set when all tasks have ended and the socket is closed.
     """
 
     __slots__ = (
         "_armed",
-        "_asked",
         "_attention",
         "_borrowed",
         "_broken",
         "_gathering",
-        "_has_received",
         "_keepalive_interval_s",
         "_keepalive_timeout_s",
         "_parked",
+        "_patient",
+        "_received_at",
+        "_reply",
         "_scope",
         "_socket",
         "_tasks",
@@ -81,6 +83,7 @@ class ServerLink:
         "gone",
         "lost",
         "ready",
+        "replaced",
         "sent",
         "woken",
     )
@@ -101,8 +104,10 @@ class ServerLink:
         self._borrowed = False
         self._armed = False
         self._attention = anyio.Event()
-        self._has_received = False
-        self._asked: anyio.Event | None = None
+        self._received_at = SYSTEM.boot_time()
+        #: While a PING is unanswered: set when anything arrives.
+        self._reply: anyio.Event | None = None
+        self._patient: list[ClientStream] = []
         self._broken = ""
         self._keepalive_interval_s = keepalive_interval_s
         self._keepalive_timeout_s = keepalive_timeout_s
@@ -114,6 +119,7 @@ class ServerLink:
         self.lost = ""
         self.ready = anyio.Event()
         self.gone = anyio.Event()
+        self.replaced = anyio.Event()
         self.closed = anyio.Event()
         self.connection = make_connection(_nothing, SYSTEM.monotonic())
 
@@ -161,6 +167,7 @@ class ServerLink:
         self._unsent = None
         self.gone.set()
         self.ready.set()
+        self._stop_waiting_for_reply()
         self._scope.cancel()
         self._shut_down()  # wakes a caller that reads
 
@@ -247,9 +254,9 @@ class ServerLink:
             return f"the connection was lost: {describe_error(error)}"
         if not data:
             return "the server closed the connection"
-        self._has_received = True
-        if self._asked is not None:
-            self._asked.set()
+        self._received_at = SYSTEM.boot_time()
+        if self._reply is not None:
+            self._stop_waiting_for_reply()
         if self._tls is not None:
             self._tls.feed(data)
             return self._read_tls()
@@ -393,25 +400,50 @@ class ServerLink:
         if self._borrowed:
             anyio.notify_closing(self._socket)
 
-    async def _keep_alive(self) -> None:
-        """Send a PING if calls are open and no data has arrived for an interval.
+    @property
+    def is_silent(self) -> bool:
+        """Whether nothing has arrived for the keepalive interval, so that the connection may be dead."""
+        return SYSTEM.boot_time() - self._received_at >= self._keepalive_interval_s
 
-        Close the link if there is no reply.
-        """
-        while True:
-            self._has_received = False
-            await anyio.sleep(self._keepalive_interval_s)
-            if self._has_received or not self.connection.busy:
-                continue
-            self._asked = anyio.Event()
+    async def responds(self, timeout_s: float) -> bool:
+        """Whether anything arrives in time, after a PING. Only for a silent link, which keeps within etcd's limits."""
+        if (reply := self._reply) is None:
+            reply = self._reply = anyio.Event()
             self.connection.ping()
             self.flush()
-            with anyio.move_on_after(self._keepalive_timeout_s):
-                await self._asked.wait()
-            self._asked = None
-            if not self._has_received:
-                self._end(f"the server did not acknowledge a PING within {self._keepalive_timeout_s:g} s")
-                return
+        self.resume()
+        with anyio.move_on_after(timeout_s):
+            await reply.wait()
+        return reply.is_set() and not self.lost
+
+    def _stop_waiting_for_reply(self) -> None:
+        if self._reply is not None:
+            self._reply.set()
+            self._reply = None
+
+    def outlast_pings(self, stream: ClientStream) -> None:
+        """The stream's owner decides how long a response is worth waiting for."""
+        self._patient = [each for each in self._patient if each.id in self.connection.streams] + [stream]
+
+    async def _keep_alive(self) -> None:
+        """Give up the link if it is silent during a call, and a PING gets no reply."""
+        interval_s, timeout_s = self._keepalive_interval_s, self._keepalive_timeout_s
+        while not (self.is_silent and self.connection.busy) or await self.responds(timeout_s):
+            left_s = self._received_at + interval_s - SYSTEM.boot_time()
+            await anyio.sleep(interval_s if self.is_silent else max(left_s, DELAY_S))
+        self._give_up(f"the server did not acknowledge a PING within {timeout_s:g} s")
+
+    def _give_up(self, reason: str) -> None:
+        streams = list(self.connection.streams.values())
+        others = [stream for stream in streams if stream not in self._patient]
+        if len(others) == len(streams):
+            self._end(reason)
+            return
+        self.retire(reason)
+        for stream in others:
+            self.cancel(stream)
+            stream.on_lost(Ending(reason))
+        self.wake()
 
 
 def _nothing() -> None:

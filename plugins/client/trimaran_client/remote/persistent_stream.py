@@ -59,8 +59,6 @@ class PersistentStream:
         self._work = anyio.Event()
         self._running = False
         self._has_received = False
-        self._sides: anyio.CancelScope | None = None
-        self._leave_reason: ApiError | None = None
 
     def start(self) -> None:
         if not self._running:
@@ -76,12 +74,6 @@ class PersistentStream:
     def look(self) -> None:
         """Check again whether the stream is wanted."""
         self._work.set()
-
-    def leave(self, error: ApiError) -> None:
-        """The current member is unusable: move to another one."""
-        if self._sides is not None:
-            self._leave_reason = error
-            self._sides.cancel()
 
     async def _run(self) -> None:
         backoff = Backoff(self._caller.random)
@@ -127,22 +119,19 @@ class PersistentStream:
             return error
         failure: ApiError | None = None
         self.token = self._caller.tokens.current
-        self._leave_reason = None
         self._outgoing.clear()
         self.open = True
         try:
             self._handler.on_open()
             async with anyio.create_task_group() as sides:
-                self._sides = sides.cancel_scope
                 sides.start_soon(self._write, stream, sides.cancel_scope)
                 sides.start_soon(self._move, sub, sides.cancel_scope)
+                sides.start_soon(self._follow_channel, stream, sides.cancel_scope)
                 failure = await self._read(stream)
                 sides.cancel_scope.cancel()
         finally:
             self.open = False
-            self._sides = None
             stream.close()
-        failure = failure or self._leave_reason
         if failure is not None:
             self._caller.balancer.report(sub, failure)
         return failure
@@ -168,6 +157,10 @@ class PersistentStream:
                     await self._work.wait()
         except (ApiError, anyio.EndOfStream):
             return  # the reading side gets the error too, and reports it
+        sides.cancel()
+
+    async def _follow_channel(self, stream: ChannelStream, sides: anyio.CancelScope) -> None:
+        await stream.wait_replaced()
         sides.cancel()
 
     async def _move(self, sub: Subchannel, sides: anyio.CancelScope) -> None:

@@ -1,38 +1,30 @@
-"""Renews all of a client's leases over one stream, across lost connections and member failures.
+"""Carries a client's renewals (../renewals.py) to the servers: normally all over one stream, the main one.
 
-Decides when each lease is renewed. It is lost when a server says that it does not exist, or when its time has passed
-(lease_expiry.py, whose clock is used here). While there are leases there are two tasks: the stream's, and one that
-sleeps until the next renewal.
+If a renewal gets no response, the next is also sent over a second stream: to another endpoint, or else over a new
+connection to the same. The stream that responds first becomes the main one.
 
-Invariant: after `stop`, a lease is not renewed.
+Invariant: a stream stays open while one of its renewals can still extend a lease, even if its connection fails a PING.
 """
 
 from __future__ import annotations
+
+from collections import deque
+from contextlib import suppress
 
 import anyio
 
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
-from trimaran_client import lease_expiry
 from trimaran_client.backend import LEASE_KEEP_ALIVE, CallOptions
-from trimaran_client.lease_expiry import Expiry
+from trimaran_client.remote.balancer import Subchannel
 from trimaran_client.remote.caller import RemoteCaller
-from trimaran_client.remote.channel import Channel, Metadata
+from trimaran_client.remote.channel import Channel, ChannelStream, Metadata
 from trimaran_client.remote.failures import ConnectionLost
-from trimaran_client.remote.persistent_stream import PersistentStream
-from trimaran_client.values import LeaseGrant
+from trimaran_client.remote.retrying import STALE_TOKEN, Backoff
+from trimaran_client.renewals import Renewal, Renewals
 
 _REVOKE = "/etcdserverpb.Lease/LeaseRevoke"
-#: A renewal that is unacknowledged after this fraction of the TTL, or after this long, goes to another member.
-_PATIENCE_PER_TTL = 6
-_PATIENCE_MAX_S = 5.0
-#: How long closing a client waits for running revocations.
-_FINISH_S = 1.0
-#: The minimum time between checks: with ten thousand leases, each check takes a few milliseconds.
-_TICK_S = 0.05
-#: The maximum, because the loop's clock stops while the machine is suspended.
-_SLEEP_MAX_S = 1.0
 
 
 async def renew_once(caller: RemoteCaller, request: bytes, options: CallOptions, endpoint: str | None) -> bytes:
@@ -51,173 +43,143 @@ async def renew_once(caller: RemoteCaller, request: bytes, options: CallOptions,
     return await caller.attempt(LEASE_KEEP_ALIVE, ask, options, endpoint=endpoint)
 
 
-class RemoteHold:
-    """A lease that is renewed (backend.LeaseHold)."""
+class _RenewalStream:
+    """One stream, from its opening until it fails or is closed. `sub` and `stream` are None at first."""
 
-    def __init__(self, renewals: Renewals, grant: LeaseGrant) -> None:
-        self.grant = grant
-        self.expiry = Expiry.of(grant)
-        self.is_renewing = False
-        self.due_at = self.expiry.renewal_due_at(grant.ttl_s)
-        self._renewals = renewals
-        self._lost = anyio.Event()
+    def __init__(self) -> None:
+        self.scope = anyio.CancelScope()
+        self.sub: Subchannel | None = None
+        self.stream: ChannelStream | None = None
+        #: The unanswered renewals by lease, oldest first.
+        self.pending: dict[int, deque[Renewal]] = {}
 
     @property
-    def lost(self) -> bool:
-        return self.expiry.has_passed
+    def newest(self) -> list[Renewal]:
+        """The last unanswered renewal of each lease."""
+        return [renewals[-1] for renewals in self.pending.values()]
 
-    async def wait_lost(self) -> None:
-        await self._lost.wait()
+    def send(self, renewal: Renewal) -> None:
+        if self.stream is None:
+            self.pending[renewal.lease_id] = deque([renewal])
+        else:
+            self.pending.setdefault(renewal.lease_id, deque()).append(renewal)
+            self.stream.send_now(pb.LeaseKeepAliveRequest(ID=renewal.lease_id).SerializeToString())
 
-    async def stop(self, *, revoke: bool) -> None:
-        """Stop renewing the lease. With `revoke`, it is revoked even if this call is cancelled."""
-        self._renewals.forget(self)
-        if revoke and not self.lost:
-            await self._renewals.revoke(self.grant.id)
+    def begin(self, stream: ChannelStream) -> None:
+        waiting, self.pending, self.stream = self.newest, {}, stream
+        for renewal in waiting:
+            self.send(renewal)
 
-    # -- for Renewals
-
-    def asked(self, now: float) -> None:
-        self.is_renewing = True
-        self.due_at = now + min(self.grant.ttl_s / _PATIENCE_PER_TTL, _PATIENCE_MAX_S)
-
-    def acknowledge(self, sent_at: float, ttl_s: int) -> None:
-        self.is_renewing = False
-        self.expiry.extend(sent_at, ttl_s)
-        self.due_at = self.expiry.renewal_due_at(ttl_s)
-
-    def lose(self) -> None:
-        self.expiry.end()
-        self._lost.set()
+    def answered(self, lease_id: int) -> Renewal | None:
+        renewals = self.pending.get(lease_id)
+        if renewals is not None and len(renewals) == 1:
+            del self.pending[lease_id]
+        return renewals.popleft() if renewals else None
 
 
-class Renewals:
-    """The leases that one client keeps alive."""
-
+class RemoteRenewals(Renewals):
     def __init__(self, caller: RemoteCaller) -> None:
+        super().__init__(caller.tasks)
         self._caller = caller
-        self._stream = PersistentStream(caller, LEASE_KEEP_ALIVE, self, require_leader=False)
-        #: By lease ID. A session can use a lease that the same client already holds.
-        self._holds: dict[int, list[RemoteHold]] = {}
-        #: When each unanswered renewal on the current stream was sent, oldest first.
-        self._sent: dict[int, list[float]] = {}
-        self._changed = anyio.Event()
-        self._timing = False
-        self._revoking: dict[anyio.Event, None] = {}
+        self._backoff = Backoff(caller.random)
+        self._streams: list[_RenewalStream] = []
+        self._main: _RenewalStream | None = None
+        self._second: _RenewalStream | None = None
 
-    def hold(self, grant: LeaseGrant) -> RemoteHold:
-        hold = RemoteHold(self, grant)
-        self._holds.setdefault(grant.id, []).append(hold)
-        self._stream.start()
-        if not self._timing:
-            self._timing = True
-            self._caller.tasks.start_soon(self._run_timer)
-        self._changed.set()
-        return hold
+    async def _revoke(self, lease_id: int) -> None:
+        await self._caller.unary(_REVOKE, pb.LeaseRevokeRequest(ID=lease_id).SerializeToString())
 
-    def forget(self, hold: RemoteHold) -> None:
-        holds = self._holds.get(hold.grant.id, [])
-        if hold in holds:
-            holds.remove(hold)
-            if not holds:
-                del self._holds[hold.grant.id]
-            self._changed.set()
-            self._stream.look()
+    def _send(self, renewal: Renewal, *, is_stuck: bool) -> None:
+        main = self._usable_main()
+        if is_stuck and renewal.lease_id in main.pending:
+            if self._second is None or renewal.lease_id in self._second.pending:
+                self._second = self._open(is_second=True)
+            self._second.send(renewal)
+        main.send(renewal)
 
-    async def revoke(self, lease_id: int) -> None:
-        """Raises ApiError. Continues even if cancelled."""
-        for other in self._holds.pop(lease_id, ()):
-            other.lose()
-        done = anyio.Event()
-        self._revoking[done] = None
-        failure: list[ApiError] = []
+    def _usable_main(self) -> _RenewalStream:
+        if self._main is None or self._should_move(self._main):
+            self._main = self._open(is_second=False)
+        return self._main
 
-        async def ask() -> None:
+    def _tidy(self) -> None:
+        if not self.is_idle:
+            self._usable_main()  # in advance, because a network that has become slow may allow no new connection
+        for each in list(self._streams):
+            if self.is_idle or (each is not self._main and not any(map(self.is_useful, each.newest))):
+                self._close(each)
+
+    def _should_move(self, main: _RenewalStream) -> bool:
+        """Whether its member is skipped or its connection is retired, and there is an alternative."""
+        if main.sub is None or main.stream is None:
+            return False
+        if main.stream.is_retired and main.sub.channel.connected:
+            return True
+        return (main.sub.left.is_set() or main.stream.is_retired) and self._caller.balancer.has_better_than(main.sub)
+
+    def _open(self, *, is_second: bool) -> _RenewalStream:
+        opened = _RenewalStream()
+        self._streams.append(opened)
+        self.tasks.start_soon(self._run_stream, opened, is_second)
+        return opened
+
+    def _close(self, closed: _RenewalStream) -> None:
+        closed.scope.cancel()
+        if closed in self._streams:
+            self._streams.remove(closed)
+        if closed is self._main:
+            self._main = None
+        if closed is self._second:
+            self._second = None
+
+    async def _run_stream(self, own: _RenewalStream, is_second: bool) -> None:
+        tokens = self._caller.tokens
+        with own.scope:
+            token = tokens.current
             try:
-                request = pb.LeaseRevokeRequest(ID=lease_id).SerializeToString()
-                await self._caller.unary(_REVOKE, request, CallOptions(timeout_s=self._caller.unreachable_after_s))
+                if tokens.missing:
+                    await self._caller.renew_token(token)
+                    token = tokens.current
+                await self._use_endpoint(own, is_second)
             except ApiError as error:
-                failure.append(error)
-            finally:
-                del self._revoking[done]
-                done.set()
+                if tokens.has_user and isinstance(error, STALE_TOKEN):
+                    with suppress(ApiError):  # the next stream tries again
+                        await self._caller.renew_token(token)
+                self.resend(own.newest, self._backoff.next_s())
+        self._close(own)
 
-        self._caller.tasks.start_soon(ask)
-        await done.wait()
-        if failure:
-            raise failure[0]
-
-    async def finish(self) -> None:
-        """Called before the client closes: wait a limited time for revocations whose callers were cancelled."""
-        with anyio.move_on_after(_FINISH_S, shield=True):
-            for done in list(self._revoking):
-                await done.wait()
-
-    # -- for the stream
-
-    @property
-    def wanted(self) -> bool:
-        return bool(self._holds)
-
-    def on_open(self) -> None:
-        """Resend the renewals that were not acknowledged on the previous stream."""
-        self._sent.clear()
-        for hold in self._all():
-            if hold.is_renewing and not hold.lost:
-                self._ask(hold)
-
-    def on_message(self, message: bytes) -> None:
-        response = pb.LeaseKeepAliveResponse.FromString(message)
-        sent = self._sent.pop(response.ID, [])
-        if len(sent) > 1:
-            self._sent[response.ID] = sent[1:]
-        for hold in list(self._holds.get(response.ID, ())):
-            if response.TTL <= 0 or hold.lost:
-                self._lose(hold)
-            elif sent:
-                hold.acknowledge(sent[0], response.TTL)
-
-    def on_failed(self, error: ApiError) -> None:
-        """This client can no longer renew leases; they expire."""
-
-    def _all(self) -> list[RemoteHold]:
-        return [hold for holds in self._holds.values() for hold in holds]
-
-    def _lose(self, hold: RemoteHold) -> None:
-        hold.lose()
-        self.forget(hold)
-
-    def _ask(self, hold: RemoteHold) -> None:
-        now = lease_expiry.now()
-        hold.asked(now)
-        self._sent.setdefault(hold.grant.id, []).append(now)
-        self._stream.send(pb.LeaseKeepAliveRequest(ID=hold.grant.id).SerializeToString())
-
-    async def _run_timer(self) -> None:
+    async def _use_endpoint(self, own: _RenewalStream, is_second: bool) -> None:
+        """Raises the ApiError that ends the stream."""
+        balancer = self._caller.balancer
+        used = [each.sub for each in self._streams if each.sub is not None] if is_second else []
+        sub = own.sub = await balancer.pick(used)
+        channel = sub.channel.spare() if sub in used else sub.channel
         try:
-            while self._holds:
-                now = lease_expiry.now()
-                overdue = False
-                for hold in self._all():
-                    if now >= hold.expiry.ends_at:
-                        self._lose(hold)
-                    elif now >= hold.due_at:
-                        overdue = overdue or hold.is_renewing
-                        self._ask(hold)
-                if overdue:  # `on_open` resends them on the next stream
-                    self._stream.leave(errors.Timeout("a lease renewal timed out"))
-                await self._sleep(now)
+            stream = await channel.open(LEASE_KEEP_ALIVE, self._caller.metadata(require_leader=False))
+            try:
+                stream.outlast_pings()
+                own.begin(stream)
+                while True:
+                    self._on_response(own, pb.LeaseKeepAliveResponse.FromString(await stream.receive()))
+            finally:
+                stream.close()
+        except anyio.EndOfStream:
+            raise ConnectionLost(sub.endpoint.url, "the server ended the stream") from None
+        except ApiError as error:
+            if channel is sub.channel:
+                balancer.report(sub, error)
+            raise
         finally:
-            self._timing = False
+            if channel is not sub.channel:
+                channel.close()
 
-    async def _sleep(self, now: float) -> None:
-        """Sleep until the next renewal, or until a lease is added."""
-        self._changed = anyio.Event()
-        next_at = min((min(hold.due_at, hold.expiry.ends_at) for hold in self._all()), default=now)
-        with anyio.move_on_after(min(max(next_at - now, _TICK_S), _SLEEP_MAX_S)):
-            await self._changed.wait()
-
-    def close(self) -> None:
-        """The client is closed: stop all renewals, and notify the holders."""
-        for hold in self._all():
-            self._lose(hold)
+    def _on_response(self, own: _RenewalStream, response: pb.LeaseKeepAliveResponse) -> None:
+        renewal = own.answered(response.ID)
+        if renewal is None:
+            return
+        self._backoff.reset()
+        if own is not self._main and self.is_useful(renewal) and not self._should_move(own):
+            if self._main is not None and self._main.sub is not None:
+                self._caller.balancer.report(self._main.sub, errors.DeadlineExceeded())
+            self._main, self._second = own, None
+        self.acknowledge(renewal, response.TTL)

@@ -16,8 +16,8 @@ from typing import Final, NamedTuple
 import h11
 import trio
 
-from trimaran_client.remote.dialling import describe_error
 from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
+from trimaran_client.remote.failures import describe_error
 from trimaran_diagnostics.checkup.facts import Certificate, Clock
 from trimaran_diagnostics.checkup.readings import Metrics
 

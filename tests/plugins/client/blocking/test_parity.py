@@ -36,6 +36,7 @@ FOR_OTHER_MODULES = {
     "Client": {"aclose"},  # closes a client that was opened without a block
     "Session": {"reserve", "add", "forget", "lose", "expired", "delete_later", "until_cleared", "close_after"},
     "Claim": {"leave", "abandon", "lose", "session_lost", "wait_first", "wait_turn", "end_block"},
+    "HeldLease": {"ends_at"},
     "Job": {"end_block"},
     "Leadership": {"leave"},
     "Election": {"what"},

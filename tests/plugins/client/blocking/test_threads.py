@@ -18,6 +18,7 @@ from tests.plugins.client.blocking.ends import BlockingEnd, calls_under_way, in_
 from tests.plugins.client.ends import SOON_S, End
 from trimaran_client import BlockingClient, ClientClosed, Event, ForkedClient, connect_blocking, errors
 from trimaran_client.blocking.recipes import BlockingBarrier, BlockingQueue, BlockingTransaction, stm_blocking
+from trimaran_client.crossing import wait_any
 
 
 @contextmanager
@@ -29,7 +30,7 @@ def interrupted_once(ready: Callable[[], bool]) -> Iterator[None]:
 
     def waits() -> bool:
         frame = sys._current_frames()[main]
-        return frame.f_code.co_name == "wait" and frame.f_code.co_filename == threading.__file__
+        return frame.f_code in (wait_any.__code__, threading.Condition.wait.__code__)
 
     def interrupt() -> None:
         until(lambda: ready() and waits())

@@ -425,6 +425,8 @@ async def test_reload_after_a_compaction_outlasts_an_outage(end: End) -> None:
     failures, compactions = [errors.NoLeader()], [WatchCompacted(1)]
 
     class Failing(View):
+        created_revision = 1
+
         async def do(self, op, *, endpoint=None):
             if failures:
                 raise failures.pop()

@@ -7,9 +7,9 @@ import anyio
 import pytest
 
 import trimaran
-from tests.plugins.client.recipes.several import clients, until_keys
+from tests.plugins.client.recipes.several import clients
 from trimaran import errors, recipes
-from trimaran_client import Client, ConnectionLost, NotOpen, lease_expiry
+from trimaran_client import Client, lease_expiry
 from trimaran_client.backend import View
 
 pytestmark = pytest.mark.anyio
@@ -118,52 +118,6 @@ async def test_block_of_an_orphaned_lock_is_cancelled_after_the_ttl(end, suspend
             suspend(TTL_S)
             await anyio.sleep_forever()
         assert scope.cancelled_caught
-
-
-class Unreliable(View):
-    """The next requests get the faults in turn. `late` are those that never arrived."""
-
-    def __init__(self, inner):
-        super().__init__(inner)
-        self.faults, self.late, self.before = [], [], lambda: None
-
-    async def do(self, op, *, endpoint=None):
-        if not self.faults:
-            return await self.inner.do(op)
-        self.before()
-        if self.faults.pop(0) == "response":
-            await self.inner.do(op)
-        else:
-            self.late.append(op)
-        raise ConnectionLost("http://member", "reset")
-
-
-@pytest.mark.parametrize("lost", ["request", "response"])
-async def test_lock_fails_its_check_once_its_release_is_sent_and_its_key_goes(end, lost):
-    def assert_released():
-        with pytest.raises(NotOpen):
-            lock.check()
-
-    async with client_of(end) as client, Client(backend := Unreliable(client.backend)).session() as session:
-        lock = session.lock("l")
-        await lock.acquire()
-        backend.faults, backend.before = [lost], assert_released
-        with pytest.raises(ConnectionLost):
-            await lock.release()
-        with pytest.raises(recipes.LockLost):
-            lock.check()
-        await until_keys(client, "l/", 0)
-
-
-async def test_late_clean_up_of_a_failed_attempt_does_not_delete_the_next_lock(end):
-    async with client_of(end) as client, Client(backend := Unreliable(client.backend)).session() as session:
-        backend.faults = ["response", "request"]
-        with pytest.raises(ConnectionLost):
-            await session.lock("l").acquire()
-        await until_keys(client, "l/", 0)
-        async with session.lock("l") as lock:
-            await client.do(*backend.late)
-            assert await client.txn(compare=[lock.held])
 
 
 async def test_lock_can_be_checked_in_another_thread(end, suspend):

@@ -42,7 +42,6 @@ class Counted(View):
         self.fail_after: ApiError | None = None
         #: Whether these failures also hit the transactions that release keys in the background, which have no condition.
         self.fails_releases = False
-        self.renewals_fail = False
         #: Hold back the next transaction's response until `release` is set; `held` is set once the response has come.
         self.hold_next = False
         self.held = anyio.Event()
@@ -75,10 +74,12 @@ class Counted(View):
             raise after
         return result
 
-    async def lease_renew(self, lease_id: int) -> int:
-        if self.renewals_fail:
-            raise errors.Timeout
-        return await self.inner.lease_renew(lease_id)
+    async def lease_hold(self, grant):
+        self.lease = await self.inner.lease_hold(grant)
+        return self.lease
+
+    async def stop_renewing(self) -> None:
+        await self.lease.stop(revoke=False)
 
 
 class Silent(Counted):
@@ -451,7 +452,7 @@ async def test_without_a_renewal_ownership_ends(end: End) -> None:
     async with clients(end) as (one, other), owner(end, one, SHORTEST_TTL_S) as (cached, backend):
         key = end.key("k")
         await cached.get(key)
-        backend.renewals_fail = True
+        await backend.stop_renewing()
         await eventually(lambda: _lost(cached, key))
         await other.put(key, b"new")
         kv = await cached.get(key)
@@ -467,7 +468,8 @@ def test_ownership_ends_before_the_lease_does(tmp_path: Path, monkeypatch: pytes
             backend = Silent(node.backend)
             async with leasing(Client(backend), "leasing/", ttl_s=10) as cached:
                 await cached.get("k")
-                lease_id, backend.renewals_fail = cached.lease_id, True
+                lease_id = cached.lease_id
+                await backend.stop_renewing()
                 owned = 0
                 while cached.owns("k"):
                     assert (await node.lease_time_to_live(lease_id)).exists

@@ -5,7 +5,6 @@ from dataclasses import replace
 from itertools import count, islice
 
 import pytest
-import trio
 
 from tests.system.mutations.inject import Mutation, mutated
 from trimaran_testing.sim.plan import make_plan
@@ -13,14 +12,10 @@ from trimaran_testing.sim.plan_types import Kept, RunSettings
 from trimaran_testing.sim.programs.known_faults import FOUND_BY_PROGRAMS
 from trimaran_testing.sim.programs.plan import RECORDED_ROLES, REMOTE, are_patient
 from trimaran_testing.sim.programs.workloads import WORKLOADS
-from trimaran_testing.sim.programs.workloads.sessions import leave
 from trimaran_testing.sim.run import run
-from trimaran_testing.sim.script import scripted
-from trimaran_testing.sim.violation import Violation
 from trimaran_testing.sim.world import World
 
 SETTINGS = RunSettings(members=3, seconds=36, order="raft", backup=False, recipes=True)
-SLOW_REVOKE = "embedded-revoke-outlasts-its-limit"
 SERVICES = ("lock service", "election service")
 
 
@@ -87,11 +82,6 @@ def test_every_role_does_its_work():
                 break
 
 
-def has_embedded_follower(plan):
-    damaged = {f"m{fault.members[0]}" for fault in plan.faults if fault.kind == "wrong bytes"}
-    return any(client.role == "cache" and client.access in damaged for client in plan.clients)
-
-
 #: By name: the plans that can show the fault, and its violation.
 FAULTS = {
     "failed-lock-call-deletes-key": (
@@ -106,44 +96,11 @@ FAULTS = {
         lambda plan: has(plan, "observer service") and not plan.features.compaction,
         "observed in order",
     ),
-    "late-request-revives-lock": (
-        lambda plan: are_patient(plan) and hits(plan, "follower pauses at request", "lock", "read-write lock"),
-        "no key left.*every call succeeded",
-    ),
-    "late-request-leaves-key": (
-        lambda plan: not are_patient(plan) and hits(plan, "follower pauses at request", "semaphore", "read-write lock"),
-        "no key left.*a call failed",
-    ),
-    "slow-responses-lose-lease": (lambda plan: hits(plan, "distance", "session"), "session kept"),
-    "embedded-cache-stays-stale": (has_embedded_follower, "cache: converges.*Repairing"),
-    "dequeue-outlasts-timeout": (lambda plan: hits(plan, "stalled responses", "queue"), "deadline.*dequeue"),
-    "lookup-outlasts-timeout": (lambda plan: hits(plan, "stalled responses", "lock"), "deadline.*acquire"),
 }
 
 
 def test_every_known_fault_of_the_programs_is_tested():
-    assert {*FAULTS, SLOW_REVOKE} == set(FOUND_BY_PROGRAMS)
-
-
-def test_embedded_client_waits_too_long_for_a_revocation():
-    """Too few seeds show this, so it is scripted."""
-
-    async def main(program):
-        program.timeout_s = 8
-        session = await program.client.session().__aenter__()
-        await trio.sleep(1)
-        return await leave(program, "close session", session)
-
-    def close_while_the_disk_hangs(*known):
-        with scripted(1, known_faults=known) as cluster:
-            program = cluster.start_program(main, embedded_in=cluster.hosts[0])
-            cluster.run(0.5)
-            cluster.hang_disk(cluster.hosts[0], seconds=6.5)
-            cluster.run_until(program.results)
-
-    close_while_the_disk_hangs()
-    with pytest.raises(Violation, match="close session took 6"):
-        close_while_the_disk_hangs(SLOW_REVOKE)
+    assert set(FAULTS) == set(FOUND_BY_PROGRAMS)
 
 
 @pytest.mark.long
@@ -156,9 +113,48 @@ def test_known_fault_is_found_only_if_it_is_switched_on(name):
     assert run(failed.plan.seed, SETTINGS).violation is None
 
 
+def has_embedded_follower(plan):
+    damaged = {f"m{fault.members[0]}" for fault in plan.faults if fault.kind == "wrong bytes"}
+    return any(client.role == "cache" and client.access in damaged for client in plan.clients)
+
+
 RECIPES = "trimaran_client.recipes."
 #: The bug, the roles that can show it, and the invariant that it breaks.
 BUGS = [
+    (
+        Mutation(
+            "a late request is forgotten", RECIPES + "leftovers:Leftovers.expect", "key not in self._watched", "False"
+        ),
+        lambda plan: hits(plan, "follower pauses at request", "semaphore", "read-write lock"),
+        "no key left",
+    ),
+    (
+        Mutation(
+            "a late response is ignored",
+            "trimaran_client.renewals:RenewedLease.acknowledge",
+            "> self.acknowledged_at",
+            ">= self.sent_at",
+        ),
+        lambda plan: hits(plan, "distance", "session"),
+        "session kept",
+    ),
+    (
+        Mutation(
+            "a watch does not resume",
+            "trimaran_client.watching:Watch._waits_out",
+            "return ",
+            "False",
+        ),
+        has_embedded_follower,
+        "cache: converges",
+    ),
+    (
+        Mutation(
+            "a cancelled call stays", "trimaran_client.detached:_Task._linger", "min(GRACE_S, timeout_s)", "timeout_s"
+        ),
+        lambda plan: hits(plan, "stalled responses", "lock", "semaphore", "election") and not are_patient(plan),
+        "cancelled on time",
+    ),
     (
         Mutation(
             "a barrier always fails",
@@ -187,16 +183,18 @@ BUGS = [
         "one holder",
     ),
     (
-        Mutation("a failed wait keeps its key", RECIPES + "claim:Claim.abandon", "await self.leave()", "pass"),
+        Mutation(
+            "a failed wait keeps its key", RECIPES + "claim:Claim.abandon", "await self._leave(error=error)", "pass"
+        ),
         lambda plan: has(plan, "read-write lock") and not are_patient(plan),
         "no key left",
     ),
     (
         Mutation(
             "a cancelled dequeue drops its value",
-            RECIPES + "queue:take",
-            "return page.kvs[0].value",
-            "await anyio.sleep(0.01); return page.kvs[0].value",
+            RECIPES + "taking:QueuedValues.take",
+            "return page.kvs[0]",
+            "await anyio.sleep(0.01); return page.kvs[0]",
         ),
         lambda plan: has(plan, "queue") and not are_patient(plan),
         "no value lost",
@@ -211,7 +209,7 @@ BUGS = [
     (
         Mutation(
             "a call ignores its timeout",
-            "trimaran_client.bounded:BoundedBackend._within",
+            "trimaran_client.embedded.deadlines:BoundedBackend._within",
             "(self._timeout_s)",
             "(9 * self._timeout_s)",
         ),

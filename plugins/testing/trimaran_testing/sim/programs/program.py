@@ -28,14 +28,14 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 DEADLINE: Final = "deadline"
+ON_TIME: Final = "cancelled on time"
 NO_CALL: Final = ("", 0)
 #: After the last fault, the time until every client has found a member that serves.
 RECOVERY_US: Final = 8 * SECOND_US
 #: After its deadline, a call may take this long to report it.
 _REPORT_S: Final = 0.25
 #: docs/client.md: a recipe raises at most a second after its timeout, but gives the cluster three seconds to respond.
-_FINISH_S, _RESPONSE_S_MIN = 1.0, 3.0
-_LOOKUP_S: Final = 0.5
+_GRACE_S, _WAIT_DEADLINE_S_MIN = 1.0, 3.0
 #: How many times in a row a call may fail while there are no faults.
 _FAILURES_MAX: Final = 10
 #: Locks and barriers get new names at this interval. So a key that is left behind stays, and blocks no later work.
@@ -46,13 +46,13 @@ _NAME_US: Final = 8 * SECOND_US
 class Outcome(Generic[T]):
     """True if the call has returned. If it has not and there is no `error`, it was cancelled.
 
-    If one of its writes got no response, `unsure_at` is the revision at which the client gave up on the first.
+    It `is_unsure` if one of the client's writes got no response meanwhile.
     """
 
     is_ok: bool
     value: T
     error: Exception | None
-    unsure_at: int | None
+    is_unsure: bool
 
     def __bool__(self) -> bool:
         return self.is_ok
@@ -61,6 +61,7 @@ class Outcome(Generic[T]):
 class Program:
     """Attributes:
     client: the real client, remote or embedded, with a timeout of `timeout_s`.
+    unsure_writes: how many of its writes got no response.
     opened: the client that `client` is a view of.
     is_idle: its work is done, and it only keeps its sessions and caches open.
     call: the name of its current call, and when that began.
@@ -83,10 +84,8 @@ class Program:
         self.is_patient = are_patient(world.plan)
         self.timeout_s = 8.0 if self.is_patient else random.choice((2.0, 4.0, 8.0))
         self.opened = opened
-        self._unsure: list[int] = []
-        self.client = Client(_NotingUnsure(opened.backend, lambda: self._unsure.append(world.programs.revision))).using(
-            timeout_s=self.timeout_s
-        )
+        self.unsure_writes = 0
+        self.client = Client(_NotingUnsure(opened.backend, self._note_unsure)).using(timeout_s=self.timeout_s)
         self.is_idle = False
         self.call: tuple[str, int] = NO_CALL
         self.before_work: list[Callable[[], None]] = []
@@ -105,10 +104,12 @@ class Program:
     def looks_for(self, known_fault: str) -> bool:
         return self.world.plan.settings.looks_for(known_fault)
 
-    def recipe_limit_s(self, timeout_s: float, *, names_holder: bool = False) -> float:
-        """How long a recipe with this timeout may take. One that `names_holder` in its error has to look that up."""
-        is_late = names_holder and not self.looks_for("lookup-outlasts-timeout")
-        return max(timeout_s + _FINISH_S, _RESPONSE_S_MIN) + (_LOOKUP_S if is_late else 0)
+    def recipe_limit_s(self, timeout_s: float) -> float:
+        """How long a recipe with this timeout may take."""
+        return max(timeout_s + _GRACE_S, _WAIT_DEADLINE_S_MIN)
+
+    def _note_unsure(self) -> None:
+        self.unsure_writes += 1
 
     def value(self) -> bytes:
         """A value that was never written before."""
@@ -151,12 +152,13 @@ class Program:
         and may also raise TimeoutError.
         """
         world, programs = self.world, self.world.programs
-        began, pauses, unsure = trio.current_time(), self.process.pauses, len(self._unsure)
+        began, pauses, unsure = trio.current_time(), self.process.pauses, self.unsure_writes
         is_calm = world.calm_since_us is not None and world.loop.now_us > world.calm_since_us + RECOVERY_US
         tolerated: tuple[type[Exception], ...] = (ApiError, *expected)
         if limit_s is not None:
             tolerated += (TimeoutError,)
-        is_ok, value, error = await self._call(what, call, tolerated)
+        scope = trio.CancelScope()
+        is_ok, value, error = await self._call(what, call, tolerated, scope)
         if not self.is_alive:
             await trio.sleep_forever()
         result = "ok" if is_ok else "cancelled" if error is None else type(error).__name__
@@ -169,15 +171,21 @@ class Program:
         world.trace(f"{self}: {what} took {took_s:.3f} s:", None, error or result)
         if took_s > limit_s + _REPORT_S and self.process.pauses == pauses:
             self.fail(DEADLINE, f"{what} took {took_s:.2f} s ({result}), and its limit is {limit_s:g} s")
-        return Outcome(is_ok, cast(T, value), error, min(self._unsure[unsure:], default=None))
+        if (late_s := trio.current_time() - scope.deadline) > _GRACE_S + _REPORT_S and self.process.pauses == pauses:
+            self.fail(ON_TIME, f"{what} ended {late_s:.2f} s after it was cancelled ({result})")
+        return Outcome(is_ok, cast(T, value), error, self.unsure_writes > unsure)
 
     async def _call(
-        self, what: str, call: Callable[[], Awaitable[T]], tolerated: tuple[type[Exception], ...]
+        self,
+        what: str,
+        call: Callable[[], Awaitable[T]],
+        tolerated: tuple[type[Exception], ...],
+        scope: trio.CancelScope,
     ) -> tuple[bool, T | None, Exception | None]:
         """Returns (succeeded, value, error). A cancelled call has neither a value nor an error."""
         self.call = what, self.world.loop.now_us
         try:
-            with self._cancelling():
+            with self._cancelling(scope):
                 return True, await call(), None
         except tolerated as error:
             return False, None, error
@@ -200,10 +208,10 @@ class Program:
             await trio.sleep(0.2)
 
     @contextmanager
-    def _cancelling(self) -> Iterator[None]:
-        """Some blocks are cancelled at one of their awaits, or after some time."""
+    def _cancelling(self, scope: trio.CancelScope) -> Iterator[None]:
+        """Some blocks are cancelled at one of their awaits, or after some time. The scope's deadline says when."""
         is_drawn = self.random.random() < self.cancelled_share
-        with trio.CancelScope() as scope:
+        with scope:
             if is_drawn and self.random.random() < 0.3:
                 scope.relative_deadline = self.random.choice((0.002, 0.05, 2.0)) * self.random.random()
             elif is_drawn:
@@ -249,6 +257,7 @@ class _CancelAtAwait(trio.abc.Instrument):
     def after_task_step(self, task: trio.lowlevel.Task) -> None:
         if task is self._task:
             if not self._awaits:
+                self._scope.deadline = trio.current_time()
                 self._scope.cancel()
             self._awaits -= 1
 

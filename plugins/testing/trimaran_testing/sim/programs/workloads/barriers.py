@@ -27,7 +27,7 @@ async def use_barriers(program: Program) -> None:
                 await trio.sleep(2 * program.random.random())
                 await program.attempt("release barrier", barrier.release)
         elif await program.attempt(
-            "wait", partial(barrier.wait, timeout_s=_TIMEOUT_S), program.recipe_limit_s(_TIMEOUT_S, names_holder=True)
+            "wait", partial(barrier.wait, timeout_s=_TIMEOUT_S), program.recipe_limit_s(_TIMEOUT_S)
         ):
             program.expect(BLOCKS, f"it has passed {name!r}", name, since, lambda contents: not contents)
     await program.linger()
@@ -41,9 +41,7 @@ async def use_double_barriers(program: Program) -> None:
             name, since = program.name("double barrier"), program.world.programs.revision
             barrier, use = DoubleBarrier(session, name, _COUNT), sessions.use(session, name)
             enter = partial(barrier.enter, timeout_s=_TIMEOUT_S)
-            entered = await program.attempt(
-                "enter", enter, program.recipe_limit_s(_TIMEOUT_S, names_holder=True), expected=(BarrierFull,)
-            )
+            entered = await program.attempt("enter", enter, program.recipe_limit_s(_TIMEOUT_S), expected=(BarrierFull,))
             sessions.note(use, entered)
             if entered:
                 waiters = name + b"/waiters/"

@@ -12,14 +12,13 @@ from typing import Any, Final, TypeVar
 
 import trio
 
-from trimaran.api.errors import ApiError, Repairing, StatusCode
+from trimaran.api.errors import ApiError, StatusCode
 from trimaran_client.codec import JSON
 from trimaran_client.recipes.cache import Cache
 from trimaran_client.recipes.mirror import Copy
 from trimaran_client.recipes.naming import Endpoint, EndpointManager
 from trimaran_client.requests import Delete, Put
 from trimaran_client.values import WatchCompacted
-from trimaran_testing.sim.programs.plan import REMOTE
 from trimaran_testing.sim.programs.program import Program
 from trimaran_testing.sim.programs.truth import Contents, Truth, is_slice, value_of, values_of
 from trimaran_testing.sim.programs.workloads.sessions import within
@@ -71,25 +70,13 @@ async def _follow(
     programs = program.world.programs
     try:
         while await program.continues():
-            if (shown := _shown(look)) is not None:
-                program.expect(CONSISTENT, f"it shows {shown}", prefix, 1, shows(shown))
+            program.expect(CONSISTENT, f"it shows {look()}", prefix, 1, shows(look()))
             await use()
         await program.linger()
-        shown, error = _shown(look), getattr(follower, "error", None)
-        has_ended = shown is None or isinstance(error, Repairing)
-        if not has_ended or program.wanted.access == REMOTE or program.looks_for("embedded-cache-stays-stale"):
-            text = f"it still shows {shown}, and its error is {Repairing() if shown is None else error!r}"
-            program.expect(CONVERGES, text, prefix, programs.settled_revision, lambda at: values_of(at) == shown)
+        text = f"it still shows {look()}, and its error is {getattr(follower, 'error', None)!r}"
+        program.expect(CONVERGES, text, prefix, programs.settled_revision, shows(look()))
     finally:
         await follower.__aexit__(None, None, None)
-
-
-def _shown(look: Callable[[], Mapping[bytes, bytes]]) -> Mapping[bytes, bytes] | None:
-    """What the follower shows, or None if it raises Repairing because a repair has ended it."""
-    try:
-        return look()
-    except Repairing:
-        return None
 
 
 async def follow_cache(program: Program) -> None:
@@ -103,9 +90,9 @@ async def follow_cache(program: Program) -> None:
         program.expect(CONSISTENT, f"it shows {look()}", PREFIX, revision, shows(look()), revision)
         if program.random.random() < 0.5:
             wait = partial(within, 2, partial(cache.wait_revision, since))
-            if await program.attempt("wait for revision", wait, 2, expected=(Repairing,)):
+            if await program.attempt("wait for revision", wait, 2):
                 program.expect(CONSISTENT, f"it has waited, and shows {look()}", PREFIX, since, shows(look()))
-        elif found := await program.attempt("get from cache", partial(cache.get, key), expected=(Repairing,)):
+        elif found := await program.attempt("get from cache", partial(cache.get, key)):
             value = {} if found.value is None else {key: found.value.value}
             program.expect(CONSISTENT, f"a linearizable get returns {value}", key, since, shows(value))
 
@@ -117,7 +104,7 @@ async def follow_resolver(program: Program) -> None:
     resolver = await _opened(program, manager.resolver)
 
     async def use() -> None:
-        await program.attempt("next endpoints", partial(within, 1, resolver.__anext__), 1, expected=(Repairing,))
+        await program.attempt("next endpoints", partial(within, 1, resolver.__anext__), 1)
 
     await _follow(program, resolver, PREFIX, lambda: _encoded(resolver.endpoints), use)
 
@@ -131,7 +118,7 @@ async def follow_live_value(program: Program) -> None:
     live = await _opened(program, partial(program.client.typed(JSON).live, key, default=missing))
 
     async def use() -> None:
-        await program.attempt("next value", partial(within, 1, live.__anext__), 1, expected=(Repairing,))
+        await program.attempt("next value", partial(within, 1, live.__anext__), 1)
 
     def look() -> dict[bytes, bytes]:
         return {} if live.value == missing else {key: Endpoint(live.value["Addr"]).encode()}
@@ -157,9 +144,7 @@ async def follow_watch(program: Program) -> None:
             if isinstance(error, WatchCompacted):
                 _expect_changes(program, first, seen, 0)
                 first, seen = error.compact_revision + 1, []
-            elif (
-                program.wanted.access == REMOTE and isinstance(error, ApiError) and error.code is StatusCode.UNAVAILABLE
-            ):
+            elif isinstance(error, ApiError) and error.code is StatusCode.UNAVAILABLE:
                 program.fail(EVERY_CHANGE, f"its watch was not resumed after {error!r}")
             await trio.sleep(0.2)
 

@@ -99,15 +99,15 @@ async def _use(program: Program, kind: str, recipes: Sequence[Recipe]) -> None:
     async with Sessions(program) as sessions:
         while await program.continues():
             recipe, name = random.choice(recipes), program.name(kind)
-            timeout_s = 7.0 if program.is_patient else random.choice((0.3, 2.0, 7.0))
+            timeout_s = 7.0 if program.is_patient else random.choice((0, 0.3, 2.0, 7.0))
             is_own = recipe not in (_tried_lock, _rw_lock) and not program.is_patient and random.random() < 0.4
             session = None if is_own else await sessions.get()
-            if session is not None and sessions.use(session, name).excuse and not returns:
+            if session is not None and sessions.use(session, name).had_trouble and not returns:
                 continue
             if is_own or session is not None:
                 block, share = recipe(program, session, name, timeout_s)
                 use = Use() if session is None else sessions.use(session, name)
-                waiting_s = program.recipe_limit_s(timeout_s, names_holder=recipe is not _permit)
+                waiting_s = program.recipe_limit_s(timeout_s)
                 limit_s = program.timeout_s if recipe is _tried_lock else waiting_s
                 entered = await program.attempt(f"acquire {kind}", block.__aenter__, limit_s)
                 sessions.note(use, entered)
@@ -123,7 +123,7 @@ async def _hold(program: Program, name: bytes, held: Any, share: int, use: Use) 
         if hasattr(held, "proclaim"):
             await program.attempt("proclaim", partial(held.proclaim, program.value()))
         with suppress(ApiError), held.cancel_on_loss():  # it raises the loss
-            await work(holder, had_trouble=use.has_failed and bool(use.excuse))
+            await work(holder, had_trouble=use.has_failed and use.had_trouble)
 
 
 async def observe(program: Program) -> None:

@@ -7,10 +7,12 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+import trio
+
 from trimaran.api.errors import ApiError
 from trimaran_client.recipes.job import Job
 from trimaran_client.recipes.priority_queue import PriorityQueue
-from trimaran_client.recipes.queue import RESPONSE_S_MAX, Queue, QueueEmpty
+from trimaran_client.recipes.queue import Queue, QueueEmpty
 from trimaran_client.recipes.work_queue import WorkQueue
 from trimaran_client.requests import Put
 from trimaran_testing.sim.programs.program import Program
@@ -49,29 +51,42 @@ async def use_queues(program: Program) -> None:
     random, values = program.random, program.world.programs.shared(_Values)
     client = program.client.namespace(_QUEUES)
     plain, by_priority = Queue(client, "plain"), PriorityQueue(client, "priority")
-    while await program.continues():
-        queue, value = random.choice((plain, by_priority)), program.value()
-        if random.random() < 0.5:
-            await _dequeue(program, queue, values)
-        elif await program.attempt(
-            "enqueue", partial(plain.enqueue if queue is plain else partial(by_priority.enqueue, priority=1), value)
-        ):
-            values.enqueued.append(value)
+    async with trio.open_nursery() as nursery:
+        while await program.continues():
+            queue, value = random.choice((plain, by_priority)), program.value()
+            if random.random() < 0.5:
+                await _dequeue(program, queue, values, nursery)
+            elif await program.attempt(
+                "enqueue", partial(plain.enqueue if queue is plain else partial(by_priority.enqueue, priority=1), value)
+            ):
+                values.enqueued.append(value)
     await program.linger()
 
 
-async def _dequeue(program: Program, queue: Queue | PriorityQueue, values: _Values) -> None:
-    timeout_s = program.random.choice((0, 0.5, 2))
-    limit_s = program.recipe_limit_s(timeout_s) + (
-        0 if program.looks_for("dequeue-outlasts-timeout") else RESPONSE_S_MAX
-    )
+async def _dequeue(program: Program, queue: Queue | PriorityQueue, values: _Values, nursery: trio.Nursery) -> None:
+    timeout_s, unsure_writes = program.random.choice((0, 0.5, 2)), program.unsure_writes
     values.unsure += 1  # stays if the program dies
     taken = await program.attempt(
-        "dequeue", partial(queue.dequeue, timeout_s=timeout_s), limit_s, expected=(QueueEmpty,)
+        "dequeue",
+        partial(queue.dequeue, timeout_s=timeout_s),
+        program.recipe_limit_s(timeout_s),
+        expected=(QueueEmpty,),
     )
     if taken:
         values.taken.append(taken.value)
-    if taken or isinstance(taken.error, QueueEmpty) or taken.unsure_at is None:
+    if taken or isinstance(taken.error, QueueEmpty):
+        values.unsure -= 1
+    else:
+        nursery.start_soon(_wait_for_undo, program, values, unsure_writes)
+
+
+async def _wait_for_undo(program: Program, values: _Values, unsure_writes: int) -> None:
+    """A dequeue that has failed or was cancelled loses no value, unless a response is lost for good."""
+    calls = program.client.backend.detached_calls
+    assert calls is not None
+    while calls.running:
+        await next(iter(calls.running)).ended.wait()
+    if program.is_alive and program.unsure_writes == unsure_writes:
         values.unsure -= 1
 
 

@@ -12,7 +12,7 @@ import trio
 
 from trimaran_client.recipes.session import Session
 from trimaran_testing.sim.loop import SECOND_US
-from trimaran_testing.sim.programs.plan import NOTICED_US, REMOTE, name_of
+from trimaran_testing.sim.programs.plan import NOTICED_US, name_of
 from trimaran_testing.sim.programs.program import RECOVERY_US, Outcome, Program
 from trimaran_testing.sim.programs.truth import Truth
 from trimaran_testing.sim.violation import Violation
@@ -23,18 +23,21 @@ NO_KEY_LEFT: Final = "no key left"
 KEPT: Final = "session kept"
 #: docs/client.md: releasing a lock or a lease gives up after this time.
 RELEASE_S: Final = 5.0
+#: docs/client.md: a lease survives responses that take this share of its TTL.
+_RESPONSE_PER_TTL_MAX: Final = 2 / 3
 
 
 @dataclass(slots=True)
 class Use:
     """The calls of one lease for one name.
 
-    `excuse` is the known fault, or the limit, that may leave a key. It covers only a key created after `excused_after`.
+    `excuse` is the known fault, or the limit, with which a service may leave a key.
     """
 
     has_failed: bool = False
+    #: A write got no response, so it may still be applied.
+    had_trouble: bool = False
     excuse: str = ""
-    excused_after: int = 0
 
 
 #: An excuse that always applies.
@@ -83,9 +86,7 @@ class Sessions:
     def note(self, use: Use, outcome: Outcome[Any]) -> None:
         """The outcome of a recipe's call."""
         use.has_failed |= not outcome
-        use.excused_after = use.excused_after or outcome.unsure_at or 0
-        if use.excused_after:
-            use.excuse = "late-request-leaves-key" if use.has_failed else "late-request-revives-lock"
+        use.had_trouble |= outcome.is_unsure
 
     def _expect_no_keys(self) -> None:
         program, revision = self._program, self._program.world.programs.revision
@@ -96,7 +97,7 @@ class Sessions:
         def check(truth: Truth) -> None:
             for key, record in truth.at(b"r/", revision).items():
                 use = self._uses.get((lease, b"/".join(key.split(b"/")[:3]))) if record.lease == lease else None
-                if use is not None and not _is_excused(program, use, record.create_revision):
+                if use is not None and not _is_excused(program, use):
                     calls = "a call failed" if use.has_failed else "every call succeeded"
                     text = f"{program} has left {key!r} since revision {record.create_revision}; {calls}"
                     raise Violation(NO_KEY_LEFT, text)
@@ -104,9 +105,8 @@ class Sessions:
         program.world.programs.final_checks.append(check)
 
 
-def _is_excused(program: Program, use: Use, create_revision: int) -> bool:
-    is_covered = bool(use.excuse) and create_revision > use.excused_after
-    return is_covered and (use.excuse == LIMIT or not program.looks_for(use.excuse))
+def _is_excused(program: Program, use: Use) -> bool:
+    return bool(use.excuse) and (use.excuse == LIMIT or not program.looks_for(use.excuse))
 
 
 async def within(timeout_s: float, call: Callable[[], Awaitable[T]]) -> T:
@@ -120,8 +120,6 @@ async def leave(
     program: Program, what: str, block: AbstractAsyncContextManager[Any], limit_s: float = RELEASE_S
 ) -> Outcome[Any]:
     """End a block normally."""
-    if program.wanted.access != REMOTE and not program.looks_for("embedded-revoke-outlasts-its-limit"):
-        limit_s = max(limit_s, program.timeout_s)
     return await program.attempt(what, partial(block.__aexit__, None, None, None), limit_s)
 
 
@@ -160,7 +158,7 @@ def _check_loss(program: Program, session: Session) -> None:
         since_us = max(since_us, machine.silenced_us + NOTICED_US)
     # A member may need half a second to respond.
     response_s = 0.5 + (machine.route.distance_us / SECOND_US if machine else 0)
-    is_excused = machine and response_s > session.ttl_s / 6 and not program.looks_for("slow-responses-lose-lease")
+    is_excused = response_s > session.ttl_s * _RESPONSE_PER_TTL_MAX
     if world.loop.now_us - session.ttl_s * SECOND_US > since_us and not is_excused:
         program.fail(KEPT, f"lease {session.lease_id:x} with a TTL of {session.ttl_s} s is lost, without faults")
 

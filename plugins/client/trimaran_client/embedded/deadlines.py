@@ -1,4 +1,4 @@
-"""A backend with a timeout for each call, for `using(CallOptions(timeout_s=...))`.
+"""Ends the requests to an embedded node at their deadline (../timeouts.py), for `using(CallOptions(timeout_s=...))`.
 
 Only single calls have the timeout. Watches, response streams and kept-alive leases have none, and neither do the calls
 that their backend makes for them. A call that times out is cancelled; a write may still take effect.
@@ -13,7 +13,9 @@ import anyio
 
 from trimaran.api import errors
 from trimaran_client.backend import Backend, CallOptions, View
+from trimaran_client.detached import DETACHMENT
 from trimaran_client.requests import Op
+from trimaran_client.timeouts import limit_s
 from trimaran_client.values import KeyValue, OpResult
 
 T = TypeVar("T")
@@ -32,7 +34,8 @@ class BoundedBackend(View):
         self._timeout_s = timeout_s
 
     async def _within(self, call: Awaitable[T]) -> T:
-        with anyio.move_on_after(self._timeout_s):
+        timeout_s, detachment = limit_s(self._timeout_s), DETACHMENT.get()
+        with anyio.move_on_after(timeout_s if detachment is None else detachment.patience_s(timeout_s)):
             return await call
         raise errors.DeadlineExceeded
 

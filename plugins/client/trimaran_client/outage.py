@@ -1,0 +1,58 @@
+"""Tells an outage, which can be waited out, from an error that would only be repeated, and repeats calls during one."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
+
+import anyio
+
+from trimaran.api.errors import ApiError, StatusCode, Stopped
+from trimaran_client.backend import Backend
+from trimaran_client.closed import ClientClosed
+from trimaran_client.timeouts import CLEAN_UP_S, CallTimeout, left_s
+
+T = TypeVar("T")
+
+#: The time between attempts during an outage.
+RETRY_S: Final = 0.5
+
+
+def is_outage(backend: Backend, error: ApiError) -> bool:
+    """A server that stops may come back, but a closed client or a stopped embedded node does not."""
+    if isinstance(error, ClientClosed) or (isinstance(error, Stopped) and not backend.endpoints):
+        return False
+    return error.code in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED)
+
+
+async def retry_during_outage(backend: Backend, call: Callable[[], Awaitable[T]], deadline: float = math.inf) -> T:
+    """Repeat `call` during an outage, until `deadline` or that of the task's call."""
+    while True:
+        try:
+            return await call()
+        except ApiError as error:
+            if not is_outage(backend, error) or anyio.current_time() >= deadline or left_s() <= 0:
+                raise
+        await anyio.sleep(min(RETRY_S, max(0.0, deadline - anyio.current_time())))
+
+
+async def until_known(backend: Backend, call: Callable[[], Awaitable[T]], repeats: Callable[[ApiError], bool]) -> T:
+    """Repeat an idempotent write after each error of an outage that `repeats` accepts.
+
+    An attempt without a response counts as such an error, because its member may be paused. The next gets twice as long.
+    """
+    patience_s = CLEAN_UP_S
+    while True:
+        try:
+            with anyio.move_on_after(patience_s):
+                return await call()
+        except ApiError as error:
+            if not (is_outage(backend, error) and repeats(error)):
+                raise
+            await anyio.sleep(RETRY_S)
+        else:
+            late = CallTimeout(f"no response within {patience_s:g} s; the request may have been applied")
+            if not repeats(late):
+                raise late
+            patience_s *= 2

@@ -1,0 +1,124 @@
+"""Deletes the keys of a session's lease that no claim wants: they would block other clients as long as the lease lives.
+
+A request that creates a key, and gets no response, can be applied at any later time, for example by a member that was
+paused. No comparison can prevent that, because a released lock looks like one that was never taken. So from then on its
+key is watched, and deleted whenever it exists without a claim.
+
+Invariants: a key is deleted only by its create revision, so a late deletion cannot hit a later claim. A new claim waits
+while its key is `busy`, so it never takes over a key whose deletion may still be applied.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Container
+from functools import partial
+from typing import TYPE_CHECKING, Final, TypeVar
+
+import anyio
+import anyio.lowlevel
+
+from trimaran.api.errors import ApiError
+from trimaran_client.log_relay import log
+from trimaran_client.outage import is_outage, until_known
+from trimaran_client.recipes.signal import Notifier
+from trimaran_client.recipes.waiting import read_again, until_put
+from trimaran_client.requests import Delete, Get, Key
+from trimaran_client.tasks import Starter
+
+if TYPE_CHECKING:
+    from trimaran_client.client import Client
+
+T = TypeVar("T")
+
+_LOG: Final = logging.getLogger("trimaran.client")
+
+
+class Leftovers:
+    """For one lease, until `end`. `claimed` has the keys that claims hold or are creating; call `notify` when one goes."""
+
+    def __init__(self, client: Client, tasks: Starter, claimed: Container[bytes]) -> None:
+        self._client = client
+        self._tasks = tasks
+        self._claimed = claimed
+        self._busy: dict[bytes, set[object]] = {}
+        self._watched: dict[bytes, anyio.CancelScope] = {}
+        self._changed = Notifier()
+        self._has_ended = False
+
+    def notify(self) -> None:
+        self._changed.send()
+
+    def end(self) -> None:
+        """The lease is no longer renewed here, so its keys go with it, or belong to a successor."""
+        self._has_ended = True
+        for scope in self._watched.values():
+            scope.cancel()
+        self.notify()
+
+    def occupy(self, key: bytes) -> Callable[[], None]:
+        """The key is busy until the returned function is called."""
+
+        def free() -> None:
+            self._busy[key].remove(free)
+            if not self._busy[key]:
+                del self._busy[key]
+            self.notify()
+
+        self._busy.setdefault(key, set()).add(free)
+        return free
+
+    async def until_cleared(self, key: bytes) -> None:
+        while key in self._busy and not self._has_ended:
+            await self._changed.wait()
+
+    def deletion(self, key: bytes, delete: Callable[[], Awaitable[T]]) -> Callable[[], Awaitable[T]]:
+        """A call that repeats `delete` until it succeeds or the lease ends. It must be made: the key is busy from now."""
+        free = self.occupy(key)
+
+        async def run() -> T:
+            try:
+                return await until_known(self._client.backend, delete, lambda _: not self._has_ended)
+            except ApiError as error:
+                if not self._has_ended and not is_outage(self._client.backend, error):
+                    _warn(key, error)
+                raise
+            finally:
+                free()
+
+        return run
+
+    async def delete(self, key: bytes, create_revision: int) -> None:
+        compare = [Key(key).create_revision == create_revision]
+        await self.deletion(key, partial(self._client.txn, compare=compare, success=[Delete(key)]))()
+
+    def expect(self, key: bytes, lease_id: int) -> None:
+        """A request that creates the key may still be applied."""
+        if key not in self._watched and not self._has_ended:
+            self._watched[key] = anyio.CancelScope()
+            self._tasks.start_soon(self._watch, key, lease_id)
+
+    async def _watch(self, key: bytes, lease_id: int) -> None:
+        try:
+            with self._watched[key]:
+                await self._keep_clear(key, lease_id)
+        except ApiError as error:
+            _warn(key, error)
+        finally:
+            del self._watched[key]
+
+    async def _keep_clear(self, key: bytes, lease_id: int) -> None:
+        revision = 0
+        while True:
+            while key in self._claimed:
+                await self._changed.wait()
+            page = await read_again(self._client, Get(key))
+            if key not in self._claimed and not self._has_ended:
+                if page.kvs and page.kvs[0].lease == lease_id:
+                    await self.delete(key, page.kvs[0].create_revision)
+                revision = await until_put(self._client, key, max(page.revision, revision) + 1)
+            await anyio.lowlevel.checkpoint()
+
+
+def _warn(key: bytes, error: ApiError) -> None:
+    log(_LOG, logging.WARNING, "%r cannot be deleted, and may stay until its session ends: %s", key, error)

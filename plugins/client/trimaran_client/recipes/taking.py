@@ -1,0 +1,127 @@
+"""Takes the first value of a queue: a transaction deletes its key if it is unchanged.
+
+Invariants: a value is returned only by the call whose transaction deleted it. If that call is interrupted before it can
+return, the value goes back: in a plain queue, to the end.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import anyio
+import anyio.lowlevel
+
+from trimaran.api.errors import ApiError, DeadlineExceeded
+from trimaran_client.detached import check_not_abandoned, clean_up, detached, start_clean_up
+from trimaran_client.log_relay import log
+from trimaran_client.outage import RETRY_S, is_outage, until_known
+from trimaran_client.recipes.deadline import WaitOver, responding_within, wait_end
+from trimaran_client.recipes.waiting import read_again, until_put_under
+from trimaran_client.requests import Compare, Delete, Get, Key, Put, SortBy, prefix_bounds
+from trimaran_client.timeouts import GRACE_S, CallTimeout, left_s, one_call
+from trimaran_client.values import KeyValue
+
+if TYPE_CHECKING:
+    from trimaran_client.client import Client
+
+_LOG: Final = logging.getLogger("trimaran.client")
+
+
+class QueueEmpty(Exception):
+    """No value arrived within the timeout, and none was taken."""
+
+
+class _QueueUnread(QueueEmpty, DeadlineExceeded):
+    """The timeout passed before the queue could be read."""
+
+
+class QueuedValues:
+    """The keys under `prefix`, sorted `by`."""
+
+    def __init__(self, client: Client, prefix: bytes, by: SortBy) -> None:
+        self._client = client
+        self._prefix = prefix
+        self._first = Get(*prefix_bounds(prefix), limit=1, sort_by=by)
+
+    async def take(self, timeout_s: float | None) -> KeyValue:
+        """See `Queue.dequeue`."""
+        name, is_deleting = self._prefix.decode(errors="backslashreplace"), False
+        try:
+            with responding_within(timeout_s, f"nothing was taken from {name}"), suppress(WaitOver):
+                ends_at, page = wait_end(timeout_s), await self._client.request(self._first)
+                while True:
+                    if page.kvs:
+                        is_deleting = True
+                        if await self._delete(page.kvs[0]):
+                            return page.kvs[0]
+                        is_deleting = False
+                        if timeout_s is not None and left_s() <= GRACE_S:  # all so far went to other consumers
+                            break
+                    else:
+                        await until_put_under(self._client, self._prefix, page.revision + 1, ends_at)
+                    page = await read_again(self._client, self._first)
+        except CallTimeout as error:
+            if is_deleting or timeout_s is None:
+                raise
+            raise _QueueUnread(error.text) from error
+        raise QueueEmpty(f"nothing was added to {name} within {timeout_s:g} s")
+
+    async def put_back(self, kv: KeyValue) -> None:
+        """Undo `take`, even if cancelled."""
+        await clean_up(self._client.backend, f"putting {kv.key!r} back", partial(self._restore, kv))
+
+    async def _delete(self, kv: KeyValue) -> bool:
+        backend = self._client.backend
+
+        async def delete() -> bool:
+            check_not_abandoned()
+            try:
+                return bool(await self._client.txn(compare=[_unchanged(kv)], success=[Delete(kv.key)]))
+            except ApiError as error:
+                if not error.retry_safe:
+                    start_clean_up(backend, partial(self._protect, kv))
+                raise
+
+        async def undo(was_deleted: bool) -> None:
+            if was_deleted:
+                await self._restore(kv)
+
+        await anyio.lowlevel.checkpoint_if_cancelled()
+        with one_call(backend, "dequeue"):
+            return await detached(backend, delete, undo, hand_over=True)
+
+    async def _protect(self, kv: KeyValue) -> None:
+        """The key's deletion got no response. Change its revision, so that the deletion fails if it is still to come."""
+        touch = Put(kv.key, keep_value=True, keep_lease=True)
+        send = partial(self._client.txn, compare=[_unchanged(kv)], success=[touch], failure=[Get(kv.key)])
+        result = await until_known(self._client.backend, send, lambda _: True)
+        if not result and not result.results[0]:
+            log(_LOG, logging.WARNING, "%r may have left its queue through a request that got no response", kv.key)
+
+    async def _restore(self, kv: KeyValue) -> None:
+        """A put that may have been applied is not repeated, because another consumer may have taken its value since."""
+        key = kv.key
+        while True:
+            try:
+                if await self._client.txn(compare=[Key(key).missing], success=[Put(key, kv.value, kv.lease)]):
+                    return
+            except ApiError as error:
+                if not (error.retry_safe and is_outage(self._client.backend, error)):
+                    log(_LOG, logging.WARNING, "%r was taken from its queue, and may not be back: %s", kv.key, error)
+                    return
+                await anyio.sleep(RETRY_S)
+            else:
+                key = _before(key)
+
+
+def _unchanged(kv: KeyValue) -> Compare:
+    return Key(kv.key).mod_revision == kv.mod_revision
+
+
+def _before(key: bytes) -> bytes:
+    """Another name for a key that a priority queue has reused. It sorts first, and still ends with a valid number."""
+    head, _, number = key.rpartition(b"/")
+    return b"%s/+%s" % (head, number.replace(b"+", b"0"))

@@ -1,0 +1,98 @@
+"""The socket addresses of an endpoint.
+
+A lookup can take longer than a dial may, for example while one name server is down. So it continues when the dial gives
+up, and the next dial gets its result. Meanwhile, the addresses of the last lookup are used.
+"""
+
+from __future__ import annotations
+
+import socket
+from ipaddress import ip_address
+from math import inf
+from typing import Any, Final
+
+import anyio
+
+from trimaran_client.remote.endpoint import ServerEndpoint
+from trimaran_client.remote.failures import DialFailed, describe_error
+from trimaran_client.tasks import Starter
+
+#: (family, address): what `socket.connect` needs.
+Address = tuple[int, Any]
+
+#: How long a dial waits for a lookup if it knows earlier addresses. A working name server responds sooner.
+_REFRESH_S: Final = 1.0
+
+
+class Addresses:
+    def __init__(self, endpoint: ServerEndpoint, tasks: Starter) -> None:
+        self._endpoint = endpoint
+        self._tasks = tasks
+        self._known = _literal(endpoint)
+        self._is_literal = bool(self._known)
+        self._failure = ""
+        #: The lookup that is running, or whose result no dial has seen.
+        self._lookup: anyio.Event | None = None
+        self._first = 0
+
+    def rotate(self) -> None:
+        """Begin with another address from now on."""
+        self._first += 1
+
+    async def get(self) -> list[Address]:
+        """In the order in which to try them. Raises DialFailed. Cancelling it does not end the lookup."""
+        if not self._is_literal:
+            await self._refresh()
+        if not self._known:
+            raise DialFailed(self._failure)
+        first = self._first % len(self._known)
+        return self._known[first:] + self._known[:first]
+
+    async def _refresh(self) -> None:
+        if (lookup := self._lookup) is None:
+            lookup = self._lookup = anyio.Event()
+            self._tasks.start_soon(self._look_up, lookup)
+        with anyio.move_on_after(_REFRESH_S if self._known else inf):
+            await lookup.wait()
+        if lookup.is_set() and lookup is self._lookup:
+            self._lookup = None
+
+    async def _look_up(self, done: anyio.Event) -> None:
+        try:
+            self._known = await look_up(self._endpoint)
+        except DialFailed as error:
+            self._failure = str(error)
+            if getattr(error.__cause__, "errno", None) != socket.EAI_AGAIN:  # which says nothing about the name
+                self._known = []
+        finally:
+            done.set()
+
+
+async def look_up(endpoint: ServerEndpoint) -> list[Address]:
+    """Raises DialFailed."""
+    if literal := _literal(endpoint):
+        return literal
+    try:
+        found = await anyio.getaddrinfo(endpoint.host, endpoint.port, type=socket.SOCK_STREAM)
+    except OSError as error:
+        raise DialFailed(f"cannot resolve {endpoint.host!r}: {describe_error(error)}") from error
+    return _alternating([(family, address) for family, _, _, _, address in found])
+
+
+def _literal(endpoint: ServerEndpoint) -> list[Address]:
+    """Empty for a host name."""
+    if endpoint.path:
+        return [(socket.AF_UNIX, endpoint.path)]
+    try:
+        version = ip_address(endpoint.host).version
+    except ValueError:
+        return []
+    return [(socket.AF_INET if version == 4 else socket.AF_INET6, (endpoint.host, endpoint.port))]
+
+
+def _alternating(addresses: list[Address]) -> list[Address]:
+    """Alternates between the address families, starting with the resolver's first choice."""
+    first = [each for each in addresses if each[0] == addresses[0][0]]
+    other = [each for each in addresses if each[0] != addresses[0][0]]
+    mixed = [each for pair in zip(first, other, strict=False) for each in pair]
+    return mixed + first[len(other) :] + other[len(first) :]

@@ -1,0 +1,250 @@
+"""A signal handler can run between any two bytecodes of the main thread, and raise or call the client.
+
+A trace function stands in for it, so that a seed chooses the bytecode. It also runs at those where CPython would not.
+"""
+
+import dis
+import sys
+from contextlib import contextmanager, suppress
+from itertools import count
+from random import Random
+
+import pytest
+
+import trimaran
+from tests.plugins.client.blocking.ends import in_thread, nothing_pending, until
+from tests.plugins.client.ends import SOON_S
+from trimaran import recipes
+
+pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+
+_RETURNS = {dis.opmap[name] for name in ("RETURN_VALUE", "RETURN_CONST") if name in dis.opmap}
+TTL_S = 600
+
+
+class Alarm(TimeoutError):
+    """As a handler of SIGALRM raises it."""
+
+
+class Signals:
+    """Calls `handler` before the bytecode number `at` that the block runs outside this file."""
+
+    def __init__(self, at, handler):
+        self.at, self.handler, self.steps = at, handler, 0
+
+    def _enter_frame(self, frame, _event, _argument):
+        if frame.f_code.co_filename == __file__ or frame.f_code.co_name == "__del__":
+            return None
+        frame.f_trace_opcodes = True
+        return self._step
+
+    def _step(self, frame, event, _argument):
+        # Once a call returns to the program, an interruption is one of the program itself.
+        is_back = frame.f_back.f_code.co_filename == __file__ and frame.f_code.co_code[frame.f_lasti] in _RETURNS
+        if event == "opcode" and not is_back:
+            self.steps += 1
+            if self.steps == self.at:
+                self.handler()
+        return self._step
+
+    def run(self, work):
+        before = sys.gettrace()
+        sys._getframe().f_trace_opcodes = True  # Python 3.12 needs this before `settrace`
+        sys.settrace(self._enter_frame)
+        try:
+            work()
+        finally:
+            sys.settrace(before)
+
+
+# Each scenario gives the work to interrupt, and checks afterwards that it has left nothing.
+
+
+@contextmanager
+def plain_calls(client, _session):
+    yield lambda: (client.put("k", b"v"), client.get("k"), client.increment("n"))
+
+
+@contextmanager
+def acquire(_client, session):
+    lock, acquired = session.lock("left/lock"), []
+    yield lambda: acquired.append(lock.acquire())
+    if acquired:
+        lock.release()
+    assert lock.try_acquire()
+    lock.release()
+
+
+@contextmanager
+def release(_client, session):
+    lock = session.lock("left/lock")
+    lock.acquire()
+    yield lambda: lock.release()  # the caller must be in this file
+    with suppress(trimaran.client.NotOpen):  # it was interrupted before it had begun
+        lock.release()
+
+
+@contextmanager
+def lock_block(_client, session):
+    lock = session.lock("left/lock")
+
+    def work():
+        with lock:
+            pass
+
+    yield work
+    work()
+
+
+@contextmanager
+def nested_blocks(client, _session):
+    def work():
+        with client.lock("left/own", ttl_s=TTL_S) as lock, lock.cancel_on_loss(), client.watch("k"):
+            client.get("k")
+
+    yield work
+
+
+@contextmanager
+def dequeue(client, _session):
+    queue, taken = recipes.BlockingQueue(client, "left/queue"), []
+    queue.enqueue(b"value")
+    yield lambda: taken.append(queue.dequeue())
+    assert (taken or [queue.dequeue(timeout_s=0)]) == [b"value"]
+
+
+@contextmanager
+def job(client, _session):
+    queue = recipes.BlockingWorkQueue(client, "left/jobs", ttl_s=TTL_S, retry_delay_s=0)
+    queue.enqueue(b"job")
+
+    def work():
+        with queue.take():
+            pass
+
+    yield work
+    with suppress(recipes.QueueEmpty), queue.take(timeout_s=0):
+        pass
+
+
+@contextmanager
+def events(client, _session):
+    seen = []
+
+    def work():
+        seen.append(watch.next(SOON_S))
+        for event in watch:
+            seen.append(event)
+            break
+
+    with client.watch("watched") as watch:
+        revisions = [client.put("watched", b"").revision for _ in range(2)]
+        yield work
+        assert watch.next_revision <= [*revisions, revisions[-1] + 1][len(seen)]
+        seen += [watch.next(SOON_S) for _ in range(2 - len(seen))]
+    assert [event.revision for event in seen] == revisions
+
+
+@contextmanager
+def transaction(client, _session):
+    yield lambda: recipes.stm_blocking(client, lambda txn: txn.put("k", txn.get("k") or b""))
+
+
+SCENARIOS = (plain_calls, acquire, release, lock_block, nested_blocks, dequeue, job, events, transaction)
+
+
+@pytest.fixture(params=["embedded", "trimaran"])
+def client(request, tmp_path):
+    if request.param == "embedded":
+        opened = trimaran.open_node_blocking(data_dir=tmp_path, storage="memory")
+    else:
+        opened = trimaran.connect_blocking(request.getfixturevalue("trimaran_url"))
+    with opened:
+        yield opened.namespace(tmp_path.name + "/")
+
+
+def interrupt(error):
+    raise error
+
+
+@pytest.mark.parametrize("rounds", [10, pytest.param(300, marks=pytest.mark.long)])
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_client_works_and_has_left_nothing_after_an_interruption_at_any_bytecode(client, scenario, rounds):
+    def call_the_client():
+        client.put("handler", b"")
+        with client.lease(TTL_S), suppress(TimeoutError):
+            idle.next(timeout_s=0)
+
+    random, interrupted = Random(f"{scenario.__name__} {rounds}"), 0
+    with client.session(ttl_s=TTL_S) as session, client.watch("idle") as idle:
+        call_the_client()
+        leases, calls = set(client.leases()), client.portal.calls
+        with scenario(client, session) as work:
+            (counting := Signals(0, None)).run(work)
+        for at in random.choices(range(1, counting.steps + 1), k=rounds):
+            handlers = (lambda: interrupt(KeyboardInterrupt), lambda: interrupt(Alarm), call_the_client)
+            with scenario(client, session) as work:
+                try:
+                    Signals(at, random.choice(handlers)).run(work)
+                except (KeyboardInterrupt, Alarm):
+                    interrupted += 1
+            until(lambda: not client.get_prefix("left/") and set(client.leases()) <= leases)
+            until(lambda: client.portal.calls <= calls)
+        assert not trimaran.client.blocking.waiting.may_be_lost()
+    until(lambda: nothing_pending(client))
+    assert interrupted
+
+
+@pytest.mark.parametrize("step", [17, pytest.param(1, marks=pytest.mark.long)])
+def test_handler_can_close_the_client_during_a_call_or_while_it_closes(trimaran_url, step):
+    def work():
+        with suppress(trimaran.client.ClientClosed):
+            opened.get("k")
+        opened.close()
+
+    for at in count(1, step):
+        opened = trimaran.connect_blocking(trimaran_url)
+        (signals := Signals(at, opened.close)).run(work)
+        assert opened.portal.closed.is_done
+        if signals.steps < at:
+            break
+
+
+def test_clean_up_calls_run_in_a_block_whose_claim_is_lost(client):
+    def release_all():
+        lock.release()
+        barrier.release()
+        client.lease_revoke(lease.id)
+
+    with client.session() as session, client.lock("lost") as lost:
+        lock, barrier, lease = (
+            session.lock("left/lock"),
+            recipes.BlockingBarrier(client, "left/b"),
+            client.lease_grant(60),
+        )
+        lock.acquire()
+        barrier.hold()
+        client.put("left/leased", b"", lease=lease.id)
+        with lost.cancel_on_loss():
+            in_thread(lambda: client.delete(lost.key)).result(SOON_S)
+            with pytest.raises(recipes.LockLost):
+                barrier.wait()
+            release_all()
+        assert not client.get_prefix("left/")
+
+
+def test_next_with_a_timeout_of_zero_returns_what_has_arrived(client):
+    with client.typed(trimaran.client.JSON).live("k", default=1) as live:
+        assert live.next(timeout_s=0) == 1
+        with pytest.raises(TimeoutError):
+            live.next(timeout_s=0)
+
+
+def test_block_that_is_entered_without_a_with_statement_stays_entered(client):
+    manager = client.lock("lock")
+    assert hasattr(manager, "__exit__")
+    lock = manager.__enter__()
+    assert hasattr(manager, "__exit__")
+    lock.check()
+    manager.__exit__(None, None, None)
+    assert not client.get_prefix("lock")

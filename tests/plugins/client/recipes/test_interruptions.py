@@ -1,0 +1,166 @@
+"""Requests that are lost, late, cancelled or tried once leave nothing behind, and take nothing away."""
+
+import anyio
+import pytest
+
+import trimaran
+from tests.plugins.client.recipes.several import until_keys
+from tests.plugins.client.recipes.test_expiry import TTL_S, client_of
+from trimaran import errors, recipes
+from trimaran_client import Client, ConnectionLost, NotOpen
+from trimaran_client.backend import View
+from trimaran_client.detached import finish_detached
+
+pytestmark = pytest.mark.anyio
+
+
+class Unreliable(View):
+    """The next requests get the faults in turn. `late` are those that never arrived."""
+
+    def __init__(self, inner):
+        super().__init__(inner)
+        self.faults, self.late, self.before = [], [], lambda: None
+
+    async def do(self, op, *, endpoint=None):
+        if not self.faults:
+            return await self.inner.do(op)
+        self.before()
+        if self.faults.pop(0) == "response":
+            await self.inner.do(op)
+        else:
+            self.late.append(op)
+        raise ConnectionLost("http://member", "reset")
+
+
+@pytest.mark.parametrize("lost", ["request", "response"])
+async def test_lock_fails_its_check_once_its_release_is_sent_and_its_key_goes(end, lost):
+    def assert_released():
+        with pytest.raises(NotOpen):
+            lock.check()
+
+    async with client_of(end) as client, Client(backend := Unreliable(client.backend)).session() as session:
+        lock = session.lock("l")
+        await lock.acquire()
+        backend.faults, backend.before = [lost], assert_released
+        await lock.release()
+        assert not backend.faults
+        assert not await client.get_prefix("l/")
+
+
+async def test_late_release_does_not_delete_the_next_lock(end):
+    async with client_of(end) as client, Client(backend := Unreliable(client.backend)).session() as session:
+        async with session.lock("l"):
+            backend.faults = ["request"]
+        async with session.lock("l") as lock:
+            await client.do(*backend.late)
+            assert await client.txn(compare=[lock.held])
+
+
+CLAIMS = {
+    "lock": lambda session: session.lock("l"),
+    "leadership": lambda session: session.election("l").campaign(b""),
+    "permit": lambda session: session.semaphore("l", 1),
+    "write lock": lambda session: recipes.RWMutex(session, "l").write(),
+}
+
+
+@pytest.mark.parametrize("name", CLAIMS)
+async def test_key_of_a_request_that_is_applied_after_its_retry_was_released_is_deleted(end, name):
+    async with client_of(end) as client, Client(backend := Unreliable(client.backend)).session() as session:
+        backend.faults = ["request", "request"]
+        async with CLAIMS[name](session) as held:
+            assert not await client.do(backend.late[0])
+            held.check()
+        for late in backend.late:
+            assert await client.do(late)
+            await until_keys(client, "l/", 0)
+        async with CLAIMS[name](session) as held:
+            assert await client.txn(compare=[held.held])
+
+
+async def test_dequeue_that_is_applied_after_it_has_failed_takes_nothing(end):
+    class LateDeletion(View):
+        late = None
+
+        async def do(self, op, *, endpoint=None):
+            if self.late is None and isinstance(op, trimaran.Txn):
+                self.late = op
+                raise ConnectionLost("http://member", "reset")
+            return await self.inner.do(op)
+
+    async with client_of(end) as client:
+        queue = recipes.Queue(Client(backend := LateDeletion(client.backend)), "q")
+        await recipes.Queue(client, "q").enqueue(b"value")
+        with pytest.raises(ConnectionLost):
+            await queue.dequeue()
+        await finish_detached(backend)
+        assert not await client.do(backend.late)
+        assert await queue.dequeue(timeout_s=0) == b"value"
+
+
+async def test_value_goes_back_although_a_priority_queue_has_reused_its_key(end):
+    async with client_of(end) as client:
+        queue = recipes.PriorityQueue(client, "q")
+        await queue.enqueue(b"1", 7)
+        taken = await queue.values.take(0)
+        assert await queue.enqueue(b"2", 7) == taken.key
+        await queue.values.put_back(taken)
+        await queue.enqueue(b"3", 7)
+        assert [await queue.dequeue(timeout_s=0) for _ in range(3)] == [b"1", b"2", b"3"]
+
+
+async def test_lease_is_revoked_if_the_response_to_its_grant_is_lost(end):
+    class LostGrant(View):
+        async def lease_grant(self, ttl_s, lease_id):
+            self.granted = await self.inner.lease_grant(ttl_s, lease_id)
+            raise ConnectionLost("http://member", "reset")
+
+    async with client_of(end) as client:
+        lossy = Client(backend := LostGrant(client.backend))
+        for call in (lossy.session().__aenter__, lambda: lossy.put("k", b"", ttl_s=TTL_S)):
+            with pytest.raises(ConnectionLost):
+                await call()
+            await finish_detached(backend)
+            assert not (await client.lease_time_to_live(backend.granted.id)).exists
+
+
+@pytest.mark.parametrize("name", ["lock", "leadership", "permit", "read lock", "write lock"])
+async def test_timeout_of_zero_tries_once(end, name):
+    attempts = {
+        "lock": lambda session: client.lock("l", timeout_s=0),
+        "leadership": lambda session: session.election("l").campaign(b"", timeout_s=0),
+        "permit": lambda session: session.semaphore("l", 1, timeout_s=0),
+        "read lock": lambda session: recipes.RWMutex(session, "l").read(timeout_s=0),
+        "write lock": lambda session: recipes.RWMutex(session, "l").write(timeout_s=0),
+    }
+    async with client_of(end) as client, client.session() as session, client.session() as other:
+        async with attempts[name](session) as held:
+            held.check()
+        async with recipes.RWMutex(other, "l").write():
+            with pytest.raises(TimeoutError, match="within 0 s") as raised:
+                await attempts[name](session).__aenter__()
+            assert not isinstance(raised.value, errors.ApiError)
+            await until_keys(client, "l/", 1)
+
+
+async def test_barriers_are_passed_with_a_timeout_of_zero_if_they_are_open(end):
+    async with client_of(end) as client, client.session() as session:
+        await recipes.Barrier(client, "b").wait(timeout_s=0)
+        await recipes.DoubleBarrier(session, "alone", 1).enter(timeout_s=0)
+        with pytest.raises(TimeoutError, match="fewer than 2"):
+            await recipes.DoubleBarrier(session, "pair", 2).enter(timeout_s=0)
+
+
+async def test_clean_up_calls_are_sent_although_their_task_is_cancelled(end):
+    async with client_of(end) as client, client.session() as session:
+        lock, barrier, lease = session.lock("l"), recipes.Barrier(client, "b"), await client.lease_grant(TTL_S)
+        await lock.acquire()
+        await barrier.hold()
+        await client.put("leased", b"", lease=lease.id)
+        with anyio.CancelScope() as scope:
+            scope.cancel()
+            await lock.release()
+            await barrier.release()
+            await client.lease_revoke(lease.id)
+        await finish_detached(client.backend)
+        assert not await client.get_prefix("")
