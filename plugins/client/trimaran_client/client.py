@@ -10,8 +10,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import replace
 from datetime import datetime
-from functools import partial
-from math import inf
 from typing import TypeVar, overload
 
 from google.protobuf.message import Message
@@ -23,9 +21,8 @@ from trimaran_client.backend import Backend, CallOptions
 from trimaran_client.cluster import Cluster
 from trimaran_client.codec import Codec
 from trimaran_client.counting import Counters
-from trimaran_client.detached import clean_up
 from trimaran_client.expiring import ExpiringPuts
-from trimaran_client.leasing import HeldLease
+from trimaran_client.leasing import HeldLease, grant_lease, revoke_lease
 from trimaran_client.maintenance import Maintenance
 from trimaran_client.recipes.election import Election
 from trimaran_client.recipes.mutex import OwnSessionMutex
@@ -43,7 +40,6 @@ from trimaran_client.requests import (
     SortBy,
     Txn,
     WatchFrom,
-    checked_lease,
     encode_key,
     prefix_bounds,
     range_bounds,
@@ -357,12 +353,11 @@ class Client:
 
     async def lease_grant(self, ttl_s: int, *, lease_id: int = 0) -> LeaseGrant:
         """Create a lease that is not renewed automatically. With `lease_id` 0, the server chooses the id."""
-        return await self.backend.lease_grant(ttl_s, lease_id)
+        return await grant_lease(self.backend, ttl_s, lease_id)
 
     async def lease_revoke(self, lease_id: int) -> None:
         """End the lease, which deletes its keys. The request is sent even if the call is cancelled."""
-        revoke = partial(self.backend.lease_revoke, checked_lease(lease_id))
-        await clean_up(self.backend, f"revoking lease {lease_id:x}", revoke, timeout_s=inf)
+        await revoke_lease(self.backend, lease_id)
 
     async def lease_renew(self, lease_id: int) -> int:
         """Renew the lease once; returns its remaining seconds. Raises LeaseNotFound."""

@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 
 class Outcome(Generic[T]):
-    """A result or an error, which one thread sets and any number of others wait for. The first counts."""
+    """A result or an error, which one thread sets and any number of others wait for. Only the first one is kept."""
 
     __slots__ = ("_callbacks", "error", "is_done", "value")
 
@@ -92,11 +92,12 @@ def _release(lock: threading.Lock) -> None:
 class PortalCall(Outcome[T]):
     """An async function for the client's thread, where it runs in a copy of the caller's context.
 
-    If the caller abandons it, it is cancelled, and `undo` gets a result that it has nevertheless. `undo` is cancelled
-    from the start, so it must be a clean-up (detached.py). One that `is_clean_up` itself is started in any case.
+    If the caller abandons it, it is cancelled, and `undo` gets its result if it completes anyway. `undo` is
+    cancelled from the start, so it must be a clean-up (detached.py). One that `is_clean_up` itself is started in any case.
+    One that `is_ordered` starts only after the calls that its thread has abandoned were cancelled or undone.
     """
 
-    __slots__ = ("context", "function", "has_started", "is_abandoned", "is_clean_up", "scope", "undo")
+    __slots__ = ("context", "function", "has_started", "is_abandoned", "is_clean_up", "is_ordered", "scope", "undo")
 
     def __init__(
         self,
@@ -104,11 +105,13 @@ class PortalCall(Outcome[T]):
         undo: Callable[[T], Awaitable[object]] | None = None,
         *,
         is_clean_up: bool = False,
+        is_ordered: bool = False,
     ) -> None:
         super().__init__()
         self.function = function
         self.undo = undo
         self.is_clean_up = is_clean_up
+        self.is_ordered = is_ordered
         self.context = copy_context()
         # These belong to the client's thread.
         self.scope = trio.CancelScope()
@@ -116,7 +119,7 @@ class PortalCall(Outcome[T]):
 
 
 class _Bell:
-    """The sending end of a socket pair. It closes with its last reference, so that no thread sends into a reused number."""
+    """The sending end of a socket pair. It closes with its last reference, so that no thread sends into a reused descriptor."""
 
     def __init__(self, end: socket.socket) -> None:
         end.setblocking(False)
@@ -140,21 +143,21 @@ class Inbox:
 
     async def serve(self) -> None:
         """Runs until it is cancelled."""
-        heard, ringing = socket.socketpair()
-        self._bell = _Bell(ringing)
+        receiver, sender = socket.socketpair()
+        self._bell = _Bell(sender)
         try:
             while True:
                 self._mailbox.empty()
-                await trio.lowlevel.wait_readable(heard)
-                heard.recv(4096)
+                await trio.lowlevel.wait_readable(receiver)
+                receiver.recv(4096)
         finally:
             self._is_closed, self._bell = True, None
-            trio.lowlevel.notify_closing(heard)
-            heard.close()
+            trio.lowlevel.notify_closing(receiver)
+            receiver.close()
 
     def _ring(self, _empty: object) -> None:
         if (bell := self._bell) is not None:
-            try:  # as above
+            try:  # as in `_release`
                 bell.end.send(b"\0", _NO_SIGNAL)
             except (BlockingIOError, BrokenPipeError):
                 pass  # it has rung often enough, or the thread is ending

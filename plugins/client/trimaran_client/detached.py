@@ -6,8 +6,8 @@ A request that must not be forgotten runs in a task of the client, for which the
                 what it has sent, and passes the result to its `undo`.
     clean_up    releases something. It is sent even if its caller is already cancelled, and continues without it.
 
-Threads and the asyncio programs of an embedded node reach this code through portal.py, which turns any interruption of
-their waits into a cancellation.
+Threads, and the asyncio programs of an embedded node, reach this code through runner.py, which turns any interruption of
+their waits into a cancellation. A thread can also miss the result of a call that has returned: see `undo_if_missed`.
 
 Invariants: a caller stays until its deadline at most, and no longer than GRACE_S after it is cancelled. Closing a client
 waits for these tasks for CLEAN_UP_S, and then cancels them.
@@ -17,7 +17,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterator
+import sys
+from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar, copy_context
 from math import inf
@@ -43,6 +44,10 @@ class Abandoned(Canceled):
     retry_safe = True
 
 
+class Missed(BaseException):
+    """Ends a block that was entered for a thread, which was interrupted before its body could begin."""
+
+
 class Detachment:
     """What the requests of a detached task know about it."""
 
@@ -61,6 +66,16 @@ class Detachment:
 
 #: None in an ordinary task.
 DETACHMENT: Final[ContextVar[Detachment | None]] = ContextVar("DETACHMENT", default=None)
+#: In a call for a thread: the clean-ups for its result.
+IF_MISSED: Final[ContextVar[list[Callable[[], Awaitable[object]]] | None]] = ContextVar("IF_MISSED", default=None)
+#: How much of the grace period this task has used since it last acquired something. Nested blocks share one.
+_GRACE_USED_S: Final = ContextVar("GRACE_USED_S", default=0.0)
+
+
+def undo_if_missed(undo: Callable[[], Awaitable[object]]) -> None:
+    """Call this before returning what was acquired. `undo` runs in a cancelled scope, so it must use `clean_up`."""
+    if (clean_ups := IF_MISSED.get()) is not None:
+        clean_ups.append(undo)
 
 
 def check_not_abandoned() -> None:
@@ -86,8 +101,10 @@ class DetachedCalls:
     def __init__(self) -> None:
         #: Each with its loop.
         self.running: dict[_Task[Any], object] = {}
-        #: Those that a caller has waited for in vain. While there is one, no interrupted caller waits.
+        #: Those whose caller has timed out. While there is one, no interrupted caller waits.
         self.overdue: set[_Task[Any]] = set()
+        #: The end of the last task for each subject in each loop.
+        self.last_by_subject: dict[Hashable, anyio.Event] = {}
 
     async def finish(self, *, wait: bool) -> None:
         """End the tasks of this loop."""
@@ -120,12 +137,18 @@ class _Task(Detachment, Generic[T]):
     _result: T
 
     def __init__(
-        self, backend: Backend, call: Callable[[], Awaitable[T]], undo: Callable[[T], Awaitable[object]] | None = None
+        self,
+        backend: Backend,
+        call: Callable[[], Awaitable[T]],
+        undo: Callable[[T], Awaitable[object]] | None = None,
+        subject: Hashable = None,
     ) -> None:
+        self._subject = subject and (running_loop(), subject)
         self.scope = anyio.CancelScope()
         self.responded = anyio.Event()
         self.ended = anyio.Event()
         self._calls = backend.detached_calls or DetachedCalls()
+        self._earlier = self._calls.last_by_subject.get(self._subject)
         self._call = call
         self._undo = undo
         self._decided = anyio.Event()
@@ -133,6 +156,8 @@ class _Task(Detachment, Generic[T]):
         self._error: Exception | None = ClientClosed()
         spawn(self._run, self._end, copy_context())
         self._calls.running[self] = running_loop()
+        if subject:
+            self._calls.last_by_subject[self._subject] = self.ended
 
     def take(self) -> T:
         self._decided.set()
@@ -152,31 +177,38 @@ class _Task(Detachment, Generic[T]):
         ends_at = anyio.current_time() + (timeout_s + TIMER_SLACK_S if timeout_s else 0)
         try:
             if is_interrupted or _is_cancelled():
-                await self._linger(self.responded, timeout_s)
+                await self._wait_briefly(self.responded, timeout_s)
             else:
                 while not (self.responded.is_set() or _is_cancelled()) and (now := anyio.current_time()) < ends_at:
                     with anyio.CancelScope(deadline=min(now + GRACE_S, ends_at), shield=True):
                         await self.responded.wait()
+                    if _is_cancelled():
+                        _use_grace(since=now)
         except BaseException as error:
             self.abandon()
             if isinstance(error, asyncio.CancelledError):
-                await self._linger(self.ended, timeout_s)
+                await self._wait_briefly(self.ended, timeout_s)
             raise
         if not self.responded.is_set():
             self.abandon()
             self._calls.overdue.add(self)
         return self.responded.is_set()
 
-    async def _linger(self, event: anyio.Event, timeout_s: float) -> None:
+    async def _wait_briefly(self, event: anyio.Event, timeout_s: float) -> None:
         if not self._calls.overdue:
-            with anyio.move_on_after(limit_s(min(GRACE_S, timeout_s)), shield=True):
+            began = anyio.current_time()
+            with anyio.move_on_after(limit_s(min(max(GRACE_S - _GRACE_USED_S.get(), 0), timeout_s)), shield=True):
                 await event.wait()
+            _use_grace(since=began)
         if not event.is_set():
             self._calls.overdue.add(self)
 
     async def _run(self) -> None:
         DETACHMENT.set(self)
+        IF_MISSED.set(None)
         with self.scope:
+            if self._earlier is not None:
+                await self._earlier.wait()
             try:
                 self._result, self._error = await self._call(), None
             except Exception as error:  # for the caller
@@ -184,9 +216,9 @@ class _Task(Detachment, Generic[T]):
             self.responded.set()
             await self._decided.wait()
             if self.is_abandoned:
-                await self._finish_alone()
+                await self._finish_abandoned()
 
-    async def _finish_alone(self) -> None:
+    async def _finish_abandoned(self) -> None:
         try:
             result = self.take()
             if self._undo is not None:
@@ -199,8 +231,14 @@ class _Task(Detachment, Generic[T]):
     def _end(self) -> None:
         del self._calls.running[self]
         self._calls.overdue.discard(self)
+        if self._calls.last_by_subject.get(self._subject) is self.ended:
+            del self._calls.last_by_subject[self._subject]
         self.responded.set()
         self.ended.set()
+
+
+def _use_grace(*, since: float) -> None:
+    _GRACE_USED_S.set(_GRACE_USED_S.get() + anyio.current_time() - since)
 
 
 def _is_cancelled() -> bool:
@@ -208,9 +246,9 @@ def _is_cancelled() -> bool:
 
 
 def _is_unwinding() -> bool:
-    """Whether asyncio has cancelled this task. It raises that only once, so the task's clean-up would not notice."""
+    """Whether this task is handling a cancellation by asyncio, which is raised only once."""
     task = asyncio._get_running_loop() and asyncio.current_task()
-    return bool(task and task.cancelling())
+    return bool(task and task.cancelling()) and isinstance(sys.exception(), asyncio.CancelledError)
 
 
 async def finish_detached(backend: Backend, *, wait: bool = True) -> None:
@@ -225,13 +263,16 @@ async def detached(
     undo: Callable[[T], Awaitable[object]] | None = None,
     *,
     hand_over: bool = False,
+    subject: Hashable = None,
 ) -> T:
     """Start `call`, even if already cancelled, and wait for it. `undo` gets a result that the caller has missed.
 
     With `hand_over`, a cancelled caller stays for the grace period, and gets a result that arrives in it. That is for
-    effects that other clients would notice until they are undone.
+    effects that other clients would notice until they are undone. It starts after the client's earlier tasks with the
+    same `subject`, which is for requests that have no condition to protect them from those.
     """
-    task = _Task(backend, call, undo)
+    _GRACE_USED_S.set(0.0)
+    task = _Task(backend, call, undo, subject)
     if not hand_over:
         try:
             await task.responded.wait()
@@ -251,14 +292,17 @@ async def clean_up(
     *,
     error: BaseException | None = None,
     timeout_s: float = CLEAN_UP_S,
+    subject: Hashable = None,
 ) -> T | None:
     """Start `call`, and wait for it. Raises its error, or CallTimeout. `what` names it: "revoking lease 7".
 
     A cancelled scope is not raised, so that further clean-ups follow. The result is then None if it is not known yet.
     `error` is the exception that the caller is handling: it counts as an interruption, and a failure becomes its note.
+    `subject` as for `detached`.
     """
     timeout_s = limit_s(min(timeout_s, backend.call_timeout_s or inf))
-    task, is_interrupted = _Task(backend, _as_clean_up(call)), error is not None or _is_unwinding()
+    task = _Task(backend, _as_clean_up(call), subject=subject)
+    is_interrupted = error is not None or _is_unwinding()
     try:
         if await task.wait_shielded(timeout_s, is_interrupted=is_interrupted):
             return task.take()

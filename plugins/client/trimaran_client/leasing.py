@@ -1,9 +1,10 @@
-"""A lease that is renewed during a block."""
+"""A lease that is renewed during a block, and the single calls that create and end a lease."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
+from math import inf
 from types import TracebackType
 
 import anyio.lowlevel
@@ -11,10 +12,11 @@ import anyio.lowlevel
 from trimaran.api.errors import ApiError, LeaseNotFound, Stopped
 from trimaran_client import lease_expiry
 from trimaran_client.backend import Backend, LeaseHold
-from trimaran_client.detached import clean_up, detached, start_clean_up
+from trimaran_client.detached import clean_up, detached, start_clean_up, undo_if_missed
 from trimaran_client.lease_expiry import TimedGrant
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.outage import until_known
+from trimaran_client.requests import checked_lease
 from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import one_call
 from trimaran_client.values import LeaseGrant
@@ -24,6 +26,22 @@ class LeaseLost(LeaseNotFound):
     """The lease no longer exists: it was revoked, or it was not renewed within its TTL."""
 
     retry_safe = False  # part of the interrupted block may have taken effect
+
+
+async def grant_lease(backend: Backend, ttl_s: int, lease_id: int) -> LeaseGrant:
+    """If the call is interrupted, the lease is revoked."""
+    await anyio.lowlevel.checkpoint_if_cancelled()
+    grant = partial(backend.lease_grant, ttl_s, checked_lease(lease_id))
+    with one_call(backend, "granting a lease"):
+        granted = await detached(backend, grant, lambda missed: backend.lease_revoke(missed.id), subject=lease_id)
+    undo_if_missed(partial(revoke_lease, backend, granted.id))
+    return granted
+
+
+async def revoke_lease(backend: Backend, lease_id: int) -> None:
+    """The request is sent even if the call is cancelled."""
+    revoke = partial(backend.lease_revoke, checked_lease(lease_id))
+    await clean_up(backend, f"revoking lease {lease_id:x}", revoke, timeout_s=inf, subject=lease_id)
 
 
 class HeldLease:
@@ -48,7 +66,8 @@ class HeldLease:
     async def __aenter__(self) -> HeldLease:
         with self._lifetime.opening(), one_call(self._backend, "obtaining a lease"):
             await anyio.lowlevel.checkpoint_if_cancelled()
-            self._grant, self._hold = await detached(self._backend, self._obtain, self._undo)
+            subject = checked_lease(self._asked[1])
+            self._grant, self._hold = await detached(self._backend, self._obtain, self._undo, subject=subject)
         return self
 
     async def __aexit__(
@@ -58,7 +77,7 @@ class HeldLease:
         self._lifetime.close()
         if not self._orphaned:
             stop = partial(self._stop, self._held(), revoke=self._revoke)
-            await clean_up(self._backend, f"revoking lease {self.id:x}", stop, error=error)
+            await clean_up(self._backend, f"revoking lease {self.id:x}", stop, error=error, subject=self._asked[1])
 
     @property
     def id(self) -> int:
@@ -114,9 +133,17 @@ class HeldLease:
             raise
 
     async def _start_renewing(self, grant: TimedGrant) -> tuple[LeaseGrant, LeaseHold]:
-        if (now := lease_expiry.now()) - grant.sent_at > grant.ttl_s / 2:  # for example, it has waited for an election
-            grant = TimedGrant(grant.id, await self._backend.lease_renew(grant.id), now)
-        return grant, await self._backend.lease_hold(grant)
+        if (now := lease_expiry.now()) - grant.sent_at <= grant.ttl_s / 2:
+            return grant, await self._backend.lease_hold(grant)
+        # It has waited for an election, or the network is slow. Then the next renewals must not wait for this one.
+        grant = TimedGrant(grant.id, grant.ttl_s, now)
+        hold = await self._backend.lease_hold(grant)
+        try:
+            await self._backend.lease_renew(grant.id)
+        except BaseException:
+            await hold.stop(revoke=False)
+            raise
+        return grant, hold
 
     async def _undo(self, obtained: tuple[LeaseGrant, LeaseHold]) -> None:
         await self._stop(obtained[1], revoke=not self._existing)

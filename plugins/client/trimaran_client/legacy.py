@@ -13,6 +13,8 @@ import anyio
 from trimaran_client.client import Client
 from trimaran_client.portal import Portal
 from trimaran_client.recipes.deadline import waiting_for, waiting_until
+from trimaran_client.recipes.taking import QueuedValues
+from trimaran_client.requests import SortBy
 from trimaran_client.timeouts import CLEAN_UP_S
 
 T = TypeVar("T")
@@ -29,6 +31,10 @@ async def within(timeout_s: float | None, what: str, client: Client, prefix: byt
     async with waiting_for(timeout_s, what, client, prefix) as ends_at:
         with waiting_until(ends_at):
             yield
+
+
+async def take(client: Client, prefix: bytes, *, by: SortBy, timeout_s: float | None) -> bytes:
+    return (await QueuedValues(client, prefix, by).take(timeout_s)).value
 
 
 class Unbroken(Generic[T]):

@@ -8,7 +8,7 @@ from typing import Final, TypeVar
 
 import anyio
 
-from trimaran.api.errors import ApiError, StatusCode, Stopped
+from trimaran.api.errors import ApiError, RequestTooManyRequests, StatusCode, Stopped
 from trimaran_client.backend import Backend
 from trimaran_client.closed import ClientClosed
 from trimaran_client.timeouts import CLEAN_UP_S, CallTimeout, left_s
@@ -20,10 +20,19 @@ RETRY_S: Final = 0.5
 
 
 def is_outage(backend: Backend, error: ApiError) -> bool:
-    """A server that stops may come back, but a closed client or a stopped embedded node does not."""
-    if isinstance(error, ClientClosed) or (isinstance(error, Stopped) and not backend.endpoints):
+    return not _is_closed(backend, error) and error.code in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED)
+
+
+def is_inconclusive(backend: Backend, error: ApiError) -> bool:
+    """Whether a clean-up that failed with this error should be repeated: it may succeed, or may still be applied."""
+    if _is_closed(backend, error):
         return False
-    return error.code in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED)
+    return is_outage(backend, error) or isinstance(error, RequestTooManyRequests) or not error.retry_safe
+
+
+def _is_closed(backend: Backend, error: ApiError) -> bool:
+    """A server that stops may come back, but a closed client or a stopped embedded node does not."""
+    return isinstance(error, ClientClosed) or (isinstance(error, Stopped) and not backend.endpoints)
 
 
 async def retry_during_outage(backend: Backend, call: Callable[[], Awaitable[T]], deadline: float = math.inf) -> T:
@@ -38,7 +47,7 @@ async def retry_during_outage(backend: Backend, call: Callable[[], Awaitable[T]]
 
 
 async def until_known(backend: Backend, call: Callable[[], Awaitable[T]], repeats: Callable[[ApiError], bool]) -> T:
-    """Repeat an idempotent write after each error of an outage that `repeats` accepts.
+    """Repeat an idempotent write after each inconclusive error that `repeats` accepts.
 
     An attempt without a response counts as such an error, because its member may be paused. The next gets twice as long.
     """
@@ -48,7 +57,7 @@ async def until_known(backend: Backend, call: Callable[[], Awaitable[T]], repeat
             with anyio.move_on_after(patience_s):
                 return await call()
         except ApiError as error:
-            if not (is_outage(backend, error) and repeats(error)):
+            if not (is_inconclusive(backend, error) and repeats(error)):
                 raise
             await anyio.sleep(RETRY_S)
         else:

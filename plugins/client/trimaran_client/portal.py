@@ -92,6 +92,10 @@ class Portal(Generic[C]):
         return self._runner.is_forked
 
     @property
+    def is_own_thread(self) -> bool:
+        return self._runner.is_own_thread
+
+    @property
     def is_closing(self) -> bool:
         """Whether `close` was called. False if the client stopped because of an error."""
         return self._runner.is_closing

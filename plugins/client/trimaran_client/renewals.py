@@ -101,7 +101,7 @@ class Renewals(ABC):
         """Send it, and later call `acknowledge` or `resend`. `is_stuck`: the lease's previous renewal got no response."""
 
     @abstractmethod
-    def _tidy(self) -> None:
+    def _close_unused(self) -> None:
         """Release what only serves renewals that are no longer `is_useful`."""
 
     @abstractmethod
@@ -189,12 +189,12 @@ class Renewals(ABC):
                         is_stuck = hold.is_waiting
                         hold.sent(now)
                         self._send(Renewal(hold.grant.id, now), is_stuck=is_stuck)
-                self._tidy()
+                self._close_unused()
                 await self._sleep(now)
         finally:
             self._is_running = False
             self.close()  # if the loop was cancelled
-            self._tidy()
+            self._close_unused()
 
     async def _sleep(self, now: float) -> None:
         self._changed = anyio.Event()

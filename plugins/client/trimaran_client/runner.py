@@ -2,9 +2,8 @@
 
 A call is new, running or done, and its caller may abandon it in any of these states (crossing.py).
 
-Invariants: every call ends, at the latest when the client closes. A thread's next call starts only after those that it
-has abandoned were cancelled or undone, so it never meets their remains. In a forked child, where the thread does not
-exist, calls fail immediately.
+Invariants: every call ends, at the latest when the client closes. In a forked child, where the thread does not exist,
+calls fail immediately.
 """
 
 from __future__ import annotations
@@ -69,7 +68,7 @@ class Runner(Generic[C]):
         self.post = self._inbox.put
         self._pending: set[PortalCall[Any]] = set()
         #: The end of each abandoned call and its undo, with the thread that has abandoned it.
-        self._settling: dict[trio.Event, int | None] = {}
+        self._settling: dict[trio.Event, int] = {}
         self._nursery: trio.Nursery | None = None
         self._stop = trio.Event()
         self._joins = itertools.count()
@@ -113,18 +112,15 @@ class Runner(Generic[C]):
     def is_forked(self) -> bool:
         return os.getpid() != self._process_id
 
-    def begin(self, call: PortalCall[Any], *, is_ordered: bool = True) -> None:
-        """Start the call, unless it has started. Raises ForkedClient.
-
-        One that `is_ordered` waits for the calls that this thread has abandoned.
-        """
+    def begin(self, call: PortalCall[Any]) -> None:
+        """Start the call, unless it has started. Raises ForkedClient."""
         if self.is_forked:
             raise ForkedClient
         if self.closed.is_done:
             call.fail(_refusal())
             return
         self._pending.add(call)
-        self.post(partial(self._start, call, threading.get_ident() if is_ordered else None))
+        self.post(partial(self._start, call, threading.get_ident()))
         if self.closed.is_done:  # it has just ended, so its thread may not have seen the call
             self._pending.discard(call)
             call.fail(ClientClosed())
@@ -142,7 +138,7 @@ class Runner(Generic[C]):
         future: Future[T] = Future()
         call.on_done(partial(_resolve, future, call))
         future.add_done_callback(lambda done: self.abandon(call) if done.cancelled() else None)
-        self.begin(call, is_ordered=False)
+        self.begin(call)
         return future
 
     def check_open(self) -> None:
@@ -152,9 +148,13 @@ class Runner(Generic[C]):
         if self.closed.is_done:
             raise _refusal()
 
+    @property
+    def is_own_thread(self) -> bool:
+        return threading.get_ident() == self._thread.ident and not self.is_forked and not self.closed.is_done
+
     def check_may_wait(self) -> None:
         """Raises RuntimeError in the client's own thread, which would wait for itself forever."""
-        if threading.get_ident() == self._thread.ident and not self.is_forked and not self.closed.is_done:
+        if self.is_own_thread:
             raise RuntimeError(
                 "a blocking call cannot be made from the client's own thread, as in a plugin or a `log=` logger"
             )
@@ -198,12 +198,12 @@ class Runner(Generic[C]):
             self._pending.discard(call)
             call.fail(ClientClosed())
 
-    def _start(self, call: PortalCall[Any], thread: int | None) -> None:
+    def _start(self, call: PortalCall[Any], thread: int) -> None:
         if call.is_done:
             self._pending.discard(call)
         elif not call.has_started:
             call.has_started = True
-            earlier = [ended for ended, other in self._settling.items() if other == thread]
+            earlier = [ended for ended, other in self._settling.items() if call.is_ordered and other == thread]
             if not call.context.run(self._start_task, self._call, call, earlier):
                 self._pending.discard(call)
                 call.fail(ClientClosed())

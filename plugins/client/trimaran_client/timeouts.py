@@ -2,7 +2,7 @@
 
 A call has one deadline, however many requests and waits it consists of. Requests read it, so that they can raise a
 precise error such as NotSent (remote/deadlines.py, embedded/deadlines.py). Whatever else the call waits for is cancelled
-when they have had their turn.
+shortly afterwards.
 
     an ordinary call                 the client's `timeout_s`
     a wait with a `timeout_s`        that plus GRACE_S, and at least WAIT_DEADLINE_S_MIN (recipes/deadline.py)
@@ -29,7 +29,7 @@ TIMEOUT_S: Final = 30.0
 CLEAN_UP_S: Final = 5.0
 #: However short a wait is, its first attempt gets this long.
 WAIT_DEADLINE_S_MIN: Final = 3.0
-#: The time that a call gets to put things in order after its wait has timed out, or it was cancelled.
+#: The time that a call gets to clean up after its wait has timed out, or it was cancelled.
 GRACE_S: Final = 1.0
 #: Orders two timers for the same deadline: that of a request fires first.
 TIMER_SLACK_S: Final = 0.1
@@ -43,6 +43,10 @@ class Deadline(DeadlineExceeded):
 
 class CallTimeout(Deadline, TimeoutError):
     """Also a TimeoutError, which programs catch around the recipes."""
+
+
+class WaitOver(Exception):
+    """A recipe's wait has timed out. The recipe raises its own error instead."""
 
 
 def left_s() -> float:

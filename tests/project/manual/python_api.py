@@ -22,7 +22,7 @@ _SHOWN_DECORATORS = {"abstractmethod", "asynccontextmanager", "classmethod", "co
 #: Public in the source because other modules of the client use them, but not meant for applications.
 _PLUMBING = {"inner", "portal", "here", "run", "closing", "next_steps", "counted", "change", "wait_change"}
 _PLUMBING |= {"Session.reserve", "Session.add", "Session.lose", "Session.forget", "Job.end_block"}
-_PLUMBING |= {"Session.leftovers", "Claim.is_leaving", "HeldLease.ends_at", "Queue.values", "PriorityQueue.values"}
+_PLUMBING |= {"Session.leftovers", "Claim.is_leaving", "HeldLease.ends_at"}
 _PLUMBING |= {
     f"Claim.{name}" for name in ("leave", "abandon", "end_block", "lose", "session_lost", "wait_first", "wait_turn")
 }

@@ -4,7 +4,7 @@ waiting.py     how a thread waits, and what ends its wait; ../crossing.py has th
 pulling.py     async iterators, used from threads
 holding.py     async context managers, used from threads
 callbacks.py   the caller's functions, called from async code
-adapters.py    the adapters that all classes here are built from
+adapters.py, acquiring.py    the adapters that all classes here are built from
 client.py, calling.py, typed.py, watching.py, operating.py, undoing.py    the client, and the objects it returns
 sessions.py, recipes.py, prefix_recipes.py    the recipes
 opening.py     `connect_blocking`

@@ -1,12 +1,11 @@
 """Adapters for async objects, which make them usable from threads: the same names and parameters, without `await`.
 
     blocking(Client.put)              a coroutine method: blocks until it returns
-    acquiring(Mutex.acquire, undo)    the same, with the clean-up for a result that an interrupted thread has missed
-    releasing(Mutex.release)          the same, for a clean-up: neither a loss nor an interruption keeps it from being sent
     on_thread(Session.check)          a plain method that uses data of the client's thread
     deriving(Client.scan, Scan)       a plain method that returns another object, which is adapted too
     entering(Client.watch, Watch)     a method that returns an async context manager, adapted to a context manager
 
+acquiring.py has the adapters for coroutine methods that acquire or release something.
 Attributes are read directly, except those that use the loop's clock. All methods can be called from any number of
 threads.
 """
@@ -14,16 +13,15 @@ threads.
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar
 
 from trimaran_client.blocking.holding import BlockManager, EnteredBlock, Entering
 from trimaran_client.blocking.pulling import Pull
-from trimaran_client.blocking.waiting import call_in, complete
+from trimaran_client.blocking.waiting import call_in
 from trimaran_client.closed import ClientClosed
-from trimaran_client.crossing import PortalCall
 from trimaran_client.portal import Portal
 
 B = TypeVar("B")
@@ -50,34 +48,6 @@ def blocking(method: Callable[Concatenate[C, P], Coroutine[Any, Any, T]]) -> Cal
     @wraps(method)
     def call(self: Adapter[C], /, *args: P.args, **kwargs: P.kwargs) -> T:
         return self.run(method, *args, **kwargs)
-
-    return call
-
-
-def acquiring(
-    method: Callable[Concatenate[C, P], Coroutine[Any, Any, T]], undo: Callable[[C, T], Awaitable[object]]
-) -> Callable[Concatenate[Adapter[C], P], T]:
-    @wraps(method)
-    def call(self: Adapter[C], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        acquisition: PortalCall[T] = PortalCall(partial(method, self.inner, *args, **kwargs), partial(undo, self.inner))
-        try:
-            return complete(self.portal, acquisition)
-        except BaseException:  # also an interruption while `complete` returns
-            self.portal.abandon(acquisition)
-            raise
-
-    return call
-
-
-def releasing(
-    method: Callable[Concatenate[C, P], Coroutine[Any, Any, T]], *, waits_for_others: bool = False
-) -> Callable[Concatenate[Adapter[C], P], T]:
-    """If it `waits_for_others` afterwards, a loss ends that wait."""
-
-    @wraps(method)
-    def call(self: Adapter[C], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        release = PortalCall(partial(method, self.inner, *args, **kwargs), is_clean_up=True)
-        return complete(self.portal, release, despite_loss=not waits_for_others)
 
     return call
 

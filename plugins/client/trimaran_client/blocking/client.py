@@ -12,7 +12,8 @@ from typing import Any, Concatenate, ParamSpec, TypeVar, overload
 
 from google.protobuf.message import Message
 
-from trimaran_client.blocking.adapters import Adapter, blocking, deriving, entering, releasing
+from trimaran_client.blocking.acquiring import acquiring, releasing
+from trimaran_client.blocking.adapters import Adapter, blocking, deriving, entering
 from trimaran_client.blocking.calling import BlockingBackend, BlockingResponses
 from trimaran_client.blocking.holding import Entering
 from trimaran_client.blocking.operating import BlockingAuth, BlockingCluster, BlockingMaintenance
@@ -136,7 +137,7 @@ class BlockingClient(Adapter[Client]):
     watch_range = entering(Client.watch_range, BlockingWatch)
     watch_prefix = entering(Client.watch_prefix, BlockingWatch)
     lease = entering(Client.lease, BlockingHeldLease)
-    lease_grant = blocking(Client.lease_grant)
+    lease_grant = acquiring(Client.lease_grant)
     lease_revoke = releasing(Client.lease_revoke)
     lease_renew = blocking(Client.lease_renew)
     lease_time_to_live = blocking(Client.lease_time_to_live)

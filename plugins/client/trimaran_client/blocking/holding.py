@@ -8,12 +8,14 @@ point of its `with` statement. A forked child exits no block, because the blocks
 
 from __future__ import annotations
 
+import sys
 import threading
 import weakref
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager
-from functools import partial
-from types import TracebackType
+from dis import opmap
+from functools import partial, wraps
+from types import MethodType, TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 import anyio
@@ -22,6 +24,7 @@ import trio
 from trimaran_client.blocking.waiting import LOSSES, begin, wait_unless_lost
 from trimaran_client.closed import ClientClosed
 from trimaran_client.crossing import Outcome, PortalCall, wait_any
+from trimaran_client.detached import Missed
 from trimaran_client.portal import Portal
 
 B = TypeVar("B")
@@ -42,9 +45,23 @@ class EnteredBlock(Generic[C]):
         self._entered: Outcome[C] = Outcome()
         self._leaving = trio.Event()
         self._body: _Body = (None, None, None)
-        self._call = PortalCall(self._run)
-        #: Abandons the block if its `with` statement ends without `leave`.
-        self.guard: object = None
+        self._call = PortalCall(self._run, is_ordered=True)
+        self._bound_exit: weakref.ref[Any] | None = None
+        #: The program has not seen that it was entered.
+        self.was_missed = False
+
+    def guard(self, bound_exit: weakref.ref[Any]) -> None:
+        """Abandon the block when that object is released, unless `unguard` was called.
+
+        The object itself keeps the callback, so the collector skips it for a generator in a cycle, which exits normally.
+        """
+        self._bound_exit = bound_exit
+        bound_exit().guard = weakref.ref(bound_exit(), self.abandon)  # type: ignore[union-attr]
+
+    def unguard(self) -> None:
+        """A needless callback could swallow a KeyboardInterrupt."""
+        if self._bound_exit is not None and (bound_exit := self._bound_exit()) is not None:
+            bound_exit.guard = None
 
     def enter(self) -> C:
         self._portal.check_may_wait()
@@ -56,7 +73,8 @@ class EnteredBlock(Generic[C]):
 
     def leave(self, body: _Body) -> bool:
         """Returns whether the body's exception is suppressed."""
-        if self._portal.is_forked:
+        if self._portal.is_forked or self._portal.is_own_thread:  # the collector may close a generator in that thread
+            self.abandon()
             return False
         self._body = body
         self._portal.post(self._leaving.set)
@@ -75,7 +93,8 @@ class EnteredBlock(Generic[C]):
         try:
             await self._leaving.wait()
         except BaseException as error:
-            await manager.__aexit__(type(error), error, error.__traceback__)
+            cause = Missed() if self.was_missed else error
+            await manager.__aexit__(type(cause), cause, cause.__traceback__)
             raise
         return bool(await manager.__aexit__(*self._body))
 
@@ -87,6 +106,8 @@ class _Statement(threading.local):
 
 
 _statement = _Statement()
+#: The instructions with which a `with` statement looks up `__exit__`, before and since Python 3.14.
+_WITH_OPCODES = {opmap[name] for name in ("BEFORE_WITH", "LOAD_SPECIAL") if name in opmap}
 
 
 class _GuardedExit:
@@ -102,13 +123,16 @@ class _GuardedExit:
     def __get__(self, manager: object, _owner: type | None = None) -> Callable[..., bool | None]:
         if manager is None:
             return self._function
+        frame = sys._getframe(1)
+        if frame.f_code.co_code[frame.f_lasti] not in _WITH_OPCODES:
+            return MethodType(self._function, manager)
         bound = partial(self._function, manager)  # not a method, which the interpreter releases before calling it
         _statement.bound = id(manager), weakref.ref(bound)
         return bound
 
 
 class BlockManager(Generic[B]):
-    """A context manager for threads. Subclasses say which block it enters, and what that gives."""
+    """A context manager for threads. Subclasses say which block it enters, and what `__enter__` returns."""
 
     _block: EnteredBlock[Any] | None = None
 
@@ -122,15 +146,15 @@ class BlockManager(Generic[B]):
         bound, _statement.bound = _statement.bound, None
         block = self._new_block()
         try:
-            if bound is not None and bound[0] == id(self) and (bound_exit := bound[1]()) is not None:
-                block.guard = weakref.ref(bound_exit, block.abandon)
-                del bound_exit  # a traceback would keep it
+            if bound is not None and bound[0] == id(self):
+                block.guard(bound[1])
             value = self._adapt(block.enter())
             self._block = block
             return value  # noqa: TRY300  # an interruption may come here too
         except BaseException:
+            block.was_missed = True
             block.abandon()
-            block.guard = None
+            block.unguard()
             raise
 
     def __exit__(
@@ -140,13 +164,12 @@ class BlockManager(Generic[B]):
         assert block is not None, "exited without being entered"
         try:
             self._block = None
-            is_suppressed = block.leave((kind, error, trace))
+            return block.leave((kind, error, trace))
         except BaseException:
             block.abandon()
-            block.guard = None
             raise
-        block.guard = None
-        return is_suppressed
+        finally:
+            block.unguard()
 
     if not TYPE_CHECKING:
         __exit__ = _GuardedExit(__exit__)
@@ -225,6 +248,16 @@ class _CancellingOnLoss(BlockManager[None]):
 
     def _adapt(self, _value: None) -> None:
         return None
+
+    def __call__(self, function: Callable[..., B]) -> Callable[..., B]:
+        """As a decorator."""
+
+        @wraps(function)
+        def call(*args: Any, **kwargs: Any) -> Any:
+            with _CancellingOnLoss(self._portal, self._held):
+                return function(*args, **kwargs)
+
+        return call
 
 
 def cancelling_on_loss(portal: Portal[Any], held: Losable) -> AbstractContextManager[None]:

@@ -10,6 +10,7 @@ from functools import partial, wraps
 from types import TracebackType
 from typing import ParamSpec, Self
 
+from trimaran_client.blocking.acquiring import give_up_acquisitions
 from trimaran_client.blocking.adapters import run_on_thread
 from trimaran_client.blocking.client import BlockingClient
 from trimaran_client.blocking.waiting import call_in
@@ -25,6 +26,7 @@ class OpenClient(BlockingClient):
     def close(self) -> None:
         """Revokes the leases that it holds. Threads blocked in a call raise ClientClosed."""
         self.portal.check_may_wait()
+        give_up_acquisitions(self.portal)
         self.portal.close_and_wait()
         if not self.portal.is_forked:
             self.portal.closed.result()

@@ -58,7 +58,7 @@ class Pull(Generic[T]):
         self._pending: PortalCall[None] | None = None
 
     def next(self, timeout_s: float | None = None) -> T:
-        """The next item. Raises as `take`."""
+        """The next item, for programs written for earlier releases. Raises as `take`."""
         self.take(taken := list[T](), timeout_s)
         return taken[0]
 
@@ -75,10 +75,12 @@ class Pull(Generic[T]):
 
     def put_back(self, taken: list[T]) -> None:
         self._source.brought.extendleft(taken)
+        if taken and (pending := self._pending) is not None:
+            self._portal.abandon(pending)  # wakes the threads that wait for an item
 
     def _move(self, taken: list[T]) -> bool:
         try:
-            taken.extend(map(deque.popleft, (self._source.brought,)))  # one step, which no signal handler divides
+            taken.extend(map(deque.popleft, (self._source.brought,)))  # atomic with respect to signal handlers
         except IndexError as error:
             if error.__traceback__ and error.__traceback__.tb_next:  # a signal handler has raised it
                 raise

@@ -3,25 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
+from trimaran_client.blocking.acquiring import acquiring, releasing
 from trimaran_client.blocking.adapters import (
     Adapter,
     ContextAdapter,
-    acquiring,
     blocking,
     entering,
     on_thread,
-    releasing,
     run_on_thread,
 )
 from trimaran_client.blocking.callbacks import call_with
 from trimaran_client.blocking.client import BlockingClient
 from trimaran_client.blocking.sessions import BlockingSession, ClaimAdapter
-from trimaran_client.blocking.waiting import call_in, complete
-from trimaran_client.crossing import PortalCall
+from trimaran_client.blocking.waiting import call_in
 from trimaran_client.recipes.barrier import Barrier
 from trimaran_client.recipes.double_barrier import DoubleBarrier
 from trimaran_client.recipes.job import Job
@@ -37,7 +34,6 @@ from trimaran_client.requests import KeyLike
 if TYPE_CHECKING:
     from opentelemetry.trace import TracerProvider
 
-Q = TypeVar("Q", Queue, PriorityQueue)
 T = TypeVar("T")
 
 
@@ -45,7 +41,7 @@ class BlockingBarrier(Adapter[Barrier]):
     def __init__(self, client: BlockingClient, name: KeyLike) -> None:
         super().__init__(client.portal, Barrier(client.inner, name))
 
-    hold = blocking(Barrier.hold)
+    hold = acquiring(Barrier.hold)
     release = releasing(Barrier.release)
     wait = blocking(Barrier.wait)
 
@@ -56,33 +52,24 @@ class BlockingDoubleBarrier(ContextAdapter[DoubleBarrier], Adapter[DoubleBarrier
     def __init__(self, session: BlockingSession, name: KeyLike, count: int) -> None:
         super().__init__(session.portal, DoubleBarrier(session.inner, name, count))
 
-    enter = acquiring(DoubleBarrier.enter, lambda barrier, _: barrier.leave())
+    enter = acquiring(DoubleBarrier.enter)
     leave = releasing(DoubleBarrier.leave, waits_for_others=True)
 
 
-class _Dequeuing(Adapter[Q]):
-    def dequeue(self, *, timeout_s: float | None = None) -> bytes:
-        """Take the next value, as `Queue.dequeue` does. An interrupted call takes none."""
-        taking = PortalCall(partial(self.inner.values.take, timeout_s), self.inner.values.put_back)
-        try:
-            return complete(self.portal, taking).value
-        except BaseException:  # also an interruption while `complete` returns
-            self.portal.abandon(taking)
-            raise
-
-
-class BlockingQueue(_Dequeuing[Queue]):
+class BlockingQueue(Adapter[Queue]):
     def __init__(self, client: BlockingClient, name: KeyLike) -> None:
         super().__init__(client.portal, Queue(client.inner, name))
 
     enqueue = blocking(Queue.enqueue)
+    dequeue = acquiring(Queue.dequeue)
 
 
-class BlockingPriorityQueue(_Dequeuing[PriorityQueue]):
+class BlockingPriorityQueue(Adapter[PriorityQueue]):
     def __init__(self, client: BlockingClient, name: KeyLike) -> None:
         super().__init__(client.portal, PriorityQueue(client.inner, name))
 
     enqueue = blocking(PriorityQueue.enqueue)
+    dequeue = acquiring(PriorityQueue.dequeue)
 
 
 class BlockingJob(ClaimAdapter[Job]):

@@ -9,17 +9,16 @@ from __future__ import annotations
 from contextlib import AbstractContextManager
 from typing import Any, Protocol, TypeVar
 
+from trimaran_client.blocking.acquiring import acquiring, releasing
 from trimaran_client.blocking.adapters import (
     Adapter,
     ContextAdapter,
     IteratorAdapter,
-    acquiring,
     blocking,
     deriving,
     entering,
     is_lost,
     on_thread,
-    releasing,
 )
 from trimaran_client.blocking.holding import Losable, cancelling_on_loss
 from trimaran_client.blocking.pulling import Pull
@@ -73,11 +72,6 @@ class ClaimAdapter(Adapter[H]):
         return cancelling_on_loss(self.portal, self.inner)
 
 
-async def _release(mutex: Mutex, was_acquired: bool | None) -> None:
-    if was_acquired is not False:
-        await mutex.release()
-
-
 class BlockingMutex(ContextAdapter[Mutex], ClaimAdapter[Mutex]):
     """`with session.lock("jobs") as lock:`, or `acquire`, `try_acquire` and `release`.
 
@@ -88,8 +82,8 @@ class BlockingMutex(ContextAdapter[Mutex], ClaimAdapter[Mutex]):
     def session(self) -> BlockingSession:
         return BlockingSession(self.portal, self.inner.session)
 
-    acquire = acquiring(Mutex.acquire, _release)
-    try_acquire = acquiring(Mutex.try_acquire, _release)
+    acquire = acquiring(Mutex.acquire)
+    try_acquire = acquiring(Mutex.try_acquire)
     release = releasing(Mutex.release)
     wait_lost = blocking(Mutex.wait_lost)
     check = on_thread(Mutex.check)

@@ -42,7 +42,12 @@ def raise_if_lost() -> None:
 
 def call_in(portal: Portal[Any], function: Callable[..., Coroutine[Any, Any, T]], *args: Any, **kwargs: Any) -> T:
     """Call a coroutine function in the client's thread, and wait for its result."""
-    return complete(portal, PortalCall(partial(function, *args, **kwargs)))
+    call = PortalCall(partial(function, *args, **kwargs))
+    try:
+        return complete(portal, call)
+    except BaseException:  # a second interruption may have ended the same clause in `complete`
+        portal.abandon(call)
+        raise
 
 
 def complete(portal: Portal[Any], call: PortalCall[T], *, despite_loss: bool = False) -> T:

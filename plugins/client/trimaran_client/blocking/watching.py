@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from trimaran_client.blocking.acquiring import releasing
 from trimaran_client.blocking.adapters import (
     Adapter,
     IteratorAdapter,
@@ -11,7 +12,6 @@ from trimaran_client.blocking.adapters import (
     deriving,
     is_lost,
     on_thread,
-    releasing,
 )
 from trimaran_client.blocking.pulling import Pull, PullEvents, PullSeveral
 from trimaran_client.leasing import HeldLease

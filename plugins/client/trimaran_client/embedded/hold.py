@@ -59,7 +59,7 @@ class EmbeddedRenewals(Renewals):
         self._pending[scope] = renewal
         self.tasks.start_soon(self._renew, renewal, scope)
 
-    def _tidy(self) -> None:
+    def _close_unused(self) -> None:
         for scope, renewal in self._pending.items():
             if not self.is_useful(renewal):
                 scope.cancel()

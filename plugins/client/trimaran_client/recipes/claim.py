@@ -25,7 +25,7 @@ import anyio.lowlevel
 from trimaran.api.errors import ApiError, LeaseNotFound
 from trimaran_client.detached import check_not_abandoned, clean_up, detached
 from trimaran_client.lifetime import NotOpen
-from trimaran_client.outage import until_known
+from trimaran_client.outage import is_outage, until_known
 from trimaran_client.recipes.deadline import first_of
 from trimaran_client.recipes.loss import Loss
 from trimaran_client.recipes.session import SessionLost
@@ -224,7 +224,7 @@ async def _create(session: Session, key: bytes, request: Txn, claim: Callable[[T
     session.reserve(key)
     try:
         with one_call(session.client.backend, f"creating {key.decode(errors='backslashreplace')}"):
-            await session.until_cleared(key)
+            await session.leftovers.until_cleared(key)
             session.check()
             result = await _send(session, key, lease_id, request)
         if session.lease_id != lease_id:  # another task has restarted the session, which revoked the lease
@@ -256,9 +256,12 @@ async def _send(session: Session, key: bytes, lease_id: int, request: Txn) -> Tx
                 leftovers.expect(key, lease_id)
             raise
 
+    def repeats(error: ApiError) -> bool:
+        return is_outage(backend, error) and not error.retry_safe and left_s() > 0
+
     async def create() -> TxnResult:
         try:
-            return await until_known(backend, attempt, lambda error: not error.retry_safe and left_s() > 0)
+            return await until_known(backend, attempt, repeats)
         except BaseException:
             free()
             raise

@@ -16,14 +16,10 @@ import anyio
 from trimaran.api.errors import ApiError
 from trimaran_client.outage import is_outage
 from trimaran_client.requests import Get, prefix_bounds
-from trimaran_client.timeouts import GRACE_S, WAIT_DEADLINE_S_MIN, CallTimeout, deadline, left_s
+from trimaran_client.timeouts import GRACE_S, WAIT_DEADLINE_S_MIN, CallTimeout, WaitOver, deadline, left_s
 
 if TYPE_CHECKING:
     from trimaran_client.client import Client
-
-
-class WaitOver(Exception):
-    """A wait has timed out. The recipe raises its own error instead."""
 
 
 def first_of(prefix: bytes) -> Get:

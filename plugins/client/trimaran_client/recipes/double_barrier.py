@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from types import TracebackType
 
 from trimaran.api.errors import ApiError, Compacted, TooManyOps
+from trimaran_client.detached import undo_if_missed
 from trimaran_client.recipes.claim import Claim, enter_unique_and_read
 from trimaran_client.recipes.deadline import waiting_for
 from trimaran_client.recipes.session import Session
@@ -71,6 +72,7 @@ class DoubleBarrier:
         what = f"{self._what}: fewer than {self.count} clients entered"
         async with waiting_for(timeout_s, what, self.session.client, self._waiters) as ends_at:
             await self._enter(ends_at)
+        undo_if_missed(self.leave)
 
     async def _enter(self, ends_at: float) -> None:
         if self._is_full(await self._read_state(), coming=1):

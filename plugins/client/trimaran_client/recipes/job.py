@@ -182,3 +182,15 @@ async def claim_job(session: Session, keys: QueueKeys, policy: RetryPolicy, plac
         job.is_settled = True
         await job.leave()
     return job
+
+
+async def uncount_attempt(session: Session, keys: QueueKeys, job_id: bytes) -> None:
+    """If the session has claimed the job, undo the counting of that attempt.
+
+    A version cannot decrease, so the counter is created again. If that fails midway, the job gets additional attempts.
+    """
+    is_claimed, counter = [Key(keys.claims + job_id).lease == session.lease_id], keys.attempts + job_id
+    result = await session.client.txn(compare=is_claimed, success=[Get(counter), Delete(counter)])
+    counted = [kv.version for kv in cast(RangePage, result.results[0])] if result else []
+    for _ in range(sum(counted) - 1):
+        await session.client.txn(compare=is_claimed, success=[Put(counter)])

@@ -22,6 +22,7 @@ from trimaran_client import lease_expiry
 from trimaran_client.batching import Batcher
 from trimaran_client.leasing import HeldLease
 from trimaran_client.lifetime import Lifetime
+from trimaran_client.outage import RETRY_S
 from trimaran_client.recipes.leasing_owned import OwnedKeys
 from trimaran_client.recipes.signal import Notifier
 from trimaran_client.requests import Delete, Key, Txn
@@ -36,8 +37,6 @@ if TYPE_CHECKING:
 REVOKE = b"REVOKE"
 #: How long a revoked key is not acquired again, because the other client may write more. Same as in etcd's clients.
 BACKOFF_S = 2.0
-#: The delay after a server error, before the next request.
-RETRY_S = 0.5
 #: How many of its leases a client recognises. The keys of an older one are treated like another client's.
 _LEASES_MAX = 64
 #: The number of leasing keys deleted in one transaction; a server allows 128 operations.

@@ -20,7 +20,7 @@ import anyio.lowlevel
 
 from trimaran.api.errors import ApiError
 from trimaran_client.log_relay import log
-from trimaran_client.outage import is_outage, until_known
+from trimaran_client.outage import until_known
 from trimaran_client.recipes.signal import Notifier
 from trimaran_client.recipes.waiting import read_again, until_put
 from trimaran_client.requests import Delete, Get, Key
@@ -80,7 +80,7 @@ class Leftovers:
             try:
                 return await until_known(self._client.backend, delete, lambda _: not self._has_ended)
             except ApiError as error:
-                if not self._has_ended and not is_outage(self._client.backend, error):
+                if not self._has_ended and error.retry_safe:
                     _warn(key, error)
                 raise
             finally:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 import anyio
 
 from trimaran.api.errors import ApiError
+from trimaran_client.detached import undo_if_missed
 from trimaran_client.lifetime import NotOpen
 from trimaran_client.recipes.claim import Claim, enter
 from trimaran_client.recipes.deadline import responding_within, waiting_for
@@ -78,6 +79,7 @@ class Mutex:
                     await entered.claim.abandon(error)
                     raise
             self._claim = entered.claim
+        undo_if_missed(self.release)
 
     async def try_acquire(self) -> bool:
         """Whether the lock is held now. If another client holds it or waits for it, nothing is written."""
@@ -86,6 +88,7 @@ class Mutex:
         if entered is None:
             return False
         self._claim = entered.claim
+        undo_if_missed(self.release)
         return True
 
     async def release(self) -> None:

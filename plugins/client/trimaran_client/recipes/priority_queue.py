@@ -28,7 +28,7 @@ class PriorityQueue:
     def __init__(self, client: Client, name: KeyLike) -> None:
         self._client = client
         self._prefix = encode_key(name) + b"/"
-        self.values = QueuedValues(client, self._prefix, "key")
+        self._values = QueuedValues(client, self._prefix, "key")
 
     async def enqueue(self, value: bytes, priority: int) -> bytes:
         """Add a value; returns its key. If it is cancelled, the value may or may not be in the queue."""
@@ -52,4 +52,4 @@ class PriorityQueue:
 
         Raises as `Queue.dequeue`.
         """
-        return (await self.values.take(timeout_s)).value
+        return (await self._values.take(timeout_s)).value

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from trimaran_client.recipes.taking import QueuedValues
 from trimaran_client.recipes.taking import QueueEmpty as QueueEmpty
-from trimaran_client.requests import Key, KeyLike, Put, SortBy, encode_key
+from trimaran_client.requests import Key, KeyLike, Put, encode_key
 from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import one_call
 
@@ -25,7 +25,7 @@ class Queue:
     def __init__(self, client: Client, name: KeyLike) -> None:
         self._client = client
         self._prefix = encode_key(name)
-        self.values = QueuedValues(client, self._prefix + b"/", "mod_revision")
+        self._values = QueuedValues(client, self._prefix + b"/", "mod_revision")
 
     async def enqueue(self, value: bytes) -> bytes:
         """Append a value; returns its key. If it is cancelled, the value may or may not be in the queue."""
@@ -41,9 +41,4 @@ class Queue:
         Raises QueueEmpty after `timeout_s`; with 0, it tries once. Raises another ApiError if the server did not confirm
         whether a value was taken. That value is put back if the response still arrives, and is lost if it does not.
         """
-        return (await self.values.take(timeout_s)).value
-
-
-async def take(client: Client, prefix: bytes, *, by: SortBy, timeout_s: float | None) -> bytes:
-    """Take the first value under `prefix`, sorted `by`."""
-    return (await QueuedValues(client, prefix, by).take(timeout_s)).value
+        return (await self._values.take(timeout_s)).value

@@ -14,12 +14,12 @@ from types import TracebackType
 
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.recipes.claim import Claim, enter_unique
-from trimaran_client.recipes.deadline import WaitOver, responding_within, wait_end, waiting_until
+from trimaran_client.recipes.deadline import responding_within, wait_end, waiting_until
 from trimaran_client.recipes.mutex import LockLost
 from trimaran_client.recipes.session import Session
 from trimaran_client.recipes.waiting import read_again
 from trimaran_client.requests import Get, KeyLike, encode_key, prefix_bounds
-from trimaran_client.timeouts import shared_deadline
+from trimaran_client.timeouts import WaitOver, shared_deadline
 from trimaran_client.values import RangePage, WatchCompacted
 from trimaran_client.watching import outlasting
 

@@ -220,7 +220,7 @@ class Session:
         start_clean_up(self.client.backend, self.leftovers.deletion(key, delete))
 
     async def until_cleared(self, key: bytes) -> None:
-        """Wait until no request that creates or deletes the key is running."""
+        """Wait until no request that creates or deletes the key is running. Kept for earlier releases too."""
         await self.leftovers.until_cleared(key)
 
     async def close_after(self, release: Awaitable[None], error: BaseException | None) -> None:

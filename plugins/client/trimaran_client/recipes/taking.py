@@ -15,13 +15,13 @@ import anyio
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, DeadlineExceeded
-from trimaran_client.detached import check_not_abandoned, clean_up, detached, start_clean_up
+from trimaran_client.detached import check_not_abandoned, clean_up, detached, start_clean_up, undo_if_missed
 from trimaran_client.log_relay import log
 from trimaran_client.outage import RETRY_S, is_outage, until_known
-from trimaran_client.recipes.deadline import WaitOver, responding_within, wait_end
+from trimaran_client.recipes.deadline import responding_within, wait_end
 from trimaran_client.recipes.waiting import read_again, until_put_under
 from trimaran_client.requests import Compare, Delete, Get, Key, Put, SortBy, prefix_bounds
-from trimaran_client.timeouts import GRACE_S, CallTimeout, left_s, one_call
+from trimaran_client.timeouts import GRACE_S, CallTimeout, WaitOver, left_s, one_call
 from trimaran_client.values import KeyValue
 
 if TYPE_CHECKING:
@@ -56,9 +56,10 @@ class QueuedValues:
                     if page.kvs:
                         is_deleting = True
                         if await self._delete(page.kvs[0]):
+                            undo_if_missed(partial(self.put_back, page.kvs[0]))
                             return page.kvs[0]
                         is_deleting = False
-                        if timeout_s is not None and left_s() <= GRACE_S:  # all so far went to other consumers
+                        if timeout_s is not None and left_s() <= GRACE_S:  # other consumers took every value so far
                             break
                     else:
                         await until_put_under(self._client, self._prefix, page.revision + 1, ends_at)
@@ -74,31 +75,42 @@ class QueuedValues:
         await clean_up(self._client.backend, f"putting {kv.key!r} back", partial(self._restore, kv))
 
     async def _delete(self, kv: KeyValue) -> bool:
-        backend = self._client.backend
+        backend, is_running = self._client.backend, False
 
         async def delete() -> bool:
+            nonlocal is_running
             check_not_abandoned()
+            is_running = True
             try:
                 return bool(await self._client.txn(compare=[_unchanged(kv)], success=[Delete(kv.key)]))
             except ApiError as error:
                 if not error.retry_safe:
-                    start_clean_up(backend, partial(self._protect, kv))
+                    start_clean_up(backend, partial(self._protect_or_warn, kv))
                 raise
+            finally:
+                is_running = False
 
         async def undo(was_deleted: bool) -> None:
             if was_deleted:
                 await self._restore(kv)
 
         await anyio.lowlevel.checkpoint_if_cancelled()
-        with one_call(backend, "dequeue"):
-            return await detached(backend, delete, undo, hand_over=True)
+        try:
+            with one_call(backend, "dequeue"):
+                return await detached(backend, delete, undo, hand_over=True)
+        finally:
+            if is_running:  # its member may stay paused until the client has closed
+                start_clean_up(backend, partial(self._protect, kv))
 
-    async def _protect(self, kv: KeyValue) -> None:
-        """The key's deletion got no response. Change its revision, so that the deletion fails if it is still to come."""
+    async def _protect(self, kv: KeyValue) -> bool:
+        """Change the key's revision, so that its deletion fails if it is still to come. Returns whether the key exists."""
         touch = Put(kv.key, keep_value=True, keep_lease=True)
         send = partial(self._client.txn, compare=[_unchanged(kv)], success=[touch], failure=[Get(kv.key)])
-        result = await until_known(self._client.backend, send, lambda _: True)
-        if not result and not result.results[0]:
+        result = await until_known(self._client.backend, send, partial(is_outage, self._client.backend))
+        return bool(result or result.results[0])
+
+    async def _protect_or_warn(self, kv: KeyValue) -> None:
+        if not await self._protect(kv):
             log(_LOG, logging.WARNING, "%r may have left its queue through a request that got no response", kv.key)
 
     async def _restore(self, kv: KeyValue) -> None:

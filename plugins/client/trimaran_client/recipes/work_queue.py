@@ -17,18 +17,20 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 import anyio
+import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, LeaseNotFound
+from trimaran_client.detached import Missed, check_not_abandoned, detached, start_clean_up
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.outage import is_outage, retry_during_outage
 from trimaran_client.recipes.deadline import responding_within
-from trimaran_client.recipes.job import Job, claim_job
+from trimaran_client.recipes.job import Job, claim_job, uncount_attempt
 from trimaran_client.recipes.job_keys import CLOCK_SKEW_S, QueueKeys, RetryPolicy, Waiting
 from trimaran_client.recipes.queue import QueueEmpty
 from trimaran_client.recipes.session import Session
 from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, encode_key, prefix_bounds
 from trimaran_client.system import SYSTEM
-from trimaran_client.timeouts import GRACE_S, left_s, one_call, shared_deadline
+from trimaran_client.timeouts import CLEAN_UP_S, GRACE_S, left_s, one_call, shared_deadline
 from trimaran_client.values import EventKind, RangePage, WatchCompacted
 from trimaran_client.watching import outlasting
 
@@ -164,6 +166,9 @@ class Delivery:
     ) -> None:
         self._lifetime.close()
         job = self._job
+        if isinstance(error, Missed):
+            start_clean_up(self._client.backend, partial(self._undo, job))
+            return
         with shared_deadline(self._client.backend):
             try:
                 await job.end_block(error)
@@ -176,7 +181,8 @@ class Delivery:
         while True:
             front = await self._front()
             if front.free:
-                if job := await self._claim_one(front.free):
+                await anyio.lowlevel.checkpoint_if_cancelled()
+                if job := await detached(self._client.backend, partial(self._claim_one, front.free), self._undo):
                     return job
                 if left_s() <= GRACE_S:  # all so far were dead letters, or went to other consumers
                     break
@@ -213,22 +219,38 @@ class Delivery:
                         return
 
     async def _claim_one(self, free: list[Waiting]) -> Job | None:
-        """None if other consumers have taken them all. Closing the session undoes a claim with an unknown outcome."""
+        """None if other consumers have taken them all."""
+        session, job_id = Session(self._client, ttl_s=self._ttl_s), None
         with suppress(LeaseNotFound):  # it has expired already: the caller starts over
-            session = await Session(self._client, ttl_s=self._ttl_s).__aenter__()
+            await session.__aenter__()
             try:
                 while free and not session.lost and left_s() > GRACE_S:
-                    job = await claim_job(session, self._keys, self._policy, free[0].key, free[0].id)
+                    check_not_abandoned()
+                    job_id = free[0].id
+                    job = await claim_job(session, self._keys, self._policy, free[0].key, job_id)
                     if job is not None and not job.is_settled:
                         return job
-                    free = (await self._front()).free
+                    job_id, free = None, (await self._front()).free
                     if job is None:  # it has lost the race
                         SYSTEM.random.shuffle(free)
-            except BaseException as error:
-                await self._close(session, error)
+            except BaseException:
+                start_clean_up(self._client.backend, partial(self._give_back, session, job_id))
                 raise
             await self._close(session, None)
         return None
+
+    async def _undo(self, job: Job | None) -> None:
+        if job is not None:
+            await self._give_back(job.session, job.key.removeprefix(self._keys.claims))
+
+    async def _give_back(self, session: Session, job_id: bytes | None) -> None:
+        """The consumer has not seen the job. Closing the session ends its claim, even one that is applied late."""
+        try:
+            if job_id is not None:
+                with anyio.move_on_after(CLEAN_UP_S):
+                    await uncount_attempt(session, self._keys, job_id)
+        finally:
+            await self._close(session, None)
 
     async def _close(self, session: Session, error: BaseException | None) -> None:
         try:

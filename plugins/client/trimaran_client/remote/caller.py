@@ -121,11 +121,12 @@ class RemoteCaller:
         response_bytes_max: int = 0,
     ) -> bytes:
         """`read_only`: the request only reads, although its RPC can write. Raises ApiError."""
+        read_only = read_only or path in READ_ONLY
 
         def send(channel: Channel, metadata: Metadata, timeout_s: float | None) -> Awaitable[bytes]:
-            return channel.unary(path, request, metadata, timeout_s, response_bytes_max)
+            return channel.unary(path, request, metadata, timeout_s, response_bytes_max, read_only=read_only)
 
-        return await _Attempts(self, path, send, options, read_only or path in READ_ONLY).run(endpoint)
+        return await _Attempts(self, path, send, options, read_only).run(endpoint)
 
     async def attempt(
         self,
@@ -150,7 +151,7 @@ class RemoteCaller:
         with anyio.move_on_after(_STATUS_TIMEOUT_S):
             # A user who may not ask for the status still learns that the member has no leader.
             metadata = self.metadata(require_leader=True)
-            response = await channel.unary(_STATUS, _STATUS_REQUEST, metadata, _STATUS_TIMEOUT_S)
+            response = await channel.unary(_STATUS, _STATUS_REQUEST, metadata, _STATUS_TIMEOUT_S, read_only=True)
             return pb.StatusResponse.FromString(response)
         raise errors.DeadlineExceeded(f"{channel.endpoint.url} did not send its status within {_STATUS_TIMEOUT_S:g} s")
 

@@ -37,6 +37,9 @@ __all__ = ["Channel", "ChannelSettings", "ChannelStream", "Metadata"]
 OUTBOX_BYTES_MAX = 256 * 1024
 _GZIP = ("grpc-encoding", "gzip")
 _UNKNOWN_ENCODING = "Decompressor is not installed"
+_SILENT = "the connection was idle, and the server did not acknowledge a PING"
+#: If the reply of an idle connection takes longer than this, another is dialled in addition.
+_REDIAL_AFTER_S = 0.25
 _CLOSED = "this client has closed the connection"
 #: The text in a server's GOAWAY to a client that sends PINGs more often than allowed.
 _TOO_MANY_PINGS = "too_many_pings"
@@ -81,6 +84,17 @@ class _Dialling:
         self.reason = "dialling was cancelled"
 
 
+@dataclass(slots=True)
+class _Check:
+    """A PING for a silent link, which a firewall may have forgotten.
+
+    Writes wait until it is `done`, because they could not be retried. `reads` are sent meanwhile.
+    """
+
+    done: anyio.Event = field(default_factory=anyio.Event)
+    reads: list[UnaryCall] = field(default_factory=list)
+
+
 class Channel:
     """The connection to one endpoint. Its tasks run in `tasks`, the owner's task group."""
 
@@ -97,6 +111,7 @@ class Channel:
         self._link: ServerLink | None = None
         self._links: dict[ServerLink, None] = {}
         self._dialling: _Dialling | None = None
+        self._check: _Check | None = None
         self._closed = False
         self._compresses = settings.gzip
         self._keepalive_interval_s = settings.keepalive_interval_s
@@ -135,6 +150,8 @@ class Channel:
         metadata: Metadata = (),
         timeout_s: float | None = None,
         response_bytes_max: int = 0,
+        *,
+        read_only: bool = False,
     ) -> bytes:
         """One request, one response, both encoded; connects if needed. Raises ApiError.
 
@@ -144,16 +161,21 @@ class Channel:
         settings = self._settings
         compresses = self._compresses and len(request) >= GZIP_BYTES_MIN
         body = framed(request, settings.send_bytes_max, gzip=compresses)
-        link = self._link
+        link, check = self._link, None
         if link is None or not link.connection.accepting or link.is_silent:
-            link, timeout_s = await self._usable_link(timeout_s)
-            check_not_abandoned()
+            if read_only and link is not None and link.accepting:
+                check = self._start_check()
+            else:
+                link, timeout_s = await self._usable_link(timeout_s)
+                check_not_abandoned()
         bytes_max = settings.receive_bytes_max
         call = UnaryCall(
             link, self.endpoint.url, response_bytes_max if 0 < response_bytes_max < bytes_max else bytes_max
         )
         link.connection.open(call, path, (*metadata, _GZIP) if compresses else metadata, timeout_s, body, end=True)
         link.flush()
+        if check is not None:
+            check.reads.append(call)
         if call.done:
             await anyio.lowlevel.checkpoint()
         else:
@@ -171,7 +193,7 @@ class Channel:
         if call.error is not None:
             if compresses and call.error.code is StatusCode.UNIMPLEMENTED and _UNKNOWN_ENCODING in call.error.text:
                 self._compresses = False  # etcd before 3.5 does not support gzip, and rejects the request unread
-                return await self.unary(path, request, metadata, timeout_s, response_bytes_max)
+                return await self.unary(path, request, metadata, timeout_s, response_bytes_max, read_only=read_only)
             raise call.error
         assert call.message is not None
         return call.message
@@ -206,25 +228,53 @@ class Channel:
 
     async def _usable_link(self, timeout_s: float | None) -> tuple[ServerLink, float | None]:
         """A new link, or the current one once it has replied to a PING; and the remaining time. Raises NotSent."""
+        get_link = self._confirmed if self.connected else self._dialled
         if timeout_s is None:
-            return await (self._confirmed(inf) if self.connected else self._dialled()), None
+            return await get_link(), None
         ends_at = SYSTEM.monotonic() + timeout_s
         with anyio.move_on_after(timeout_s):
-            link = await (self._confirmed(timeout_s) if self.connected else self._dialled())
-            return link, max(ends_at - SYSTEM.monotonic(), 0.001)
+            return await get_link(), max(ends_at - SYSTEM.monotonic(), 0.001)
         # The last retry of a call may have too little time to find the cause again.
         earlier = "" if self._dial_error is None else f"{self._dial_error.reason}; then "
         raise NotSent(self.endpoint.url, f"{earlier}no connection within {timeout_s:g} s")
 
-    async def _confirmed(self, timeout_s: float) -> ServerLink:
-        """A firewall may have forgotten a silent connection. A write that is sent into it could not be retried."""
-        link = self._link
-        assert link is not None
-        if await link.responds(min(self._settings.keepalive_timeout_s, timeout_s / 2)):  # leaves time to connect again
-            return link
-        reason = link.lost or "the connection was idle, and the server did not acknowledge a PING"
-        link.retire(reason)
-        raise NotSent(self.endpoint.url, reason)
+    async def _confirmed(self) -> ServerLink:
+        await self._start_check().done.wait()
+        if self._link is None or not self._link.accepting:
+            raise NotSent(self.endpoint.url, _SILENT)
+        return self._link
+
+    def _start_check(self) -> _Check:
+        assert self._link is not None
+        if self._check is None:
+            self._check = _Check()
+            self._tasks.start_soon(self._run_check, self._link, self._check)
+        return self._check
+
+    async def _run_check(self, link: ServerLink, check: _Check) -> None:
+        try:
+            if link.is_silent and not await link.responds(_REDIAL_AFTER_S):
+                await self._race_with_new_link(link)
+            if link.is_silent:
+                link.retire(_SILENT)
+                link.lose_streams(check.reads, _SILENT)
+        finally:
+            self._check = None
+            check.done.set()
+
+    async def _race_with_new_link(self, link: ServerLink) -> None:
+        """Wait until the link replies, is replaced, or has taken too long."""
+
+        async def wait_gone() -> None:
+            await link.gone.wait()
+            racing.cancel_scope.cancel()
+
+        self.reconnect(0)
+        async with anyio.create_task_group() as racing:
+            racing.start_soon(wait_gone)
+            if await link.responds(self._settings.keepalive_timeout_s) and link.accepting and self._dialling:
+                self._dialling.scope.cancel()
+            racing.cancel_scope.cancel()
 
     def reconnect(self, interval_s: float) -> None:
         """Move to a new connection, which may reach another member, unless the last was dialled within `interval_s`.
@@ -373,9 +423,9 @@ class ChannelStream:
             self._call.queue(framed(message, self._settings.send_bytes_max, gzip=False), end=False)
             self._call.link.flush()
 
-    def outlast_pings(self) -> None:
+    def survive_ping_timeout(self) -> None:
         """Keep the stream open even if its connection fails a PING."""
-        self._call.link.outlast_pings(self._call)
+        self._call.link.survive_ping_timeout(self._call)
 
     @property
     def is_retired(self) -> bool:

@@ -159,7 +159,7 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
         self._endpoints = parse_endpoints(endpoints)
         certificates = CertificateFiles(ca_file, cert_file, key_file, verify=verify)
         if tls is None and any(endpoint.secure for endpoint in self._endpoints):
-            certificates.context()  # a mistake is reported now
+            certificates.context()  # report invalid files now
         self._settings = ChannelSettings(
             tls=tls,
             certificates=certificates,

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import socket
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final, Protocol
 
@@ -69,11 +69,11 @@ class ServerLink:
         "_keepalive_interval_s",
         "_keepalive_timeout_s",
         "_parked",
-        "_patient",
         "_received_at",
         "_reply",
         "_scope",
         "_socket",
+        "_surviving",
         "_tasks",
         "_tls",
         "_unsent",
@@ -105,9 +105,9 @@ class ServerLink:
         self._armed = False
         self._attention = anyio.Event()
         self._received_at = SYSTEM.boot_time()
-        #: While a PING is unanswered: set when anything arrives.
+        #: While a PING has no reply: set when anything arrives.
         self._reply: anyio.Event | None = None
-        self._patient: list[ClientStream] = []
+        self._surviving: list[ClientStream] = []
         self._broken = ""
         self._keepalive_interval_s = keepalive_interval_s
         self._keepalive_timeout_s = keepalive_timeout_s
@@ -421,9 +421,9 @@ class ServerLink:
             self._reply.set()
             self._reply = None
 
-    def outlast_pings(self, stream: ClientStream) -> None:
+    def survive_ping_timeout(self, stream: ClientStream) -> None:
         """The stream's owner decides how long a response is worth waiting for."""
-        self._patient = [each for each in self._patient if each.id in self.connection.streams] + [stream]
+        self._surviving = [each for each in self._surviving if each.id in self.connection.streams] + [stream]
 
     async def _keep_alive(self) -> None:
         """Give up the link if it is silent during a call, and a PING gets no reply."""
@@ -435,14 +435,19 @@ class ServerLink:
 
     def _give_up(self, reason: str) -> None:
         streams = list(self.connection.streams.values())
-        others = [stream for stream in streams if stream not in self._patient]
+        others = [stream for stream in streams if stream not in self._surviving]
         if len(others) == len(streams):
             self._end(reason)
             return
         self.retire(reason)
-        for stream in others:
-            self.cancel(stream)
-            stream.on_lost(Ending(reason))
+        self.lose_streams(others, reason)
+
+    def lose_streams(self, streams: Iterable[ClientStream], reason: str) -> None:
+        """End those that are still open, as if the connection were lost."""
+        for stream in streams:
+            if self.connection.streams.get(stream.id) is stream:
+                self.cancel(stream)
+                stream.on_lost(Ending(reason))
         self.wake()
 
 

@@ -50,12 +50,12 @@ class _RenewalStream:
         self.scope = anyio.CancelScope()
         self.sub: Subchannel | None = None
         self.stream: ChannelStream | None = None
-        #: The unanswered renewals by lease, oldest first.
+        #: The renewals without a response, by lease, oldest first.
         self.pending: dict[int, deque[Renewal]] = {}
 
     @property
     def newest(self) -> list[Renewal]:
-        """The last unanswered renewal of each lease."""
+        """The last pending renewal of each lease."""
         return [renewals[-1] for renewals in self.pending.values()]
 
     def send(self, renewal: Renewal) -> None:
@@ -70,7 +70,7 @@ class _RenewalStream:
         for renewal in waiting:
             self.send(renewal)
 
-    def answered(self, lease_id: int) -> Renewal | None:
+    def take_pending(self, lease_id: int) -> Renewal | None:
         renewals = self.pending.get(lease_id)
         if renewals is not None and len(renewals) == 1:
             del self.pending[lease_id]
@@ -102,7 +102,7 @@ class RemoteRenewals(Renewals):
             self._main = self._open(is_second=False)
         return self._main
 
-    def _tidy(self) -> None:
+    def _close_unused(self) -> None:
         if not self.is_idle:
             self._usable_main()  # in advance, because a network that has become slow may allow no new connection
         for each in list(self._streams):
@@ -157,7 +157,7 @@ class RemoteRenewals(Renewals):
         try:
             stream = await channel.open(LEASE_KEEP_ALIVE, self._caller.metadata(require_leader=False))
             try:
-                stream.outlast_pings()
+                stream.survive_ping_timeout()
                 own.begin(stream)
                 while True:
                     self._on_response(own, pb.LeaseKeepAliveResponse.FromString(await stream.receive()))
@@ -174,7 +174,7 @@ class RemoteRenewals(Renewals):
                 channel.close()
 
     def _on_response(self, own: _RenewalStream, response: pb.LeaseKeepAliveResponse) -> None:
-        renewal = own.answered(response.ID)
+        renewal = own.take_pending(response.ID)
         if renewal is None:
             return
         self._backoff.reset()

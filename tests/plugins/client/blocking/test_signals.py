@@ -4,6 +4,7 @@ A trace function stands in for it, so that a seed chooses the bytecode. It also 
 """
 
 import dis
+import gc
 import sys
 from contextlib import contextmanager, suppress
 from itertools import count
@@ -19,6 +20,8 @@ from trimaran import recipes
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 
 _RETURNS = {dis.opmap[name] for name in ("RETURN_VALUE", "RETURN_CONST") if name in dis.opmap}
+#: A function runs a few bytecodes before its `try` can begin.
+_PROLOGUE_STEPS = 4
 TTL_S = 600
 
 
@@ -48,7 +51,7 @@ class Signals:
         return self._step
 
     def run(self, work):
-        before = sys.gettrace()
+        Signals.last, before = self, sys.gettrace()
         sys._getframe().f_trace_opcodes = True  # Python 3.12 needs this before `settrace`
         sys.settrace(self._enter_frame)
         try:
@@ -80,8 +83,9 @@ def release(_client, session):
     lock = session.lock("left/lock")
     lock.acquire()
     yield lambda: lock.release()  # the caller must be in this file
-    with suppress(trimaran.client.NotOpen):  # it was interrupted before it had begun
-        lock.release()
+    if Signals.last.at <= _PROLOGUE_STEPS:  # as if it was interrupted before the call
+        with suppress(trimaran.client.NotOpen):
+            lock.release()
 
 
 @contextmanager
@@ -115,16 +119,34 @@ def dequeue(client, _session):
 
 @contextmanager
 def job(client, _session):
-    queue = recipes.BlockingWorkQueue(client, "left/jobs", ttl_s=TTL_S, retry_delay_s=0)
+    queue, attempts = recipes.BlockingWorkQueue(client, "left/jobs", ttl_s=TTL_S, retry_delay_s=0), []
     queue.enqueue(b"job")
 
-    def work():
-        with queue.take():
-            pass
+    def work(timeout_s=None):
+        with queue.take(timeout_s=timeout_s) as taken:
+            attempts.append(taken.inner.attempt)
 
     yield work
-    with suppress(recipes.QueueEmpty), queue.take(timeout_s=0):
-        pass
+    while queue.count():
+        with suppress(recipes.QueueEmpty):
+            work(0)
+    assert attempts in ([1], [1, 2])
+
+
+@contextmanager
+def hold(client, _session):
+    barrier, held = recipes.BlockingBarrier(client, "left/barrier"), []
+    yield lambda: held.append(barrier.hold())
+    if held:
+        barrier.release()
+
+
+@contextmanager
+def grant(client, _session):
+    granted = []
+    yield lambda: granted.append(client.lease_grant(TTL_S))
+    for lease in granted:
+        client.lease_revoke(lease.id)
 
 
 @contextmanager
@@ -150,7 +172,7 @@ def transaction(client, _session):
     yield lambda: recipes.stm_blocking(client, lambda txn: txn.put("k", txn.get("k") or b""))
 
 
-SCENARIOS = (plain_calls, acquire, release, lock_block, nested_blocks, dequeue, job, events, transaction)
+SCENARIOS = (plain_calls, acquire, release, lock_block, nested_blocks, dequeue, job, hold, grant, events, transaction)
 
 
 @pytest.fixture(params=["embedded", "trimaran"])
@@ -210,6 +232,62 @@ def test_handler_can_close_the_client_during_a_call_or_while_it_closes(trimaran_
             break
 
 
+@pytest.mark.parametrize("exits", [False, True])
+@pytest.mark.parametrize("step", [29, pytest.param(2, marks=pytest.mark.long)])
+def test_handler_that_closes_the_client_during_a_dequeue_loses_no_value(trimaran_url, tmp_path, step, exits):
+    def handler():
+        for _ in range(3):  # the worst case: a call that has begun has time to take the value
+            opened.put("round trip", b"")
+        opened.close()
+        if exits:
+            sys.exit()
+
+    with trimaran.connect_blocking(trimaran_url) as witness:
+        queue = recipes.BlockingQueue(witness, tmp_path.name)
+        for at in count(1, step):
+            queue.enqueue(b"value")
+            with trimaran.connect_blocking(trimaran_url) as opened:
+                own, taken, signals = recipes.BlockingQueue(opened, tmp_path.name), [], Signals(at, handler)
+                with suppress(SystemExit, trimaran.client.ClientClosed):
+                    signals.run(lambda own=own, taken=taken: taken.append(own.dequeue()))
+            assert (taken or [queue.dequeue(timeout_s=0)]) == [b"value"]
+            if signals.steps < at:
+                break
+
+
+def test_generator_in_a_cycle_holds_its_lock_until_its_block_ends(client):
+    def hold_lock():
+        with client.lock("lock"):
+            try:
+                yield
+            finally:
+                held.append(client.get_prefix("lock").count)
+
+    held, cycle = [], [hold_lock()]
+    next(cycle[0])
+    cycle.append(cycle)
+    del cycle
+    gc.collect()
+    assert (held, client.get_prefix("lock").count) == ([1], 0)
+
+
+def test_generator_that_is_closed_in_the_clients_own_thread_releases_its_lock(client):
+    def hold_lock():
+        with client.lock("lock"):
+            yield
+
+    next(generator := hold_lock())
+    client.portal.post(generator.close)
+    until(lambda: not client.get_prefix("lock"))
+
+
+def test_cancel_on_loss_is_also_a_decorator(client):
+    with client.lock("lock") as lock, client.watch("idle") as watch:
+        wait = lock.cancel_on_loss()(lambda: (client.delete(lock.key), watch.next()))
+        with pytest.raises(recipes.LockLost):
+            wait()
+
+
 def test_clean_up_calls_run_in_a_block_whose_claim_is_lost(client):
     def release_all():
         lock.release()
@@ -242,9 +320,10 @@ def test_next_with_a_timeout_of_zero_returns_what_has_arrived(client):
 
 def test_block_that_is_entered_without_a_with_statement_stays_entered(client):
     manager = client.lock("lock")
-    assert hasattr(manager, "__exit__")
+    unused = manager.__exit__
     lock = manager.__enter__()
-    assert hasattr(manager, "__exit__")
-    lock.check()
+    del unused
+    with client.session():  # it waits for what the thread has abandoned
+        lock.check()
     manager.__exit__(None, None, None)
     assert not client.get_prefix("lock")

@@ -1,5 +1,8 @@
 """Requests that are lost, late, cancelled or tried once leave nothing behind, and take nothing away."""
 
+import asyncio
+from contextlib import suppress
+
 import anyio
 import pytest
 
@@ -102,9 +105,9 @@ async def test_value_goes_back_although_a_priority_queue_has_reused_its_key(end)
     async with client_of(end) as client:
         queue = recipes.PriorityQueue(client, "q")
         await queue.enqueue(b"1", 7)
-        taken = await queue.values.take(0)
+        taken = await queue._values.take(0)
         assert await queue.enqueue(b"2", 7) == taken.key
-        await queue.values.put_back(taken)
+        await queue._values.put_back(taken)
         await queue.enqueue(b"3", 7)
         assert [await queue.dequeue(timeout_s=0) for _ in range(3)] == [b"1", b"2", b"3"]
 
@@ -164,3 +167,105 @@ async def test_clean_up_calls_are_sent_although_their_task_is_cancelled(end):
             await client.lease_revoke(lease.id)
         await finish_detached(client.backend)
         assert not await client.get_prefix("")
+
+
+class Gated(View):
+    """The next write for which `matches` is true waits at `gate`, before or after it is applied."""
+
+    matches, is_after = None, False
+
+    def close_gate(self, matches, *, is_after=False):
+        self.matches, self.is_after, self.reached, self.gate = matches, is_after, anyio.Event(), anyio.Event()
+
+    async def _pass(self, request, send):
+        if self.matches is None or not self.matches(request):
+            return await send()
+        self.matches, result = None, await send() if self.is_after else None
+        self.reached.set()
+        await self.gate.wait()
+        return result if self.is_after else await send()
+
+    async def do(self, op, *, endpoint=None):
+        return await self._pass(op, lambda: self.inner.do(op))
+
+    async def lease_revoke(self, lease_id):
+        return await self._pass(lease_id, lambda: self.inner.lease_revoke(lease_id))
+
+    async def cancel_at_gate(self, call):
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(call)
+            await self.reached.wait()
+            tasks.cancel_scope.cancel()
+
+
+@pytest.fixture
+def no_grace(monkeypatch):
+    monkeypatch.setattr("trimaran_client.detached.GRACE_S", 0.01)
+
+
+@pytest.mark.usefixtures("no_grace")
+async def test_clean_up_that_continues_in_the_background_does_not_end_what_is_created_next(end):
+    async with client_of(end) as plain:
+        client = Client(backend := Gated(plain.backend))
+        barrier, lease = recipes.Barrier(client, "b"), await client.lease_grant(TTL_S)
+        for release, create in (
+            (barrier.release, barrier.hold),
+            (lambda: client.lease_revoke(lease.id), lambda: client.lease_grant(TTL_S, lease_id=lease.id)),
+        ):
+            backend.close_gate(lambda _: True)
+            await backend.cancel_at_gate(release)
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(create)
+                await plain.put("round trip", b"")
+                backend.gate.set()
+        await finish_detached(backend)
+        assert await plain.get("b")
+        assert (await plain.lease_time_to_live(lease.id)).exists
+
+
+async def test_release_is_repeated_after_a_proxy_has_reset_its_stream(end):
+    class Resetting(View):
+        resets = 0
+
+        async def do(self, op, *, endpoint=None):
+            if self.resets:
+                self.resets -= 1
+                raise errors.StatusError(errors.StatusCode.INTERNAL, "stream terminated by RST_STREAM")
+            return await self.inner.do(op)
+
+    async with client_of(end) as client, Client(backend := Resetting(client.backend)).session() as session:
+        async with session.lock("l"):
+            backend.resets = 1
+        assert not await client.get_prefix("l/")
+
+
+@pytest.mark.parametrize("earlier", [0, 2])
+async def test_cancelled_take_does_not_count_as_an_attempt(end, earlier):
+    async with client_of(end) as client:
+        queue = recipes.WorkQueue(Client(backend := Gated(client.backend)), "q", attempts_max=earlier + 1)
+        await queue.enqueue(b"")
+        for _ in range(earlier):
+            async with queue.take() as job:
+                await job.release()
+        backend.close_gate(lambda op: isinstance(op, trimaran.Txn) and op.compare, is_after=True)
+        await backend.cancel_at_gate(queue.take().__aenter__)
+        backend.gate.set()
+        await finish_detached(backend)
+        async with queue.take(timeout_s=0) as job:
+            assert job.attempt == earlier + 1
+
+
+@pytest.mark.parametrize("anyio_backend", ["asyncio"])
+async def test_task_that_has_once_ignored_a_cancellation_still_learns_of_a_failed_release(end):
+    async def work():
+        asyncio.current_task().cancel()
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(0)
+        backend.close_gate(lambda _: True)
+        with pytest.raises(errors.DeadlineExceeded):
+            await recipes.Barrier(Client(backend), "b").release()
+        backend.gate.set()
+
+    async with client_of(end) as client:
+        backend = Gated(client.using(timeout_s=0.05).backend)
+        await asyncio.ensure_future(work())

@@ -150,7 +150,7 @@ BUGS = [
     ),
     (
         Mutation(
-            "a cancelled call stays", "trimaran_client.detached:_Task._linger", "min(GRACE_S, timeout_s)", "timeout_s"
+            "a cancelled call stays", "trimaran_client.detached:_Task._wait_briefly", "GRACE_S - ", "9 * GRACE_S - "
         ),
         lambda plan: hits(plan, "stalled responses", "lock", "semaphore", "election") and not are_patient(plan),
         "cancelled on time",

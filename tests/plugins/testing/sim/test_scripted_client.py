@@ -1,10 +1,12 @@
 """The client's promises under a bad network, in simulated time."""
 
+from functools import partial
+
 import pytest
 import trio
 
 from trimaran import errors, recipes
-from trimaran_client import Client
+from trimaran_client import JSON, Client
 from trimaran_client.backend import View
 from trimaran_client.detached import finish_detached
 from trimaran_testing.sim.script import scripted
@@ -70,15 +72,51 @@ def test_short_lease_survives_connections_that_die_silently(members):
         assert not result_of(cluster, main)
 
 
-def test_write_succeeds_after_a_firewall_has_forgotten_the_idle_connection():
+def test_lease_that_is_granted_over_a_slow_network_survives():
+    async def main(client, route):
+        await client.get("k")
+        route.slow_us = 2_800_000
+        async with client.lease(5) as lease:
+            await trio.sleep(15)
+            return lease.lost
+
+    with scripted(1) as cluster:
+        assert not result_of(cluster, main)
+
+
+CALLS = {
+    "read": lambda client: client.get_prefix("k"),
+    "write": lambda client: client.put("k", b"v"),
+    "put with a TTL": lambda client: client.put("k", b"v", ttl_s=9),
+    "lock": lambda client: client.lock("l").__aenter__(),
+}
+
+
+@pytest.mark.parametrize("name", CALLS)
+def test_call_succeeds_after_a_firewall_has_forgotten_the_idle_connection(name):
     async def main(client, route):
         await client.get("k")
         await trio.sleep(7)
         route.forget_all()
-        return (await client.using(timeout_s=2).put("k", b"v")).revision
+        await CALLS[name](client.using(timeout_s=0.5))
+        return len(route._dialed)
 
     with scripted(1) as cluster:
         assert result_of(cluster, main) == 2
+
+
+def test_slow_idle_connection_is_kept_and_does_not_delay_a_read():
+    async def main(client, route):
+        await client.get("k")
+        route.slow_us = 2_000_000
+        await trio.sleep(7)
+        await client.using(timeout_s=2.1).get("k")
+        await trio.sleep(7)
+        await client.using(timeout_s=4.1).put("k", b"v")
+        return [each.is_open for each in route._dialed]
+
+    with scripted(1) as cluster:
+        assert result_of(cluster, main) == [True, False, False]
 
 
 def test_pings_before_calls_stay_within_the_servers_limit():
@@ -151,13 +189,21 @@ async def own_lock(client, _session):
     return client.lock("left", ttl_s=LONG_S).__aenter__
 
 
+async def barrier(client, _session):
+    return recipes.Barrier(client, "left").hold
+
+
+async def grant(client, _session):
+    return partial(client.lease_grant, LONG_S)
+
+
 async def lease(client, _session):
     return client.lease(LONG_S).__aenter__
 
 
 @pytest.mark.parametrize("late", ["request", "response"])
 @pytest.mark.parametrize("interruption", ["cancellation", "timeout"])
-@pytest.mark.parametrize("prepare", [dequeue, acquire, own_lock, lease])
+@pytest.mark.parametrize("prepare", [dequeue, acquire, own_lock, barrier, grant, lease])
 def test_interrupted_call_returns_on_time_and_is_undone_before_the_client_closes(prepare, interruption, late):
     async def main(client, route):
         class Stalling(View):
@@ -213,6 +259,44 @@ def test_nested_blocks_share_one_grace_period_and_closing_is_bounded():
 
     with scripted(1) as cluster:
         assert result_of(cluster, main) == pytest.approx((2, 5), abs=0.1)
+
+
+def test_slow_clean_ups_of_nested_blocks_share_one_grace_period():
+    async def main(client, route):
+        with trio.CancelScope() as scope:
+            async with client.lock("a"), client.lock("b"):
+                route.slow_us, began = 850_000, trio.current_time()
+                scope.cancel()
+                await trio.sleep_forever()
+        return trio.current_time() - began
+
+    with scripted(1) as cluster:
+        assert result_of(cluster, main) == pytest.approx(1, abs=0.05)
+
+
+def test_dequeue_at_a_member_that_stays_paused_until_the_client_has_closed_takes_nothing():
+    async def main(client, route):
+        class Pausing(View):
+            async def txn(self, request):
+                route.on_request = route.on_request or (None if paused else pause)
+                return await self.inner.txn(request)
+
+        await recipes.Queue(client, "q").enqueue(b"value")
+        await trio.sleep(1)
+        with pytest.raises(errors.DeadlineExceeded):
+            await recipes.Queue(Client(Pausing(client.backend)), "q").dequeue(timeout_s=1)
+
+    def pause(address):
+        paused.append(next(host for host in cluster.hosts if host.address == address))
+        cluster.pause(paused[0])
+
+    paused = []
+    with scripted(3) as cluster:
+        result_of(cluster, main, *(host.address for host in cluster.followers()))
+        cluster.run(10)
+        cluster.heal()
+        cluster.run(5)
+        assert cluster.run_program(lambda program: recipes.Queue(program.client, "q").dequeue(timeout_s=0)) == b"value"
 
 
 def test_lock_can_be_acquired_again_after_its_release_has_timed_out():
@@ -271,3 +355,29 @@ def test_double_barrier_is_entered_although_its_late_response_names_a_compacted_
     with scripted(1) as cluster:
         first = start(cluster, late)
         assert [result_of(cluster, other), *cluster.run_until(first.results)] == ["passed"] * 2
+
+
+def test_everything_on_an_embedded_watch_resumes_after_a_repair():
+    async def main(program):
+        client = program.client.using(require_leader=True)
+        async with (
+            recipes.Cache(client, "p/") as cache,
+            recipes.EndpointManager(client, "p").resolver() as resolver,
+            client.typed(JSON).live("p/k", default={}) as live,
+            client.lock("l") as lock,
+            program.client.watch("p/k") as watch,
+        ):
+            event = await anext(watch)
+            await trio.sleep(2)
+            lock.check()
+            return event.kv.value, cache.peek("p/k").kv.value, resolver.addresses, live.value
+
+    with scripted(3) as cluster:
+        follower, value = cluster.followers()[0], recipes.Endpoint("a:1").encode()
+        program = cluster.start_program(main, embedded_in=follower)
+        cluster.run(2)
+        cluster.damage(follower, "record value")
+        cluster.world.damage.read_everything()
+        cluster.wait_for_event(follower, "repair_finished")
+        cluster.run_program(lambda writer: writer.client.put("p/k", value))
+        assert cluster.run_until(program.results) == [(value, value, ("a:1",), JSON.decode(value))]
