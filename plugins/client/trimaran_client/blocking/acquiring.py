@@ -63,7 +63,7 @@ def acquiring(method: Callable[Concatenate[C, P], Coroutine[Any, Any, T]]) -> Ca
         try:
             _running.calls = (*outer, acquisition)
             result = complete(self.portal, acquisition)
-            _running.calls = outer
+            _running.calls = outer  # CPython runs no handler from here to the return, because nothing is called
             if not acquisition.was_given_up:
                 return result
         except BaseException as error:

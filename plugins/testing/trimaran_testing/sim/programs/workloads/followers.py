@@ -12,8 +12,9 @@ from typing import Any, Final, TypeVar
 
 import trio
 
-from trimaran.api.errors import ApiError, StatusCode
+from trimaran.api.errors import ApiError
 from trimaran_client.codec import JSON
+from trimaran_client.outage import is_outage
 from trimaran_client.recipes.cache import Cache
 from trimaran_client.recipes.mirror import Copy
 from trimaran_client.recipes.naming import Endpoint, EndpointManager
@@ -144,7 +145,7 @@ async def follow_watch(program: Program) -> None:
             if isinstance(error, WatchCompacted):
                 _expect_changes(program, first, seen, 0)
                 first, seen = error.compact_revision + 1, []
-            elif isinstance(error, ApiError) and error.code is StatusCode.UNAVAILABLE:
+            elif isinstance(error, ApiError) and is_outage(program.client.backend, error):
                 program.fail(EVERY_CHANGE, f"its watch was not resumed after {error!r}")
             await trio.sleep(0.2)
 

@@ -67,7 +67,7 @@ class Sessions:
         """None if it has none that is alive, and could not get one."""
         program = self._program
         if self._session is not None and self._session.lost and program.random.random() < 0.5:
-            await program.attempt("restart", partial(within, 4, self._session.restart), 4)
+            await program.attempt("restart", partial(within, 4, self._session.restart), program.recipe_limit_s(4))
         if self._session is not None and self._session.lost:
             await self.drop()
         if self._session is None:
