@@ -8,7 +8,7 @@ from typing import Final, TypeVar
 
 import anyio
 
-from trimaran.api.errors import ApiError, RequestTooManyRequests, StatusCode, Stopped
+from trimaran.api.errors import ApiError, RequestTooManyRequests, StatusCode, StatusError, Stopped
 from trimaran_client.backend import Backend
 from trimaran_client.closed import ClientClosed
 from trimaran_client.timeouts import CLEAN_UP_S, CallTimeout, left_s
@@ -27,7 +27,8 @@ def is_inconclusive(backend: Backend, error: ApiError) -> bool:
     """Whether a clean-up that failed with this error should be repeated: it may succeed, or may still be applied."""
     if _is_closed(backend, error):
         return False
-    return is_outage(backend, error) or isinstance(error, RequestTooManyRequests) or not error.retry_safe
+    was_cut_off = not error.retry_safe and (isinstance(error, StatusError) or error.code is StatusCode.CANCELLED)
+    return was_cut_off or is_outage(backend, error) or isinstance(error, RequestTooManyRequests)
 
 
 def _is_closed(backend: Backend, error: ApiError) -> bool:

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import anyio
 import anyio.lowlevel
 
-from trimaran.api.errors import ApiError
+from trimaran.api.errors import ApiError, Stopped
 from trimaran_client.log_relay import log
 from trimaran_client.outage import until_known
 from trimaran_client.recipes.signal import Notifier
@@ -80,7 +80,7 @@ class Leftovers:
             try:
                 return await until_known(self._client.backend, delete, lambda _: not self._has_ended)
             except ApiError as error:
-                if not self._has_ended and error.retry_safe:
+                if not self._has_ended and not isinstance(error, Stopped):
                     _warn(key, error)
                 raise
             finally:

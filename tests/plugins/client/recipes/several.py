@@ -51,3 +51,10 @@ def completed_reads(client: Client, monkeypatch: pytest.MonkeyPatch) -> list[Get
 
     monkeypatch.setattr(client, "request", count)
     return completed
+
+
+@asynccontextmanager
+async def client_of(end):
+    """One client, in a namespace of the test's own."""
+    async with clients(end, 1) as [client]:
+        yield client.namespace(end.key())

@@ -1,13 +1,13 @@
 """Whatever depends on a lease is lost as soon as its key may be gone, before any task has run."""
 
 import inspect
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 
 import anyio
 import pytest
 
 import trimaran
-from tests.plugins.client.recipes.several import clients
+from tests.plugins.client.recipes.several import client_of
 from trimaran import errors, recipes
 from trimaran_client import Client, lease_expiry
 from trimaran_client.backend import View
@@ -50,12 +50,6 @@ def assert_lost_after_the_ttl(held, error, suspend):
     assert held.lost
     with pytest.raises(error):
         held.check()
-
-
-@asynccontextmanager
-async def client_of(end):
-    async with clients(end, 1) as [client]:
-        yield client.namespace(end.key())
 
 
 @pytest.mark.parametrize("name", HOLDERS)

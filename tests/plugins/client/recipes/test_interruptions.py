@@ -7,14 +7,15 @@ import anyio
 import pytest
 
 import trimaran
-from tests.plugins.client.recipes.several import until_keys
-from tests.plugins.client.recipes.test_expiry import TTL_S, client_of
+from tests.plugins.client.recipes.several import client_of, until_keys
 from trimaran import errors, recipes
 from trimaran_client import Client, ConnectionLost, NotOpen
 from trimaran_client.backend import View
 from trimaran_client.detached import finish_detached
 
 pytestmark = pytest.mark.anyio
+
+TTL_S = 600
 
 
 class Unreliable(View):
