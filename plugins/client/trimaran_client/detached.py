@@ -68,8 +68,8 @@ class Detachment:
 DETACHMENT: Final[ContextVar[Detachment | None]] = ContextVar("DETACHMENT", default=None)
 #: In a call for a thread: the clean-ups for its result.
 IF_MISSED: Final[ContextVar[list[Callable[[], Awaitable[object]]] | None]] = ContextVar("IF_MISSED", default=None)
-#: How much of the grace period this task has used since it last acquired something. Nested blocks share one.
-_GRACE_USED_S: Final = ContextVar("GRACE_USED_S", default=0.0)
+#: When this task's latest grace period ends, by its loop's clock. Nested blocks share one.
+_GRACE_ENDS_AT: Final = ContextVar("GRACE_ENDS_AT", default=-inf)
 
 
 def undo_if_missed(undo: Callable[[], Awaitable[object]]) -> None:
@@ -85,9 +85,9 @@ def check_not_abandoned() -> None:
 
 
 @contextmanager
-def cleaning_up() -> Iterator[None]:
+def cleaning_up(detachment: Detachment | None = None) -> Iterator[None]:
     """In a detached task: the requests of this block are sent even if the caller has left, or its deadline has passed."""
-    token = DETACHMENT.set(Detachment())
+    token = DETACHMENT.set(detachment or Detachment())
     try:
         with ending_at(inf):
             yield
@@ -103,8 +103,10 @@ class DetachedCalls:
         self.running: dict[_Task[Any], object] = {}
         #: Those whose caller has timed out. While there is one, no interrupted caller waits.
         self.overdue: set[_Task[Any]] = set()
-        #: The end of the last task for each subject in each loop.
-        self.last_by_subject: dict[Hashable, anyio.Event] = {}
+        #: By loop and subject.
+        self.by_subject: dict[Hashable, list[_Task[Any]]] = {}
+        #: The loops in which tasks are being cancelled, including those that they start meanwhile.
+        self.cancelling: set[object] = set()
 
     async def finish(self, *, wait: bool) -> None:
         """End the tasks of this loop."""
@@ -118,8 +120,12 @@ class DetachedCalls:
                 log(_LOG, logging.WARNING, "the client closes with %d unfinished clean-ups", len(unfinished))
             for task in unfinished:
                 task.scope.cancel()
-        with anyio.CancelScope(shield=True):
-            await self._until_ended()
+        self.cancelling.add(running_loop())
+        try:
+            with anyio.CancelScope(shield=True):
+                await self._until_ended()
+        finally:
+            self.cancelling.discard(running_loop())
 
     def _own(self) -> list[_Task[Any]]:
         own = running_loop()
@@ -142,13 +148,17 @@ class _Task(Detachment, Generic[T]):
         call: Callable[[], Awaitable[T]],
         undo: Callable[[T], Awaitable[object]] | None = None,
         subject: Hashable = None,
+        *,
+        is_clean_up: bool = False,
     ) -> None:
-        self._subject = subject and (running_loop(), subject)
         self.scope = anyio.CancelScope()
         self.responded = anyio.Event()
         self.ended = anyio.Event()
         self._calls = backend.detached_calls or DetachedCalls()
-        self._earlier = self._calls.last_by_subject.get(self._subject)
+        self._subject = subject and (running_loop(), subject)
+        self._earlier = list(self._calls.by_subject.get(self._subject, ()))
+        #: That of a clean-up's requests. They continue without its caller, until another clean-up replaces it.
+        self._cleaning = Detachment() if is_clean_up else None
         self._call = call
         self._undo = undo
         self._decided = anyio.Event()
@@ -157,7 +167,9 @@ class _Task(Detachment, Generic[T]):
         spawn(self._run, self._end, copy_context())
         self._calls.running[self] = running_loop()
         if subject:
-            self._calls.last_by_subject[self._subject] = self.ended
+            self._calls.by_subject.setdefault(self._subject, []).append(self)
+        if running_loop() in self._calls.cancelling:
+            self.scope.cancel()
 
     def take(self) -> T:
         self._decided.set()
@@ -183,7 +195,7 @@ class _Task(Detachment, Generic[T]):
                     with anyio.CancelScope(deadline=min(now + GRACE_S, ends_at), shield=True):
                         await self.responded.wait()
                     if _is_cancelled():
-                        _use_grace(since=now)
+                        _grace_end(now)
         except BaseException as error:
             self.abandon()
             if isinstance(error, asyncio.CancelledError):
@@ -196,10 +208,9 @@ class _Task(Detachment, Generic[T]):
 
     async def _wait_briefly(self, event: anyio.Event, timeout_s: float) -> None:
         if not self._calls.overdue:
-            began = anyio.current_time()
-            with anyio.move_on_after(limit_s(min(max(GRACE_S - _GRACE_USED_S.get(), 0), timeout_s)), shield=True):
+            now = anyio.current_time()
+            with anyio.CancelScope(deadline=min(_grace_end(now), now + limit_s(timeout_s)), shield=True):
                 await event.wait()
-            _use_grace(since=began)
         if not event.is_set():
             self._calls.overdue.add(self)
 
@@ -207,16 +218,26 @@ class _Task(Detachment, Generic[T]):
         DETACHMENT.set(self)
         IF_MISSED.set(None)
         with self.scope:
-            if self._earlier is not None:
-                await self._earlier.wait()
             try:
-                self._result, self._error = await self._call(), None
+                self._result, self._error = await self._make_call(), None
             except Exception as error:  # for the caller
                 self._error = error
             self.responded.set()
             await self._decided.wait()
             if self.is_abandoned:
                 await self._finish_abandoned()
+
+    async def _make_call(self) -> T:
+        earlier, self._earlier = self._earlier, []
+        if self._cleaning is None:
+            for task in earlier:
+                await task.ended.wait()
+            return await self._call()
+        for task in earlier:
+            if task.is_abandoned and task._cleaning is not None:
+                task._cleaning.is_abandoned = True
+        with cleaning_up(self._cleaning):
+            return await self._call()
 
     async def _finish_abandoned(self) -> None:
         try:
@@ -231,14 +252,19 @@ class _Task(Detachment, Generic[T]):
     def _end(self) -> None:
         del self._calls.running[self]
         self._calls.overdue.discard(self)
-        if self._calls.last_by_subject.get(self._subject) is self.ended:
-            del self._calls.last_by_subject[self._subject]
+        if self._subject:
+            self._calls.by_subject[self._subject].remove(self)
+            if not self._calls.by_subject[self._subject]:
+                del self._calls.by_subject[self._subject]
         self.responded.set()
         self.ended.set()
 
 
-def _use_grace(*, since: float) -> None:
-    _GRACE_USED_S.set(_GRACE_USED_S.get() + anyio.current_time() - since)
+def _grace_end(began: float) -> float:
+    """Of the grace period that the task is in, or has only just used up; otherwise of a new one."""
+    if began > _GRACE_ENDS_AT.get() + GRACE_S:
+        _GRACE_ENDS_AT.set(began + GRACE_S)
+    return _GRACE_ENDS_AT.get()
 
 
 def _is_cancelled() -> bool:
@@ -271,7 +297,7 @@ async def detached(
     effects that other clients would notice until they are undone. It starts after the client's earlier tasks with the
     same `subject`, which is for requests that have no condition to protect them from those.
     """
-    _GRACE_USED_S.set(0.0)
+    _GRACE_ENDS_AT.set(-inf)
     task = _Task(backend, call, undo, subject)
     if not hand_over:
         try:
@@ -298,10 +324,10 @@ async def clean_up(
 
     A cancelled scope is not raised, so that further clean-ups follow. The result is then None if it is not known yet.
     `error` is the exception that the caller is handling: it counts as an interruption, and a failure becomes its note.
-    `subject` as for `detached`.
+    Earlier clean-ups with the same `subject`, whose callers have left, send nothing more.
     """
     timeout_s = limit_s(min(timeout_s, backend.call_timeout_s or inf))
-    task = _Task(backend, _as_clean_up(call), subject=subject)
+    task = _Task(backend, call, subject=subject, is_clean_up=True)
     is_interrupted = error is not None or _is_unwinding()
     try:
         if await task.wait_shielded(timeout_s, is_interrupted=is_interrupted):
@@ -320,12 +346,4 @@ async def clean_up(
 
 def start_clean_up(backend: Backend, call: Callable[[], Awaitable[object]]) -> None:
     """A clean-up that no caller waits for. Its failure is logged."""
-    _Task(backend, _as_clean_up(call)).abandon()
-
-
-def _as_clean_up(call: Callable[[], Awaitable[T]]) -> Callable[[], Awaitable[T]]:
-    async def run() -> T:
-        with cleaning_up():
-            return await call()
-
-    return run
+    _Task(backend, call, is_clean_up=True).abandon()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from math import inf
 from types import TracebackType
@@ -12,7 +13,7 @@ import anyio.lowlevel
 from trimaran.api.errors import ApiError, LeaseNotFound, Stopped
 from trimaran_client import lease_expiry
 from trimaran_client.backend import Backend, LeaseHold
-from trimaran_client.detached import clean_up, detached, start_clean_up, undo_if_missed
+from trimaran_client.detached import clean_up, cleaning_up, detached, start_clean_up, undo_if_missed
 from trimaran_client.lease_expiry import TimedGrant
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.outage import until_known
@@ -29,11 +30,13 @@ class LeaseLost(LeaseNotFound):
 
 
 async def grant_lease(backend: Backend, ttl_s: int, lease_id: int) -> LeaseGrant:
-    """If the call is interrupted, the lease is revoked."""
+    """If the call is interrupted, the lease is revoked, unless the program has chosen its ID and so may be using it."""
     await anyio.lowlevel.checkpoint_if_cancelled()
     grant = partial(backend.lease_grant, ttl_s, checked_lease(lease_id))
     with one_call(backend, "granting a lease"):
-        granted = await detached(backend, grant, lambda missed: backend.lease_revoke(missed.id), subject=lease_id)
+        if lease_id:
+            return await detached(backend, grant, subject=lease_id)
+        granted = await detached(backend, grant, lambda missed: backend.lease_revoke(missed.id))
     undo_if_missed(partial(revoke_lease, backend, granted.id))
     return granted
 
@@ -127,15 +130,18 @@ class HeldLease:
             granted = await self._backend.lease_grant(ttl_s, lease_id)
             return await self._start_renewing(TimedGrant(granted.id, granted.ttl_s, sent_at))
         except ApiError as error:
-            if granted is not None or not (error.retry_safe or self._may_be_reused):
-                revoke = partial(self._backend.lease_revoke, lease_id)
-                start_clean_up(self._backend, partial(self._until_gone, revoke, sent_at + ttl_s))
+            revoke = partial(self._until_gone, partial(self._backend.lease_revoke, lease_id), sent_at + ttl_s)
+            if not self._may_be_reused and (granted is not None or not error.retry_safe):
+                start_clean_up(self._backend, revoke)
+            elif granted is not None:  # in this task, for which the next grant of the ID waits
+                with cleaning_up(), suppress(ApiError):  # then it expires
+                    await revoke()
             raise
 
     async def _start_renewing(self, grant: TimedGrant) -> tuple[LeaseGrant, LeaseHold]:
         if (now := lease_expiry.now()) - grant.sent_at <= grant.ttl_s / 2:
             return grant, await self._backend.lease_hold(grant)
-        # It has waited for an election, or the network is slow. Then the next renewals must not wait for this one.
+        # The grant was slow, so renew it now. The next renewals do not wait for this one, because the network may be slow.
         grant = TimedGrant(grant.id, grant.ttl_s, now)
         hold = await self._backend.lease_hold(grant)
         try:

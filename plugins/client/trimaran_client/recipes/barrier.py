@@ -38,7 +38,7 @@ class Barrier:
         self._what = f"barrier {self._key.decode(errors='backslashreplace')}"
 
     async def hold(self, *, lease: int = 0) -> None:
-        """Raises BarrierHeld if it is already held. An interrupted call is undone.
+        """Raises BarrierHeld if it is already held. An interrupted call is undone, unless its response is lost.
 
         With a lease (`session.lease_id`), it is released when that lease ends.
         """

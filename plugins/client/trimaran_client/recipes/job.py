@@ -11,6 +11,7 @@ from functools import partial
 from typing import Final, NamedTuple, cast
 
 from trimaran.api.errors import ApiError
+from trimaran_client.detached import Abandoned
 from trimaran_client.lifetime import NotOpen
 from trimaran_client.outage import is_outage, retry_during_outage
 from trimaran_client.recipes.claim import Claim
@@ -24,6 +25,8 @@ from trimaran_client.values import KeyValue, RangePage
 _LOG: Final = logging.getLogger("trimaran.client")
 #: The value of a claim after the acknowledgement. A consumer that has missed the response finds out from this.
 _DONE: Final = b"done"
+#: Later attempts are always counted, because undoing that takes a write for each earlier one.
+_UNCOUNTED_ATTEMPT_MAX: Final = 20
 
 
 class JobLost(ApiError):
@@ -121,7 +124,7 @@ class Job(Claim):
         try:
             result = await self.session.client.do(self._move(place))
         except ApiError as error:
-            if is_outage(self.session.client.backend, error):
+            if is_outage(self.session.client.backend, error) or isinstance(error, Abandoned):
                 raise
             _LOG.warning("job %s could not be moved to %r, and is delivered again: %s", self.id, place, error)
             self._is_stuck = True
@@ -190,7 +193,8 @@ async def uncount_attempt(session: Session, keys: QueueKeys, job_id: bytes) -> N
     A version cannot decrease, so the counter is created again. If that fails midway, the job gets additional attempts.
     """
     is_claimed, counter = [Key(keys.claims + job_id).lease == session.lease_id], keys.attempts + job_id
-    result = await session.client.txn(compare=is_claimed, success=[Get(counter), Delete(counter)])
+    is_early = Key(counter).version < _UNCOUNTED_ATTEMPT_MAX + 1
+    result = await session.client.txn(compare=[*is_claimed, is_early], success=[Get(counter), Delete(counter)])
     counted = [kv.version for kv in cast(RangePage, result.results[0])] if result else []
     for _ in range(sum(counted) - 1):
         await session.client.txn(compare=is_claimed, success=[Put(counter)])

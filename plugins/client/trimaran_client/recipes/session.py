@@ -220,7 +220,10 @@ class Session:
         start_clean_up(self.client.backend, self.leftovers.deletion(key, delete))
 
     async def until_cleared(self, key: bytes) -> None:
-        """Wait until no request that creates or deletes the key is running. Kept for earlier releases too."""
+        """Wait until no request that creates or deletes the key is running.
+
+        Kept for programs written for earlier releases.
+        """
         await self.leftovers.until_cleared(key)
 
     async def close_after(self, release: Awaitable[None], error: BaseException | None) -> None:

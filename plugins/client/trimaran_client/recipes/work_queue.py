@@ -20,7 +20,7 @@ import anyio
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, LeaseNotFound
-from trimaran_client.detached import Missed, check_not_abandoned, detached, start_clean_up
+from trimaran_client.detached import Missed, check_not_abandoned, clean_up, detached, start_clean_up
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.outage import is_outage, retry_during_outage
 from trimaran_client.recipes.deadline import responding_within
@@ -167,7 +167,7 @@ class Delivery:
         self._lifetime.close()
         job = self._job
         if isinstance(error, Missed):
-            start_clean_up(self._client.backend, partial(self._undo, job))
+            await clean_up(self._client.backend, f"giving job {job.id} back", partial(self._undo, job), error=error)
             return
         with shared_deadline(self._client.backend):
             try:
@@ -247,7 +247,7 @@ class Delivery:
         """The consumer has not seen the job. Closing the session ends its claim, even one that is applied late."""
         try:
             if job_id is not None:
-                with anyio.move_on_after(CLEAN_UP_S):
+                with anyio.move_on_after(CLEAN_UP_S / 2):  # a closing client must have time for the revocation
                     await uncount_attempt(session, self._keys, job_id)
         finally:
             await self._close(session, None)

@@ -38,7 +38,7 @@ OUTBOX_BYTES_MAX = 256 * 1024
 _GZIP = ("grpc-encoding", "gzip")
 _UNKNOWN_ENCODING = "Decompressor is not installed"
 _SILENT = "the connection was idle, and the server did not acknowledge a PING"
-#: If the reply of an idle connection takes longer than this, another is dialled in addition.
+#: If the reply to a PING on an idle connection takes longer than this, another connection is dialled in addition.
 _REDIAL_AFTER_S = 0.25
 _CLOSED = "this client has closed the connection"
 #: The text in a server's GOAWAY to a client that sends PINGs more often than allowed.

@@ -150,7 +150,10 @@ BUGS = [
     ),
     (
         Mutation(
-            "a cancelled call stays", "trimaran_client.detached:_Task._wait_briefly", "GRACE_S - ", "9 * GRACE_S - "
+            "a cancelled call stays",
+            "trimaran_client.detached:_grace_end",
+            "(began + GRACE_S)",
+            "(began + 9 * GRACE_S)",
         ),
         lambda plan: hits(plan, "stalled responses", "lock", "semaphore", "election") and not are_patient(plan),
         "cancelled on time",

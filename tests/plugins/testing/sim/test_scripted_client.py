@@ -203,8 +203,12 @@ async def lease(client, _session):
 
 @pytest.mark.parametrize("late", ["request", "response"])
 @pytest.mark.parametrize("interruption", ["cancellation", "timeout"])
-@pytest.mark.parametrize("prepare", [dequeue, acquire, own_lock, barrier, grant, lease])
-def test_interrupted_call_returns_on_time_and_is_undone_before_the_client_closes(prepare, interruption, late):
+@pytest.mark.parametrize(
+    ("prepare", "stall_s"),
+    # The longer stall ends the connection.
+    [(each, 3) for each in (dequeue, acquire, own_lock, barrier, grant, lease)] + [(acquire, 12), (lease, 12)],
+)
+def test_interrupted_call_returns_on_time_and_is_undone_before_the_client_closes(prepare, stall_s, interruption, late):
     async def main(client, route):
         class Stalling(View):
             """From the first write that follows."""
@@ -214,7 +218,7 @@ def test_interrupted_call_returns_on_time_and_is_undone_before_the_client_closes
             async def _stall(self):
                 if self.is_armed:
                     self.is_armed = False
-                    await stall(route, 3, requests=late == "request")
+                    await stall(route, stall_s, requests=late == "request")
 
             async def txn(self, request):
                 await self._stall()
@@ -234,7 +238,9 @@ def test_interrupted_call_returns_on_time_and_is_undone_before_the_client_closes
             trio.fail_after(0.5 + (interruption == "timeout")),
         ):
             await call()
-        return session.lease_id, trio.current_time() - began
+        took_s = trio.current_time() - began
+        await trio.sleep(2 * (stall_s - 3))
+        return session.lease_id, took_s
 
     async def inspect(program):
         return [kv.value for kv in await program.client.get_prefix("")], await program.client.leases()
@@ -259,6 +265,46 @@ def test_nested_blocks_share_one_grace_period_and_closing_is_bounded():
 
     with scripted(1) as cluster:
         assert result_of(cluster, main) == pytest.approx((2, 5), abs=0.1)
+
+
+def test_closing_is_bounded_although_its_clean_ups_start_others():
+    async def main(client, route):
+        class Stalling(View):
+            async def txn(self, request):
+                if request.compare:
+                    await stall(route, LONG_S)
+                return await self.inner.txn(request)
+
+        await recipes.WorkQueue(client, "q").enqueue(b"")
+        with trio.move_on_after(1):
+            await recipes.WorkQueue(Client(Stalling(client.backend)), "q", ttl_s=120).take().__aenter__()
+        began = trio.current_time()
+        await finish_detached(client.backend)
+        return trio.current_time() - began
+
+    with scripted(1) as cluster:
+        assert result_of(cluster, main) == pytest.approx(5, abs=0.1)
+
+
+def test_repeated_release_of_a_barrier_is_not_sent_after_its_caller_has_left():
+    async def releasing(client, route):
+        barrier = recipes.Barrier(client.using(timeout_s=1), "b")
+        await barrier.hold()
+        await stall(route, 4)
+        for _ in range(2):
+            with pytest.raises(errors.DeadlineExceeded):
+                await barrier.release()
+        await trio.sleep(4)
+
+    async def holding(client, _route):
+        await trio.sleep(3.5)
+        await recipes.Barrier(client, "b").hold()
+        await trio.sleep(3)
+        return await client.get("b")
+
+    with scripted(1) as cluster:
+        start(cluster, releasing)
+        assert result_of(cluster, holding)
 
 
 def test_slow_clean_ups_of_nested_blocks_share_one_grace_period():
