@@ -1,6 +1,7 @@
 """A barrier: clients wait as long as its key exists.
 
 Compatible with Go's recipe.Barrier: the key is the name itself, the value is empty.
+Invariant: a request that a paused member applies late neither holds the barrier, nor releases a later one.
 Source: etcd client/v3/experimental/recipes/barrier.go.
 """
 
@@ -9,20 +10,31 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final, cast
 
 import anyio.lowlevel
 
-from trimaran_client.detached import clean_up, detached, undo_if_missed
+from trimaran.api.errors import ApiError, PermissionDenied
+from trimaran_client.detached import (
+    check_not_abandoned,
+    clean_up,
+    cleaning_up,
+    detached,
+    start_clean_up,
+    undo_if_missed,
+)
 from trimaran_client.outage import until_known
 from trimaran_client.recipes.deadline import waiting_for
 from trimaran_client.recipes.waiting import until_deleted
-from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, encode_key
+from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, checked_lease, encode_key
 from trimaran_client.timeouts import one_call
-from trimaran_client.values import TxnResult
+from trimaran_client.values import RangePage, TxnResult
 
 if TYPE_CHECKING:
     from trimaran_client.client import Client
+
+
+_TEMPORARY_TTL_S: Final = 30
 
 
 class BarrierHeld(Exception):
@@ -36,33 +48,72 @@ class Barrier:
         self._client = client
         self._key = encode_key(name)
         self._what = f"barrier {self._key.decode(errors='backslashreplace')}"
+        self._held_at = 0
 
     async def hold(self, *, lease: int = 0) -> None:
-        """Raises BarrierHeld if it is already held. An interrupted call is undone, unless its response is lost.
+        """Raises BarrierHeld if it is already held. An interrupted call is undone.
 
         With a lease (`session.lease_id`), it is released when that lease ends.
         """
-        backend, put = self._client.backend, Put(self._key, b"", lease)
-        create = partial(self._client.txn, compare=[Key(self._key).missing], success=[put])
+        backend, create = self._client.backend, partial(self._create, checked_lease(lease))
         await anyio.lowlevel.checkpoint_if_cancelled()
         with one_call(backend, f"holding {self._what}"):
-            result = await detached(backend, create, self._delete_created, hand_over=True, subject=self._key)
-        if not result:
-            raise BarrierHeld(f"{self._what} is already held: release it first")
-        undo_if_missed(partial(self._clean_up, partial(self._delete_created, result)))
+            revision = await detached(backend, create, self._delete, hand_over=True, subject=self._key)
+        self._held_at = revision
+        undo_if_missed(partial(self._clean_up, partial(self._delete, revision)))
 
     async def release(self) -> None:
         """Let all waiting clients continue, even if cancelled. Does nothing if the barrier is not held."""
-        await self._clean_up(partial(self._client.delete, self._key))
+        held_at, self._held_at = self._held_at, 0
+        await self._clean_up(partial(self._delete_current, held_at))
+
+    async def _create(self, lease: int) -> int:
+        """Returns the create revision. The key begins on a temporary lease, whose end rejects a late creation."""
+        client, key, revision = self._client, self._key, 0
+        temporary = await client.lease(_TEMPORARY_TTL_S).__aenter__()
+        try:
+            check_not_abandoned()
+            created = await client.txn(compare=[Key(key).missing], success=[Put(key, b"", temporary.id)])
+            if not created:
+                raise BarrierHeld(f"{self._what} is already held: release it first")
+            revision = created.revision
+            if not await client.txn(compare=[Key(key).create_revision == revision], success=[Put(key, b"", lease)]):
+                temporary.check()  # otherwise, another client has released it already
+        except BaseException as error:
+            with cleaning_up():
+                await temporary.__aexit__(type(error), error, None)
+                if revision and isinstance(error, ApiError) and not error.retry_safe:
+                    start_clean_up(client.backend, partial(self._delete, revision))
+            raise
+        start_clean_up(client.backend, partial(temporary.__aexit__, None, None, None))
+        return revision
 
     async def _clean_up(self, delete: Callable[[], Awaitable[object]]) -> None:
         await clean_up(self._client.backend, f"releasing {self._what}", delete, timeout_s=inf, subject=self._key)
 
-    async def _delete_created(self, result: TxnResult) -> None:
-        if result:
-            created = [Key(self._key).create_revision == result.revision]
-            delete = partial(self._client.txn, compare=created, success=[Delete(self._key)])
-            await until_known(self._client.backend, delete, lambda _: True)
+    async def _delete_current(self, held_at: int) -> None:
+        """`held_at` is the likely create revision. If it is right, the first request is enough."""
+        try:
+            result, failures = await self._delete(held_at)
+        except PermissionDenied:  # a user may have only the permission to write
+            await self._client.delete(self._key)
+            return
+        for kv in () if result else cast(RangePage, result.results[0]):
+            if held_at and failures:  # an earlier attempt may have released it, and this be the next barrier
+                raise failures[0]
+            await self._delete(kv.create_revision)
+
+    async def _delete(self, create_revision: int) -> tuple[TxnResult, list[ApiError]]:
+        """Also returns the errors of the attempts that may have been applied."""
+        compare, failures = [Key(self._key).create_revision == create_revision], list[ApiError]()
+        delete = partial(self._client.txn, compare=compare, success=[Delete(self._key)], failure=[Get(self._key)])
+
+        def repeats(error: ApiError) -> bool:
+            if not error.retry_safe:
+                failures.append(error)
+            return True
+
+        return await until_known(self._client.backend, delete, repeats), failures
 
     async def wait(self, *, timeout_s: float | None = None) -> None:
         """Wait until the barrier is released; returns immediately if it is not held.

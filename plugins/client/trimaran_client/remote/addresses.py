@@ -6,12 +6,16 @@ up, and the next dial gets its result. Meanwhile, the addresses of the last look
 
 from __future__ import annotations
 
+import asyncio
 import socket
+from collections.abc import Sequence
+from functools import partial
 from ipaddress import ip_address
 from math import inf
 from typing import Any, Final
 
 import anyio
+import anyio.to_thread
 
 from trimaran_client.remote.endpoint import ServerEndpoint
 from trimaran_client.remote.failures import DialFailed, describe_error
@@ -73,10 +77,18 @@ async def look_up(endpoint: ServerEndpoint) -> list[Address]:
     if literal := _literal(endpoint):
         return literal
     try:
-        found = await anyio.getaddrinfo(endpoint.host, endpoint.port, type=socket.SOCK_STREAM)
+        found = await _getaddrinfo(endpoint.host, endpoint.port)
     except OSError as error:
         raise DialFailed(f"cannot resolve {endpoint.host!r}: {describe_error(error)}") from error
     return _alternating([(family, address) for family, _, _, _, address in found])
+
+
+async def _getaddrinfo(host: str, port: int) -> Sequence[tuple[int, Any, Any, Any, Any]]:
+    if asyncio._get_running_loop() is None:
+        return await anyio.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    # Not in asyncio's executor, for which the program would wait when it exits.
+    call = partial(socket.getaddrinfo, host, port, type=socket.SOCK_STREAM)
+    return await anyio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=anyio.CapacityLimiter(1))
 
 
 def _literal(endpoint: ServerEndpoint) -> list[Address]:

@@ -165,6 +165,16 @@ class RemoteCaller:
             return await self.renew_token(refused)
         raise Deadline(f"{_AUTHENTICATE} took longer than {self._login_timeout_s:g} s; a login needs a quorum")
 
+    async def renew_token_at(self, channel: Channel) -> None:
+        """One attempt, over a connection that is known to work. Raises ApiError."""
+
+        async def authenticate(name: str, password: str) -> str:
+            request = pb.AuthenticateRequest(name=name, password=password).SerializeToString()
+            response = await channel.unary(_AUTHENTICATE, request, self.metadata(require_leader=False, is_login=True))
+            return str(pb.AuthenticateResponse.FromString(response).token)
+
+        await self.tokens.log_in(authenticate)
+
     async def _authenticate(self, name: str, password: str) -> str:
         request = pb.AuthenticateRequest(name=name, password=password).SerializeToString()
 

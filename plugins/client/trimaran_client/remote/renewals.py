@@ -9,7 +9,6 @@ Invariant: a stream stays open while one of its renewals can still extend a leas
 from __future__ import annotations
 
 from collections import deque
-from contextlib import suppress
 
 import anyio
 
@@ -133,27 +132,22 @@ class RemoteRenewals(Renewals):
             self._second = None
 
     async def _run_stream(self, own: _RenewalStream, is_second: bool) -> None:
-        tokens = self._caller.tokens
         with own.scope:
-            token = tokens.current
             try:
-                if tokens.missing:
-                    await self._caller.renew_token(token)
-                    token = tokens.current
+                if self._caller.tokens.missing:
+                    await self._caller.renew_token("")
                 await self._use_endpoint(own, is_second)
-            except ApiError as error:
-                if tokens.has_user and isinstance(error, STALE_TOKEN):
-                    with suppress(ApiError):  # the next stream tries again
-                        await self._caller.renew_token(token)
+            except ApiError:
                 self.resend(own.newest, self._backoff.next_s())
         self._close(own)
 
     async def _use_endpoint(self, own: _RenewalStream, is_second: bool) -> None:
         """Raises the ApiError that ends the stream."""
-        balancer = self._caller.balancer
+        balancer, tokens = self._caller.balancer, self._caller.tokens
         used = [each.sub for each in self._streams if each.sub is not None] if is_second else []
         sub = own.sub = await balancer.pick(used)
         channel = sub.channel.spare() if sub in used else sub.channel
+        token = tokens.current
         try:
             stream = await channel.open(LEASE_KEEP_ALIVE, self._caller.metadata(require_leader=False))
             try:
@@ -168,6 +162,8 @@ class RemoteRenewals(Renewals):
         except ApiError as error:
             if channel is sub.channel:
                 balancer.report(sub, error)
+            if isinstance(error, STALE_TOKEN) and tokens.has_user and tokens.current == token:
+                await self._caller.renew_token_at(channel)
             raise
         finally:
             if channel is not sub.channel:

@@ -1,6 +1,6 @@
 """A user's token: requested when first needed, shared by all calls, and renewed when a server rejects it.
 
-Invariants: only one request for a token runs at a time; the password leaves this object only in that request.
+Invariants: calls share one request for a token; the password leaves this object only in that request.
 """
 
 from __future__ import annotations
@@ -46,9 +46,13 @@ class ClientToken:
         async with self._lock:
             if self._known and self.current != refused:
                 return
-            try:
-                self.current = await authenticate(self._user, self._password)
-            except AuthNotEnabled:
-                self.current = ""
-            self._known = True
-            self._given_at = SYSTEM.monotonic()
+            await self.log_in(authenticate)
+
+    async def log_in(self, authenticate: Callable[[str, str], Awaitable[str]]) -> None:
+        """Like `renew`, without waiting for other requests, whose connection may be dead."""
+        try:
+            self.current = await authenticate(self._user, self._password)
+        except AuthNotEnabled:
+            self.current = ""
+        self._known = True
+        self._given_at = SYSTEM.monotonic()

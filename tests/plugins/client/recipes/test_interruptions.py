@@ -82,6 +82,34 @@ async def test_key_of_a_request_that_is_applied_after_its_retry_was_released_is_
             assert await client.txn(compare=[held.held])
 
 
+@pytest.mark.parametrize("step", ["create", "keep", "release"])
+async def test_late_requests_neither_hold_a_barrier_nor_release_a_later_one(end, step):
+    class Late(View):
+        """Keeps back the transaction with this number."""
+
+        left, late = ["create", "keep", "release"].index(step) + 1, None
+
+        async def txn(self, request):
+            self.left -= 1
+            if self.left:
+                return await self.inner.txn(request)
+            self.late = request
+            raise ConnectionLost("http://member", "reset")
+
+    async with client_of(end) as client:
+        barrier = recipes.Barrier(Client(backend := Late(client.backend)), "b")
+        with suppress(ConnectionLost):
+            await barrier.hold()
+            await barrier.release()
+        await finish_detached(backend)
+        assert not await client.get("b")
+        if step == "release":
+            await barrier.hold()
+        with suppress(errors.LeaseNotFound):
+            await client.do(backend.late)
+        assert bool(await client.get("b")) == (step == "release")
+
+
 async def test_dequeue_that_is_applied_after_it_has_failed_takes_nothing(end):
     class LateDeletion(View):
         late = None

@@ -9,6 +9,7 @@ from trimaran import errors, recipes
 from trimaran_client import JSON, Client
 from trimaran_client.backend import View
 from trimaran_client.detached import finish_detached
+from trimaran_testing.sim.plan_types import Features
 from trimaran_testing.sim.script import scripted
 
 LONG_S = 600
@@ -69,6 +70,20 @@ def test_short_lease_survives_connections_that_die_silently(members):
             return lease.lost
 
     with scripted(members) as cluster:
+        assert not result_of(cluster, main)
+
+
+def test_lease_survives_a_silent_connection_after_its_token_has_become_invalid():
+    async def main(client, route):
+        async with client.lease(4) as lease:
+            await trio.sleep(3)
+            route.forget_all()
+            client.backend.caller.tokens.current = "expired.1"
+            await trio.sleep(15)
+            return lease.lost
+
+    with scripted(1, features=Features(auth=True)) as cluster:
+        cluster.run(5)
         assert not result_of(cluster, main)
 
 
@@ -206,7 +221,8 @@ async def lease(client, _session):
 @pytest.mark.parametrize(
     ("prepare", "stall_s"),
     # The longer stall ends the connection.
-    [(each, 3) for each in (dequeue, acquire, own_lock, barrier, grant, lease)] + [(acquire, 12), (lease, 12)],
+    [(each, 3) for each in (dequeue, acquire, own_lock, barrier, grant, lease)]
+    + [(acquire, 12), (barrier, 12), (lease, 12)],
 )
 def test_interrupted_call_returns_on_time_and_is_undone_before_the_client_closes(prepare, stall_s, interruption, late):
     async def main(client, route):
