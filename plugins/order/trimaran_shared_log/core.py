@@ -29,7 +29,7 @@ from trimaran.hooks.order import (
     View,
     chain_of,
 )
-from trimaran.hooks.storage import StateSnapshot, StorageCorruptError
+from trimaran.hooks.storage import StateSnapshot, StorageError
 from trimaran.member.base.config import MemberConfig
 from trimaran.metrics.histogram import Histogram
 from trimaran.order import (
@@ -603,8 +603,8 @@ class SharedOrder:
 
     def _saving_ended(self, result: Exception | None) -> None:
         self._saving = False
-        # Another member has saved a newer snapshot, or the state is damaged, which the node notices and repairs.
-        if not isinstance(result, TrimmedError | StorageCorruptError):
+        # Another member has saved a newer snapshot, or the state could not be read. If it is damaged, the node repairs it.
+        if not isinstance(result, TrimmedError | StorageError):
             self._have_done(result)
 
     def snapshot_failed(self) -> None:

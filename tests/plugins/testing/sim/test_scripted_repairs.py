@@ -25,6 +25,20 @@ def test_member_is_repaired_while_it_is_cut_off():
         cluster.check_converged()
 
 
+def test_member_continues_after_a_read_error_while_it_saves_a_snapshot():
+    with scripted(order=SHARED_LOG, features=CACHED) as cluster:
+        leader = cluster.leader()
+        cluster.put(b"k", b"v")
+        cluster.run(seconds=5)
+        cluster.fail_disk(leader, "snapshot.read")
+        leader.member.order.pace = SnapshotPace(0, 0.0)
+        cluster.put(b"other", b"v", leader)
+        assert "Input/output error" in cluster.wait_for_event(leader, "snapshot_failed")["error"]
+        cluster.put(b"third", b"v", leader)
+        cluster.wait_for_event(leader, "snapshot_saved")
+        assert not cluster.events(leader, "order_failed")
+
+
 def test_member_is_repaired_when_it_finds_damage_while_it_saves_a_snapshot():
     with scripted(order=SHARED_LOG, features=CACHED) as cluster:
         leader = cluster.leader()
