@@ -68,8 +68,8 @@ class Detachment:
 DETACHMENT: Final[ContextVar[Detachment | None]] = ContextVar("DETACHMENT", default=None)
 #: In a call for a thread: the clean-ups for its result.
 IF_MISSED: Final[ContextVar[list[Callable[[], Awaitable[object]]] | None]] = ContextVar("IF_MISSED", default=None)
-#: When this task's latest grace period ends, by its loop's clock. Nested blocks share one.
-_GRACE_ENDS_AT: Final = ContextVar("GRACE_ENDS_AT", default=-inf)
+#: When this task's latest grace period ends, and when it last waited in it, by its loop's clock.
+_GRACE: Final = ContextVar("GRACE", default=(-inf, -inf))
 
 
 def undo_if_missed(undo: Callable[[], Awaitable[object]]) -> None:
@@ -85,9 +85,9 @@ def check_not_abandoned() -> None:
 
 
 @contextmanager
-def cleaning_up(detachment: Detachment | None = None) -> Iterator[None]:
+def cleaning_up() -> Iterator[None]:
     """In a detached task: the requests of this block are sent even if the caller has left, or its deadline has passed."""
-    token = DETACHMENT.set(detachment or Detachment())
+    token = DETACHMENT.set(Detachment())
     try:
         with ending_at(inf):
             yield
@@ -101,7 +101,7 @@ class DetachedCalls:
     def __init__(self) -> None:
         #: Each with its loop.
         self.running: dict[_Task[Any], object] = {}
-        #: Those whose caller has timed out. While there is one, no interrupted caller waits.
+        #: Those whose caller has stopped waiting for them. While there is one, no interrupted caller waits.
         self.overdue: set[_Task[Any]] = set()
         #: By loop and subject.
         self.by_subject: dict[Hashable, list[_Task[Any]]] = {}
@@ -157,8 +157,7 @@ class _Task(Detachment, Generic[T]):
         self._calls = backend.detached_calls or DetachedCalls()
         self._subject = subject and (running_loop(), subject)
         self._earlier = list(self._calls.by_subject.get(self._subject, ()))
-        #: That of a clean-up's requests. They continue without its caller, until another clean-up replaces it.
-        self._cleaning = Detachment() if is_clean_up else None
+        self._is_clean_up = is_clean_up
         self._call = call
         self._undo = undo
         self._decided = anyio.Event()
@@ -195,7 +194,7 @@ class _Task(Detachment, Generic[T]):
                     with anyio.CancelScope(deadline=min(now + GRACE_S, ends_at), shield=True):
                         await self.responded.wait()
                     if _is_cancelled():
-                        _grace_end(now)
+                        _note_grace(now)
         except BaseException as error:
             self.abandon()
             if isinstance(error, asyncio.CancelledError):
@@ -211,6 +210,7 @@ class _Task(Detachment, Generic[T]):
             now = anyio.current_time()
             with anyio.CancelScope(deadline=min(_grace_end(now), now + limit_s(timeout_s)), shield=True):
                 await event.wait()
+            _note_grace(now)
         if not event.is_set():
             self._calls.overdue.add(self)
 
@@ -229,15 +229,12 @@ class _Task(Detachment, Generic[T]):
 
     async def _make_call(self) -> T:
         earlier, self._earlier = self._earlier, []
-        if self._cleaning is None:
-            for task in earlier:
-                await task.ended.wait()
-            return await self._call()
+        if self._is_clean_up:
+            with cleaning_up():
+                return await self._call()
         for task in earlier:
-            if task.is_abandoned and task._cleaning is not None:
-                task._cleaning.is_abandoned = True
-        with cleaning_up(self._cleaning):
-            return await self._call()
+            await task.ended.wait()
+        return await self._call()
 
     async def _finish_abandoned(self) -> None:
         try:
@@ -261,10 +258,13 @@ class _Task(Detachment, Generic[T]):
 
 
 def _grace_end(began: float) -> float:
-    """Of the grace period that the task is in, or has only just used up; otherwise of a new one."""
-    if began > _GRACE_ENDS_AT.get() + GRACE_S:
-        _GRACE_ENDS_AT.set(began + GRACE_S)
-    return _GRACE_ENDS_AT.get()
+    """The end of the grace period for a wait that began then. Consecutive waits, as of nested blocks, share one."""
+    ends_at, waited_at = _GRACE.get()
+    return ends_at if began <= waited_at + TIMER_SLACK_S else began + GRACE_S
+
+
+def _note_grace(began: float) -> None:
+    _GRACE.set((_grace_end(began), anyio.current_time()))
 
 
 def _is_cancelled() -> bool:
@@ -297,7 +297,7 @@ async def detached(
     effects that other clients would notice until they are undone. It starts after the client's earlier tasks with the
     same `subject`, which is for requests that have no condition to protect them from those.
     """
-    _GRACE_ENDS_AT.set(-inf)
+    _GRACE.set((-inf, -inf))
     task = _Task(backend, call, undo, subject)
     if not hand_over:
         try:
@@ -324,7 +324,7 @@ async def clean_up(
 
     A cancelled scope is not raised, so that further clean-ups follow. The result is then None if it is not known yet.
     `error` is the exception that the caller is handling: it counts as an interruption, and a failure becomes its note.
-    Earlier clean-ups with the same `subject`, whose callers have left, send nothing more.
+    Later `detached` calls with the same `subject` wait for it.
     """
     timeout_s = limit_s(min(timeout_s, backend.call_timeout_s or inf))
     task = _Task(backend, call, subject=subject, is_clean_up=True)

@@ -1,17 +1,21 @@
 """A barrier: clients wait as long as its key exists.
 
 Compatible with Go's recipe.Barrier: the key is the name itself, the value is empty.
-Invariant: a request that a paused member applies late neither holds the barrier, nor releases a later one.
+Invariant: a request that a paused member applies late neither holds the barrier, nor releases a later one. The
+exception is an interrupted release by an object that did not hold it, which ends what it finds within CLEAN_UP_S.
 Source: etcd client/v3/experimental/recipes/barrier.go.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final, cast
 
+import anyio
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, PermissionDenied
@@ -27,7 +31,7 @@ from trimaran_client.outage import until_known
 from trimaran_client.recipes.deadline import waiting_for
 from trimaran_client.recipes.waiting import until_deleted
 from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, checked_lease, encode_key
-from trimaran_client.timeouts import one_call
+from trimaran_client.timeouts import CLEAN_UP_S, one_call
 from trimaran_client.values import RangePage, TxnResult
 
 if TYPE_CHECKING:
@@ -41,6 +45,21 @@ class BarrierHeld(Exception):
     """The barrier is already held; its holder must release it first."""
 
 
+@dataclass(slots=True)
+class _Releasing:
+    """A call of `release`. A barrier that it finds after `ends_at` may be a later one, and stays."""
+
+    ends_at: float = inf
+
+    @property
+    def is_current(self) -> bool:
+        return anyio.current_time() < self.ends_at
+
+
+def _always(_error: ApiError) -> bool:
+    return True
+
+
 class Barrier:
     """One client calls `hold()`, others call `wait()`, which returns after `release()` by any client."""
 
@@ -49,6 +68,7 @@ class Barrier:
         self._key = encode_key(name)
         self._what = f"barrier {self._key.decode(errors='backslashreplace')}"
         self._held_at = 0
+        self._releasing = _Releasing()
 
     async def hold(self, *, lease: int = 0) -> None:
         """Raises BarrierHeld if it is already held. An interrupted call is undone.
@@ -65,7 +85,14 @@ class Barrier:
     async def release(self) -> None:
         """Let all waiting clients continue, even if cancelled. Does nothing if the barrier is not held."""
         held_at, self._held_at = self._held_at, 0
-        await self._clean_up(partial(self._delete_current, held_at))
+        if self._releasing.ends_at < inf:  # its caller has left, so this call replaces it
+            self._releasing.ends_at = -inf
+        releasing, began = _Releasing(), anyio.current_time()
+        self._releasing = releasing
+        try:
+            await self._clean_up(partial(self._delete_current, held_at, releasing))
+        finally:
+            releasing.ends_at = -inf if held_at else began + CLEAN_UP_S
 
     async def _create(self, lease: int) -> int:
         """Returns the create revision. The key begins on a temporary lease, whose end rejects a late creation."""
@@ -79,41 +106,44 @@ class Barrier:
             revision = created.revision
             if not await client.txn(compare=[Key(key).create_revision == revision], success=[Put(key, b"", lease)]):
                 temporary.check()  # otherwise, another client has released it already
-        except BaseException as error:
-            with cleaning_up():
-                await temporary.__aexit__(type(error), error, None)
-                if revision and isinstance(error, ApiError) and not error.retry_safe:
-                    start_clean_up(client.backend, partial(self._delete, revision))
+        except ApiError as error:
+            with cleaning_up(), suppress(ApiError):  # in this task, for which the next `hold` waits
+                if revision:
+                    await self._delete(revision)
+                elif not error.retry_safe:
+                    await until_known(client.backend, partial(client.backend.lease_revoke, temporary.id), _always)
             raise
-        start_clean_up(client.backend, partial(temporary.__aexit__, None, None, None))
+        finally:
+            start_clean_up(client.backend, partial(temporary.__aexit__, None, None, None))
         return revision
 
     async def _clean_up(self, delete: Callable[[], Awaitable[object]]) -> None:
         await clean_up(self._client.backend, f"releasing {self._what}", delete, timeout_s=inf, subject=self._key)
 
-    async def _delete_current(self, held_at: int) -> None:
-        """`held_at` is the likely create revision. If it is right, the first request is enough."""
-        try:
-            result, failures = await self._delete(held_at)
-        except PermissionDenied:  # a user may have only the permission to write
-            await self._client.delete(self._key)
-            return
-        for kv in () if result else cast(RangePage, result.results[0]):
-            if held_at and failures:  # an earlier attempt may have released it, and this be the next barrier
-                raise failures[0]
-            await self._delete(kv.create_revision)
-
-    async def _delete(self, create_revision: int) -> tuple[TxnResult, list[ApiError]]:
-        """Also returns the errors of the attempts that may have been applied."""
-        compare, failures = [Key(self._key).create_revision == create_revision], list[ApiError]()
-        delete = partial(self._client.txn, compare=compare, success=[Delete(self._key)], failure=[Get(self._key)])
+    async def _delete_current(self, held_at: int, releasing: _Releasing) -> None:
+        """`held_at` is the likely create revision, or 0. If it is right, the first request is enough."""
+        failures: list[ApiError] = []
 
         def repeats(error: ApiError) -> bool:
             if not error.retry_safe:
                 failures.append(error)
-            return True
+            return bool(held_at) or releasing.is_current
 
-        return await until_known(self._client.backend, delete, repeats), failures
+        try:
+            result = await self._delete(held_at, repeats)
+        except PermissionDenied:  # a user may have only the permission to write
+            await self._client.delete(self._key)
+            return
+        if not result and releasing.is_current:
+            for kv in cast(RangePage, result.results[0]):
+                if held_at and failures:  # an earlier attempt may have released it, and this be the next barrier
+                    raise failures[0]
+                await self._delete(kv.create_revision)
+
+    async def _delete(self, create_revision: int, repeats: Callable[[ApiError], bool] = _always) -> TxnResult:
+        compare = [Key(self._key).create_revision == create_revision]
+        delete = partial(self._client.txn, compare=compare, success=[Delete(self._key)], failure=[Get(self._key)])
+        return await until_known(self._client.backend, delete, repeats)
 
     async def wait(self, *, timeout_s: float | None = None) -> None:
         """Wait until the barrier is released; returns immediately if it is not held.

@@ -87,7 +87,7 @@ async def _getaddrinfo(host: str, port: int) -> Sequence[tuple[int, Any, Any, An
     if asyncio._get_running_loop() is None:
         return await anyio.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     # Not in asyncio's executor, for which the program would wait when it exits.
-    call = partial(socket.getaddrinfo, host, port, type=socket.SOCK_STREAM)
+    call = partial(socket.getaddrinfo, host.encode(), port, type=socket.SOCK_STREAM)
     return await anyio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=anyio.CapacityLimiter(1))
 
 

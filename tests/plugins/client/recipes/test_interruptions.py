@@ -101,7 +101,6 @@ async def test_late_requests_neither_hold_a_barrier_nor_release_a_later_one(end,
         with suppress(ConnectionLost):
             await barrier.hold()
             await barrier.release()
-        await finish_detached(backend)
         assert not await client.get("b")
         if step == "release":
             await barrier.hold()

@@ -143,7 +143,7 @@ BUGS = [
             "a watch does not resume",
             "trimaran_client.watching:Watch._waits_out",
             "return ",
-            "False",
+            "return False  # ",
         ),
         has_embedded_follower,
         "cache: converges",
@@ -151,19 +151,19 @@ BUGS = [
     (
         Mutation(
             "a cancelled call stays",
-            "trimaran_client.detached:_grace_end",
-            "(began + GRACE_S)",
-            "(began + 9 * GRACE_S)",
+            "trimaran_client.detached:_is_cancelled",
+            "== -inf",
+            "is None",
         ),
-        lambda plan: hits(plan, "stalled responses", "lock", "semaphore", "election") and not are_patient(plan),
+        lambda plan: has(plan, "lock", "semaphore", "election") and not are_patient(plan),
         "cancelled on time",
     ),
     (
         Mutation(
             "a barrier always fails",
-            RECIPES + "barrier:Barrier.hold",
-            'Put(self._key, b"", lease)',
-            'Put(self._key, b"", 1)',
+            RECIPES + "barrier:Barrier._create",
+            'Put(key, b"", lease)',
+            'Put(key, b"", 1)',
         ),
         lambda plan: (
             has(plan, "barrier") and plan.clients[0].think_us < 200_000 and plan.rounds[0].quiet_us < 10_000_000

@@ -323,6 +323,28 @@ def test_repeated_release_of_a_barrier_is_not_sent_after_its_caller_has_left():
         assert result_of(cluster, holding)
 
 
+@pytest.mark.parametrize(("holds", "stall_s"), [(True, 4), (True, 20), (False, 8)])
+def test_release_that_arrives_late_leaves_the_next_barrier(holds, stall_s):
+    async def late(client, route):
+        barrier = recipes.Barrier(client.using(timeout_s=1), "b")
+        await (barrier if holds else recipes.Barrier(client, "b")).hold()
+        await stall(route, stall_s, requests=True)
+        with pytest.raises(errors.DeadlineExceeded):
+            await barrier.release()
+        await trio.sleep(30)
+
+    async def next_round(client, _route):
+        await trio.sleep(2)
+        await recipes.Barrier(client, "b").release()
+        await recipes.Barrier(client, "b").hold()
+        await trio.sleep(27)
+        return await client.get("b")
+
+    with scripted(1) as cluster:
+        start(cluster, late)
+        assert result_of(cluster, next_round)
+
+
 def test_slow_clean_ups_of_nested_blocks_share_one_grace_period():
     async def main(client, route):
         with trio.CancelScope() as scope:
