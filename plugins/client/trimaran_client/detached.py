@@ -258,7 +258,7 @@ class _Task(Detachment, Generic[T]):
 
 
 def _grace_end(began: float) -> float:
-    """The end of the grace period for a wait that began then. Consecutive waits, as of nested blocks, share one."""
+    """The end of the grace period for a wait that began then. Consecutive waits, such as those of nested blocks, share one."""
     ends_at, waited_at = _GRACE.get()
     return ends_at if began <= waited_at + TIMER_SLACK_S else began + GRACE_S
 

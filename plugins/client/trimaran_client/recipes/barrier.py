@@ -2,7 +2,8 @@
 
 Compatible with Go's recipe.Barrier: the key is the name itself, the value is empty.
 Invariant: a request that a paused member applies late neither holds the barrier, nor releases a later one. The
-exception is an interrupted release by an object that did not hold it, which ends what it finds within CLEAN_UP_S.
+exceptions are an interrupted release by an object that did not hold it, which ends what it finds within CLEAN_UP_S, and a
+release by a user who may not read the key, which can have no condition.
 Source: etcd client/v3/experimental/recipes/barrier.go.
 """
 
@@ -83,8 +84,11 @@ class Barrier:
         undo_if_missed(partial(self._clean_up, partial(self._delete, revision)))
 
     async def release(self) -> None:
-        """Let all waiting clients continue, even if cancelled. Does nothing if the barrier is not held."""
-        held_at, self._held_at = self._held_at, 0
+        """Let all waiting clients continue. Does nothing if the barrier is not held.
+
+        An interrupted call still releases a barrier that this object holds. Another client's may stay: call it again.
+        """
+        held_at = self._held_at
         if self._releasing.ends_at < inf:  # its caller has left, so this call replaces it
             self._releasing.ends_at = -inf
         releasing, began = _Releasing(), anyio.current_time()
@@ -132,8 +136,11 @@ class Barrier:
         try:
             result = await self._delete(held_at, repeats)
         except PermissionDenied:  # a user may have only the permission to write
-            await self._client.delete(self._key)
+            if releasing.is_current:
+                await self._client.delete(self._key)
             return
+        if self._held_at == held_at:
+            self._held_at = 0
         if not result and releasing.is_current:
             for kv in cast(RangePage, result.results[0]):
                 if held_at and failures:  # an earlier attempt may have released it, and this be the next barrier

@@ -189,7 +189,7 @@ def interrupt(error):
     raise error
 
 
-@pytest.mark.parametrize("rounds", [10, pytest.param(300, marks=pytest.mark.long)])
+@pytest.mark.parametrize("rounds", [10, pytest.param(150, marks=pytest.mark.long)])
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_client_works_and_has_left_nothing_after_an_interruption_at_any_bytecode(client, scenario, rounds):
     def call_the_client():

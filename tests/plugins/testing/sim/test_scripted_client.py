@@ -329,12 +329,13 @@ def test_release_that_arrives_late_leaves_the_next_barrier(holds, stall_s):
         barrier = recipes.Barrier(client.using(timeout_s=1), "b")
         await (barrier if holds else recipes.Barrier(client, "b")).hold()
         await stall(route, stall_s, requests=True)
-        with pytest.raises(errors.DeadlineExceeded):
-            await barrier.release()
+        for _ in range(2):
+            with pytest.raises(errors.DeadlineExceeded):
+                await barrier.release()
         await trio.sleep(30)
 
     async def next_round(client, _route):
-        await trio.sleep(2)
+        await trio.sleep(2.5)
         await recipes.Barrier(client, "b").release()
         await recipes.Barrier(client, "b").hold()
         await trio.sleep(27)
