@@ -101,8 +101,12 @@ class LeaseDeadlines:
         """Always false over a shared log, where the leader also waits for former members."""
         world = self._host.world
         others = [host for host in world.present if host is not self._host]
-        is_linked = all(host.id in self._member.linked_since and not _is_slow(host) for host in others)
-        return is_linked and not (world.is_shared or self._reign.absent)
+        return not (world.is_shared or self._reign.absent) and all(map(self._responds, others))
+
+    def _responds(self, host: Host) -> bool:
+        """A member that has missed the addition of the leader has no address to respond to."""
+        is_linked = host.id in self._member.linked_since and host.running and self._host.id in host.member.linked_since
+        return is_linked and not _is_slow(host)
 
     def _has_quorum(self) -> bool:
         world, leader = self._host.world, self._host

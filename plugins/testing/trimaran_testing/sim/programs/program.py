@@ -64,6 +64,7 @@ class Program:
     unsure_writes: how many of its writes got no response.
     opened: the client that `client` is a view of.
     is_idle: its work is done, and it only keeps its sessions and caches open.
+    progressed_us: when it last reduced the work that remained after the end of the workload.
     call: the name of its current call, and when that began.
     before_work: each is called once, when it begins its next piece of work.
     """
@@ -87,6 +88,7 @@ class Program:
         self.unsure_writes = 0
         self.client = Client(_NotingUnsure(opened.backend, self._note_unsure)).using(timeout_s=self.timeout_s)
         self.is_idle = False
+        self.progressed_us = 0
         self.call: tuple[str, int] = NO_CALL
         self.before_work: list[Callable[[], None]] = []
         self._is_dead = is_dead

@@ -37,6 +37,8 @@ T = TypeVar("T")
 _INSPECTION_US: Final = 4_500_000
 #: By then, they must have seen everything that was applied this long before.
 _LAG_US: Final = 3 * SECOND_US
+#: Or they must still be working off a backlog, and have reduced it this recently.
+_PROGRESS_US: Final = 4 * SECOND_US
 
 
 class Programs:
@@ -170,7 +172,8 @@ class Programs:
         self._is_closing = True
         drained_us = self._world.plan.settings.seconds * SECOND_US - LAST_QUIET_US
         for program in list(self._running):
-            if not program.is_idle and program.started_us < drained_us:
+            is_progressing = self._world.loop.now_us - program.progressed_us < _PROGRESS_US
+            if not (program.is_idle or is_progressing) and program.started_us < drained_us:
                 raise Violation("liveness", f"{program} has not finished its work after a long time without faults")
             program.process.enter(program.closing.set)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -123,7 +124,10 @@ async def use_work_queue(program: Program) -> None:
                 await program.attempt("requeue", partial(queue.requeue, letter.id))
         elif await program.attempt("enqueue job", partial(queue.enqueue, value)):
             jobs.enqueued.append(value)
-    while await program.repeat("count", queue.count):  # it never ends if a job is hidden
+    fewest = inf
+    while count := await program.repeat("count", queue.count):  # it never ends if a job is hidden
+        if count < fewest:
+            fewest, program.progressed_us = count, program.world.loop.now_us
         await _take(program, queue, jobs)
     await program.linger()
 
