@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 import trio
 
+from tests.kernel.member.plain import PlainCall
 from tests.plugins.tasks.running import under_trio
 from trimaran.api import errors
 from trimaran.api.messages import AlarmRequest, AlarmType, PutRequest
@@ -490,12 +491,11 @@ async def test_repaired_member_sends_the_snapshot_that_it_needs_for_a_quorum(tmp
 @under_trio
 async def test_watch_ends_with_an_error_after_which_go_clients_resume_it(tmp_path):
     async with filled(tmp_path) as cluster:
-        client, node = cluster.clients["m1"], cluster.nodes["m1"]
-        async with client.watch("account") as events:
-            node.member.fail(StorageCorruptError("damaged"))
-            with pytest.raises(errors.Repairing) as caught:
-                await anext(aiter(events))
-        assert caught.value.code is errors.StatusCode.UNAVAILABLE
+        node, call = cluster.nodes["m1"], PlainCall("/etcdserverpb.Watch/Watch")
+        node.methods[call.path].start(call)
+        node.member.fail(StorageCorruptError("damaged"))
+        await cluster.until(lambda: call.status)
+        assert call.status == (errors.StatusCode.UNAVAILABLE, errors.Repairing.text)
 
 
 @under_trio
