@@ -118,15 +118,11 @@ class PortalCall(Outcome[T]):
         self.has_started = self.is_abandoned = False
 
 
-class _Bell:
+class _Bell(socket.socket):
     """The sending end of a socket pair. It closes with its last reference, so that no thread sends into a reused descriptor."""
 
-    def __init__(self, end: socket.socket) -> None:
-        end.setblocking(False)
-        self.end = end
-
     def __del__(self) -> None:
-        self.end.close()
+        self.close()
 
 
 class Inbox:
@@ -144,7 +140,9 @@ class Inbox:
     async def serve(self) -> None:
         """Runs until it is cancelled."""
         receiver, sender = socket.socketpair()
-        self._bell = _Bell(sender)
+        bell = _Bell(fileno=sender.detach())
+        bell.setblocking(False)
+        self._bell = bell
         try:
             while True:
                 self._mailbox.empty()
@@ -158,7 +156,7 @@ class Inbox:
     def _ring(self, _empty: object) -> None:
         if (bell := self._bell) is not None:
             try:  # as in `_release`
-                bell.end.send(b"\0", _NO_SIGNAL)
+                bell.send(b"\0", _NO_SIGNAL)
             except (BlockingIOError, BrokenPipeError):
                 pass  # it has rung often enough, or the thread is ending
 

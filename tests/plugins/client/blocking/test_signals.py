@@ -6,16 +6,19 @@ A trace function stands in for it, so that a seed chooses the bytecode. It also 
 import dis
 import gc
 import sys
+import warnings
 from contextlib import contextmanager, suppress
 from itertools import count
 from random import Random
 
 import pytest
+import trio.testing
 
 import trimaran
 from tests.plugins.client.blocking.ends import in_thread, nothing_pending, until
 from tests.plugins.client.ends import SOON_S
 from trimaran import recipes
+from trimaran_client.crossing import Inbox
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 
@@ -329,3 +332,20 @@ def test_block_that_is_entered_without_a_with_statement_stays_entered(client):
         lock.check()
     manager.__exit__(None, None, None)
     assert not client.get_prefix("lock")
+
+
+def test_wake_up_socket_that_a_traceback_keeps_in_a_cycle_is_closed_without_a_warning():
+    async def serve_briefly():
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(inbox.serve)
+            await trio.testing.wait_all_tasks_blocked()
+            cycle = [inbox._bell]
+            cycle.append(cycle)
+            nursery.cancel_scope.cancel()
+
+    inbox = Inbox()
+    with warnings.catch_warnings(record=True) as seen:
+        warnings.simplefilter("always")
+        trio.run(serve_briefly)
+        gc.collect()
+    assert not seen
