@@ -5,6 +5,7 @@ A trace function stands in for it, so that a seed chooses the bytecode. It also 
 
 import dis
 import gc
+import os
 import sys
 import warnings
 from contextlib import contextmanager, suppress
@@ -342,10 +343,15 @@ def test_wake_up_socket_that_a_traceback_keeps_in_a_cycle_is_closed_without_a_wa
             cycle = [inbox._bell]
             cycle.append(cycle)
             nursery.cancel_scope.cancel()
+        return cycle[0].fileno()
 
     inbox = Inbox()
+    gc.collect()
     with warnings.catch_warnings(record=True) as seen:
-        warnings.simplefilter("always")
-        trio.run(serve_briefly)
+        warnings.simplefilter("ignore")
+        warnings.simplefilter("always", ResourceWarning)
+        descriptor = trio.run(serve_briefly)
         gc.collect()
     assert not seen
+    with pytest.raises(OSError, match="Bad file descriptor"):
+        os.fstat(descriptor)

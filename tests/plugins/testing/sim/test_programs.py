@@ -211,6 +211,16 @@ BUGS = [
     ),
     (
         Mutation(
+            "a job is counted but never delivered",
+            RECIPES + "work_queue:WorkQueue.count",
+            "return sum",
+            "return 1 + sum",
+        ),
+        lambda plan: has(plan, "work queue"),
+        "liveness",
+    ),
+    (
+        Mutation(
             "a call ignores its timeout",
             "trimaran_client.embedded.deadlines:BoundedBackend._within",
             "(self._timeout_s)",

@@ -170,15 +170,20 @@ class Programs:
 
     def _inspect(self) -> None:
         self._is_closing = True
-        drained_us = self._world.plan.settings.seconds * SECOND_US - LAST_QUIET_US
         for program in list(self._running):
-            is_progressing = self._world.loop.now_us - program.progressed_us < _PROGRESS_US
-            if not (program.is_idle or is_progressing) and program.started_us < drained_us:
-                raise Violation("liveness", f"{program} has not finished its work after a long time without faults")
+            self._check_finishing(program)
             program.process.enter(program.closing.set)
+
+    def _check_finishing(self, program: Program) -> None:
+        drained_us = self._world.plan.settings.seconds * SECOND_US - LAST_QUIET_US
+        is_progressing = self._world.loop.now_us - program.progressed_us < _PROGRESS_US
+        if not (program.is_idle or is_progressing) and program.started_us < drained_us:
+            raise Violation("liveness", f"{program} has not finished its work after a long time without faults")
 
     def check_final(self) -> None:
         for program in self._running:
+            if program.progressed_us:
+                self._check_finishing(program)
             if program.is_idle:
                 raise Violation("liveness", f"{program} cannot close its sessions and caches, without faults")
         self.check_seen()

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import Counter
 from contextlib import suppress
 from functools import partial
-from math import inf
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -124,10 +123,11 @@ async def use_work_queue(program: Program) -> None:
                 await program.attempt("requeue", partial(queue.requeue, letter.id))
         elif await program.attempt("enqueue job", partial(queue.enqueue, value)):
             jobs.enqueued.append(value)
-    fewest = inf
+    fewest = 0
     while count := await program.repeat("count", queue.count):  # it never ends if a job is hidden
         if count < fewest:
-            fewest, program.progressed_us = count, program.world.loop.now_us
+            program.progressed_us = program.world.loop.now_us
+        fewest = min(count, fewest or count)
         await _take(program, queue, jobs)
     await program.linger()
 
