@@ -1,4 +1,4 @@
-"""The kernel runs with the memory storage, Raft and its upkeep while every other package of the repository is blocked."""
+"""The kernel runs with its parts, the memory storage and Raft while every other package of the repository is blocked."""
 
 import subprocess
 import sys
@@ -35,12 +35,6 @@ class Call(InProcess):
         self.reply(text)
 
 
-class Log(QuietLog):
-    def warning(self, event, **values):
-        if "service" in values:
-            print(event, values["service"], file=sys.stderr)
-
-
 async def call(node, name, request):
     made = Call()
     node.methods["/etcdserverpb." + name].start(made, request.SerializeToString())
@@ -49,7 +43,7 @@ async def call(node, name, request):
 
 async def main():
     config = NodeConfig(storage="memory", listen_client_urls=(), default_services=())
-    async with open_node(config, log=Log()) as node:
+    async with open_node(config, log=QuietLog()) as node:
         watch = Call()
         create = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"k"))
         node.methods["/etcdserverpb.Watch/Watch"].start(watch).on_message(create.SerializeToString())
@@ -65,14 +59,17 @@ trio.run(main)
 """
 
 
-def test_kernel_runs_with_only_memory_storage_raft_and_upkeep(tmp_path):
+#: The parts that every node imports, and their libraries.
+NEEDED = "parts maintenance metrics observers service_host snapshot support upkeep users"
+
+
+def test_kernel_runs_with_only_its_parts_memory_storage_and_raft(tmp_path):
     packages = {path.name for path in (REPOSITORY / "plugins").glob("*/trimaran_*")}
-    blocked = sorted(packages - {"trimaran_memory", "trimaran_raft", "trimaran_upkeep"})
-    assert {"trimaran_client", "trimaran_etcd", "trimaran_support"} < set(blocked)
+    blocked = sorted(packages - {f"trimaran_{name}" for name in (*NEEDED.split(), "memory", "raft")})
+    assert {"trimaran_etcd", "trimaran_sqlite", "trimaran_tcp", "trimaran_rbac"} < set(blocked)
     command = [sys.executable, "-c", PROGRAM, *blocked]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, done.stderr
     read, watched, services = done.stdout.splitlines()
     assert read == watched == "b'stored'"
-    assert services == "Cluster KV Lease Watch"
-    assert done.stderr.splitlines() == ["service_missing auth_service", "service_missing maintenance_service"]
+    assert services == "Auth Cluster KV Lease Maintenance Watch trimaran.Encryption trimaran.History"

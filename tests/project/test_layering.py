@@ -8,12 +8,10 @@ import tomllib
 from collections.abc import Iterable, Iterator
 from functools import cache
 from pathlib import Path
-from pkgutil import resolve_name
 
 import pytest
 
 from tests.build import REPOSITORY
-from tests.project.parts import IMPLEMENTATIONS
 from tests.public import public_names
 from trimaran.moved import current_name
 
@@ -22,28 +20,16 @@ PLUGINS = {path.name: path for path in sorted((REPOSITORY / "plugins").glob("*/t
 
 #: Lowest first: a layer may import itself and those before it.
 LAYERS = ("api", "metrics", "order", "raft", "mvcc", "state", "member", "hooks", "disk", "runtime")
-#: Lines of Python; "" is the top level. A commit may raise a budget if it says why the code cannot be a plugin. Never meet
-#: one by cutting docstrings or joining lines.
-LINE_BUDGETS = {
-    "api": 2900,
-    "metrics": 300,
-    "order": 650,
-    "raft": 2600,
-    "mvcc": 3300,
-    "state": 4100,
-    "member": 7600,
-    "hooks": 2650,
-    "disk": 700,
-    "runtime": 7000,
-    "": 300,
-}
+#: Lines of code in the kernel and its parts, without docstrings, comments and blank lines. A commit may raise the budget
+#: if it says why the code cannot be a plugin. Never meet it by joining lines.
+CODE_LINES_MAX = 27_600
 #: The layers without I/O. They must not import WORLD.
 PURE = LAYERS[:7]
 #: Modules of `trimaran` that only give the client and the command line their public paths.
 FACADES = {"__main__.py", "client.py", "errors.py", "recipes.py"}
 ENTRY_POINTS = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]["entry-points"]
 
-_PART = "an optional part of the node"
+_PART = "a part of the node"
 _FORMATS = "reads or writes the kernel's stored formats"
 _RELEASED = "only keeps released internals importable"
 #: The modules and packages that may use the kernel's internals, each with its reason.
@@ -54,6 +40,7 @@ INSIDERS = {
     "trimaran_maintenance": _PART,
     "trimaran_metrics": _PART,
     "trimaran_observers": _PART,
+    "trimaran_parts": _PART,
     "trimaran_service_host": _PART,
     "trimaran_shared_log": _PART,
     "trimaran_support.self_signed": _PART,
@@ -76,6 +63,7 @@ INSIDERS = {
     "trimaran_tools.legacy": _RELEASED,
     "trimaran_tools.legacy_requests": _RELEASED,
 }
+PARTS = [insider for insider, reason in INSIDERS.items() if reason == _PART]
 #: For each package, the others whose internal modules it may import. Apart from the first two, none is a plugin.
 LIBRARIES = {
     # Its own HTTP/2, which is a separate package only because the client shares it.
@@ -88,15 +76,18 @@ LIBRARIES = {
     "trimaran_callers": {"trimaran_client"},
     "trimaran_client": {"trimaran_h2", "trimaran_settings", "trimaran_tools"},
     "trimaran_maintenance": {"trimaran_snapshot", "trimaran_upkeep"},
+    "trimaran_parts": {part.partition(".")[0] for part in PARTS},
     "trimaran_service_host": {"trimaran_callers", "trimaran_client"},
-    "trimaran_settings": {"trimaran_frontend_host"},
+    "trimaran_settings": {"trimaran_frontend_host", "trimaran_parts"},
     "trimaran_shared_log": {"trimaran_upkeep"},
     "trimaran_tasks": {"trimaran_callers", "trimaran_client", "trimaran_maintenance"},
     "trimaran_testing": {
         "trimaran_backup", "trimaran_client", "trimaran_encrypted", "trimaran_etcd", "trimaran_settings", "trimaran_shared_log",
         "trimaran_tools",
     },
-    "trimaran_tools": {"trimaran_encrypted", "trimaran_service_host", "trimaran_shared_log", "trimaran_snapshot"},
+    "trimaran_tools": {
+        "trimaran_encrypted", "trimaran_parts", "trimaran_service_host", "trimaran_shared_log", "trimaran_snapshot",
+    },
 }  # fmt: skip
 WORLD = {
     "anyio", "asyncio", "logging", "os", "pluggy", "random", "select", "signal", "socket", "sqlite3",
@@ -215,14 +206,10 @@ def test_insider_needs_its_exemption(insider: str) -> None:
     assert any(is_below(module, [insider]) for module, _ in kernel_internals(insider.partition(".")[0]))
 
 
-def test_optional_parts_are_those_that_the_kernel_loads() -> None:
-    loaded = [target.partition(":")[0] for target in ENTRY_POINTS["trimaran.kernel"].values()]
-    parts = [insider for insider, reason in INSIDERS.items() if reason == _PART]
-    assert not [part for part in parts if not any(is_below(module, [part]) for module in loaded)]
-
-
-def test_type_of_every_part_is_checked() -> None:
-    assert dict(IMPLEMENTATIONS) == {name: resolve_name(to) for name, to in ENTRY_POINTS["trimaran.kernel"].items()}
+def test_parts_are_those_that_the_kernel_loads() -> None:
+    assert ENTRY_POINTS["trimaran.kernel"] == {"parts": "trimaran_parts:PARTS"}
+    loaded = ["trimaran_parts", *(name for _, name in imported(PLUGINS["trimaran_parts"]))]
+    assert not [part for part in PARTS if not any(is_below(name, [part]) for name in loaded)]
 
 
 def test_plugins_have_no_exemptions() -> None:
@@ -279,7 +266,15 @@ def test_kernel_imports_no_module_by_a_former_name() -> None:
     assert not [(path, name) for path, name in imported(KERNEL) if current_name(name) != name and layer_of(name)]
 
 
-@pytest.mark.parametrize("package", [*LAYERS, ""])
-def test_kernel_package_is_within_its_line_budget(package: str) -> None:
-    files = (KERNEL / package).rglob("*.py") if package else KERNEL.glob("*.py")
-    assert sum(len(path.read_text().splitlines()) for path in files) <= LINE_BUDGETS[package]
+def code_lines(path: Path) -> int:
+    source = path.read_text()
+    texts = [n for n in ast.walk(ast.parse(source)) if isinstance(n, ast.Expr) and isinstance(n.value, ast.Constant)]
+    docstrings = {at for n in texts if isinstance(n.value.value, str) for at in range(n.lineno, n.end_lineno + 1)}
+    lines = enumerate(map(str.strip, source.splitlines()), 1)
+    return sum(1 for at, line in lines if line and not line.startswith("#") and at not in docstrings)
+
+
+def test_kernel_and_its_parts_are_within_their_budget() -> None:
+    plugins = [path for folder in PLUGINS.values() for path in folder.rglob("*.py")]
+    parts = [path for path in plugins if is_below(module_of(path.relative_to(REPOSITORY)), PARTS)]
+    assert sum(map(code_lines, [*KERNEL.rglob("*.py"), *parts])) <= CODE_LINES_MAX

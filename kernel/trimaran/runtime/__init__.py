@@ -8,6 +8,7 @@ links/        connections to the other members
 cluster/      starting, joining and catching up
 interface.py  the part of a node that programs may rely on
 hosting/      opens and calls plugins
+parts.py      the code outside the kernel that a node needs
 failure.py    the failures that end a node
 turn.py       one pass of the loop
 node.py       assembles all of these, and runs the loop

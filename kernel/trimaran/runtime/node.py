@@ -13,10 +13,10 @@ from __future__ import annotations
 import itertools
 import math
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from functools import cached_property, partial
-from typing import Any, Protocol
+from functools import partial
+from typing import Any
 
 import trio
 
@@ -24,6 +24,7 @@ from trimaran.api import errors
 from trimaran.api.call import Method
 from trimaran.api.learner_policy import LearnerMode
 from trimaran.api.messages import AlarmType
+from trimaran.hooks.discovery import import_plugin
 from trimaran.hooks.frontend import Condition, Frontend
 from trimaran.hooks.loader import PluginError, Plugins, make_options
 from trimaran.hooks.log import Logger
@@ -36,24 +37,21 @@ from trimaran.member.duties.version_keeper import VersionKeeper
 from trimaran.member.duties.write_monitor import WriteMonitor
 from trimaran.member.member import Member
 from trimaran.member.parts.lease_expiry import LEASE_TICK_S, checkpoint_leases
-from trimaran.member.pipeline.pipeline import Pipeline
+from trimaran.member.services import cluster, kv, lease, watch
 from trimaran.metrics.family import Family
 from trimaran.metrics.member import MemberMetrics
-from trimaran.order import CoreStatus, SnapshotMeta
+from trimaran.order import SnapshotMeta
 from trimaran.runtime.base.config import AUTO, ConfigError, NodeConfig
-from trimaran.runtime.base.host import SLOWNESS, TrioHost
-from trimaran.runtime.base.optional import Part
+from trimaran.runtime.base.host import TrioHost
 from trimaran.runtime.base.waiting import run_steps, wait_for
-from trimaran.runtime.cluster.engine import REPAIR, Engine, Recovery, Resources
-from trimaran.runtime.cluster.exchange import MEMBERS_PAGE, REPAIR_SOURCE
+from trimaran.runtime.cluster.engine import Engine, Recovery, Resources
 from trimaran.runtime.cluster.start import ConsensusEngine
 from trimaran.runtime.failure import Failures, NodeError, NodeRemovedError
 from trimaran.runtime.hosting.auth import OpenedPlugins, make_providers, open_plugins
 from trimaran.runtime.hosting.policy import Policies, open_policies
-from trimaran.runtime.hosting.services import Services, open_service_host, serve_built_in
-from trimaran.runtime.hosting.upkeep import CORRUPTION_CHECK, DUTIES, RECLAIMER
 from trimaran.runtime.interface import NodeStatus, Timers
 from trimaran.runtime.links.peers import Peers
+from trimaran.runtime.parts import Frontends, Parts, Services, Tasks
 from trimaran.runtime.storage.disk_monitor import DiskMonitor
 from trimaran.runtime.storage.identity import warn_if_replaced
 from trimaran.runtime.storage.persistence import Persistence, SnapshotContent
@@ -70,37 +68,7 @@ _USUAL_LATENESS_S = 0.1
 _REPAIRING = "the member is repairing its state"
 _QUORUM_ADVICE = "this member waits for a quorum: start the other members"
 
-
-class Tasks(Protocol):
-    """The host of a node's tasks (hooks/tasks.py), an optional part."""
-
-    def start(self, nursery: trio.Nursery) -> None: ...
-    async def stop(self) -> None: ...
-    def metrics(self) -> Iterable[Family]: ...
-
-
-class Frontends(Protocol):
-    """The host of a node's frontends (hooks/frontend.py), an optional part. Making it checks their settings."""
-
-    def open(self, node: Node) -> None: ...
-    def close(self) -> None: ...
-
-
-MakeTasks = Callable[["Node", StoreWork], Tasks]
-#: Takes the caller's peer, metadata and common name.
-OpenClient = Callable[["Node", Pipeline, str, Mapping[str, str], str], AbstractAsyncContextManager[Any]]
-
-FRONTENDS: Part[Callable[[NodeConfig, Plugins], Frontends]] = Part("frontends")
-CALLER_CLIENT: Part[OpenClient] = Part("caller_client")
-TASKS: Part[Callable[[NodeConfig, Plugins, Logger], MakeTasks]] = Part("tasks")
-RECOVERY: Part[Callable[[Node, Resources, Persistence, Spool], Recovery]] = Part("recovery")
-METRICS: Part[Callable[[Node], Sequence[Family]]] = Part("metrics")
-RAFT_STATUS: Part[Callable[[CoreStatus], Mapping[str, Any]]] = Part("raft_status")
-SHARED_LOG: Part[Callable[[], Engine]] = Part("shared_log")
-AUTO_JOIN: Part[Callable[[], Engine]] = Part("auto_join")
-SELF_SIGNED: Part[Callable[[NodeConfig], NodeConfig]] = Part("self_signed")
-#: These protect the data, so a member does not open its stores without them.
-_REQUIRED = (CORRUPTION_CHECK, RECOVERY, REPAIR, REPAIR_SOURCE, DUTIES, RECLAIMER)
+_MakeTasks = Callable[["Node", StoreWork], Tasks]
 
 
 class Node(Failures):
@@ -108,18 +76,21 @@ class Node(Failures):
 
     def __init__(
         self,
+        parts: Parts[Node],
         resources: Resources,
         engine: Engine,
         member: Member,
-        services: Services | None,
+        services: Services,
         policies: Policies,
         auth: OpenedPlugins | PluginError,
-        make_tasks: MakeTasks | None = None,
+        make_tasks: _MakeTasks | None,
     ) -> None:
         """Raises PluginError if auth plugins are needed and missing."""
         config, stores, host, log = resources.config, resources.stores, resources.host, resources.host.log
         super().__init__(config, member, host, stores.data_dir)
-        self._auth = make_providers(auth, self, log, needed=policies.enforces or member.machine.auth.enabled)
+        needs_auth = policies.enforces or member.machine.auth.enabled
+        self._auth = make_providers(auth, self, log, parts.passwords, needed=needs_auth)
+        self._parts = parts
         self.engine = engine
         self.host = host
         self.peers = resources.peers
@@ -142,19 +113,19 @@ class Node(Failures):
             member.value_reads.read_records = stores.read_records
         self._bug: Exception | None = None
         store_work = StoreWork(stores, Spool(spool_dir, stores.wrappers, host.system), self._persistence)
-        self.recovery: Recovery = RECOVERY.load()(self, resources, self._persistence, store_work.files)
+        self.recovery: Recovery = parts.recovery(self, resources, self._persistence, store_work.files)
         self._exchange = engine.connect(self, resources, store_work)
-        self.reclaimer = RECLAIMER.load()(member, stores, store_work, self.in_turn)
+        self.reclaimer = parts.reclaimer(member, stores, store_work, self.in_turn)
         self.disk = DiskMonitor(member, stores.data_dir, store_work.files, self._files_lost)
         self._policies = policies
         self.pipeline = policies.make_pipeline(member, self._auth, self.arrive)
-        serve_built_in(self.pipeline, store_work)
-        if services is not None:
-            services.serve(self.pipeline, self)
+        for service in (cluster, kv, lease, watch):
+            self.pipeline.serve(service.handlers(member))
+        self.pipeline.serve(parts.auth_service(self.pipeline))
+        self.pipeline.serve(parts.maintenance_service(self.pipeline, store_work))
+        services.serve(self.pipeline, self)
         self.methods: Mapping[str, Method] = self.pipeline.methods
-        self._collect_metrics = METRICS.find()
-        self._raft_status = RAFT_STATUS.find()
-        self.corruption = CORRUPTION_CHECK.load()(member, log, self.recovery.is_enabled)
+        self.corruption = parts.corruption_check(member, log, self.recovery.is_enabled)
         self.versions = VersionKeeper(member)
         self.versions.on_change = lambda version: log.info("cluster_version", version=str(version))
         self.writes = WriteMonitor(member, self._writes_changed)
@@ -200,11 +171,7 @@ class Node(Failures):
     # Used by frontends (hooks.frontend.Served).
 
     def client(self, peer: str, *, token: str = "", common_name: str = "") -> AbstractAsyncContextManager[Any]:
-        return self._open_client(self, self.pipeline, peer, {"token": token} if token else {}, common_name)
-
-    @cached_property
-    def _open_client(self) -> OpenClient:
-        return CALLER_CLIENT.load()
+        return self._parts.caller_client(self, self.pipeline, peer, {"token": token} if token else {}, common_name)
 
     def version(self) -> Mapping[str, str]:
         member = self.member
@@ -215,8 +182,7 @@ class Node(Failures):
         }
 
     def raft_status(self) -> Mapping[str, Any]:
-        describe = self._raft_status or RAFT_STATUS.load()
-        return describe(self.member.order.status())
+        return self._parts.raft_status(self.member.order.status())
 
     def health(self) -> tuple[bool, str]:
         member = self.member
@@ -243,8 +209,7 @@ class Node(Failures):
         return Condition(alarms, member.has_leader, member.is_learner, stopped, self._write_problem(), is_repairing)
 
     def figures(self) -> Sequence[Family]:
-        collect = self._collect_metrics or METRICS.load()
-        return [*collect(self), *self._policies.metrics(), *(self.tasks.metrics() if self.tasks else ())]
+        return [*self._parts.metrics(self), *self._policies.metrics(), *(self.tasks.metrics() if self.tasks else ())]
 
     def follow(self) -> RequestTraces:
         return self.member.start_tracing(time.time_ns)
@@ -306,7 +271,7 @@ class Node(Failures):
         metrics.lateness_s.observe(late_s)
         metrics.lateness_max_s = max(metrics.lateness_max_s, late_s)
         longest = self.member.activity.take_longest()
-        if self.host.slowness and self.host.slowness.ticked(late_s, now, *longest) and self.member.is_leader:
+        if self.host.slowness.ticked(late_s, now, *longest) and self.member.is_leader:
             metrics.heartbeat_failures += 1
 
     # Used by the turn (turn.TurnOwner).
@@ -337,8 +302,7 @@ class Node(Failures):
         return self._exchange.claim(meta)
 
     def log_written(self, took_s: float, entries: int, at: float) -> None:
-        if self.host.slowness:
-            self.host.slowness.written(took_s, entries, at)
+        self.host.slowness.written(took_s, entries, at)
         self.stalls.written(took_s)
 
     def log_truncated(self, index: int) -> None:
@@ -356,6 +320,12 @@ class Node(Failures):
         self._persistence.flush_state()
 
     # Used by the exchange with other members (exchange.ExchangeOwner, and the shared log's).
+
+    def page(self, path: str) -> Any:
+        """What the peer port responds to a GET; None for an unknown path."""
+        if path == "/version":
+            return self.version()
+        return self._parts.members_page(self.member.machine.members) if path == "/members" else None
 
     def publish_again(self) -> None:
         """The cluster has forgotten this member."""
@@ -430,15 +400,14 @@ class Node(Failures):
         await wait_for(self._persistence.when_saved)
 
 
-def _engine(config: NodeConfig, order: OrderPlugin) -> Engine:
-    make: Callable[[], Engine] = ConsensusEngine
+def _engine(config: NodeConfig, order: OrderPlugin, parts: Parts[Node]) -> Engine:
     if not order.open_consensus:
-        make = SHARED_LOG.load()
-    elif config.state_cache_dir is not None:
+        return parts.shared_log()
+    if config.state_cache_dir is not None:
         raise ConfigError(f"--state-cache-dir is for a shared log; with --order {order.name}, use --data-dir")
-    elif config.initial_cluster_state == AUTO or config.remove_dead_members_after:
-        make = AUTO_JOIN.load()
-    return make()
+    if config.initial_cluster_state == AUTO or config.remove_dead_members_after:
+        return parts.auto_join()
+    return ConsensusEngine()
 
 
 @asynccontextmanager
@@ -456,31 +425,30 @@ async def open_node(
         import structlog  # imported here: embedders that pass a logger do not need it
 
         log = structlog.get_logger("trimaran", member=config.name)
-    for part in _REQUIRED:
-        part.load()
-    if missing := [each.name for each in (METRICS, RAFT_STATUS, SLOWNESS, MEMBERS_PAGE) if each.find() is None]:
-        log.warning("diagnostics_missing", parts=missing, next_step="reinstall trimaran")
+    parts: Parts[Node] = import_plugin("kernel", "parts")
     order = plugins.order(config.order)
     make_options(order, config.order_options)  # a mistake in them must not leave a data directory behind
-    engine = _engine(config, order)
+    engine = _engine(config, order, parts)
     config = engine.configure(config, log)
-    services = open_service_host(config, plugins, log)
-    make_tasks = TASKS.load()(config, plugins, log) if config.tasks else None
-    async with open_policies(config, plugins, log) as policies:
+    services = parts.services(config, plugins, log)
+    make_tasks = parts.tasks(config, plugins, log) if config.tasks else None
+    async with open_policies(config, plugins, log, parts.observers) as policies:
         warn_if_replaced(config.data_dir, log)
         stores = open_stores(config, plugins, log, to_serve=True)
         try:
             if config.auto_tls or config.peer_auto_tls:
-                config = SELF_SIGNED.load()(config)
+                config = parts.self_signed(config)
             serves_clients = config.listen_client_urls or len(config.frontends) > 1
-            frontends = FRONTENDS.load()(config, plugins) if serves_clients else None
+            frontends = parts.frontends(config, plugins) if serves_clients else None
             auth = open_plugins(config, plugins, log)
             initial = [KnownPeer(0, url) for urls in config.initial_peer_urls().values() for url in urls]
             peers = Peers(config, plugins, log, initial if config.clustered else ())
             try:
-                host = TrioHost(config, log)
-                resources = Resources(config, order, stores, peers, host, host.system.random, plugins)
-                async with _running(resources, engine, frontends, auth, services, policies, make_tasks) as node:
+                host = TrioHost(config, log, parts.slowness)
+                resources = Resources(
+                    config, order, stores, peers, host, host.system.random, plugins, parts.repairs, parts.send_state
+                )
+                async with _running(parts, resources, engine, frontends, auth, services, policies, make_tasks) as node:
                     yield node
             finally:
                 peers.close()
@@ -491,23 +459,23 @@ async def open_node(
 
 @asynccontextmanager
 async def _running(
+    parts: Parts[Node],
     resources: Resources,
     engine: Engine,
     frontends: Frontends | None,
     auth: OpenedPlugins | PluginError,
-    services: Services | None,
+    services: Services,
     policies: Policies,
-    make_tasks: MakeTasks | None,
+    make_tasks: _MakeTasks | None,
 ) -> AsyncIterator[Node]:
     config, peers, log = resources.config, resources.peers, resources.host.log
     try:
         async with trio.open_nursery() as nursery, engine.start(resources, nursery) as member:
             # Data that arrives in a snapshot has been verified already.
             has_old_data = engine.stores_data and member.machine.applied_index > 0
-            node = Node(resources, engine, member, services, policies, auth, make_tasks)
-            if services is not None:
-                services.attach(member, node.frontends, node.figures)
-            DUTIES.load()(member, node.corruption, node.versions)
+            node = Node(parts, resources, engine, member, services, policies, auth, make_tasks)
+            services.attach(member, node.frontends, node.figures)
+            parts.duties(member, node.corruption, node.versions)
             node.writes.start()
             node.reclaimer.start()
             node.disk.start()

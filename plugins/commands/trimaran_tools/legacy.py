@@ -36,6 +36,7 @@ from trimaran.runtime.storage.stores import Stores
 from trimaran.state.auth import MEMBER
 from trimaran.state.entry import Kind
 from trimaran.state.kv import range_body
+from trimaran_parts import PARTS
 from trimaran_service_host.calls import HandlerCall, _Wakeup, hosted
 from trimaran_service_host.opening import open_services
 from trimaran_shared_log.start import SharedLogEngine
@@ -132,7 +133,8 @@ async def shared_member(
     nursery: trio.Nursery,
     log: Logger,
 ) -> AsyncIterator[Member]:
-    resources = Resources(config, plugin, stores, Peers(config, Plugins(), log, ()), TrioHost(config, log), random)
+    peers, host = Peers(config, Plugins(), log, ()), TrioHost(config, log, PARTS.slowness)
+    resources = Resources(config, plugin, stores, peers, host, random, Plugins(), PARTS.repairs, PARTS.send_state)
     try:
         async with SharedLogEngine().start(resources, nursery) as member:
             yield member

@@ -20,13 +20,12 @@ from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.pipeline import Handler, Pipeline
 from trimaran.member.services import cluster, kv, lease, watch
 from trimaran.member.services.base import when_current
-from trimaran.runtime.base.optional import Part
-from trimaran.runtime.hosting.services import AUTH_SERVICE, MAINTENANCE_SERVICE
 from trimaran.state.auth import AuthState, Who
 from trimaran.state.auth_checks import check_needs
 from trimaran.state.entry import Kind
 from trimaran.state.leases import Lessor
 from trimaran.state.machine import ApplyResult
+from trimaran_parts import PARTS
 
 R = TypeVar("R")
 
@@ -56,16 +55,16 @@ def _service_methods(service: Any, member: Member) -> dict[str, Method]:
     return _methods(member, service.handlers(member))
 
 
-def _part_methods(part: Part[Any], member: Member, *arguments: Any) -> dict[str, Method]:
-    return _methods(member, part.load()(pipeline_of(member), *arguments))
+def _part_methods(part: Callable[..., Mapping[str, Handler]], member: Member, *arguments: Any) -> dict[str, Method]:
+    return _methods(member, part(pipeline_of(member), *arguments))
 
 
 cluster_methods, kv_methods, lease_methods, watch_methods = (
     partial(_service_methods, service) for service in (cluster, kv, lease, watch)
 )
 auth_methods, maintenance_methods = (
-    partial(_part_methods, AUTH_SERVICE),
-    partial(_part_methods, MAINTENANCE_SERVICE),
+    partial(_part_methods, PARTS.auth_service),
+    partial(_part_methods, PARTS.maintenance_service),
 )
 
 

@@ -1,1 +1,1 @@
-"""Runs a member's frontends (trimaran.hooks.frontend). An optional part of the kernel, loaded if it serves clients."""
+"""Runs a member's frontends (trimaran.hooks.frontend). A part of the node, loaded if it serves clients."""

@@ -1,1 +1,1 @@
-"""The host of services plugins (trimaran.hooks.services), an optional part of the node."""
+"""The host of services plugins (trimaran.hooks.services), a part of the node."""

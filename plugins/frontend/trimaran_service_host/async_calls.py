@@ -20,7 +20,7 @@ from trimaran.member.base.steps import Future
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.pipeline import Pipeline
 from trimaran.runtime.base.waiting import run_steps
-from trimaran.runtime.hosting.services import ServingNode
+from trimaran.runtime.parts import ServingNode
 from trimaran_callers.calls import Caller
 from trimaran_callers.clients import open_client
 from trimaran_client.client import Client

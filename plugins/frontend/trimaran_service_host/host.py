@@ -11,7 +11,7 @@ from trimaran.hooks.log import Logger
 from trimaran.hooks.services import ServiceMethod
 from trimaran.member.pipeline.pipeline import Pipeline
 from trimaran.runtime.base.config import NodeConfig
-from trimaran.runtime.hosting.services import ServingNode
+from trimaran.runtime.parts import ServingNode
 from trimaran_service_host.activity import NodeActivity
 from trimaran_service_host.calls import hosted
 from trimaran_service_host.opening import open_services

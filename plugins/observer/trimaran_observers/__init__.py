@@ -1,1 +1,1 @@
-"""The host of observer plugins, an optional part of the node."""
+"""The host of observer plugins, a part of the node."""

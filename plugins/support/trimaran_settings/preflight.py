@@ -16,13 +16,12 @@ from trimaran.runtime.base.config import AUTH_CALLERS, AUTH_PASSWORDS, AUTH_TOKE
 from trimaran.runtime.cluster.initial_cluster import checked_initial_cluster
 from trimaran.runtime.hosting.auth import open_plugins, token_setting
 from trimaran.runtime.hosting.policy import open_policies
-from trimaran.runtime.hosting.services import open_service_host
 from trimaran.runtime.links.peers import Peers
-from trimaran.runtime.node import SELF_SIGNED, TASKS
 from trimaran.runtime.storage.identity import read_identity
 from trimaran.runtime.storage.stores import storage_plugins
 from trimaran.runtime.storage.wrappers import open_wrappers
 from trimaran_frontend_host.selection import Selected, selected_frontends
+from trimaran_parts import PARTS
 
 _KINDS: Final = {kind.name: kind for kind in KINDS}
 #: A member may start without these defaults if they cannot be opened.
@@ -72,11 +71,11 @@ async def check_plugins(config: NodeConfig, plugins: Plugins, log: Logger) -> No
     for name in config.observers:
         make_options(plugins.load(_KINDS["observer"], str(name)), config.plugin_options.get(f"observer.{name}", {}))
     open_wrappers(config, plugins, log)
-    open_service_host(config, plugins, log)
+    PARTS.services(config, plugins, log)
     if config.tasks:
-        TASKS.load()(config, plugins, log)
+        PARTS.tasks(config, plugins, log)
     open_plugins(config, plugins, log)
-    async with open_policies(replace(config, observers=()), plugins, log):
+    async with open_policies(replace(config, observers=()), plugins, log, PARTS.observers):
         pass
     joins_unlisted = config.initial_cluster_state == AUTO and config.name not in config.initial_peer_urls()
     if order.open_consensus is not None and read_identity(config.data_dir) is None and not joins_unlisted:
@@ -86,7 +85,7 @@ async def check_plugins(config: NodeConfig, plugins: Plugins, log: Logger) -> No
         Peers(config, plugins, log, initial if config.clustered else (), listen=False).close()
     if selected_frontends(config) and config.auto_tls:
         with TemporaryDirectory() as folder:  # the TLS options can be checked only with a certificate
-            _check_frontends(SELF_SIGNED.load()(replace(config, data_dir=Path(folder))), plugins)
+            _check_frontends(PARTS.self_signed(replace(config, data_dir=Path(folder))), plugins)
     elif selected_frontends(config):
         _check_frontends(config, plugins)
 

@@ -8,7 +8,7 @@ from trimaran.hooks.log import Logger
 from trimaran.member.duties.version_keeper import VersionKeeper
 from trimaran.member.member import Member
 from trimaran.runtime.failure import SPLIT_ADVICE
-from trimaran.runtime.hosting.upkeep import Duty
+from trimaran.runtime.parts import Duty
 from trimaran_upkeep import auto_compaction, reach, space_alarm
 from trimaran_upkeep.corruption import CorruptionCheck
 from trimaran_upkeep.promotion import Promoter

@@ -59,7 +59,7 @@ def delay_s(recent_repairs: int) -> float:
 
 
 class Repairs:
-    """Implements trimaran.runtime.cluster.engine.Repairs. The kernel finds it by its entry point."""
+    """Implements trimaran.runtime.cluster.engine.Repairs."""
 
     def __init__(self, resources: Resources) -> None:
         self._resources = resources

@@ -1,4 +1,4 @@
-"""Runs a member's tasks (trimaran.hooks.tasks). An optional part of the kernel, loaded only if tasks are configured.
+"""Runs a member's tasks (trimaran.hooks.tasks). A part of the node, loaded only if tasks are configured.
 
 opening.py opens the plugins, host.py attaches them to a node, and runner.py starts, restarts and cancels one task.
 stalls.py finds tasks that block the loop.

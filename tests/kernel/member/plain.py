@@ -18,15 +18,16 @@ from trimaran.member.base.config import MemberConfig
 from trimaran.member.member import Member
 from trimaran.member.parts.log_write import LogWrite
 from trimaran.member.pipeline.pipeline import Pipeline
+from trimaran.member.services import cluster, kv, lease, watch
 from trimaran.mvcc.values import UNLIMITED
 from trimaran.raft import Config, ConfState, Entry, HardState, Raft
 from trimaran.runtime.base.config import NodeConfig
-from trimaran.runtime.hosting.services import serve_built_in
 from trimaran.runtime.storage.wrappers import NO_WRAPPERS
 from trimaran.state.machine import Machine
 from trimaran.state.membership import cluster_id, initial_members
 from trimaran_diagnostics.slow_log import SlowLogOptions
 from trimaran_memory.state import MemoryState
+from trimaran_parts import PARTS
 from trimaran_service_host.activity import NodeActivity
 from trimaran_service_host.host import serve_methods
 
@@ -113,7 +114,10 @@ def serve(plain, port=None, extra=(), *, auth=None, plugins=None):
     )
     plain.activity.attach(plain.member, (), tuple)
     methods = [*trimaran_concurrency.METHODS, *trimaran_health.METHODS, *diagnostics, *extra]
-    serve_built_in(plain.pipeline, port or NoPort())
+    for service in (cluster, kv, lease, watch):
+        plain.pipeline.serve(service.handlers(plain.member))
+    plain.pipeline.serve(PARTS.auth_service(plain.pipeline))
+    plain.pipeline.serve(PARTS.maintenance_service(plain.pipeline, port or NoPort()))
     serve_methods(plain.pipeline, methods)
     plain.methods = plain.pipeline.methods
 

@@ -18,7 +18,7 @@ from trimaran.runtime.hosting.auth import AuthProviders, OpenedPlugins, token_se
 from trimaran_client import open_node
 from trimaran_testing.recording import KeptLog
 from trimaran_users import SIGN_INS_MAX
-from trimaran_users.passwords import THREADS, WAITING_MAX
+from trimaran_users.passwords import THREADS, WAITING_MAX, PasswordChecks
 
 
 class SlowPasswords:
@@ -76,7 +76,7 @@ async def until(condition: Callable[[], bool]) -> None:
 
 
 def providers(passwords: Any) -> AuthProviders:
-    return AuthProviders(OpenedPlugins(passwords, NoTokens(), ()), Loop(), KeptLog())
+    return AuthProviders(OpenedPlugins(passwords, NoTokens(), ()), Loop(), KeptLog(), PasswordChecks)
 
 
 def test_passwords_are_checked_on_a_bounded_number_of_threads_and_a_bounded_number_waits() -> None:
@@ -157,7 +157,7 @@ def verified(directory: Directory, log: KeptLog, *asked: tuple[str, bytes | None
     answers: list[Any] = []
 
     async def main() -> None:
-        made = AuthProviders(OpenedPlugins(passwords, NoTokens(), (), directory), Loop(), log)
+        made = AuthProviders(OpenedPlugins(passwords, NoTokens(), (), directory), Loop(), log, PasswordChecks)
         for number, each in enumerate(asked, 1):
             made.verify(*each, answers.append)
             await until(lambda number=number: len(answers) == number)
@@ -273,7 +273,7 @@ def test_plugin_failure_is_not_a_wrong_password_and_its_text_is_not_leaked() -> 
     log = KeptLog()
 
     async def main() -> None:
-        made = AuthProviders(OpenedPlugins(Broken(), BrokenTokens(), ()), Loop(), log)
+        made = AuthProviders(OpenedPlugins(Broken(), BrokenTokens(), ()), Loop(), log, PasswordChecks)
         with pytest.raises(errors.ApiError, match="the auth plugin failed") as refused:
             made.issue("u", 1)
         assert "secret" not in refused.value.text

@@ -10,7 +10,6 @@ import trio
 from trimaran.hooks.log import Logger
 from trimaran.order import Role
 from trimaran.runtime.base.config import NodeConfig
-from trimaran.runtime.base.optional import Part
 from trimaran.runtime.base.signal import Signal
 from trimaran.runtime.base.system import SYSTEM
 
@@ -26,17 +25,17 @@ class Slowness(Protocol):
     def forget_all(self) -> None: ...
 
 
-SLOWNESS: Part[Callable[[Logger, float, float], Slowness]] = Part("slowness")
+#: Takes the heartbeat interval and the election timeout.
+MakeSlowness = Callable[[Logger, float, float], Slowness]
 
 
 class TrioHost:
     """Implements member.base.host.MemberHost. Create it on the node's trio thread."""
 
-    def __init__(self, config: NodeConfig, log: Logger) -> None:
+    def __init__(self, config: NodeConfig, log: Logger, make_slowness: MakeSlowness) -> None:
         self.log = log
         self.signal = Signal()
-        make = SLOWNESS.find()
-        self.slowness = None if make is None else make(log, config.heartbeat_interval_s, config.election_timeout_s)
+        self.slowness = make_slowness(log, config.heartbeat_interval_s, config.election_timeout_s)
         self._role_change = trio.Event()
         # Each is called several times per turn, so they are not wrapped in methods.
         self.wake = self.signal.set
@@ -54,7 +53,7 @@ class TrioHost:
         self._role_change.set()
         self._role_change = trio.Event()
         self.log.info("role", role=role.name.lower(), leader=f"{leader:x}", term=term)
-        if role is not Role.LEADER and self.slowness:
+        if role is not Role.LEADER:
             self.slowness.forget_all()
 
     async def wait_for_role_change(self) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import cached_property
 from typing import Protocol
 
@@ -23,8 +23,7 @@ from trimaran.member.member import Member
 from trimaran.order import SnapshotMeta
 from trimaran.runtime.base.config import NodeConfig
 from trimaran.runtime.base.host import TrioHost
-from trimaran.runtime.base.optional import Part
-from trimaran.runtime.cluster.exchange import ExchangeOwner
+from trimaran.runtime.cluster.exchange import ExchangeOwner, SendState
 from trimaran.runtime.links.peers import Peers
 from trimaran.runtime.storage.identity import Identity
 from trimaran.runtime.storage.persistence import SnapshotContent
@@ -42,9 +41,6 @@ class Repairs(Protocol):
         ...
 
 
-REPAIR: Part[Callable[[Resources], Repairs]] = Part("repair")
-
-
 @dataclass(frozen=True)
 class Resources:
     """The resources that are opened before a member starts."""
@@ -55,8 +51,9 @@ class Resources:
     peers: Peers
     host: TrioHost
     random: MemberRandomness
-    plugins: Plugins = field(default_factory=Plugins)
-    make_repairs: Callable[[Resources], Repairs] = field(default_factory=REPAIR.load)
+    plugins: Plugins
+    make_repairs: Callable[[Resources], Repairs]
+    send_state: SendState
 
     @cached_property
     def repairs(self) -> Repairs:

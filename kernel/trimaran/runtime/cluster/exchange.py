@@ -5,7 +5,7 @@ Sits between the links (peers.py) and the member. Knows no clients and no stores
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Protocol
 
@@ -18,7 +18,6 @@ from trimaran.member.parts.halted import HaltedOrder
 from trimaran.member.parts.peer_rpc_codec import PeerRpc, decode_peer_message
 from trimaran.order import Consensus, LeaderUnknown, Message, ProgressState, ProtocolError, SnapshotMeta
 from trimaran.runtime.base.host import TrioHost
-from trimaran.runtime.base.optional import Part
 from trimaran.runtime.base.worker import Worker
 from trimaran.runtime.cluster.join import encode_roster
 from trimaran.runtime.cluster.offers import Received
@@ -31,9 +30,7 @@ from trimaran.runtime.storage.stores import StoreWork
 from trimaran.state.membership import MemberInfo, Membership
 from trimaran.state.version import Version
 
-_SendState = Callable[[Link, Member, StoreWork, Worker, Callable[[], bool]], Awaitable[None]]
-REPAIR_SOURCE: Part[_SendState] = Part("repair_source")
-MEMBERS_PAGE: Part[Callable[[Membership], Sequence[Mapping[str, Any]]]] = Part("members_page")
+SendState = Callable[[Link, Member, StoreWork, Worker, Callable[[], bool]], Awaitable[None]]
 
 
 class ExchangeOwner(Protocol):
@@ -45,7 +42,7 @@ class ExchangeOwner(Protocol):
 
     @property
     def installing(self) -> bool: ...
-    def version(self) -> Any: ...
+    def page(self, path: str) -> Any: ...
     def with_turn(self, work: Callable[[], None]) -> None: ...
     def wake(self) -> None: ...
     def in_turn(self, job: Callable[[], None]) -> None: ...
@@ -65,6 +62,7 @@ class Exchange:
         peers: Peers,
         store_work: StoreWork,
         worker: Worker,
+        send_state: SendState,
     ) -> None:
         self._owner = owner
         self._member = owner.member
@@ -73,13 +71,13 @@ class Exchange:
         self._store_work = store_work
         self._worker = worker
         self._slowness = owner.host.slowness
-        self._members_page = MEMBERS_PAGE.find()
-        self._send_state = REPAIR_SOURCE.load()
+        self._send_state = send_state
         self._snapshots = Snapshots(owner, consensus, peers, store_work, worker)
         self._is_halted = False
         #: By receiver: the transfer of this member's state for a repair.
         self._repairs: dict[int, trio.CancelScope] = {}
         self._rosters = Rosters(owner.member, peers, owner.log, owner.start_soon)
+        self.page = owner.page
         self.with_turn = owner.with_turn
         self.removed = owner.removed
         self.not_understood = owner.not_understood
@@ -110,7 +108,7 @@ class Exchange:
             if message.snapshot is not None:
                 self._snapshots.send(message)
             else:
-                if message.heartbeat and message.to in member.linked_since and self._slowness:
+                if message.heartbeat and message.to in member.linked_since:
                     self._slowness.beat(message.to, trio.current_time())
                 peers.send(message.to, message, urgent=not message.can_wait)
         for rpc in member.take_rpcs():
@@ -179,11 +177,6 @@ class Exchange:
     def roster(self) -> bytes:
         return encode_roster(self.members, self.cluster_version)
 
-    def page(self, path: str) -> Any:
-        if path == "/version":
-            return self._owner.version()
-        return self._members_page(self.members) if path == "/members" and self._members_page else None
-
     def decode(self, data: bytes) -> Message | PeerRpc:
         return decode_peer_message(data, self._consensus.decode)
 
@@ -193,7 +186,7 @@ class Exchange:
             return
         if self._is_halted:
             return
-        if message.answers_heartbeat and self._slowness:
+        if message.answers_heartbeat:
             self._slowness.answered(message.sender, trio.current_time())
         if message.snapshot is not None:
             raise ProtocolError("a snapshot must be sent over its own link")
@@ -204,8 +197,7 @@ class Exchange:
             self._member.link_up(peer)
         else:
             self._member.link_down(peer)
-            if self._slowness:
-                self._slowness.forget(peer)
+            self._slowness.forget(peer)
 
     async def receive_snapshot(self, link: Link, sender: int) -> None:
         if self._owner.installing or self._member.failure is not None:

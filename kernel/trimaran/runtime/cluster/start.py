@@ -134,7 +134,8 @@ class ConsensusEngine:
         return None, contents
 
     def connect(self, node: EngineOwner, resources: Resources, store_work: StoreWork) -> Exchange:
-        self._exchange = Exchange(node, self._consensus, resources.peers, store_work, resources.stores.snapshot_worker)
+        worker = resources.stores.snapshot_worker
+        self._exchange = Exchange(node, self._consensus, resources.peers, store_work, worker, resources.send_state)
         return self._exchange
 
 

@@ -25,7 +25,6 @@ from trimaran.hooks.loader import PluginError, Plugins, make_options
 from trimaran.hooks.log import Logger
 from trimaran.member.access.auth_port import AuthPort, NoProviders
 from trimaran.runtime.base.config import AUTH_CALLERS, AUTH_PASSWORDS, AUTH_TOKENS, ConfigError, NodeConfig
-from trimaran.runtime.base.optional import Part
 from trimaran.runtime.base.system import SYSTEM
 
 T = TypeVar("T")
@@ -63,8 +62,7 @@ class PasswordThreads(Protocol):
     async def close(self) -> None: ...
 
 
-_OnFailure = Callable[[Exception], ApiError]
-PASSWORDS: Part[Callable[[OpenedPlugins, AuthOwner, Logger, _OnFailure], PasswordThreads]] = Part("passwords")
+MakePasswordThreads = Callable[[OpenedPlugins, AuthOwner, Logger, Callable[[Exception], ApiError]], PasswordThreads]
 
 
 class CombinedTokens:
@@ -103,14 +101,14 @@ class CombinedTokens:
 class AuthProviders:
     """Implements the member's AuthPort with open plugins. Create it on the trio thread."""
 
-    def __init__(self, opened: OpenedPlugins, turns: AuthOwner, log: Logger) -> None:
+    def __init__(self, opened: OpenedPlugins, turns: AuthOwner, log: Logger, make_threads: MakePasswordThreads) -> None:
         self.tokens_survive = opened.tokens.survives_revisions
         self.tokens_local = isinstance(opened.tokens, LocalTokens)
         self.passwords_elsewhere = opened.elsewhere is not None
         self._tokens, self._callers = opened.tokens, opened.callers
         self._token_groups = getattr(opened.tokens, "groups_of_token", None)
         self._log = log
-        threads = self._passwords = PASSWORDS.load()(opened, turns, log, self._failed)
+        threads = self._passwords = make_threads(opened, turns, log, self._failed)
         self.hash, self.verify, self.close = threads.hash, threads.verify, threads.close
 
     def _failed(self, error: Exception) -> StatusError:
@@ -201,11 +199,16 @@ def open_plugins(config: NodeConfig, plugins: Plugins, log: Logger) -> OpenedPlu
 
 
 def make_providers(
-    opened: OpenedPlugins | PluginError, turns: AuthOwner, log: Logger, *, needed: bool
+    opened: OpenedPlugins | PluginError,
+    turns: AuthOwner,
+    log: Logger,
+    make_threads: MakePasswordThreads,
+    *,
+    needed: bool,
 ) -> AuthProviders | ClosedProviders:
     """Without plugins, signing in fails. If `needed` (auth is on), raises PluginError for missing ones."""
     if isinstance(opened, OpenedPlugins):
-        return AuthProviders(opened, turns, log)
+        return AuthProviders(opened, turns, log, make_threads)
     if needed:
         raise opened
     log.debug("auth_plugins_missing", reason=str(opened))
@@ -213,7 +216,6 @@ def make_providers(
 
 
 def _open_all(config: NodeConfig, plugins: Plugins, log: Logger) -> OpenedPlugins:
-    PASSWORDS.load()  # if it is missing, that counts as a missing plugin
     opening = _Opening(config, plugins, log)
     tokens = opening.give_tokens(*token_setting(config.auth_token))
     passwords, elsewhere = opening.give_passwords(config.auth_passwords or AUTH_PASSWORDS)

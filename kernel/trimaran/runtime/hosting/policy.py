@@ -26,7 +26,6 @@ from trimaran.member.pipeline.admission import Check
 from trimaran.member.pipeline.pipeline import Pipeline, PolicyPlugins
 from trimaran.metrics.family import Family, FamilyKind, Sample, checked_family, labelled
 from trimaran.runtime.base.config import RBAC, NodeConfig
-from trimaran.runtime.base.optional import Part
 from trimaran.runtime.base.system import SYSTEM
 from trimaran.runtime.hosting.store_view import MemberStoreView
 
@@ -59,15 +58,14 @@ class ObserverHost(Observers, Protocol):
     def open(self, name: str, settings: Observer, log: Logger, arrive: Arrive) -> ObserverQueue: ...
 
 
-OBSERVERS: Part[Callable[[], ObserverHost]] = Part("observers")
-
-
 @asynccontextmanager
-async def open_policies(config: NodeConfig, plugins: Plugins, log: Logger) -> AsyncIterator[Policies]:
+async def open_policies(
+    config: NodeConfig, plugins: Plugins, log: Logger, make_observers: Callable[[], ObserverHost]
+) -> AsyncIterator[Policies]:
     """Raises PluginError. At the end, observers get the last events."""
     policies = Policies(log)
     try:
-        policies.open(config, plugins)
+        policies.open(config, plugins, make_observers)
         yield policies
     finally:
         await policies.close()
@@ -101,7 +99,7 @@ class Policies:
         self._failures: Counter[str] = Counter()
         self._logged_at: dict[str, float] = {}
 
-    def open(self, config: NodeConfig, plugins: Plugins) -> None:
+    def open(self, config: NodeConfig, plugins: Plugins, make_observers: Callable[[], ObserverHost]) -> None:
         """Raises PluginError."""
         self.enforces = list(config.authorization) != [RBAC]
         opened = partial(self._opened, config, plugins)
@@ -119,7 +117,7 @@ class Policies:
                 )
         self._checks = [Check(*each) for each in opened(ADMISSION, config.admission, AdmissionCheck)]
         if config.observers:
-            self._observers = OBSERVERS.load()()
+            self._observers = make_observers()
             for name, observer in opened(OBSERVER, config.observers, Observer):
                 self._queues.append(self._observers.open(name, observer, self.log, self._arrive))
         chain = ",".join(link.name for link in self._links) if self.enforces else RBAC
