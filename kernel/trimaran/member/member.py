@@ -23,6 +23,7 @@ from trimaran.api import errors
 from trimaran.api.errors import ApiError
 from trimaran.api.learner_policy import LearnerMode
 from trimaran.api.wire import varint
+from trimaran.member.base.condition import Condition, Event, Use
 from trimaran.member.base.config import MemberConfig
 from trimaran.member.base.core import MemberCore, MemberRandomness
 from trimaran.member.base.host import MemberHost
@@ -207,29 +208,21 @@ class Member(MemberCore):
     @property
     def is_reloading(self) -> bool:
         """Over a shared log, a repaired member resumes before it has reloaded its state."""
-        return self.out_of_service is not None and self.store.retired
+        return self.condition is Condition.CATCHING_UP and self.store.retired
 
     @property
     def is_current(self) -> bool:
         """Whether a read may run immediately, without asking others."""
-        return self.machine.applied_index >= self.order.index_at_once() and self.stopped is None
+        return self.machine.applied_index >= self.order.index_at_once() and self.allows(Use.READ)
 
     def read(self, done: Callable[[ApiError | None], None]) -> None:
         """Call `done` when the state reflects every write that any member acknowledged before now.
 
         Calls it immediately if this member is the only voter and has applied all it committed.
         """
-        if self.stopped is not None:
-            done(self.stopped)
-            return
-        if self.failure is not None:
-            done(self.out_of_service)
-            return
-        if self.is_current:
-            done(None)
-            return
-        if self.is_stalled:
-            done(errors.NoLeader())
+        error = self.refusal(Use.READ)
+        if error is not None or self.is_current:
+            done(error)
             return
         self.reads.add(done if self.traces is None else self.traces.reading(done))
         self.host.wake()
@@ -426,13 +419,13 @@ class Member(MemberCore):
         `stalled_s`: for how much of the time since the last call the process was paused, or its loop blocked.
         """
         self.machine.lessor.tick(now, stalled_s)
-        if self.is_leader and self.failure is None:
+        if self.is_leader and self.allows(Use.STATE):
             self._expiry.tick()
         self.host.wake()
 
     def stall(self) -> None:
         """Its disk hangs: send the clients that need current data to other members. Call it at every tick meanwhile."""
-        self.is_stalled = True
+        self.handle(Event.DISK_HUNG)
         self.reads.stop(errors.NoLeader())
         for call in [call for call, needs_leader in self._open_calls.items() if needs_leader and call.needs_state]:
             call.fail(errors.NoLeader())
@@ -483,7 +476,7 @@ class Member(MemberCore):
         batch = self.store.batch
         if not batch and self.machine.applied_index == self._saved_index:
             return 0
-        if self.failure is not None or self.store.retired:
+        if not self.allows(Use.STATE) or self.store.retired:
             return 0
         return 1 + len(batch.revisions) + len(batch.dropped) + batch.record_bytes // CHANGE_BYTES
 
@@ -544,15 +537,16 @@ class Member(MemberCore):
         self.reads.restored(machine.applied_index)
 
     def suspend(self) -> None:
-        """After a failure: end all requests, and read nothing more from the store. The order continues, to hand over."""
-        assert self.out_of_service is not None, "a member is suspended after a failure"
+        """A repair begins: end all requests, and read nothing more from the store. The order continues, to hand over."""
+        self.failure = None
+        self.handle(Event.REPAIR)
         self.store.retire()
         self.applier.abandon()
         self.machine.lessor.demote()
-        self._end_leadership(self.out_of_service)
+        self._end_leadership(errors.NoLeader())
         self.proposals.stop(errors.TimeoutDueToLeaderFail())  # they may still be applied by the others
-        self.reads.stop(self.out_of_service)
-        self.end_streams(self.out_of_service)
+        self.reads.stop(errors.NoLeader())
+        self.end_streams(errors.NoLeader())
 
     def replace_order(self, order: Order) -> None:
         """Forget the previous order, and what it has not written or sent, as a restart would."""
@@ -569,8 +563,8 @@ class Member(MemberCore):
             call.fail(error)
 
     def stop(self, error: ApiError) -> None:
-        """End all waiting requests with `error`, and all later ones too."""
-        self.stopped = error
+        """End all waiting requests with `error`. Later ones get Stopped."""
+        self.handle(Event.STOP)
         self.applier.respond()
         self.proposals.stop(error)
         self.reads.stop(error)

@@ -30,11 +30,12 @@ from trimaran.hooks.loader import PluginError, Plugins, make_options
 from trimaran.hooks.log import Logger
 from trimaran.hooks.order import OrderPlugin
 from trimaran.hooks.transport import KnownPeer
+from trimaran.member.base.condition import Use
 from trimaran.member.base.request_trace import RequestTraces
 from trimaran.member.duties.incarnation import record_incarnation
+from trimaran.member.duties.progress import ProgressMonitor
 from trimaran.member.duties.publication import Publication
 from trimaran.member.duties.version_keeper import VersionKeeper
-from trimaran.member.duties.write_monitor import WriteMonitor
 from trimaran.member.member import Member
 from trimaran.member.parts.lease_expiry import LEASE_TICK_S, checkpoint_leases
 from trimaran.member.services import cluster, kv, lease, watch
@@ -56,7 +57,6 @@ from trimaran.runtime.storage.disk_monitor import DiskMonitor
 from trimaran.runtime.storage.identity import warn_if_replaced
 from trimaran.runtime.storage.persistence import Persistence, SnapshotContent
 from trimaran.runtime.storage.spool import Spool
-from trimaran.runtime.storage.stalls import StallMonitor
 from trimaran.runtime.storage.stores import StoreWork, open_stores
 from trimaran.runtime.turn import Turn
 from trimaran.state.membership import MemberInfo, Membership
@@ -128,9 +128,9 @@ class Node(Failures):
         self.corruption = parts.corruption_check(member, log, self.recovery.is_enabled)
         self.versions = VersionKeeper(member)
         self.versions.on_change = lambda version: log.info("cluster_version", version=str(version))
-        self.writes = WriteMonitor(member, self._writes_changed)
         hand_over = partial(self.start_soon, self._exchange.hand_over, config.election_timeout_s)
-        self.stalls = StallMonitor(member, self._persistence, hand_over)
+        disk = self._persistence if engine.stores_data else None
+        self.progress = ProgressMonitor(member, disk, hand_over, self._writes_changed)
         self.tasks = None if make_tasks is None else make_tasks(self, store_work)
 
     @property
@@ -188,7 +188,7 @@ class Node(Failures):
         member = self.member
         if member.stopped is not None:
             return False, member.stopped.text
-        if member.out_of_service is not None:
+        if not member.allows(Use.CALL):
             return False, _REPAIRING
         if not member.has_leader:
             return False, "RAFT NO LEADER"
@@ -198,14 +198,14 @@ class Node(Failures):
         return not problem, problem
 
     def _write_problem(self) -> str:
-        return self.stalls.problem or self.writes.problem or self._policies.problem
+        return self.progress.problem or self._policies.problem
 
     def condition(self) -> Condition:
         member = self.member
         active = sorted({alarm for alarm, _ in member.machine.alarms.active()})
         stopped = "" if member.stopped is None else member.stopped.text
         alarms = [AlarmType.Name(alarm) for alarm in active]
-        is_repairing = member.out_of_service is not None
+        is_repairing = not member.allows(Use.CALL)
         return Condition(alarms, member.has_leader, member.is_learner, stopped, self._write_problem(), is_repairing)
 
     def figures(self) -> Sequence[Family]:
@@ -261,9 +261,7 @@ class Node(Failures):
                 self.member.tick_leases(now, stalled_s)
                 continue
             self.member.tick(now, stalled_s)
-            if self.engine.stores_data and self.member.failure is None:
-                self.stalls.tick()
-            if (damage := self._stores.damage) is not None and self.member.failure is None:
+            if (damage := self._stores.damage) is not None:
                 self.member.fail(damage)
 
     def _note_lateness(self, late_s: float, now: float) -> None:
@@ -284,7 +282,7 @@ class Node(Failures):
         self._exchange.follow(members)
 
     def state_failed(self, error: BaseException) -> None:
-        if not self.recovery.is_repairing and not self.failed:
+        if not self.failed:
             self.store_failed("state", error if isinstance(error, Exception) else RuntimeError(repr(error)))
 
     # Used by the persistence (persistence.PersistenceOwner).
@@ -303,7 +301,7 @@ class Node(Failures):
 
     def log_written(self, took_s: float, entries: int, at: float) -> None:
         self.host.slowness.written(took_s, entries, at)
-        self.stalls.written(took_s)
+        self.progress.written(took_s)
 
     def log_truncated(self, index: int) -> None:
         self.log.debug("log_cut", index=index)
@@ -476,7 +474,7 @@ async def _running(
             node = Node(parts, resources, engine, member, services, policies, auth, make_tasks)
             services.attach(member, node.frontends, node.figures)
             parts.duties(member, node.corruption, node.versions)
-            node.writes.start()
+            node.progress.start()
             node.reclaimer.start()
             node.disk.start()
             if peers.incarnation:
@@ -493,7 +491,8 @@ async def _running(
                         nursery.start_soon(node.check_own_hash)
                     else:
                         await node.check_own_hash()
-                await node.recovery.until_in_service()
+                while not member.allows(Use.CALL):
+                    await wait_for(member.next_condition)
                 for frontend in node.frontends:
                     nursery.start_soon(frontend.serve)
                 if node.tasks is not None:

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from trimaran.api import errors
+from trimaran.member.base.condition import Use
 from trimaran.member.member import Member
 from trimaran.runtime.base.signal import Signal
 from trimaran.runtime.storage.persistence import Persistence
@@ -34,7 +35,7 @@ class TurnOwner(Protocol):
         ...
 
     def state_failed(self, error: BaseException) -> None:
-        """The member's state must not be used any more. Called at each turn."""
+        """The member's state must not be used any more. Called at each turn, until a repair has begun."""
         ...
 
     def not_understood(self, reason: str) -> None:
@@ -95,7 +96,7 @@ class Turn:
             except EntryError as error:
                 owner.not_understood(str(error))
             except errors.ApiError:  # from a failed read of the store
-                if member.failure is None:
+                if member.allows(Use.STATE):
                     raise
             if member.failure is not None:
                 owner.state_failed(member.failure)

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Protocol, runtime_checkable
 from trimaran import __version__
 from trimaran.api.messages import AlarmType
 from trimaran.build import running_build
+from trimaran.member.base.condition import Condition, Use
 from trimaran.metrics.family import Family, FamilyKind, Sample, counter, gauge, histogram, labelled, named
 from trimaran.metrics.peer import PeerMetrics
 from trimaran.mvcc.values import UNLIMITED
@@ -87,7 +88,7 @@ def _server(node: Node) -> Iterator[Family]:
     yield counter(
         "trimaran_repairs_total", "Number of times this member has replaced its damaged state.", member.metrics.repairs
     )
-    yield gauge("trimaran_repairing", "1 while this member repairs its state.", member.out_of_service is not None)
+    yield gauge("trimaran_repairing", "1 while this member repairs its state.", not member.allows(Use.CALL))
     since = node.corruption.incomplete_since
     yield gauge(
         "trimaran_comparison_incomplete_seconds",
@@ -171,7 +172,7 @@ def _replication(node: Node) -> Iterator[Family]:
     order = node.config.order
     name = order if isinstance(order, str) else order.name
     yield named("trimaran_order_info", "1, with the name of the replication backend.", "order", name)
-    is_stalled = bool(node.writes.problem or node.stalls.problem)
+    is_stalled = node.member.condition in (Condition.BLOCKED, Condition.LAGGING, Condition.STALLED)
     yield gauge("trimaran_writes_stalled", "1 while this member's writes do not commit.", is_stalled)
     if isinstance(node.engine, _MeasuredEngine):
         yield from node.engine.metrics()

@@ -16,7 +16,7 @@ from trimaran.api.messages import MemberRemoveRequest
 from trimaran.hooks.log import Logger
 from trimaran.hooks.order import AwayError, Position, SharedLogError
 from trimaran.hooks.storage import StateSnapshot
-from trimaran.member.duties.write_monitor import propose_nothing
+from trimaran.member.duties.progress import propose_nothing
 from trimaran.member.member import Member
 from trimaran.member.parts.peer_rpc_codec import PeerRpc, decode_peer_message
 from trimaran.order import Message, SnapshotMeta

@@ -11,6 +11,7 @@ from typing import Final
 from trimaran.hooks.log import Logger
 from trimaran.hooks.order import SharedLogError, View
 from trimaran.hooks.storage import StorageError
+from trimaran.member.base.condition import Use
 from trimaran.runtime.cluster.engine import EngineOwner
 from trimaran.runtime.cluster.start import load_machine
 from trimaran.runtime.storage.stores import Stores
@@ -83,7 +84,7 @@ def monitor(cache: StateCache, node: EngineOwner) -> None:
         if node.member.stopped is not None:
             return
         node.member.timers.call_after(_CHECK_S, check)
-        if node.member.failure is not None:  # a repair replaces the cache
+        if not node.member.allows(Use.STATE):  # a repair replaces the cache
             return
         try:
             cache.check()

@@ -19,6 +19,7 @@ from weakref import WeakKeyDictionary
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
 from trimaran.api.messages import AlarmRequest, AlarmType, HashKVResponse
+from trimaran.member.base.condition import Use
 from trimaran.member.base.steps import Future, Resume, Steps, Wait, run
 from trimaran.member.base.timers import Timer
 from trimaran.member.parts.peer_rpc_codec import PeerMethod
@@ -73,7 +74,7 @@ def hash_kv(member: Member, revision: int, *, fresh: bool = False) -> Generator[
     except FutureRevision as error:
         raise errors.FutureRev from error
     except StoreReplaced:
-        if member.failure is not None:
+        if not member.allows(Use.STATE):
             raise errors.NoLeader from None
         yield from installed(member)
         return (yield from hash_kv(member, revision, fresh=fresh))
@@ -146,7 +147,7 @@ class CorruptionCheck:
             yield later(self._member, 0.0)
         self._is_unconfirmed = True
         yield from self._check()
-        if self._is_suspect and self._member.failure is None:
+        if self._is_suspect and self._member.allows(Use.STATE):
             self._member.host.warn("waiting_for_majority", reason="a CORRUPT alarm names it", next_step=_BLAMED_ADVICE)
         while self._is_suspect and self._member.stopped is None:
             yield later(self._member, 0.0)
@@ -211,7 +212,7 @@ class CorruptionCheck:
         """
         member = self._member
         silent = [each for each in last.silent if each in member.machine.members] if last and not last.corrupt else []
-        if member.out_of_service or (silent and not {member.id, *member.linked_since}.intersection(silent)):
+        if not member.allows(Use.CALL) or (silent and not {member.id, *member.linked_since}.intersection(silent)):
             self._retry = member.timers.call_after(member.config.election_s, partial(self._repeat, last))
         else:
             run(self._check())

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final
 
 from trimaran.hooks.storage import StoreSize, reclaim
-from trimaran.member.duties.write_monitor import propose_nothing
+from trimaran.member.duties.progress import propose_nothing
 from trimaran.member.member import Member
 from trimaran.runtime.base.jobs import StoreJobs
 from trimaran.runtime.storage.stores import StoreWork

@@ -8,8 +8,9 @@ import trio
 
 from trimaran.failures import StartupError
 from trimaran.hooks.storage import StorageCorruptError, StorageError
+from trimaran.member.base.condition import Condition, Event, Use
 from trimaran.member.base.steps import Wait
-from trimaran.member.duties.write_monitor import NOTHING
+from trimaran.member.duties.progress import NOTHING
 from trimaran.mvcc.errors import MissingRecord
 from trimaran.runtime.base.waiting import wait_for
 from trimaran.runtime.cluster.engine import Resources
@@ -33,13 +34,12 @@ _RESTART_ADVICE: Final = "start the member again; if its log is in memory, repla
 
 
 class Recovery:
-    """`is_enabled`: the settings and the stores allow repairs. `is_repairing`: the engine is replacing the state."""
+    """`is_enabled`: the settings and the stores allow repairs."""
 
     def __init__(self, node: Node, resources: Resources, persistence: Persistence, spool: Spool) -> None:
         openers = resources.stores.openers
         has_log = not node.engine.stores_data or (openers is not None and openers.is_log_durable)
         self.is_enabled = resources.config.auto_repair and has_log
-        self.is_repairing = False
         self._node = node
         self._member = node.member
         self._resources = resources
@@ -54,8 +54,7 @@ class Recovery:
         node = self._node
         if advice := self._refusal(damage):
             node.damaged(damage, advice)
-        elif not node.failed and not self.is_repairing:
-            self.is_repairing = True
+        elif not node.failed and self._member.condition is not Condition.REPAIRING:
             node.log.error("state_damaged", reason=str(damage), next_step=REPAIR_ADVICE)
             self._member.fail(damage)
             self._member.suspend()
@@ -87,7 +86,7 @@ class Recovery:
         # Its state may be older than before, and clients must not see it go back.
         if not await self._succeeds(member.read):
             return
-        member.out_of_service = None
+        member.handle(Event.CAUGHT_UP)
         node.log.info(
             "repair_finished", index=member.machine.applied_index, seconds=round(member.host.now() - began, 3)
         )
@@ -99,8 +98,8 @@ class Recovery:
     async def _succeeds(self, attempt: Wait) -> bool:
         """Repeat it until its result is None. Returns False if the member stops, or fails again."""
         member = self._member
-        while member.failure is None and member.stopped is None:
-            if await wait_for(attempt) is None and member.failure is None:
+        while member.allows(Use.STATE) and member.stopped is None:
+            if await wait_for(attempt) is None and member.allows(Use.STATE):
                 return True
             await trio.sleep(member.config.heartbeat_s)
         return False
@@ -109,18 +108,10 @@ class Recovery:
 
     def resume(self) -> None:
         """The stores can be used again."""
-        self.is_repairing = False
         self._persistence.start_over()
-        self._member.failure = None
-        self._node.wake()
+        self._member.handle(Event.NEW_STATE)
 
     async def drain(self) -> None:
         """Wait until the member's own writes of the stores have ended."""
         while not self._persistence.is_idle:  # noqa: ASYNC110 - once per repair
             await trio.sleep(self._member.config.heartbeat_s / 10)
-
-    # For the node.
-
-    async def until_in_service(self) -> None:
-        while self._member.out_of_service is not None:  # noqa: ASYNC110 - once per start
-            await trio.sleep(self._member.config.heartbeat_s)

@@ -16,6 +16,7 @@ import trio
 
 from trimaran.hooks.storage import StateSnapshot, StorageError
 from trimaran.hooks.transport import Link, LinkError
+from trimaran.member.base.condition import Use
 from trimaran.member.base.steps import Future
 from trimaran.member.member import Member
 from trimaran.order import ConfState, SnapshotMeta
@@ -72,7 +73,7 @@ async def send_state(
     if len(request) != _REQUEST.size:
         raise LinkError(f"{link.remote} sent a malformed request for the state")
     index, term = member.machine.applied_index, member.machine.applied_term
-    if member.failure is not None or is_installing() or not member.machine.members:
+    if not member.allows(Use.STATE) or is_installing() or not member.machine.members:
         result: SpooledSnapshot | Exception = LinkError("it has no usable state itself")
     elif is_blamed(member):  # its copy would make a majority for a state that may be wrong
         result = LinkError("a CORRUPT alarm names it")

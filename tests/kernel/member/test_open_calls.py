@@ -25,6 +25,7 @@ from trimaran.api.messages import (
     WatchProgressRequest,
     WatchRequest,
 )
+from trimaran.member.base.condition import Event
 from trimaran.member.base.timers import Timers
 from trimaran.member.member import NO_LEADER_ELECTIONS, PIECES_PER_TURN
 from trimaran.member.services import watch as watch_module
@@ -219,7 +220,7 @@ def test_health_watch_reports_changes_until_cancelled() -> None:
     call = plain.start(HEALTH_WATCH, HealthCheckRequest(service="etcdserverpb.KV"))
     unknown = plain.start(HEALTH_WATCH, HealthCheckRequest(service="nobody"))
     plain.run(2.0)
-    plain.member.stopped = errors.Stopped()
+    plain.member.handle(Event.STOP)
     plain.run(2.0)
     assert [each.status for each in call.messages] == [1, 2]
     assert [each.status for each in unknown.messages] == [3]

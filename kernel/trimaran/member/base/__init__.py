@@ -8,5 +8,6 @@ quota.py          limits that clients share
 fair_queue.py     a queue that is fair between clients
 activity.py       where the member's time goes
 request_trace.py  the stages of single requests, for tracing
+condition.py      whether the member serves: its states and transitions
 core.py           the state that the parts share
 """

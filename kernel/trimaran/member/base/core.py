@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
-from trimaran.api.errors import ApiError, NoLeader
+from trimaran.api.errors import ApiError, NoLeader, Stopped
 from trimaran.member.base.activity import MemberActivity
+from trimaran.member.base.condition import ALLOWED, TRANSITIONS, Condition, Event, Use
 from trimaran.member.base.config import MemberConfig
 from trimaran.member.base.host import ManualHost, MemberHost
 from trimaran.member.base.request_trace import RequestTraces
+from trimaran.member.base.steps import Resume
 from trimaran.member.base.timers import Timers
 from trimaran.metrics.member import MemberMetrics
 from trimaran.order import Entry, Order, Role
@@ -51,13 +53,10 @@ class MemberCore:
         self.traces: RequestTraces | None = None
         #: Bytes in use at the last measurement of the state store, plus the cost of all proposals since then.
         self.used_bytes = 0
-        self.stopped: ApiError | None = None
-        #: Why the state must not be used. While it is set, nothing is applied or saved.
+        self.condition = Condition.SERVING
+        #: Why the state must not be used, until a repair has taken over.
         self.failure: BaseException | None = None
-        #: The response to every request, from a failure until the member has caught up again.
-        self.out_of_service: ApiError | None = None
-        #: Whether its disk hangs. It refuses what would need new entries, but still passes renewals on.
-        self.is_stalled = False
+        self._condition_waits: list[Resume] = []
         #: When each reachable peer became reachable, as reported by the runtime (`link_up`, `link_down`).
         self.linked_since: dict[int, float] = {}
         #: When the link to each member last broke.
@@ -80,11 +79,36 @@ class MemberCore:
     def is_leader(self) -> bool:
         return self.order.role is Role.LEADER
 
+    def handle(self, event: Event) -> None:
+        """Change the condition as condition.py says."""
+        after = TRANSITIONS[self.condition].get(event, self.condition)
+        if after is not self.condition:
+            self.condition = after
+            waits, self._condition_waits = self._condition_waits, []
+            for resume in waits:
+                resume(after)
+            self.host.wake()
+
+    def next_condition(self, resume: Resume) -> None:
+        """Wait for the next change of the condition. A wait for `steps`."""
+        self._condition_waits.append(resume)
+
+    def allows(self, use: Use) -> bool:
+        return self.condition is Condition.SERVING or use in ALLOWED[self.condition]
+
+    def refusal(self, use: Use) -> ApiError | None:
+        return None if self.allows(use) else self.stopped or NoLeader()
+
+    @property
+    def stopped(self) -> ApiError | None:
+        """The error for requests once the member has stopped."""
+        return Stopped() if self.condition is Condition.STOPPED or self.condition is Condition.ABORTED else None
+
     def fail(self, error: BaseException) -> ApiError:
         """Stop using the state; the runtime acts on it in the next turn. Returns the error for a request that needed it."""
-        if self.failure is None:
-            self.failure, self.out_of_service = error, NoLeader()  # clients try another member
-            self.host.wake()
+        if self.allows(Use.STATE):
+            self.failure = error
+            self.handle(Event.FAILURE)
         return NoLeader()
 
     def reserve(self, added_bytes: int) -> bool:

@@ -3,5 +3,5 @@
 publication.py     publishes the member's name and client URLs
 incarnation.py     records its data directory in the membership
 version_keeper.py  raises and lowers the cluster version
-write_monitor.py   notices writes that do not commit
+progress.py        notices a disk that hangs, and writes that do not commit
 """

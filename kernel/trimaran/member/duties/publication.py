@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from trimaran.api.errors import ApiError
+from trimaran.member.base.condition import Use
 from trimaran.member.member import Member
 from trimaran.state.machine import ApplyResult
 from trimaran.state.membership import MemberInfo
@@ -45,6 +46,6 @@ class Publication:
             self._is_done = True
             self._done()
         elif member.stopped is None:
-            if member.out_of_service is None:
+            if member.allows(Use.OWN_WRITE):
                 self._failed(outcome.error)
             member.timers.call_after(member.config.heartbeat_s, self.propose)

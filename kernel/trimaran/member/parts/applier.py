@@ -12,6 +12,7 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from typing import Final
 
 from trimaran.api import errors
+from trimaran.member.base.condition import Use
 from trimaran.member.base.core import MemberCore
 from trimaran.member.base.request_trace import APPLY
 from trimaran.member.parts.leader_requests import LeaderRequests
@@ -93,7 +94,7 @@ class Applier:
     def run(self) -> None:
         """Apply one slice. Raises EntryError, or the error of a failed read."""
         member = self._member
-        if member.failure is not None:
+        if not member.allows(Use.STATE):
             self.abandon()
             return
         slices = self._apply_backlog() if self._paused is None else self._paused

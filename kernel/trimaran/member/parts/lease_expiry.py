@@ -16,6 +16,7 @@ from math import inf
 from typing import Final
 
 from trimaran.api.errors import ApiError
+from trimaran.member.base.condition import Use
 from trimaran.member.base.steps import Wait
 from trimaran.member.parts.leader_requests import LeaderRequests
 from trimaran.member.parts.peer_rpc_codec import PeerMethod, decode_numbers
@@ -118,7 +119,7 @@ class LeaseExpiry:
             self._expire()
 
     def _expire(self) -> None:
-        if self._member.is_leader and self._member.failure is None:
+        if self._member.is_leader and self._member.allows(Use.STATE):
             proposed = expire_leases(self._requests, self._applied, self._cleared_until)
             self._in_flight += proposed
 

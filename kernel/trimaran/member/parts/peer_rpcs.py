@@ -16,6 +16,7 @@ from typing import Final
 
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
+from trimaran.member.base.condition import Use
 from trimaran.member.base.core import MemberCore
 from trimaran.member.parts.peer_rpc_codec import PeerMethod, PeerRpc
 
@@ -111,8 +112,8 @@ class PeerRpcs:
                 call.done(_error(rpc.body) if rpc.refused else rpc.body)
             return
         handler = self._handlers.get(rpc.method)
-        if self._member.out_of_service is not None:
-            self._answer(rpc, self._member.out_of_service)
+        if (error := self._member.refusal(Use.CALL)) is not None:
+            self._answer(rpc, error)
         elif handler is None:
             text = f"member {self._member.id:x} {_UNSUPPORTED} {rpc.method}: upgrade it"
             self._answer(rpc, ApiError(text))

@@ -17,6 +17,7 @@ from typing import Final, Protocol
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
 from trimaran.api.messages import AlarmRequest, AlarmType
+from trimaran.member.base.condition import Use
 from trimaran.member.base.core import MemberCore
 from trimaran.member.base.fair_queue import FairQueue
 from trimaran.order import ProposalDropped
@@ -203,12 +204,9 @@ class Proposals:
 
     def _refusal(self, kind: Kind, body: bytes, added_bytes: int, source: Source | None, cost: int) -> ApiError | None:
         member = self._member
-        if member.stopped is not None:
-            return member.stopped
-        if member.out_of_service is not None:
-            return member.out_of_service
-        if member.is_stalled and source is not None:
-            return errors.NoLeader()  # clients try another member
+        error = member.refusal(Use.OWN_WRITE if source is None else Use.WRITE)
+        if error is not None:
+            return error
         if kind in SINCE and not member.machine.version.allows(kind):
             return errors.not_before(kind.name, str(SINCE[kind]), str(member.machine.version.current))
         is_full = len(self.pending) + self.queued >= PROPOSALS_MAX or self.pending_bytes >= PROPOSAL_BYTES_MAX

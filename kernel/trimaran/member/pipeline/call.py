@@ -23,6 +23,7 @@ from trimaran.api.wire import NUMBER_OCTETS, read_length
 from trimaran.member.access.authorization import AccessControl, Query, authorize
 from trimaran.member.access.port import Observers
 from trimaran.member.base.activity import CallTimer
+from trimaran.member.base.condition import Use
 from trimaran.member.base.steps import Wait
 from trimaran.member.member import Member
 from trimaran.member.pipeline.report import CallReport
@@ -167,7 +168,7 @@ class ServedCall:
 
     def confirm(self) -> None:
         """After a wait: check the stored roles again if they allowed the request, and have changed. Raises ApiError."""
-        if self.member.out_of_service is not None:
+        if not self.member.allows(Use.CALL):
             raise self.out_of_service()
         if self._generation != self.access.callers.generation and self.who is not MEMBER:
             self.authorized(self.access.check_roles(self.outer, self.needs, self.spec.checks_token))

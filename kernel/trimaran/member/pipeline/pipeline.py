@@ -22,6 +22,7 @@ from trimaran.member.access.authorization import AccessControl
 from trimaran.member.access.authorizers import Chain, Link
 from trimaran.member.access.callers import CallerResolver
 from trimaran.member.access.port import Observers, PolicyPort
+from trimaran.member.base.condition import Use
 from trimaran.member.base.quota import FairQuota
 from trimaran.member.base.steps import start
 from trimaran.member.member import Member
@@ -196,7 +197,7 @@ class _Route:
 
 def _require_leader(call: ServedCall) -> None:
     member = call.member
-    if member.out_of_service is not None:
+    if not member.allows(Use.CALL):
         raise call.out_of_service()
     if not member.has_leader and call.wants_leader and not member.expects_leader:
         raise errors.NoLeader

@@ -8,6 +8,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 from trimaran.api import errors
 from trimaran.api.errors import ApiError, StatusCode
+from trimaran.member.base.condition import Use
 from trimaran.member.base.steps import Resume, Running, Steps, Wait
 from trimaran.member.member import LONG_READS_MAX, Member
 from trimaran.member.pipeline.call import ServedCall
@@ -55,7 +56,8 @@ class Open:
     def fail(self, error: ApiError) -> None:
         if not self.ended:
             self.end()
-            self._call.fail(self._call.out_of_service() if error is self._call.member.out_of_service else error)
+            is_refusal = isinstance(error, errors.NoLeader) and not self._call.member.allows(Use.CALL)
+            self._call.fail(self._call.out_of_service() if is_refusal else error)
 
     def finish(self) -> None:
         if not self.ended:

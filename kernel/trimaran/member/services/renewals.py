@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
+from trimaran.member.base.condition import Use
 from trimaran.member.base.steps import Resume, Steps, Wait, run
 from trimaran.member.member import Member
 from trimaran.member.parts.lease_expiry import CHECKPOINTS_PER_TICK, LEASE_TICK_S
@@ -175,7 +176,7 @@ def lead(member: Member) -> Generator[Wait, Any, None]:
 
 
 def _confirm(member: Member, confirmation: Wait) -> Generator[Wait, Any, None]:
-    error: ApiError | None = member.stopped or member.out_of_service
+    error = member.refusal(Use.RENEWAL)
     if error is None and member.is_leader:
         error = yield confirmation
     if error is not None:

@@ -13,6 +13,7 @@ import trio
 
 from trimaran.hooks.log import Logger
 from trimaran.hooks.transport import Link, LinkError
+from trimaran.member.base.condition import Use
 from trimaran.member.member import Member
 from trimaran.member.parts.halted import HaltedOrder
 from trimaran.member.parts.peer_rpc_codec import PeerRpc, decode_peer_message
@@ -200,7 +201,7 @@ class Exchange:
             self._slowness.forget(peer)
 
     async def receive_snapshot(self, link: Link, sender: int) -> None:
-        if self._owner.installing or self._member.failure is not None:
+        if self._owner.installing or not self._member.allows(Use.STATE):
             raise LinkError(f"{link.remote}: a snapshot is being installed")
         await self._snapshots.receive(link, sender)
 

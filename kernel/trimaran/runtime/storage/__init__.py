@@ -8,6 +8,5 @@ spool.py          snapshots in temporary files
 stores.py         the data directory, its stores and their threads
 install.py        replaces the state with a peer's snapshot
 persistence.py    the order of writes
-stalls.py         notices a disk that hangs
 disk_monitor.py   notices lost files and low space
 """

@@ -12,6 +12,7 @@ from trimaran.disk.datadir import DataDir
 from trimaran.disk.presence import Presence
 from trimaran.disk.space import RESERVE_BYTES
 from trimaran.hooks.storage import StorageError
+from trimaran.member.base.condition import Use
 from trimaran.member.member import Member
 from trimaran.runtime.base.system import SYSTEM
 from trimaran.runtime.storage.spool import Spool
@@ -37,7 +38,7 @@ class DiskMonitor:
 
     def remember_files(self) -> None:
         """Call this once the member has written an entry: the log opens its files only then. A repair calls it again."""
-        if self._presence is not None and self._member.out_of_service is None:
+        if self._presence is not None and self._member.allows(Use.CALL):
             self._guarded(self._presence.remember)
 
     def forget_files(self) -> None:

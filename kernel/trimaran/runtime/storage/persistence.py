@@ -19,6 +19,7 @@ from typing import Final, Protocol
 
 from trimaran.hooks.storage import StorageError, StoreSize
 from trimaran.member.base.activity import LOG_WRITE, SPAN_MIN_S
+from trimaran.member.base.condition import Use
 from trimaran.member.base.steps import Resume, Running, Steps
 from trimaran.member.base.steps import run as run_steps
 from trimaran.member.member import Member
@@ -175,7 +176,7 @@ class Persistence:
 
     @property
     def is_state_usable(self) -> bool:
-        return not self.failed and self._member.failure is None and not self._member.is_reloading
+        return not self.failed and self._member.allows(Use.STATE) and not self._member.is_reloading
 
     @property
     def is_idle(self) -> bool:
@@ -211,7 +212,7 @@ class Persistence:
         write = self._member.take_log_write()
         if write is None:
             return
-        if write.snapshot is not None and self._member.failure is not None:
+        if write.snapshot is not None and not self._member.allows(Use.STATE):
             self.failed = True  # later writes depend on this one, and the repair makes them all obsolete
             return
         self._log_busy = True

@@ -21,6 +21,7 @@ from trimaran.api.learner_policy import MANUAL
 from trimaran.hooks.loader import PluginError
 from trimaran.hooks.storage import StateStore
 from trimaran.hooks.wrapper import WrapperPlugin
+from trimaran.member.base.condition import Use
 from trimaran.member.member import Member
 from trimaran.order import ConfState, Consensus
 from trimaran.runtime.base.config import NEW, NodeConfig
@@ -276,7 +277,7 @@ class Host:
 
     @property
     def is_repairing(self) -> bool:
-        return self.running and self.member.out_of_service is not None
+        return self.running and not self.member.allows(Use.CALL)
 
     @property
     def has_checksums(self) -> bool:

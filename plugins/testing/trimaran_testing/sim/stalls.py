@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from trimaran.member.duties.write_monitor import NOTHING
+from trimaran.member.duties.progress import NOTHING
 from trimaran.state.machine import ApplyResult
 from trimaran_testing.sim.leases import DRIFT
 from trimaran_testing.sim.loop import SECOND_US

@@ -344,7 +344,7 @@ class World:
                     "liveness",
                     f"{host} has applied {host.seen_applied}; {index} was committed before that, without faults",
                 )
-            if problem := host.node.writes.problem:
+            if problem := host.node.progress.problem:
                 raise Violation("liveness", f"{host} still reports that {problem}, without faults")
 
     def _drain(self) -> None:

@@ -153,7 +153,7 @@ BUGS = [
     (
         Mutation(
             "a stalled leader stays",
-            "trimaran.runtime.storage.stalls:StallMonitor._stalled",
+            "trimaran.member.duties.progress:ProgressMonitor._hand_over_if_others_commit",
             "self._hand_over()",
             "pass",
         ),

@@ -4,7 +4,7 @@ import pytest
 
 from tests.kernel.member.plain_cluster import PlainCluster
 from trimaran.api.messages import PutRequest
-from trimaran.member.duties.write_monitor import WriteMonitor
+from trimaran.member.duties.progress import ProgressMonitor
 from trimaran.raft import MessageKind
 
 PUT = "/etcdserverpb.KV/Put"
@@ -18,7 +18,7 @@ def cluster():
 @pytest.fixture
 def reports(cluster):
     seen = []
-    WriteMonitor(cluster.followers[0].member, seen.append).start()
+    ProgressMonitor(cluster.followers[0].member, None, pytest.fail, seen.append).start()
     return seen
 
 
