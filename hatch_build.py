@@ -119,6 +119,7 @@ HOT = (
     "trimaran/state/cost.py",
     "trimaran/state/entry.py",
     "trimaran/state/kv.py",
+    "trimaran/state/lease.py",
     "trimaran/state/leases.py",
     "trimaran/state/machine.py",
     "trimaran/state/membership.py",

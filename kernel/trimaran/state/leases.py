@@ -1,4 +1,4 @@
-"""The lessor: all leases, the keys attached to them, and (only on the leader) their expiry times.
+"""The lessor: all leases, the keys attached to them, and (only on the leader) their expiry times. lease.py has their phases.
 
 It has two separate parts:
 * replicated: id, granted TTL, checkpointed remaining TTL, attached keys. Changed only by apply. Stored in bucket
@@ -28,6 +28,8 @@ from trimaran.api.errors import LeaseExist, LeaseNotFound, LeaseTTLTooLarge
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.order.types import Entry, EntryKind
 from trimaran.state.entry import Kind, decode_entry, decode_expiry, decode_leader_only, kind_of
+from trimaran.state.lease import Lease as Lease
+from trimaran.state.lease import Phase
 
 BUCKET: Final = "leases"
 DIGEST_BYTES: Final = 32
@@ -63,68 +65,6 @@ class Checkpoint(NamedTuple):
 
     lease: int
     remaining_s: int
-
-
-class Lease:
-    """One lease. `keys` is None until the first key is attached, because idle leases may be many."""
-
-    __slots__ = (
-        "checkpoint_at",
-        "checkpoint_due",
-        "checkpoint_sequence",
-        "checkpointing",
-        "clearing",
-        "client",
-        "expiry",
-        "expiry_due",
-        "holds",
-        "id",
-        "is_expiring",
-        "keys",
-        "refreshed",
-        "remaining",
-        "sorted",
-        "spared_until",
-        "ttl",
-    )
-
-    def __init__(self, lease: int, ttl: int, remaining: int = 0) -> None:
-        self.id = lease
-        self.ttl = ttl
-        self.remaining = remaining
-        self.keys: set[bytes] | None = None
-        #: The keys in order, once they were asked for, and until one is detached.
-        self.sorted: list[bytes] | None = None
-        #: Orders the primary's grants and renewals, which share a time if they fall between the same two ticks.
-        self.refreshed = 0
-        # Times of the primary's clock. `*_due` is the time of the valid heap entry.
-        self.expiry = math.inf
-        self.expiry_due = math.inf
-        self.checkpoint_at = math.inf
-        self.checkpoint_due = math.inf
-        #: The number of renewals that wait at this member.
-        self.holds = 0
-        #: It does not expire before this time, because of a renewal that has not been confirmed.
-        self.spared_until = -math.inf
-        #: `expired` has returned it.
-        self.is_expiring = False
-        #: A checkpoint was returned and is not applied yet. A renewal must come after it in the log.
-        self.checkpointing = False
-        #: The sequence number of the entry with the newest checkpoint. Earlier entries do not end `checkpointing`.
-        self.checkpoint_sequence = 0
-        #: A renewal waits until its checkpoint is cleared. No new checkpoint may be taken before that.
-        self.clearing = False
-        #: For operators, and local to this member: the address and user of the last grant or renewal through it, whether
-        #: that was a renewal, and its time.
-        self.client: tuple[str, str, bool, float] | None = None
-
-    def sorted_keys(self) -> list[bytes]:
-        """The caller must not change the list. It grows when a key is attached."""
-        if not self.keys:
-            return []
-        if self.sorted is None:
-            self.sorted = sorted(self.keys)
-        return self.sorted
 
 
 def digest(keys: Iterable[bytes]) -> bytes:
@@ -248,10 +188,10 @@ class Lessor:
         if found is None:
             return
         found.remaining = remaining
-        if not 0 < sequence < found.checkpoint_sequence:
-            found.checkpointing = False
-        if remaining == 0:
-            found.clearing = False
+        if remaining:
+            found.checkpointed(sequence)
+        else:
+            found.cleared(sequence)
         _store(found, batch)
 
     def attach(self, key: bytes, lease: int) -> None:
@@ -303,8 +243,7 @@ class Lessor:
         self._expiries = []
         self._checkpoints = []
         for lease in self._leases.values():
-            lease.checkpointing = lease.clearing = lease.is_expiring = False
-            lease.checkpoint_sequence = 0
+            lease.take_over()
             lease.expiry = lease.expiry_due = self.now + extend_s + (lease.remaining or lease.ttl)
             wait_s = _checkpoint_interval(lease)
             if last_term_s < wait_s + 2 * extend_s:  # a follower notices the end of a term late
@@ -350,18 +289,17 @@ class Lessor:
         found = self._leases.get(lease)
         if found is None:
             raise LeaseNotFound
-        if found.is_expiring:
+        if found.phase is Phase.EXPIRING:
             raise LeaseExpiringError
-        if found.remaining or found.checkpointing:
-            found.clearing = True
+        if found.phase is Phase.CHECKPOINTED:
             return None
         self._refresh(found)
         return found.ttl
 
-    def is_clearing(self, lease: int) -> bool:
-        """Whether `renew` has asked for its checkpoint to be cleared."""
+    def is_checkpointed(self, lease: int) -> bool:
+        """Whether a renewal must have its checkpoint cleared first."""
         found = self._leases.get(lease)
-        return found is not None and found.clearing and not found.is_expiring
+        return self.primary and found is not None and found.phase is Phase.CHECKPOINTED
 
     def hold(self, leases: Iterable[int]) -> list[Lease]:
         """Renewals of these leases have arrived: they do not expire until the result is passed to `release`."""
@@ -374,7 +312,6 @@ class Lessor:
         """The leases get another TTL even if their renewals have failed, because those had arrived in time."""
         for lease in held:
             lease.holds -= 1
-            lease.clearing = lease.clearing and lease.holds > 0
             lease.spared_until = self.now + lease.ttl
 
     def spare(self, leases: Iterable[int]) -> None:
@@ -393,7 +330,8 @@ class Lessor:
         found: list[int] = []
         while len(found) < limit and (lease := self._next_expired(min(until, self.now))) is not None:
             found.append(lease.id)
-            lease.is_expiring, lease.expiry_due = True, self.now + EXPIRED_RETRY_S
+            lease.expire()
+            lease.expiry_due = self.now + EXPIRED_RETRY_S
             heapreplace(self._expiries, (lease.expiry_due, lease.id))
         return found
 
@@ -406,7 +344,7 @@ class Lessor:
                 heappop(self._expiries)
                 continue
             ends_at = max(lease.expiry, lease.spared_until, self.now + lease.ttl if lease.holds else -math.inf)
-            if lease.is_expiring or ends_at <= until:
+            if lease.phase is Phase.EXPIRING or ends_at <= until:
                 return lease
             lease.expiry_due = ends_at
             heapreplace(self._expiries, (ends_at, lease_id))
@@ -448,13 +386,12 @@ class Lessor:
         return min(expiry, checkpoint)
 
     def _take_checkpoint(self, lease: Lease, sequence: int) -> Checkpoint | None:
-        if lease.clearing or lease.holds or lease.expiry <= self.now:
+        if lease.holds or lease.expiry <= self.now:
             return None
         remaining = math.ceil(lease.expiry - self.now)
         if remaining >= (lease.remaining or lease.ttl):
             return None
-        lease.checkpointing = True
-        lease.checkpoint_sequence = sequence
+        lease.checkpointed(sequence)
         return Checkpoint(lease.id, remaining)
 
     def _refresh(self, lease: Lease) -> None:

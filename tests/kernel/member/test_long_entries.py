@@ -11,6 +11,7 @@ from trimaran.member.parts import applier
 from trimaran.mvcc.hash import hash_kv
 from trimaran.mvcc.values import UNLIMITED
 from trimaran.order import EntryKind
+from trimaran.state.lease import Phase
 from trimaran.state.machine import Machine
 
 KV, LEASE = "/etcdserverpb.KV/", "/etcdserverpb.Lease/"
@@ -97,7 +98,7 @@ def test_state_saved_during_a_pause_replays_to_the_same_result(entry):
     plain = Filled()
     if entry == "expiry":
         plain.run(4.0)
-        while not plain.machine.lessor.get(OWNER).is_expiring:
+        while plain.machine.lessor.get(OWNER).phase is not Phase.EXPIRING:
             plain.now += 0.1
             plain.member.tick(plain.now)
             plain.turn()

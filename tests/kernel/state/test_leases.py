@@ -256,6 +256,7 @@ def test_renewal_is_ordered_behind_a_checkpoint_still_under_way() -> None:
     lessor = primary((1, 10))
     lessor.now = 106.0
     assert lessor.due_checkpoints(10) == [Checkpoint(1, 4)]
+    lessor.hold([1])
     assert lessor.renew(1) is None
     lessor.checkpoint(1, 4, WriteBatch())
     lessor.now = 108.0

@@ -142,7 +142,7 @@ class Primary:
             if member.timers.now >= deadline:
                 raise errors.Timeout
             lessor = member.machine.lessor
-            saved = [lease for lease in leases if lessor.is_clearing(lease)]
+            saved = [lease for lease in leases if lessor.is_checkpointed(lease)]
             if not saved:  # an expiry is on its way, or this leader does not keep the time yet
                 yield later(member, LEASE_TICK_S)
             for first in range(0, len(saved), CHECKPOINTS_PER_TICK):

@@ -10,6 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from trimaran.member.duties.progress import NOTHING
+from trimaran.state.lease import Phase
 from trimaran.state.machine import ApplyResult
 from trimaran_testing.sim.leases import DRIFT
 from trimaran_testing.sim.loop import SECOND_US
@@ -162,7 +163,7 @@ class Stalls:
         lessor, now_us = host.member.machine.lessor, self._world.loop.now_us
         for lease in lessor.all() if self._promises and lessor.primary and host is self._world.leader() else ():
             promised_us = self._promises.get(lease.id, (0, None))[0]
-            if lease.is_expiring and now_us < promised_us:
+            if lease.phase is Phase.EXPIRING and now_us < promised_us:
                 raise Violation(
                     RENEWED, f"{host} expires lease {lease.id}, which was renewed until {promised_us / 1e6:.6f}"
                 )

@@ -1,0 +1,98 @@
+"""One lease, and its phase at the leader. Every phase and transition is in this file; leases.py decides when they occur.
+
+A renewal only moves a deadline in the leader's memory, so it needs no disk. But a later leader must not give an abandoned lease
+its whole TTL again, so the remaining time of a lease that is not renewed is saved in the log: a *checkpoint*.
+
+    RUNNING       the log has no checkpoint of it, and none is on its way. A renewal succeeds immediately
+    CHECKPOINTED  the log has one, or may soon. A renewal first waits for an entry that clears it
+    EXPIRING      its expiry was proposed. A renewal waits until the lease is gone, or the leader has changed
+
+    grant --> RUNNING --checkpointed--> CHECKPOINTED --cleared--> RUNNING
+              RUNNING or CHECKPOINTED --expire--> EXPIRING
+              any --take_over, by a new leader--> CHECKPOINTED if the state has a checkpoint, otherwise RUNNING
+
+An applied expiry or revocation ends the lease in any phase. While a renewal waits (`holds`), the leader neither takes a
+checkpoint nor expires the lease. The phase is not replicated, and apply never depends on it.
+"""
+
+from __future__ import annotations
+
+import math
+from enum import Enum, auto
+
+
+class Phase(Enum):
+    RUNNING = auto()
+    CHECKPOINTED = auto()
+    EXPIRING = auto()
+
+
+class Lease:
+    """One lease. `keys` is None until the first key is attached, because idle leases may be many."""
+
+    __slots__ = (
+        "checkpoint_at",
+        "checkpoint_due",
+        "checkpoint_sequence",
+        "client",
+        "expiry",
+        "expiry_due",
+        "holds",
+        "id",
+        "keys",
+        "phase",
+        "refreshed",
+        "remaining",
+        "sorted",
+        "spared_until",
+        "ttl",
+    )
+
+    def __init__(self, lease: int, ttl: int, remaining: int = 0) -> None:
+        self.id = lease
+        self.ttl = ttl
+        self.remaining = remaining
+        self.keys: set[bytes] | None = None
+        #: The keys in order, once they were asked for, and until one is detached.
+        self.sorted: list[bytes] | None = None
+        #: Orders the primary's grants and renewals, which share a time if they fall between the same two ticks.
+        self.refreshed = 0
+        # Times of the primary's clock. `*_due` is the time of the valid heap entry.
+        self.expiry = math.inf
+        self.expiry_due = math.inf
+        self.checkpoint_at = math.inf
+        self.checkpoint_due = math.inf
+        #: The number of renewals that wait at this member.
+        self.holds = 0
+        #: It does not expire before this time, because of a renewal that has not been confirmed.
+        self.spared_until = -math.inf
+        self.phase = Phase.RUNNING
+        #: The sequence number of the entry with the newest checkpoint.
+        self.checkpoint_sequence = 0
+        #: For operators, and local to this member: the address and user of the last grant or renewal through it, whether
+        #: that was a renewal, and its time.
+        self.client: tuple[str, str, bool, float] | None = None
+
+    def take_over(self) -> None:
+        self.phase, self.checkpoint_sequence = Phase.CHECKPOINTED if self.remaining else Phase.RUNNING, 0
+
+    def checkpointed(self, sequence: int) -> None:
+        """A checkpoint is proposed, or applied, in the entry with this sequence number; 0 for an entry without one."""
+        if self.phase is not Phase.EXPIRING:
+            self.phase, self.checkpoint_sequence = Phase.CHECKPOINTED, max(sequence, self.checkpoint_sequence)
+
+    def cleared(self, sequence: int) -> None:
+        """An entry has cleared the checkpoint. That does not count if a newer one follows it in the log."""
+        if self.phase is Phase.CHECKPOINTED and not 0 < sequence < self.checkpoint_sequence:
+            self.phase = Phase.RUNNING
+
+    def expire(self) -> None:
+        self.phase = Phase.EXPIRING
+
+    def sorted_keys(self) -> list[bytes]:
+        """The caller must not change the list. It grows when a key is attached."""
+        if not self.keys:
+            return []
+        if self.sorted is None:
+            self.sorted = sorted(self.keys)
+        return self.sorted
