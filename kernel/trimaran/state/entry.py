@@ -26,6 +26,8 @@ _unpack_request_id: Final = Struct(">2xQ").unpack_from
 _EXPIRY: Final = Struct(">QI")  # term of the proposing leader, number of leases
 _LEASE_ID: Final = Struct(">q")
 _LEADER_ONLY: Final = Struct(">QQB")  # term of the proposing leader, sequence number, kind
+#: The low bits of a sequence number count the requests at one applied index. Far fewer can wait at a time.
+_SEQUENCE_BITS: Final = 20
 
 
 class EntryError(ValueError):
@@ -153,6 +155,16 @@ def kind_of(payload: bytes) -> int:
     return (
         payload[_TIMED_HEADER_BYTES - 1] if payload[1] == _TIMED and len(payload) >= _TIMED_HEADER_BYTES else payload[1]
     )
+
+
+def first_sequence(applied_index: int) -> int:
+    """The sequence number of a leader's first request after it has applied this index."""
+    return applied_index << _SEQUENCE_BITS | 1
+
+
+def decided_at(sequence: int) -> int:
+    """The index up to which the leader had applied when it made a request; 0 if that is unknown."""
+    return sequence >> _SEQUENCE_BITS
 
 
 def encode_leader_only(term: int, sequence: int, kind: Kind, body: bytes) -> bytes:

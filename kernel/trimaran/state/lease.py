@@ -13,6 +13,10 @@ its whole TTL again, so the remaining time of a lease that is not renewed is sav
 
 An applied expiry or revocation ends the lease in any phase. While a renewal waits (`holds`), the leader neither takes a
 checkpoint nor expires the lease. The phase is not replicated, and apply never depends on it.
+
+Clients may choose IDs, so an expiry or a checkpoint can arrive when its ID belongs to a later lease. A lease's *generation* is
+the index of the entry that granted it; 0 if that was before cluster version 3.7.5, or in another cluster. A leader's request
+says up to which index the leader had applied (entry.py), and has no effect on a lease of a later generation.
 """
 
 from __future__ import annotations
@@ -37,6 +41,7 @@ class Lease:
         "client",
         "expiry",
         "expiry_due",
+        "generation",
         "holds",
         "id",
         "keys",
@@ -48,10 +53,11 @@ class Lease:
         "ttl",
     )
 
-    def __init__(self, lease: int, ttl: int, remaining: int = 0) -> None:
+    def __init__(self, lease: int, ttl: int, remaining: int = 0, generation: int = 0) -> None:
         self.id = lease
         self.ttl = ttl
         self.remaining = remaining
+        self.generation = generation
         self.keys: set[bytes] | None = None
         #: The keys in order, once they were asked for, and until one is detached.
         self.sorted: list[bytes] | None = None

@@ -1,7 +1,7 @@
 """The lessor: all leases, the keys attached to them, and (only on the leader) their expiry times. lease.py has their phases.
 
 It has two separate parts:
-* replicated: id, granted TTL, checkpointed remaining TTL, attached keys. Changed only by apply. Stored in bucket
+* replicated: id, generation, granted TTL, checkpointed remaining TTL, attached keys. Changed only by apply. Stored in bucket
   "leases", except the keys, which are restored from the KeyValues.
 * local to the primary (the leader): expiry and checkpoint times, relative to `now`, which the member sets. They decide
   what is *proposed* but never affect apply. So members stay equal even if their clocks differ.
@@ -27,12 +27,14 @@ from trimaran.api import messages as pb
 from trimaran.api.errors import LeaseExist, LeaseNotFound, LeaseTTLTooLarge
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.order.types import Entry, EntryKind
-from trimaran.state.entry import Kind, decode_entry, decode_expiry, decode_leader_only, kind_of
+from trimaran.state.entry import Kind, decided_at, decode_entry, decode_expiry, decode_leader_only, kind_of
 from trimaran.state.lease import Lease as Lease
 from trimaran.state.lease import Phase
+from trimaran.state.version import Version
 
 BUCKET: Final = "leases"
 DIGEST_BYTES: Final = 32
+GENERATIONS_SINCE: Final = Version(3, 7, 5)
 
 #: Seconds; etcd's bound, about 285 years.
 MAX_TTL_S: Final = 9_000_000_000
@@ -45,10 +47,11 @@ _CHECKPOINT_MAX_S: Final = 300.0
 
 _KEY: Final = Struct(">Q")  # the id as an unsigned number; clients may use negative ids
 _VALUE: Final = Struct(">qq")  # granted TTL, remaining TTL (0: not checkpointed), seconds
+_GENERATION: Final = Struct(">Q")  # follows in the value, unless it is 0
 _ID_MASK: Final = (1 << 64) - 1
 _POSITIVE_MASK: Final = (1 << 63) - 1
-_ENDING_KINDS: Final = frozenset(
-    map(int, (Kind.LEASE_REVOKE, Kind.LEASE_REVOKE_IF, Kind.LEASE_EXPIRE, Kind.LEADER_ONLY))
+_CHANGING_KINDS: Final = frozenset(
+    map(int, (Kind.LEASE_GRANT, Kind.LEASE_REVOKE, Kind.LEASE_REVOKE_IF, Kind.LEASE_EXPIRE, Kind.LEADER_ONLY))
 )
 
 
@@ -72,34 +75,28 @@ def digest(keys: Iterable[bytes]) -> bytes:
     return sha256(b"".join([_KEY.pack(len(key)) + key for key in sorted(keys)])).digest()
 
 
-def ended_by(entries: Iterable[Entry]) -> set[int]:
-    """The leases that these entries may revoke or expire."""
-    ended: set[int] = set()
+def changed_by(entries: Iterable[Entry]) -> set[int]:
+    """The leases that these entries may grant, revoke or expire."""
+    changed: set[int] = set()
     for entry in entries:
-        if entry.kind is not EntryKind.NORMAL or kind_of(entry.data) not in _ENDING_KINDS:
+        if entry.kind is not EntryKind.NORMAL or kind_of(entry.data) not in _CHANGING_KINDS:
             continue
         logged = decode_entry(entry.data)
         kind, body = logged.kind, logged.body
         if kind is Kind.LEADER_ONLY:
             _, _, kind, body = decode_leader_only(body)
         if kind is Kind.LEASE_EXPIRE:
-            ended.update(decode_expiry(body)[1])
+            changed.update(decode_expiry(body)[1])
+        elif kind is Kind.LEASE_GRANT:
+            changed.add(pb.LeaseGrantRequest.FromString(body).ID)
         elif kind in (Kind.LEASE_REVOKE, Kind.LEASE_REVOKE_IF):
-            ended.add(pb.LeaseRevokeRequest.FromString(body if kind is Kind.LEASE_REVOKE else body[DIGEST_BYTES:]).ID)
-    return ended
+            changed.add(pb.LeaseRevokeRequest.FromString(body if kind is Kind.LEASE_REVOKE else body[DIGEST_BYTES:]).ID)
+    return changed
 
 
-def replaceable_by(entries: Sequence[Entry]) -> set[int]:
-    """The leases whose IDs may belong to new ones after these entries.
-
-    A conditional revocation counts only together with a grant, because it can fail, and be retried, for a long time.
-    """
-    kinds = [(kind_of(entry.data), entry) for entry in entries if entry.kind is EntryKind.NORMAL]
-    doubtful = ended_by([entry for kind, entry in kinds if kind == Kind.LEASE_REVOKE_IF])
-    if doubtful:
-        grants = [decode_entry(entry.data).body for kind, entry in kinds if kind == Kind.LEASE_GRANT]
-        doubtful &= {pb.LeaseGrantRequest.FromString(body).ID for body in grants}
-    return doubtful | ended_by([entry for kind, entry in kinds if kind != Kind.LEASE_REVOKE_IF])
+def without_generations(pairs: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
+    """The bucket's pairs for a new cluster, whose log has other indexes."""
+    return [(key, value[: _VALUE.size]) for key, value in pairs]
 
 
 def prepare_grant(request: pb.LeaseGrantRequest, min_ttl_s: int, random_id: int) -> pb.LeaseGrantRequest:
@@ -159,10 +156,11 @@ class Lessor:
     def load(self, pairs: Iterable[tuple[bytes, bytes]]) -> None:
         for key, value in pairs:
             lease = _signed(_KEY.unpack(key)[0])
-            ttl, remaining = _VALUE.unpack(value)
-            self._leases[lease] = Lease(lease, ttl, remaining)
+            ttl, remaining = _VALUE.unpack_from(value)
+            generation = _GENERATION.unpack(value[_VALUE.size :])[0] if len(value) > _VALUE.size else 0
+            self._leases[lease] = Lease(lease, ttl, remaining, generation)
 
-    def grant(self, lease: int, ttl: int, batch: WriteBatch) -> Lease:
+    def grant(self, lease: int, ttl: int, batch: WriteBatch, generation: int = 0) -> Lease:
         """Raises LeaseNotFound (id 0, as in etcd), LeaseTTLTooLarge, LeaseExist; nothing changed."""
         if lease == 0:
             raise LeaseNotFound
@@ -170,7 +168,7 @@ class Lessor:
             raise LeaseTTLTooLarge
         if lease in self._leases:
             raise LeaseExist
-        granted = self._leases[lease] = Lease(lease, ttl)
+        granted = self._leases[lease] = Lease(lease, ttl, 0, generation)
         _store(granted, batch)
         if self.primary:
             self._refresh(granted)
@@ -182,9 +180,21 @@ class Lessor:
         assert not dropped.keys, f"lease {lease:x} dropped while {len(dropped.keys or ())} keys are attached to it"
         batch.delete(BUCKET, _KEY.pack(lease & _ID_MASK))
 
+    def meant_by(self, lease: int, sequence: int) -> Lease | None:
+        """The lease with this ID, unless it was granted after the leader's request with this sequence number was made."""
+        found = self._leases.get(lease)
+        return None if found is None or 0 < decided_at(sequence) < found.generation else found
+
+    def forget_generations(self, batch: WriteBatch) -> None:
+        """For a downgrade."""
+        for lease in self._leases.values():
+            if lease.generation:
+                lease.generation = 0
+                _store(lease, batch)
+
     def checkpoint(self, lease: int, remaining: int, batch: WriteBatch, sequence: int = 0) -> None:
         """Store a remaining TTL, from the entry with this sequence number, if any. Ignored for an unknown lease."""
-        found = self._leases.get(lease)
+        found = self.meant_by(lease, sequence)
         if found is None:
             return
         found.remaining = remaining
@@ -451,7 +461,8 @@ def _checkpoint_interval(lease: Lease) -> float:
 
 
 def _store(lease: Lease, batch: WriteBatch) -> None:
-    batch.put(BUCKET, _KEY.pack(lease.id & _ID_MASK), _VALUE.pack(lease.ttl, lease.remaining))
+    generation = _GENERATION.pack(lease.generation) if lease.generation else b""
+    batch.put(BUCKET, _KEY.pack(lease.id & _ID_MASK), _VALUE.pack(lease.ttl, lease.remaining) + generation)
 
 
 def _signed(number: int) -> int:

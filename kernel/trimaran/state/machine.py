@@ -447,7 +447,8 @@ class Machine:
         self._refuse(Kind.LEASE_GRANT, adds_data=True)
         self.auth.check_known(_who(logged))
         request = pb.LeaseGrantRequest.FromString(logged.body)
-        lease = self.lessor.grant(request.ID, request.TTL, self.store.batch)
+        generation = self.applied_index if self.version.current >= leases.GENERATIONS_SINCE else 0
+        lease = self.lessor.grant(request.ID, request.TTL, self.store.batch, generation)
         self.metrics.leases_granted += 1
         self.metrics.lease_ttls_s.observe(lease.ttl)
         return pb.LeaseGrantResponse(ID=lease.id, TTL=lease.ttl).SerializeToString()
@@ -479,14 +480,14 @@ class Machine:
     def _apply_inner(self, logged: LoggedRequest, kind: Kind, body: bytes, answered: bool) -> Body:
         return self._handlers[kind](_inner(logged, kind, body), answered)
 
-    def _lease_expire(self, logged: LoggedRequest, _answered: bool) -> Slices:
+    def _lease_expire(self, logged: LoggedRequest, _answered: bool, sequence: int = 0) -> Slices:
         """Only the first revocation may pause, so a leader gives a lease with many keys an entry of its own."""
         self._refuse(Kind.LEASE_EXPIRE)
         term, expired = decode_expiry(logged.body)
         # A leader of an earlier term may have been paused while clients renewed: its entry is ignored (etcd issues
         # 12528, 15247).
         for lease in expired if term == self.applied_term else ():
-            if lease in self.lessor:
+            if self.lessor.meant_by(lease, sequence) is not None:
                 if self._expired:
                     keys = to_end(self._revoke(lease))
                 else:
@@ -510,9 +511,9 @@ class Machine:
         self.metrics.leases_revoked += 1
         return keys
 
-    def _lease_checkpoint(self, logged: LoggedRequest, _answered: bool) -> bytes:
+    def _lease_checkpoint(self, logged: LoggedRequest, _answered: bool, sequence: int = 0) -> bytes:
         for checkpoint in pb.LeaseCheckpointRequest.FromString(logged.body).checkpoints:
-            self.lessor.checkpoint(checkpoint.ID, checkpoint.remaining_TTL, self.store.batch, self.leader_sequence)
+            self.lessor.checkpoint(checkpoint.ID, checkpoint.remaining_TTL, self.store.batch, sequence)
         return b""
 
     def _leader_only(self, logged: LoggedRequest, answered: bool) -> Body:
@@ -520,8 +521,10 @@ class Machine:
         if self._is_stale(term, sequence, self.applied_term):
             raise LeaderChanged
         if kind is Kind.LEASE_EXPIRE:
-            return self._record_afterwards(sequence, self._lease_expire(_inner(logged, kind, body), answered))
+            return self._record_afterwards(sequence, self._lease_expire(_inner(logged, kind, body), answered, sequence))
         self._record_sequence(sequence)
+        if kind is Kind.LEASE_CHECKPOINT:
+            return self._lease_checkpoint(_inner(logged, kind, body), answered, sequence)
         return self._apply_inner(logged, kind, body, answered)
 
     def _record_afterwards(self, sequence: int, slices: Slices) -> Slices:
@@ -586,6 +589,8 @@ class Machine:
         # After a downgrade, the state must have nothing that older builds do not know.
         if not self.version.allows(Kind.INCARNATION):
             self.members.forget_incarnations(self.store.batch)
+        if self.version.current < leases.GENERATIONS_SINCE:
+            self.lessor.forget_generations(self.store.batch)
         if self.version.current < times.SETBACKS_SINCE:
             self.times.forget_setbacks(self.store.batch)
         if not self.version.is_timed:

@@ -32,7 +32,7 @@ class Version(NamedTuple):
 
 
 #: The versions that this build supports, ascending. Several founding members begin at the first one.
-VERSIONS: Final = (Version(3, 7, 0), Version(3, 7, 1), Version(3, 7, 2), Version(3, 7, 3), Version(3, 7, 4))
+VERSIONS: Final = tuple(Version(3, 7, level) for level in range(6))
 
 
 def parse_version(text: str) -> Version | None:

@@ -15,7 +15,7 @@ from trimaran.mvcc.revision import Revision
 from trimaran.runtime.base.config import NodeConfig
 from trimaran.runtime.storage.stores import open_directory
 from trimaran.runtime.storage.wrappers import open_wrappers
-from trimaran.state import meta
+from trimaran.state import leases, meta
 from trimaran.state.dump import dump
 from trimaran_shared_log.initial_state import FirstState
 from trimaran_tools.state_digest import LEFT_BEHIND, OWN_META
@@ -61,6 +61,8 @@ class _ExportedState:
         return sorted({meta.BUCKET, *self._snapshot.buckets()} - LEFT_BEHIND)
 
     def scan(self, bucket: str) -> Iterator[tuple[bytes, bytes]]:
+        if bucket == leases.BUCKET:
+            return iter(leases.without_generations(self._snapshot.scan(bucket)))
         if bucket != meta.BUCKET:
             return self._snapshot.scan(bucket)
         kept = {key: value for key, value in self._snapshot.scan(bucket) if key not in OWN_META}

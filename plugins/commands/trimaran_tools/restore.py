@@ -26,7 +26,7 @@ from trimaran.runtime.base.config import NodeConfig
 from trimaran.runtime.cluster.initial_cluster import checked_initial_cluster
 from trimaran.runtime.storage.identity import Identity, write_identity
 from trimaran.runtime.storage.stores import Stores, open_stores
-from trimaran.state import cluster_version, membership, meta, times
+from trimaran.state import cluster_version, leases, membership, meta, times
 from trimaran.state.dump import DumpError
 from trimaran.state.entry import SINCE, Kind
 from trimaran_encrypted.files import Decrypter
@@ -160,6 +160,8 @@ def _install(stores: Stores, read: ReadState, config: NodeConfig, bump: int) -> 
     urls: dict[str, Sequence[str]] = {name: tuple(urls) for name, urls in config.initial_peer_urls().items()}
     initial = membership.initial_members(urls, config.initial_cluster_token)
     pairs, revisions = read_bumped(read, bump) if bump else read()
+    if leases.BUCKET in pairs:
+        pairs = {**pairs, leases.BUCKET: leases.without_generations(pairs[leases.BUCKET])}
     digest = StateDigest(pairs)
     counted = _Counted(revisions, digest)
     # The log first: a log without its state is rejected, but not every store detects a state without its log.

@@ -1,8 +1,9 @@
 """Converts a trimaran state to an etcd database. The Snapshot RPC sends this, for etcd's tools and `trimaran snapshot`.
 
 The reverse of etcd_database.py, which can read the result. So one format serves both: it lacks only data that
-every restore drops anyway (the members and their learner policies, the cluster's id, the position in the log). Between
-members, the state is sent in the format of dump.py. Members are left out although etcd has buckets for them. etcd 3.4
+every restore drops anyway (the members and their learner policies, the cluster's id, the position in the log, the generations
+of leases). Between members, the state is sent in the format of dump.py.
+Members are left out although etcd has buckets for them. etcd 3.4
 does not clear these when it restores, and 3.6 uses what it finds there, so an etcd cluster that is upgraded later would
 see the old cluster's members. "storageVersion" is the oldest version that has such a key: 3.4 and 3.5 ignore it, 3.6 and 3.7
 start from it.
@@ -32,7 +33,7 @@ from trimaran_snapshot.bolt_writer import BoltWriter, Piece
 from trimaran_snapshot.etcd_database import KEY_BUCKET, TIMES_PREFIX
 
 _ID = Struct(">Q")
-_LEASE = Struct(">qq")  # as stored by trimaran.state.leases: granted, remaining
+_LEASE = Struct(">qq")  # as stored by trimaran.state.leases: granted, remaining; a generation may follow
 _ALARM_KEY = Struct(">iQ")
 #: Pieces are collected to this size: each write lets other threads take the interpreter's lock.
 _WRITE_BYTES: Final = 256 * 1024
@@ -123,7 +124,7 @@ def _conf_state(value: bytes) -> bytes:
 def _leases(pairs: Iterable[_Pair]) -> Iterator[_Pair]:
     """leasepb.Lease: id, granted, remaining. There may be millions; they are already in etcd's order."""
     for key, value in pairs:
-        granted, remaining = _LEASE.unpack(value)
+        granted, remaining = _LEASE.unpack_from(value)
         fields = b"\x08" + varint(_ID.unpack(key)[0]) + b"\x10" + varint(granted)
         yield key, fields + (b"\x18" + varint(remaining) if remaining else b"")
 

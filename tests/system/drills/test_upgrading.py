@@ -21,7 +21,7 @@ pytestmark = pytest.mark.long
 
 PAGE = "docs/upgrading.md"
 THREE = HOSTS[:3]
-NEWER = "3.7.4"
+NEWER = "3.7.5"
 
 
 @pytest.fixture
@@ -53,7 +53,9 @@ def a_lease_expires(world: World) -> None:
         wait_for(f"the expiry at {host}", lambda host=host: not world.client(host).range(b"leased").kvs)
 
 
-@pytest.mark.parametrize(("release", "older"), [("8697483", "3.7.3"), ("401bb02", "3.7.1"), ("5aff342", "3.7.0")])
+@pytest.mark.parametrize(
+    ("release", "older"), [("43178cb", "3.7.4"), ("8697483", "3.7.3"), ("401bb02", "3.7.1"), ("5aff342", "3.7.0")]
+)
 def test_three_members_upgrade_and_downgrade_under_load_without_data_loss(world: World, older: str) -> None:
     world.start()
     wait_for("the older version", lambda: cluster_versions(world) == {older})
@@ -71,7 +73,7 @@ def test_three_members_upgrade_and_downgrade_under_load_without_data_loss(world:
         _the_older_build_is_refused(world, older)
         _the_older_build_does_not_join(world, older)
 
-        world.run(PAGE, "downgrade", lambda block: block.replace("3.7.3", older).replace("0.3.0", "0.2.0"))
+        world.run(PAGE, "downgrade", lambda block: block.replace("3.7.4", older).replace("0.4.1", "0.2.0"))
         assert cluster_versions(world) == {older}
         assert {told(world, host)["etcdserver"] for host in THREE} == {older}
         wait_for("the end of the downgrade", lambda: not world.client("m1").status().downgradeInfo.enabled)

@@ -16,6 +16,7 @@ from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageForeignError
 from trimaran.order import Entry, EntryKind
 from trimaran.runtime.storage.identity import read_identity
+from trimaran.runtime.storage.stores import open_directory
 from trimaran.state.entry import Kind, encode_entry
 from trimaran_backup.recovery import Target, restore_archive
 from trimaran_cli import main
@@ -75,6 +76,18 @@ def test_the_cluster_id_does_not_depend_on_the_archived_snapshot(made, restored_
     for snapshot in reversed(snapshots):
         snapshot.unlink()
         assert restored_id(len(made.entries)) == expected
+
+
+def test_restored_leases_have_no_generation_from_the_old_log(made, tmp_path):
+    """With one, the new cluster's leader could not expire them until its log was as long as the old one."""
+    made.grant(1)
+    config = settings(tmp_path / "restored")
+    snapshot = made.state.snapshot()
+    pairs = {bucket: list(snapshot.scan(bucket)) for bucket in snapshot.buckets()}
+    assert [len(value) for _, value in pairs["leases"]] == [24]
+    trio.run(restore_state, StateSource("made", lambda _: nullcontext(lambda: (pairs, snapshot.revisions()))), config)
+    with closing(open_directory(config, Plugins())) as opened:
+        assert [len(value) for _, value in opened.state.scan("leases")] == [16]
 
 
 def test_the_cluster_id_does_not_depend_on_storage_or_encryption(restored_id, tmp_path):

@@ -3,25 +3,23 @@ removal of silent members from a shared log.
 
 Each depends on what the leader knew when it decided. It can reach the log much later: a deposed leader forwards it to
 its successor, and a shared log accepts an abandoned call after newer ones. So it carries its term and a sequence number.
+That number also says which entries the leader had applied, so a request cannot reach a lease that was granted later.
 Invariant: the requests of a term take effect in that term and in the order in which they were made, or not at all.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from trimaran.member.base.core import MemberCore
 from trimaran.member.parts.proposals import Proposals
-from trimaran.order import Entry
 from trimaran.state.auth import MEMBER
-from trimaran.state.entry import Kind, encode_leader_only
+from trimaran.state.entry import Kind, encode_leader_only, first_sequence
 from trimaran.state.machine import ApplyResult
 
 
 class LeaderRequests:
-    def __init__(self, member: MemberCore, proposals: Proposals, ahead: Callable[[], Sequence[Entry]]) -> None:
-        #: The entries that are not applied yet, and are known to precede a new request.
-        self.ahead = ahead
+    def __init__(self, member: MemberCore, proposals: Proposals) -> None:
         self._proposals = proposals
         self.member = member
         # The term and sequence number of the last request.
@@ -36,7 +34,8 @@ class LeaderRequests:
 
     @property
     def next_sequence(self) -> int:
-        return max(self._sequence, self.member.machine.leader_sequence) + 1
+        machine = self.member.machine
+        return max(self._sequence + 1, machine.leader_sequence + 1, first_sequence(machine.applied_index))
 
     def propose(self, kind: Kind, body: bytes, done: Callable[[ApplyResult], None]) -> None:
         """Like `Member.propose`, for a leader. The outcome of a request that came too late is LeaderChanged."""

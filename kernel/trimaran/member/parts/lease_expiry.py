@@ -4,7 +4,6 @@ A lease whose time is over is not revoked immediately. The leader first confirms
 every connected member for the renewals that wait there. So a renewal that has reached any of them in time counts.
 Checkpoints are saved only where the cluster's version can reject a stale one (leader_requests.py). Without them, a
 lease gets its whole TTL again from a new leader.
-Nothing is proposed for a lease that an unapplied entry may end, because a new lease may have its ID by then.
 Source: etcd server/lease/lessor.go, server/etcdserver/server.go (revokeExpiredLeases; behaviour).
 """
 
@@ -22,7 +21,7 @@ from trimaran.member.parts.leader_requests import LeaderRequests
 from trimaran.member.parts.peer_rpc_codec import PeerMethod, decode_numbers
 from trimaran.member.parts.peer_rpcs import PeerRpcs
 from trimaran.state.entry import Kind, encode_expiry
-from trimaran.state.leases import Checkpoint, checkpoint_request, replaceable_by
+from trimaran.state.leases import checkpoint_request
 from trimaran.state.machine import ApplyResult
 
 #: The longest time between two ticks of the leases, even if the heartbeat interval is longer.
@@ -85,7 +84,7 @@ class LeaseExpiry:
             self._inquiry = _Inquiry(lessor.now)
             self._confirm_leadership(partial(self._ask, self._inquiry))
         checkpoints = lessor.due_checkpoints(CHECKPOINTS_PER_TICK, requests.next_sequence) if requests.fenced else []
-        if checkpoints := _of_lasting_leases(requests, checkpoints):
+        if checkpoints:
             requests.propose(Kind.LEASE_CHECKPOINT, checkpoint_request(checkpoints), _ignore_outcome)
 
     def _ask(self, inquiry: _Inquiry, error: ApiError | None) -> None:
@@ -149,8 +148,6 @@ def expire_leases(requests: LeaderRequests, expired_done: Callable[[ApplyResult]
     member = requests.member
     lessor = member.machine.lessor
     expired = lessor.expired(EXPIRIES_PER_TICK, until)
-    if expired and (ended := replaceable_by(requests.ahead())):
-        expired = [lease for lease in expired if lease not in ended]
     member.metrics.leases_expired += len(expired)
     small = [lease for lease in expired if lessor.key_count(lease) <= _SHARED_ENTRY_KEYS_MAX]
     large = [[lease] for lease in expired if lessor.key_count(lease) > _SHARED_ENTRY_KEYS_MAX]
@@ -165,7 +162,6 @@ def checkpoint_leases(requests: LeaderRequests, done: Callable[[ApplyResult], No
     member = requests.member
     saves = member.is_leader and requests.fenced
     checkpoints = member.machine.lessor.checkpoint_all(requests.next_sequence) if saves else []
-    checkpoints = _of_lasting_leases(requests, checkpoints)
     if not checkpoints:
         done(ApplyResult(member.store.revision, b"", None))
     # Split: one entry with a hundred thousand leases would delay all others.
@@ -173,11 +169,6 @@ def checkpoint_leases(requests: LeaderRequests, done: Callable[[ApplyResult], No
         part = checkpoints[start : start + CHECKPOINTS_PER_TICK]
         last = start + len(part) == len(checkpoints)
         requests.propose(Kind.LEASE_CHECKPOINT, checkpoint_request(part), done if last else _ignore_outcome)
-
-
-def _of_lasting_leases(requests: LeaderRequests, checkpoints: list[Checkpoint]) -> list[Checkpoint]:
-    ended = replaceable_by(requests.ahead() if checkpoints else ())
-    return [each for each in checkpoints if each.lease not in ended]
 
 
 def _ignore_outcome(_: ApplyResult) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
 from functools import partial
+from math import inf
 from typing import Any, Final
 
 from trimaran.api import errors
@@ -21,7 +22,7 @@ from trimaran.member.parts.lease_expiry import CHECKPOINTS_PER_TICK, LEASE_TICK_
 from trimaran.member.parts.peer_rpc_codec import PeerMethod, decode_numbers, encode_numbers
 from trimaran.member.waits import ask_any_leader, current, later, serve_peers
 from trimaran.state.entry import Kind
-from trimaran.state.leases import Checkpoint, LeaseExpiringError, NotPrimaryError, checkpoint_request, ended_by
+from trimaran.state.leases import Checkpoint, LeaseExpiringError, NotPrimaryError, changed_by, checkpoint_request
 from trimaran.state.version import Version
 
 #: Leases in one peer RPC.
@@ -121,21 +122,22 @@ class Primary:
     def _renew_promptly(self, leases: list[int]) -> Generator[Wait, Any, list[int]]:
         member = self._member
         yield from _confirm(member, member.confirm_leadership)
-        index, lessor = member.leadership.confirmed_index, member.machine.lessor
+        index = member.leadership.confirmed_index
         if index <= member.machine.applied_index:
             return [self._renew(lease) for lease in leases]
         # Any of these entries may have been acknowledged by another member: a revocation, or the grant of an unknown lease.
         entries = member.unapplied(index)
         if entries is None:
             return [_NEEDS_LOG] * len(leases)
-        revoked = ended_by(entries)
-        return [self._renew(lease) if lease in lessor and lease not in revoked else _NEEDS_LOG for lease in leases]
+        changed = changed_by(entries)
+        return [_NEEDS_LOG if lease in changed else self._renew(lease) for lease in leases]
 
     def _renew_all(self, leases: list[int]) -> Generator[Wait, Any, list[int]]:
         """Responds as soon as one of the leases has a result. The caller asks again for the others."""
-        member, deadline = self._member, self._member.deadline()
+        member, deadline = self._member, inf
         while True:
             yield from lead(member)
+            deadline = min(deadline, member.deadline())  # a large write before it does not count
             ttls = [self._renew(lease) for lease in leases]
             if not ttls or ttls.count(_NEEDS_LOG) < len(ttls):
                 return ttls
@@ -145,13 +147,11 @@ class Primary:
             saved = [lease for lease in leases if lessor.is_checkpointed(lease)]
             if not saved:  # an expiry is on its way, or this leader does not keep the time yet
                 yield later(member, LEASE_TICK_S)
-            for first in range(0, len(saved), CHECKPOINTS_PER_TICK):
-                clear = checkpoint_request(
-                    [Checkpoint(lease, 0) for lease in saved[first : first + CHECKPOINTS_PER_TICK]]
-                )
-                error: ApiError | None = yield partial(member.while_leading, partial(_propose_clearing, member, clear))
-                if error is not None:
-                    raise error
+                continue
+            clear = checkpoint_request([Checkpoint(lease, 0) for lease in saved[:CHECKPOINTS_PER_TICK]])
+            error: ApiError | None = yield partial(member.while_leading, partial(_propose_clearing, member, clear))
+            if error is not None:
+                raise error
 
     def _renew(self, lease_id: int) -> int:
         try:
