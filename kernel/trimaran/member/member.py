@@ -34,6 +34,7 @@ from trimaran.member.parts.applier import Applier
 from trimaran.member.parts.leader_requests import LeaderRequests
 from trimaran.member.parts.lease_expiry import LeaseExpiry
 from trimaran.member.parts.log_write import LogWrite
+from trimaran.member.parts.peer_conditions import PeerConditions
 from trimaran.member.parts.peer_rpc_codec import PeerRpc
 from trimaran.member.parts.peer_rpcs import PeerRpcs
 from trimaran.member.parts.proposals import Proposals
@@ -141,6 +142,7 @@ class Member(MemberCore):
         self._leader_term = 0
         self._leaderless_ticks = 0
         self.peer_rpcs = PeerRpcs(self, serial)
+        self.peer_conditions = PeerConditions(self, self.peer_rpcs, self.heard_at)
         self._expiry = LeaseExpiry(
             self.leader_requests, self.peer_rpcs, self.confirm_leadership, self.next_turn, self._leases_expired
         )
@@ -403,7 +405,10 @@ class Member(MemberCore):
         self.tick_leases(now, stalled_s)
         self.timers.run(now)
         self.proposals.tick(self.applier.caught_up_with(now))
+        if self.applier.is_paused:
+            self.peer_rpcs.extend_lease_calls()
         self.peer_rpcs.tick(now)
+        self.peer_conditions.tick()
         if not self.has_leader:
             self._tick_without_leader()
         self.reads.tick(now)

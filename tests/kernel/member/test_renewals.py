@@ -201,3 +201,41 @@ def test_revocation_whose_condition_fails_does_not_delay_the_expiry():
     cluster.lost = lambda *_: False
     cluster.run(1.5)
     assert 1 not in cluster.leader.member.machine.lessor
+
+
+def test_renewal_that_waits_for_the_log_holds_up_no_other_lease_on_its_stream():
+    cluster = PlainCluster()
+    grant(cluster, 1, ttl_s=4)
+    grant(cluster, 2, ttl_s=60)
+    cluster.run(2.5)  # the first one has a checkpoint now
+    cluster.lost = lambda _, to, sent: isinstance(sent, Message) and sent.kind is MessageKind.APPEND
+    call = renew(cluster.followers[0], 1, 2, 1, 3, 2)
+    cluster.run(0.1)
+    assert not call.messages
+    cluster.run(0.5)
+    assert [(each.ID, each.TTL) for each in call.messages] == [(2, 60), (3, 0), (2, 60)]
+    cluster.lost = lambda *_: False
+    cluster.run(2.0)
+    assert [(each.ID, each.TTL) for each in call.messages[3:]] == [(1, 4), (1, 4)]
+
+
+@pytest.mark.source
+def test_time_to_live_through_a_follower_outwaits_a_large_write():
+    cluster = PlainCluster()
+    grant(cluster, 1, ttl_s=600)
+    for peer in cluster.alive:
+        peer.member.machine.pace.slice_keys = 1
+    for n in range(40):
+        cluster.call(cluster.leader, "/etcdserverpb.KV/Put", pb.PutRequest(key=b"k%d" % n))
+    slices = {peer: peer.member.background for peer in cluster.alive}
+    for peer in slices:
+        peer.member.background = lambda: False
+    cluster.leader.start("/etcdserverpb.KV/DeleteRange", pb.DeleteRangeRequest(key=b"k", range_end=b"l"))
+    cluster.run(0.3)
+    call = cluster.followers[0].start(LEASE + "LeaseTimeToLive", pb.LeaseTimeToLiveRequest(ID=1))
+    cluster.run(20.0)
+    assert call.status is None
+    for peer, background in slices.items():
+        peer.member.background = background
+    cluster.finish([call])
+    assert call.status == (0, "")

@@ -209,5 +209,7 @@ def _by_chain(
 def _denied(access: AccessControl, principal: Principal, verdict: Verdict) -> Ruling:
     # After the error for anonymous callers, etcd's clients log in.
     error = errors.UserEmpty() if principal.method == "none" else errors.PermissionDenied()
+    if verdict.failed and access.member.stopped is not None:  # its threads take no more work
+        return Ruling(access.member.stopped, verdict.plugin, verdict.reason)
     may_have_new_role = not verdict.plugin and access.chain.uses_roles and bool(principal.name)
     return Ruling(error, verdict.plugin, verdict.reason, may_be_stale=may_have_new_role and access.member.has_leader)

@@ -67,7 +67,7 @@ class Use(Enum):
     OWN_WRITE = auto()  # an entry of the member itself, such as a lease expiry
     RENEWAL = auto()  # as the leader: renew a lease, or report its remaining time
     STATE = auto()  # apply entries, and save the state
-    QUORUM = auto()  # a membership change may count on it
+    QUORUM = auto()  # a membership change may count on it (parts/peer_conditions.py)
 
 
 _IN_SERVICE: Final = {

@@ -51,7 +51,7 @@ class MemberCore:
         self.on_applied: Callable[[Sequence[Entry]], None] | None = None
         #: Traces of single requests; None if requests are never traced.
         self.traces: RequestTraces | None = None
-        #: Bytes in use at the last measurement of the state store, plus the cost of all proposals since then.
+        #: Bytes in use at the last measurement of the state store, plus the cost of its proposals that were applied since.
         self.used_bytes = 0
         self.condition = Condition.SERVING
         #: Why the state must not be used, until a repair has taken over.
@@ -110,10 +110,3 @@ class MemberCore:
             self.failure = error
             self.handle(Event.FAILURE)
         return NoLeader()
-
-    def reserve(self, added_bytes: int) -> bool:
-        """Count a proposal against the quota. False if it does not fit."""
-        if 0 < self.config.quota_bytes <= self.used_bytes + added_bytes:
-            return False
-        self.used_bytes += added_bytes
-        return True

@@ -41,10 +41,16 @@ class PeerMethod(IntEnum):
     LEASE_RENEW_PROMPTLY = 16  # like LEASE_RENEW, with -1 for a lease whose renewal would wait for the log
     WAITING_RENEWALS = 17  # nothing -> the ids of the leases whose renewals wait at the member
     REACH = 18  # nothing -> the ids of the members that respond to the member, in hex, separated by spaces
+    CONDITION = 19  # the caller's id, 64 bits, and the name of its condition -> nothing
 
 
-#: Calls on which leases depend. They must not wait behind entries on a link.
-_VITAL: Final = (PeerMethod.LEASE_RENEW, PeerMethod.LEASE_RENEW_PROMPTLY, PeerMethod.WAITING_RENEWALS)
+#: Calls on which leases and the quorum depend. They must not wait behind entries on a link.
+_VITAL: Final = (
+    PeerMethod.LEASE_RENEW,
+    PeerMethod.LEASE_RENEW_PROMPTLY,
+    PeerMethod.WAITING_RENEWALS,
+    PeerMethod.CONDITION,
+)
 
 
 class PeerRpc(NamedTuple):

@@ -165,6 +165,13 @@ class PeerRpcs:
                 call.repeat_at = now + call.repeat_s
                 self._send(call.request)
 
+    def extend_lease_calls(self) -> None:
+        """A large write is being applied here. These calls may wait for the same one at the leader."""
+        deadline = self._member.deadline()
+        for call in self._calls.values():
+            if call.request.method in (PeerMethod.LEASE_RENEW, PeerMethod.LEASE_TIME_TO_LIVE):
+                call.deadline = deadline
+
     def leader_lost(self, leader: int) -> None:
         """End the calls to this leader now, without waiting for the timeout. They may have been carried out."""
         self._end([number for number, call in self._calls.items() if call.to == leader], errors.LeaderChanged)

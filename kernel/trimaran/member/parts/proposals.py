@@ -65,13 +65,14 @@ class Source(Protocol):
 
 
 class _Queued:
-    def __init__(self, kind: Kind, body: bytes, done: Done, who: Who, source: Source, cost: int) -> None:
+    def __init__(self, kind: Kind, body: bytes, done: Done, who: Who, source: Source, cost: int, added: int) -> None:
         self.kind = kind
         self.body = body
         self.done = done
         self.who = who
         self.source = source
         self.cost = cost
+        self.added_bytes = added
 
 
 class _Window:
@@ -89,10 +90,13 @@ class Proposals:
         self._serial = first_serial
         #: Entries not yet given to the order, by request id, in order of arrival.
         self.entries: dict[int, bytes] = {}
-        #: Requests that wait for their outcome, by request id, in order of arrival: (deadline, bytes, cost, window, callback).
-        self.pending: dict[int, tuple[float, int, int, _Window, Done]] = {}
+        #: Requests that wait for their outcome, by request id, in order of arrival:
+        #: (deadline, bytes, bytes added to the store, cost, window, callback).
+        self.pending: dict[int, tuple[float, int, int, int, _Window, Done]] = {}
         #: Includes the queued requests, which are not pending yet.
         self.pending_bytes = 0
+        #: What all of them would add to the store. A request counts here until it ends, however it does.
+        self._reserved_bytes = 0
         self.queued = 0
         self._small, self._large = _Window(SMALL_WINDOW_BYTES), _Window(LARGE_WINDOW_BYTES)
         self.windows = (self._small, self._large)
@@ -128,12 +132,13 @@ class Proposals:
             return
         body, window = head + body if head else body, self._large if cost > _SMALL_BYTES else self._small
         if source is None or not ((self.queued and len(window.queue)) or self._is_full(window)):
-            self._propose(kind, body, done, who, cost, window)
+            self._propose(kind, body, done, who, added_bytes, cost, window)
         else:
             share = min(cost, window.limit)  # otherwise a mass delete would wait for gigabytes of other writes
-            window.queue.push(source.address, share, _Queued(kind, body, done, who, source, cost))
+            window.queue.push(source.address, share, _Queued(kind, body, done, who, source, cost, added_bytes))
             self.queued += 1
             self.pending_bytes += len(body)
+            self._reserved_bytes += added_bytes
 
     def _is_full(self, window: _Window) -> bool:
         if window.in_flight >= window.limit:
@@ -152,12 +157,15 @@ class Proposals:
                 elif queued.source.is_outdated:
                     queued.done(ApplyResult(self._member.store.revision, b"", errors.AuthOldRevision()))
                 else:
-                    self._propose(queued.kind, queued.body, queued.done, queued.who, queued.cost, window)
+                    self._propose(
+                        queued.kind, queued.body, queued.done, queued.who, queued.added_bytes, queued.cost, window
+                    )
 
     def _dequeue(self, window: _Window) -> _Queued:
         queued = window.queue.pop()
         self.queued -= 1
         self.pending_bytes -= len(queued.body)
+        self._reserved_bytes -= queued.added_bytes
         return queued
 
     def release_windows(self) -> None:
@@ -165,11 +173,14 @@ class Proposals:
         self._released_id = self._serial
         self._small.in_flight = self._large.in_flight = 0
 
-    def _propose(self, kind: Kind, body: bytes, done: Done, who: Who, cost: int, window: _Window) -> None:
+    def _propose(
+        self, kind: Kind, body: bytes, done: Done, who: Who, added_bytes: int, cost: int, window: _Window
+    ) -> None:
         member, size = self._member, len(body)
         request_id = self._serial = self._serial + 1
-        self.pending[request_id] = (member.deadline(), size, cost, window, done)
+        self.pending[request_id] = (member.deadline(), size, added_bytes, cost, window, done)
         self.pending_bytes += size
+        self._reserved_bytes += added_bytes
         window.in_flight += cost
         if window is self._large:
             self._may_admit_large = False
@@ -215,9 +226,13 @@ class Proposals:
         size = len(body)
         if size > ENTRY_BYTES_MAX or (size > member.config.max_request_bytes and kind not in _INTERNAL):
             return errors.RequestTooLarge()
-        if added_bytes and not member.reserve(added_bytes):
-            self._raise_quota_alarm()
-            return errors.NoSpace()
+        if added_bytes and member.config.quota_bytes > 0:
+            free_bytes = member.config.quota_bytes - member.used_bytes
+            if added_bytes >= free_bytes:
+                self._raise_quota_alarm()
+                return errors.NoSpace()
+            if added_bytes + self._reserved_bytes >= free_bytes:  # no alarm: the waiting requests may yet fail
+                return errors.RequestTooManyRequests()
         return None
 
     def _is_modest(self, source: Source | None, cost: int) -> bool:
@@ -247,7 +262,7 @@ class Proposals:
     def expect(self, size_bytes: int, done: Done) -> int:
         """A new request id. Calls `done` with the outcome once an entry with this id is applied, or with a Timeout."""
         self._serial += 1
-        self.pending[self._serial] = (self._member.deadline(), size_bytes, 0, self._small, done)
+        self.pending[self._serial] = (self._member.deadline(), size_bytes, 0, 0, self._small, done)
         self.pending_bytes += size_bytes
         return self._serial
 
@@ -260,19 +275,21 @@ class Proposals:
         """An entry was applied. If it is a pending request, the caller must call the result with its outcome."""
         if request_id not in self.pending:
             return None
-        window, done = self._remove(request_id)
+        added_bytes, window, done = self._remove(request_id)
+        self._member.used_bytes += added_bytes
         self.applied += 1
         window.applied_at = self._member.timers.now
         if self.queued:
             self._member.host.wake()
         return done
 
-    def _remove(self, request_id: int) -> tuple[_Window, Done]:
-        _, size, cost, window, done = self.pending.pop(request_id)
+    def _remove(self, request_id: int) -> tuple[int, _Window, Done]:
+        _, size, added_bytes, cost, window, done = self.pending.pop(request_id)
         self.pending_bytes -= size
+        self._reserved_bytes -= added_bytes
         if request_id > self._released_id:
             window.in_flight -= cost
-        return window, done
+        return added_bytes, window, done
 
     def hand_over(self) -> None:
         """Give the waiting entries to the order. Without a leader, or a link to it, they stay here until their timeout."""
@@ -295,7 +312,7 @@ class Proposals:
         if self.entries:  # they wait for a leader
             self._second = self._read_clock()
         timed_out = []
-        for request_id, (deadline, _, cost, window, done) in self.pending.items():
+        for request_id, (deadline, _, _, cost, window, done) in self.pending.items():
             if deadline > now:
                 break
             timed_out.append((request_id, cost, window, done, deadline))
@@ -339,8 +356,8 @@ class Proposals:
     def stop(self, error: ApiError) -> None:
         self._end_queued(self._small, error)
         self._end_queued(self._large, error)
-        pending, self.pending, self.pending_bytes = self.pending, {}, 0
+        pending, self.pending, self.pending_bytes, self._reserved_bytes = self.pending, {}, 0, 0
         self.entries.clear()
         self.release_windows()
-        for _, _, _, _, done in pending.values():
+        for _, _, _, _, _, done in pending.values():
             done(ApplyResult(self._member.store.revision, b"", error))

@@ -79,7 +79,7 @@ class Admission:
     def _failed(self, check: Check, failure: BaseException) -> ApiError:
         self._port.failed(check.name, failure)
         text = f"trimaran: the admission check {check.name} failed; see the member's log"
-        return StatusError(StatusCode.PERMISSION_DENIED, text)
+        return self._call.member.stopped or StatusError(StatusCode.PERMISSION_DENIED, text)
 
     def finish(self) -> None:
         """The request has ended: tell the checks that accepted it."""

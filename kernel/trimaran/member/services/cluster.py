@@ -25,6 +25,7 @@ from trimaran.api.messages import (
 )
 from trimaran.member.base.steps import Future, Steps, Wait
 from trimaran.member.member import Member
+from trimaran.member.parts.peer_conditions import SILENT
 from trimaran.member.parts.peer_rpc_codec import PeerMethod
 from trimaran.member.parts.replication import CHANGING_MEMBERS
 from trimaran.member.pipeline.call import ServedCall
@@ -216,8 +217,10 @@ class Reconfiguration:
         member = self._member
         deadline = member.deadline()
         while True:
-            self._validate(change)
-            proposed = self._propose(change)
+            proposed = None
+            if self._knows_the_voters():
+                self._validate(change)
+                proposed = self._propose(change)
             if proposed is not None:
                 outcome: ApplyResult = yield proposed
                 if outcome.error is not None:
@@ -226,6 +229,14 @@ class Reconfiguration:
             if member.timers.now >= deadline:
                 raise errors.Timeout
             yield later(member, member.config.heartbeat_s)
+
+    def _knows_the_voters(self) -> bool:
+        """A new leader first waits for the responses to its first messages, at most for an election timeout."""
+        member = self._member
+        if not member.is_leader or member.timers.now - member.leader_since >= member.config.election_s:
+            return True
+        linked = [voter.id for voter in member.machine.members.voters() if voter.id in member.linked_since]
+        return all(member.peer_conditions.impairment(voter) != SILENT for voter in linked)
 
     def _validate(self, change: MemberChange) -> None:
         member = self._member
@@ -247,27 +258,30 @@ class Reconfiguration:
             raise error
 
     def _check_health(self, change: MemberChange) -> ApiError | None:
-        """An error if too few connected voters would remain for a quorum.
+        """An error if too few healthy voters would remain for a quorum.
 
-        A new leader needs HEALTH_S to count them, as in etcd.
+        A link must have been up for HEALTH_S, as in etcd.
         """
-        member = self._member
-        voters = [voter.id for voter in member.machine.members.voters()]
-        connected = [voter for voter in voters if self._connected(voter)]
-        if change.kind in (ChangeKind.ADD, ChangeKind.ADD_LEARNER):
-            # The new member counts as a voter that is not connected yet.
-            enough = len(voters) == 1 or len(connected) >= (len(voters) + 1) // 2 + 1
-            return None if enough else errors.Unhealthy()
-        leaving = change.member.id
-        # To remove a disconnected voter does not reduce the connected ones.
-        if change.kind is ChangeKind.PROMOTE or leaving not in voters or leaving not in connected:
+        member, changed = self._member, change.member.id
+        if change.kind is ChangeKind.PROMOTE:
+            return errors.LearnerNotReady() if member.peer_conditions.impairment(changed) else None
+        problems = {voter.id: self._problem(voter.id) for voter in member.machine.members.voters()}
+        voters, healthy = len(problems), list(problems.values()).count("")
+        if change.kind is ChangeKind.REMOVE:  # to remove an unhealthy voter does not reduce the healthy ones
+            enough = problems.get(changed) != "" or 2 * (healthy - 1) > voters - 1
+        else:  # the new member counts as a voter that is not connected yet
+            enough = voters == 1 or 2 * healthy > voters + 1
+        if enough:
             return None
-        return errors.Unhealthy() if len(connected) - 1 < (len(voters) - 1) // 2 + 1 else None
+        unhealthy = {f"{voter:x}": problem.lower() for voter, problem in problems.items() if problem}
+        member.host.warn("membership_change_refused", unhealthy=unhealthy)
+        return errors.Unhealthy()
 
-    def _connected(self, voter: int) -> bool:
-        member = self._member
-        since = member.timers.now if voter == member.id else member.linked_since.get(voter)
-        return voter == member.id or (since is not None and member.timers.now - since >= HEALTH_S)
+    def _problem(self, voter: int) -> str:
+        member, now = self._member, self._member.timers.now
+        if voter != member.id and now - member.linked_since.get(voter, now) < HEALTH_S:
+            return f"not connected for {HEALTH_S:g} s"
+        return member.peer_conditions.impairment(voter)
 
     def _propose(self, change: MemberChange) -> Wait | None:
         """Propose the change and return the wait for its outcome; None if the caller must try again later."""

@@ -22,6 +22,7 @@ from trimaran.api.messages import (
 )
 from trimaran.api.wire import varint
 from trimaran.member.base.steps import Steps, Wait
+from trimaran.member.base.timers import Timer
 from trimaran.member.member import Member
 from trimaran.member.parts.peer_rpc_codec import PeerMethod
 from trimaran.member.pipeline.call import ServedCall
@@ -39,6 +40,8 @@ from trimaran.state.machine import ApplyResult
 SERVICE: Final = "/etcdserverpb.Lease/"
 #: Renewals that may wait on one stream.
 RENEWALS_MAX = 10_000
+#: How long responses wait behind a renewal of another lease that has no result yet.
+_IN_ORDER_S: Final = 0.3
 
 
 def handlers(member: Member) -> Mapping[str, Handler]:
@@ -128,7 +131,8 @@ class _Renewal:
 class KeepAliveStream:
     """One LeaseKeepAlive call: one response per request, in order. TTL 0 means that the lease does not exist.
 
-    Each renewal starts when it arrives. Its response waits for the earlier ones, and for the client to read.
+    Each renewal starts when it arrives. Its response waits for the earlier ones, and for the client to read. But one that
+    waits for the log must not cost the client its other leases, so their responses overtake it after a moment.
     """
 
     def __init__(self, member: Member, call: ServedCall, primary: Primary, renewals: Renewals) -> None:
@@ -140,6 +144,7 @@ class KeepAliveStream:
         self._waiting: deque[_Renewal] = deque()
         self._is_full = False
         self._half_closed = False
+        self._overtaking: Timer | None = None
 
     def handle(self, lease_id: int) -> None:
         member, waiting = self._member, len(self._waiting)
@@ -158,7 +163,7 @@ class KeepAliveStream:
         if ttl is None:
             self._renewals.add(lease_id, renewal.ended)
         else:
-            renewal.ttl = ttl
+            renewal.ended(ttl)
 
     def renewed(self, renewal: _Renewal, result: int | ApiError) -> None:
         if isinstance(result, ApiError):
@@ -166,6 +171,26 @@ class KeepAliveStream:
         else:
             renewal.ttl = result
             self._respond()
+            if self._waiting and self._overtaking is None:
+                self._overtaking = self._member.timers.call_after(
+                    _IN_ORDER_S, partial(self._overtake, self._waiting[0])
+                )
+
+    def _overtake(self, first: _Renewal) -> None:
+        """Move the renewals that have a result to the front. Those of one lease stay in order."""
+        self._overtaking, waiting = None, self._waiting
+        if waiting and waiting[0] is first:
+            ready, slow, slow_leases = [], [], set()
+            for renewal in waiting:
+                if renewal.ttl < 0 or renewal.lease_id in slow_leases:
+                    slow.append(renewal)
+                    slow_leases.add(renewal.lease_id)
+                else:
+                    ready.append(renewal)
+            self._waiting = deque([*ready, *slow])
+            self._respond()
+        elif waiting:
+            self._overtaking = self._member.timers.call_after(_IN_ORDER_S, partial(self._overtake, waiting[0]))
 
     def on_half_close(self) -> None:
         self._half_closed = True

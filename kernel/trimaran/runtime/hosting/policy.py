@@ -13,6 +13,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 import trio
 
+from trimaran.api.errors import Stopped
 from trimaran.hooks.loader import ADMISSION, AUTHORIZER, OBSERVER, PluginError, PluginKind, Plugins, make_options
 from trimaran.hooks.log import Logger
 from trimaran.hooks.policy import AdmissionCheck, Authorizer, Observer, StoreView
@@ -198,7 +199,9 @@ class Policies:
 
     def run(self, plugin: str, job: Callable[[], Any], timeout_s: float, done: Callable[[Any], None]) -> None:
         member = self.store.member
-        if self._nursery is None or member is None or member.stopped is not None:
+        if member is not None and member.stopped is not None:
+            done(member.stopped)
+        elif self._nursery is None:
             done(RuntimeError("the member is not running"))
         elif self._calls[plugin] >= CALLS_MAX:
             done(RuntimeError(f"{CALLS_MAX} calls are waiting for it"))
@@ -236,6 +239,8 @@ class Policies:
     def failed(self, plugin: str, error: BaseException) -> None:
         if isinstance(error, KeyboardInterrupt):  # Ctrl-C during an inline function is not the plugin's failure
             raise error
+        if isinstance(error, Stopped) and self.store.member is not None and self.store.member.stopped is not None:
+            return  # the plugin was not called
         self._failures[plugin] += 1
         now = self.system.monotonic()
         if now - self._logged_at.get(plugin, float("-inf")) >= _LOG_INTERVAL_S:

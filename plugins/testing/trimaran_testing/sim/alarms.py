@@ -13,7 +13,6 @@ from trimaran.api import messages as pb
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.state import meta
 from trimaran.state.cost import KV_OVERHEAD
-from trimaran_testing.sim.known_faults import FAILED_WRITES_RAISE_NOSPACE
 from trimaran_testing.sim.violation import Violation
 
 if TYPE_CHECKING:
@@ -73,8 +72,6 @@ class AlarmCauses:
     def _check_space(self, host: Host) -> None:
         world, member, saves = self._world, host.member, self._saves[host]
         failed = member.metrics.proposals_failed - saves[0].failed
-        if failed and not world.plan.settings.looks_for(FAILED_WRITES_RAISE_NOSPACE):
-            return
         stored = max(_stored_bytes(host), *(save.stored_bytes for save in saves))
         refused = (world.weather.value_bytes or member.config.max_request_bytes) + _OVERHEAD_BYTES
         coming = refused + _unsaved_bytes(host, saves[0].applied)

@@ -18,7 +18,6 @@ from trimaran.raft.quorum import VoteResult, conf_vote
 from trimaran.state import meta
 from trimaran_testing.sim.alarms import AlarmCauses
 from trimaran_testing.sim.guard import DurableLog
-from trimaran_testing.sim.known_faults import STOP_BLAMES_PLUGIN
 from trimaran_testing.sim.lease_deadlines import LeaseDeadlines
 from trimaran_testing.sim.lost_leader import LostLeaders
 from trimaran_testing.sim.reconfiguration import Reconfigurations
@@ -95,9 +94,6 @@ class InvariantObserver:
             self.role(host, Role[values["role"].upper()])
         elif event in ("snapshot_begun", "snapshot_sent") and "peer" in values:
             self._snapshot_progress(host, values["peer"], delivered=event == "snapshot_sent")
-        elif event == "policy_plugin_failed" and "not running" in values["error"] and host.member.stopped is not None:
-            if self._world.plan.settings.looks_for(STOP_BLAMES_PLUGIN):
-                raise Violation("no unexpected failure", f"{host} logs {event}: {values}")
         elif (event == "task_failed" and "traceback" in values) or event in (
             "policy_plugin_failed",
             "observer_failed",

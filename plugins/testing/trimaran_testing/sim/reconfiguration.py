@@ -10,19 +10,12 @@ from typing import Final
 
 from trimaran.order import ConfChange, EntryKind
 from trimaran.state.membership import ChangeKind, MemberChange, decode_change
-from trimaran_testing.sim.known_faults import MEMBER_IN_REPAIR_COUNTS, MUTE_MEMBER_COUNTS, STALLED_MEMBER_COUNTS
 from trimaran_testing.sim.reign import Absence, Reign
 from trimaran_testing.sim.violation import Violation
 
 KEEPS_QUORUM: Final = "membership: quorum kept"
 #: In election timeouts: 2.5 until a silent link is closed, and some slack.
 _NOTICED_ELECTIONS: Final = 3
-#: The absences that the leader overlooks.
-_OVERLOOKED: Final = {
-    Absence.REPAIRING: MEMBER_IN_REPAIR_COUNTS,
-    Absence.HUNG: STALLED_MEMBER_COUNTS,
-    Absence.MUTE: MUTE_MEMBER_COUNTS,
-}
 
 
 class Reconfigurations:
@@ -36,14 +29,12 @@ class Reconfigurations:
 
     def missing(self) -> dict[int, Absence]:
         """The members that the leader must not count on. Empty if it does not check changes."""
-        reign, settings = self._reign, self._host.world.plan.settings
+        reign = self._reign
         noticed_s = reign.served_s - _NOTICED_ELECTIONS * self._host.member.config.election_s
         return {
             member: reason
             for member, (reason, since_s) in reign.absent.items()
-            if self._is_checked
-            and since_s <= noticed_s
-            and (reason not in _OVERLOOKED or settings.looks_for(_OVERLOOKED[reason]))
+            if self._is_checked and since_s <= noticed_s
         }
 
     def turned(self) -> None:
