@@ -218,8 +218,8 @@ class AuthService:
             kept = self._kept(name)
             good: bool | ApiError = yield partial(self._verify, call, name, kept, password)
             if isinstance(good, ApiError):
-                # It may have been a guess at a stored password, which was checked first.
-                self._note_failure(name, call)
+                if self._port.passwords_elsewhere:  # it may have been a guess at a stored one, which is checked first
+                    self._note_failure(name, call)
                 raise good
             if not call.is_identified:
                 raise errors.AuthNotEnabled

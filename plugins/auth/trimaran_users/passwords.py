@@ -27,7 +27,7 @@ T = TypeVar("T")
 
 #: Passwords checked concurrently.
 THREADS = 2
-#: Passwords that wait for a thread; further ones get "too many requests". Those whose callers have left are skipped.
+#: Passwords that wait for a thread; further ones get "too many requests". Those whose callers have left do not count.
 WAITING_MAX = 2_000
 
 
@@ -127,6 +127,9 @@ class _Threads:
             done(errors.Stopped())
             return
         if len(self._waiting) >= WAITING_MAX:
+            self._skip([call for call in self._waiting if call.is_cancelled()])
+            self._waiting = deque(call for call in self._waiting if not call.is_cancelled())
+        if len(self._waiting) >= WAITING_MAX:
             done(errors.RequestTooManyRequests())
             return
         if not self._workers:  # most nodes never need them
@@ -159,7 +162,10 @@ class _Threads:
         if isinstance(result, Exception) and not isinstance(result, ApiError):
             result = self._failed(result)
         self._turns.in_turn(partial(call.done, result))
-        for each in skipped:
+        self._skip(skipped)
+
+    def _skip(self, calls: list[_Call]) -> None:
+        for each in calls:
             self._turns.in_turn(partial(each.done, errors.Stopped()))
 
     async def close(self) -> None:

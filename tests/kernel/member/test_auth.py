@@ -439,6 +439,17 @@ def test_repeated_failures_are_logged_once_without_secrets(guarded: Guarded) -> 
     assert logged == [("sign_ins_delayed", "writer", "10.0.0.1:1"), ("sign_ins_delayed", "unknown", "10.0.0.2:2")]
 
 
+@pytest.mark.parametrize("passwords_elsewhere", [False, True])
+def test_refused_check_counts_as_a_failure_only_if_it_may_have_tested_a_guess(guarded, passwords_elsewhere):
+    logged = []
+    guarded.plain.member.host.warn = lambda event, **_: logged.append(event)
+    guarded.port.passwords_elsewhere = passwords_elsewhere
+    guarded.port.verify = lambda _user, _kept, _password, done, _is_cancelled: done(errors.RequestTooManyRequests())
+    for _ in range(FREE_FAILURES):
+        sign_in(guarded, "writer", "writer", "10.0.0.1:1")
+    assert logged == ["sign_ins_delayed"] * passwords_elsewhere
+
+
 def test_known_user_is_not_delayed_by_others_at_the_same_address(guarded: Guarded) -> None:
     """Their host or proxy may have a program with an old password."""
     assert sign_in(guarded, "writer", "writer", "10.0.0.1:1").status == (0, "")

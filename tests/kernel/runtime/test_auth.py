@@ -116,6 +116,23 @@ def test_passwords_of_callers_that_have_left_are_not_checked():
     assert answers.count(True) == THREADS
 
 
+def test_passwords_of_callers_that_have_left_do_not_fill_the_queue():
+    passwords, answers, gone = SlowPasswords(), [], threading.Event()
+
+    async def main():
+        made = providers(passwords)
+        for _ in range(THREADS + WAITING_MAX):
+            made.verify("u", b"terces", b"wrong", answers.append, gone.is_set)
+        gone.set()
+        made.verify("u", b"terces", b"secret", answers.append)
+        passwords.go.set()
+        await until(lambda: len(answers) == THREADS + WAITING_MAX + 1)
+        await made.close()
+
+    trio.run(main)
+    assert answers.count(True) == 1
+
+
 def test_every_sign_in_that_is_accepted_can_wait_for_a_thread():
     assert WAITING_MAX >= SIGN_INS_MAX
 
