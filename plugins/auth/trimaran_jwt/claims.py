@@ -1,4 +1,4 @@
-"""The contents of a token: its user, auth revision, and time of validity.
+"""The contents of a token: its user, auth revision, stamp, and time of validity.
 
 Pure. Reads the payload after its signature was verified, but still checks everything: other programs may use the same
 keys and write anything.
@@ -14,6 +14,8 @@ from typing import Any, NamedTuple, TypeGuard
 from trimaran.hooks.auth import Bearer
 from trimaran_jwt.compact import read_object
 
+#: The name of the claim.
+STAMP = "trimaran_stamp"
 #: Up to this value, seconds are exact in a float. Later dates are invalid.
 _TIME_MAX_S = float(1 << 53)
 _REVISION_MAX = (1 << 63) - 1
@@ -26,6 +28,8 @@ class Claims(NamedTuple):
     expires_s: float
     not_before_s: float
     groups: frozenset[str] = frozenset()
+    #: See hooks.auth.StampedTokens. None in the tokens of etcd, and of releases up to 0.4.
+    stamp: object = None
 
     def valid_at(self, time_s: float, leeway_s: float) -> bool:
         return self.not_before_s - leeway_s <= time_s < self.expires_s + leeway_s
@@ -48,7 +52,8 @@ def read(payload: bytes, audience: str) -> Claims | None:
     user, revision = claims.get("username"), _whole(claims.get("revision"))
     if not is_name(user) or revision is None:
         return None
-    return valid(Bearer(user, revision), claims)
+    found = valid(Bearer(user, revision), claims)
+    return found and found._replace(stamp=claims.get(STAMP))
 
 
 def valid(bearer: Bearer, claims: Mapping[str, Any]) -> Claims | None:

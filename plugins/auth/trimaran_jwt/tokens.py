@@ -2,14 +2,15 @@
 member.
 
 Keys do not change while the member runs, so cached results stay correct. These tokens cannot be revoked, because members
-verify them independently. Instead, the kernel refuses tokens with an older auth revision.
+verify them independently. Instead, the kernel refuses tokens with an older auth revision. A restore sets that
+revision back, so a token also has its user's stamp.
 Source: etcd server/auth/jwt.go (behaviour).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any
+from typing import Any, Final
 
 from trimaran.hooks.auth import AuthError, AuthOptions, Bearer, Tokens
 from trimaran_jwt import claims, compact
@@ -18,6 +19,9 @@ from trimaran_jwt.keyring import Keyring, read_keyring
 from trimaran_jwt.options import JwtOptions
 from trimaran_jwt.signing import Verify
 from trimaran_jwt.verified import Verified, signed_payload
+
+#: Older than any auth revision: the client gets the same error as after any other change, and logs in again.
+_OUTDATED: Final = -1
 
 
 def open_tokens(options: AuthOptions) -> Tokens:
@@ -38,6 +42,10 @@ class JwtTokens:
         self._ttl_s = ttl_s
         self._header = {"alg": options.sign_method, "typ": "JWT"} | ({"kid": keys.kid} if keys.kid else {})
         self._verified = Verified(self._verify, unix_time, options.leeway_s)
+        self._stamp_of: Callable[[str], str] | None = None
+
+    def use_stamps(self, stamp_of: Callable[[str], str]) -> None:
+        self._stamp_of = stamp_of
 
     def issue(self, user: str, auth_revision: int) -> str:
         if self._keys.sign is None:
@@ -48,6 +56,8 @@ class JwtTokens:
         payload_claims = dict(claims.write(Bearer(user, auth_revision), self._unix_time(), self._ttl_s))
         if self._options.audience:
             payload_claims["aud"] = self._options.audience
+        if self._stamp_of is not None:
+            payload_claims[claims.STAMP] = self._stamp_of(user)
         signed = compact.signing_input(self._header, payload_claims)
         token = compact.join_token(signed, self._keys.sign(signed))
         if len(token) > compact.TOKEN_CHARACTERS_MAX:
@@ -55,7 +65,13 @@ class JwtTokens:
         return token
 
     def resolve(self, token: str) -> Bearer | None:
-        return self._verified.resolve(token)
+        found = self._verified.claims_of(token)
+        if found is None:
+            return None
+        user = found.bearer.user
+        if found.stamp is not None and self._stamp_of is not None and found.stamp != self._stamp_of(user):
+            return Bearer(user, _OUTDATED)
+        return found.bearer
 
     def forget(self, user: str) -> None:
         self._verified.forget(user)

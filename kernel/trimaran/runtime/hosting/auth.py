@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from hashlib import sha256
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 import trio
@@ -18,12 +20,14 @@ from trimaran.hooks.auth import (
     Callers,
     LocalTokens,
     Passwords,
+    StampedTokens,
     Tokens,
     UserPasswords,
 )
 from trimaran.hooks.loader import PluginError, Plugins, make_options
 from trimaran.hooks.log import Logger
 from trimaran.member.access.auth_port import AuthPort, NoProviders
+from trimaran.member.member import Member
 from trimaran.runtime.base.config import AUTH_CALLERS, AUTH_PASSWORDS, AUTH_TOKENS, ConfigError, NodeConfig
 from trimaran.runtime.base.system import SYSTEM
 
@@ -34,6 +38,8 @@ _NO_GROUPS: frozenset[str] = frozenset()
 
 class AuthOwner(Protocol):
     """The node, as its auth plugins see it."""
+
+    member: Member
 
     def in_turn(self, job: Callable[[], None]) -> None: ...
 
@@ -110,6 +116,8 @@ class AuthProviders:
         self._log = log
         threads = self._passwords = make_threads(opened, turns, log, self._failed)
         self.hash, self.verify, self.close = threads.hash, threads.verify, threads.close
+        if isinstance(opened.tokens, StampedTokens):
+            opened.tokens.use_stamps(partial(_stamp, turns.member))
 
     def _failed(self, error: Exception) -> StatusError:
         """A bug in a plugin ends the call, not the node.
@@ -174,6 +182,12 @@ class AuthProviders:
 
     def forget_all(self) -> None:
         self._tokens.forget_all()
+
+
+def _stamp(member: Member, name: str) -> str:
+    """A restore changes the cluster ID. The password's hash has a secret salt, so its digest allows no guessing."""
+    user = member.machine.auth.user(name)
+    return sha256(b"%x %b" % (member.cluster_id, b"-" if user is None else user.password)).hexdigest()[:32]
 
 
 class ClosedProviders(NoProviders):
