@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from dataclasses import replace
 
 import pytest
 from hpack.table import HeaderTable
@@ -248,6 +249,25 @@ def test_long_headers_count_as_several_streams() -> None:
     assert len(bench.connection.streams) <= 100 // (1 + 10_000 // HEAVY_BYTES) + 1
     bench.connection.lose_streams()
     assert bench.connection.usage.streams.total == 0
+
+
+def test_closed_streams_with_long_headers_are_not_counted_while_another_stays_open() -> None:
+    [bench] = benches(1, SharedLimits())
+    bench.send(bench.peer.request(1, path=LATER))
+    for stream_id in range(3, 23, 2):
+        bench.send(frame(f.HEADERS, 4, stream_id, bench.peer.block(LATER, token=f"{stream_id:04d}" * 2500)))
+    assert bench.connection.usage.streams.total > 11
+    bench.send(b"".join(frame(f.RST_STREAM, 0, stream_id, bytes(4)) for stream_id in range(3, 23, 2)))
+    assert bench.connection.usage.streams.total == 1
+
+
+def test_cancelled_requests_leave_the_queue_of_deferred_ones() -> None:
+    [bench] = benches(1, SharedLimits())
+    connection = bench.connection
+    connection.limits = replace(connection.limits, deferred_requests_max=2)
+    connection.wait(connection.limits.pending_bytes_max + 1)  # its client does not read
+    for stream_id in (1, 3, 5):
+        assert not bench.send(bench.peer.request(stream_id) + frame(f.RST_STREAM, 0, stream_id, bytes(4)))
 
 
 def test_incomplete_requests_past_the_share_fail_and_others_do_not() -> None:

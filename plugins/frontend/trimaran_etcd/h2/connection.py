@@ -53,7 +53,7 @@ from trimaran_h2.headers import Decoded, Fields, Head, HeaderDecoder, malformed
 #: Number of recently reset streams that are remembered, because frames for them may still arrive.
 REMEMBERED_RESETS_MAX: Final = 1000
 REMEMBERED_GAPS_MAX: Final = 100
-#: Closed streams with long header lists that may still be counted, besides as many as were open at the last check.
+#: Closed streams with long header lists that may still be counted, if as many streams are open.
 HEAVY_KEPT_MAX: Final = 64
 #: As in grpc-go, a third ping that comes too early ends the connection. Without open streams, one ping in two hours is
 #: allowed.
@@ -99,7 +99,6 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
         "_drain_final",
         "_gaps",
         "_heavy",
-        "_heavy_checked_at",
         "_heavy_units",
         "_last_ping_at",
         "_moved_bytes",
@@ -157,7 +156,6 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
         self._streams_counted = 0
         self._heavy: dict[int, int] = {}
         self._heavy_units = 0
-        self._heavy_checked_at = 0
         # Limits on misuse.
         self._resets = Budget(limits.resets_burst, limits.resets_per_s, now)
         self._reset_mark = 0
@@ -212,10 +210,10 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
         """Report the number of open streams. Called whenever it may have changed."""
         count = len(self.streams)
         if self._heavy:
+            if len(self._heavy) > count + min(count, HEAVY_KEPT_MAX):
+                self._heavy = {id: units for id, units in self._heavy.items() if id in self.streams}
+                self._heavy_units = sum(self._heavy.values())
             count += self._heavy_units
-            if not self.streams:
-                self._heavy.clear()
-                count = self._heavy_units = self._heavy_checked_at = 0
         if count != self._streams_counted:
             self._streams_share.change(self._streams_counted, count)
             self._streams_counted = count
@@ -272,12 +270,7 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
 
     def note_heavy(self, stream_id: int, units: int) -> None:
         """Count a stream with a long header list as `units` more streams. Closed ones are removed later."""
-        heavy = self._heavy
-        if len(heavy) > 2 * self._heavy_checked_at + HEAVY_KEPT_MAX:
-            self._heavy = heavy = {id: units for id, units in heavy.items() if id in self.streams}
-            self._heavy_checked_at = len(heavy)
-            self._heavy_units = sum(heavy.values())
-        heavy[stream_id] = units
+        self._heavy[stream_id] = units
         self._heavy_units += units
 
     def hold(self, stream: Stream, delta: int) -> None:
@@ -301,6 +294,8 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
         """True if the request must wait for `on_turn` because too much output is waiting. Resets it above the limit."""
         if not self._backpressured and not self._deferred:
             return False
+        if len(self._deferred) >= self.limits.deferred_requests_max:
+            self._deferred = deque([each for each in self._deferred if not each.ended])
         if len(self._deferred) >= self.limits.deferred_requests_max:
             self.reset_stream(stream.id, ErrorCode.REFUSED_STREAM)
             return True
