@@ -17,6 +17,20 @@ if TYPE_CHECKING:
     from google.protobuf.message import Message
 
 
+class ConnectionAddress(str):
+    """A `Call.peer` that identifies one connection, even if others have the same text, as on a Unix socket.
+
+    Make one for each connection: it then has its own turn among waiting writes. Limits per host use only the text.
+    """
+
+    __slots__ = ()
+
+    @property
+    def connection(self) -> str:
+        """Unique for as long as this object exists."""
+        return f"{self}#{id(self)}"
+
+
 class Call(Protocol):
     """One RPC in progress. After its end (reply, finish, fail, or `cancelled`) every method does nothing."""
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
 
+from trimaran.api.call import ConnectionAddress
 from trimaran.member.pipeline.pipeline import Pipeline
 from trimaran.runtime.interface import Node
 from trimaran_callers.calls import Caller, CallerCalls
@@ -30,4 +31,6 @@ def frontend_client(
     """See hooks.frontend.Served.client. The member reads these values in its turn, where they must not raise."""
     if not all(isinstance(each, str) for each in (peer, common_name, *metadata.values())):
         raise TypeError("a client's peer, token and common_name must be str")
+    if not isinstance(peer, ConnectionAddress) and not peer.rpartition(":")[2].isdigit():  # no port tells it apart
+        peer = ConnectionAddress(peer)
     return open_client(node, pipeline, Caller(peer, metadata, common_name))

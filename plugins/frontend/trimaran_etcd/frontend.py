@@ -18,6 +18,7 @@ from typing import Final
 
 import trio
 
+from trimaran.api.call import ConnectionAddress
 from trimaran.disk.forks import release_in_children
 from trimaran.hooks.activity import OpenConnection
 from trimaran.hooks.frontend import Served
@@ -227,9 +228,8 @@ class EtcdFrontend:
             accepted.close()
             return
         tls = None if listener.tls is None else listener.tls.layer()
-        wire = ClientWire(
-            shared, accepted, _peer_name(address, listener), tls, listener.serves, bool(listener.plain_url)
-        )
+        peer = ConnectionAddress(_peer_name(address, listener))
+        wire = ClientWire(shared, accepted, peer, tls, listener.serves, bool(listener.plain_url))
         self._wires[wire] = None
         wire.start()
 

@@ -12,6 +12,7 @@ from typing import Final
 
 import trio
 
+from trimaran.api.call import ConnectionAddress
 from trimaran.hooks.tasks import RunsOn, Task
 from trimaran.runtime.node import Node
 from trimaran_callers.calls import Caller, CallerCalls
@@ -56,7 +57,7 @@ class Runner:
         self.reads_log = opened.plugin.reads_log
         self._node = node
         self._caller = Caller(
-            "in-process",
+            ConnectionAddress("in-process"),
             task_user=self.reports.user,
             # The operator has configured it to copy this member's data, and enabling auth must not end that.
             paths_without_role=(READ_PATH, SNAPSHOT_PATH) if self.reads_log else (),

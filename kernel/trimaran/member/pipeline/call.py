@@ -118,6 +118,11 @@ class ServedCall:
         return str(getattr(self.outer, "peer", ""))
 
     @property
+    def connection(self) -> str:
+        """Calls with the same value share their turns. See api.call.ConnectionAddress."""
+        return str(getattr(getattr(self.outer, "peer", ""), "connection", self.address))
+
+    @property
     def cancelled(self) -> bool:
         return not self.shielded and self.outer.cancelled
 

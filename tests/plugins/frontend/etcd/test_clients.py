@@ -6,6 +6,7 @@ import shutil
 import socket
 import ssl
 import subprocess
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -192,6 +193,31 @@ def test_ipv6_literal_is_served() -> None:
             await trio.to_thread.run_sync(client, target(frontend))
 
     run(main)
+
+
+def test_connections_to_a_unix_socket_have_one_address_and_different_identities(tmp_path: Path) -> None:
+    path, member, peers = tmp_path / "t.sock", EchoMember(), []
+    name = member.methods["/test.Echo/Name"]
+
+    def note_peer(call, message):
+        peers.append(call.peer)
+        name.start(call, message)
+
+    member.methods = {**member.methods, name.path: replace(name, start=note_peer)}
+
+    def client() -> None:
+        with grpc.insecure_channel(f"unix:{path}", [("grpc.use_local_subchannel_pool", 1)]) as channel:
+            for _ in range(2):
+                unary(channel, "Name", b"")
+
+    async def main() -> None:
+        async with serving(member, [f"unix://{path}"]):
+            for _ in range(2):
+                await trio.to_thread.run_sync(client)
+
+    run(main)
+    assert set(peers) == {f"unix:{path}"}
+    assert peers[0].connection == peers[1].connection != peers[2].connection
 
 
 def test_unix_socket_is_served_and_removed(tmp_path: Path) -> None:
