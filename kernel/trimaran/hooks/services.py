@@ -25,7 +25,7 @@ from trimaran.hooks.log import Logger
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
-    from trimaran.api.messages import ResponseHeader
+    from trimaran.api.messages import ResponseHeader, WatchResponse
 
 #: Version of this interface. A plugin declares the version it was written for; any other is refused when it is loaded.
 SERVICES_API_VERSION = 1
@@ -67,6 +67,15 @@ class ServiceCall(Protocol):
         """
         ...
 
+    def request_with_undo(self, message: Message, undo: Callable[[Any], Message | None]) -> Waiting[Any]:
+        """Like `request`, for a write that must not outlast a call that fails or is cancelled.
+
+        If the write is applied and the call does not succeed, in either order, `undo` gets the write's response. The
+        request that it returns is made with all permissions, and repeated during an outage, so it must be idempotent.
+        Nothing is undone if the write times out, or if the member stops first.
+        """
+        ...
+
     def clean_up(self, message: Message) -> None:
         """Like `request`, but with all permissions, and without waiting for the result.
 
@@ -80,6 +89,13 @@ class ServiceCall(Protocol):
         """Wait for an event in the range at a revision greater than `after`, or until that history is compacted.
 
         The caller must be allowed to read the range. Raises ApiError.
+        """
+        ...
+
+    def next_events(self, key: bytes, range_end: bytes = b"", *, after: int) -> Waiting[WatchResponse]:
+        """Like `wait_for_change`, but returns all events up to the response's revision: pass that as the next `after`.
+
+        Raises Compacted if that history is compacted.
         """
         ...
 

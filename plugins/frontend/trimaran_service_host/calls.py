@@ -16,14 +16,22 @@ from typing import Any, Final, TypeVar
 from google.protobuf.message import Message
 
 from trimaran.api.call import AsTask, InProcess, Internal, Method, OnBehalf
-from trimaran.api.errors import ApiError, AuthOldRevision, StatusCode, StatusError, from_status, is_valid_status
-from trimaran.api.messages import RangeRequest, ResponseHeader
+from trimaran.api.errors import (
+    ApiError,
+    AuthOldRevision,
+    Compacted,
+    StatusCode,
+    StatusError,
+    from_status,
+    is_valid_status,
+)
+from trimaran.api.messages import RangeRequest, ResponseHeader, WatchResponse
 from trimaran.api.needs import Needs
 from trimaran.api.policy import Action, Explanation, Principal, Verb
 from trimaran.api.rpc_spec import RpcSpec
 from trimaran.api.services import RPCS, SPECS
 from trimaran.hooks.services import ServiceMethod, Waiting
-from trimaran.member.base.steps import Future, Resume, Steps
+from trimaran.member.base.steps import Future, Resume, Steps, start
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.pipeline import Handler
 from trimaran.member.services.base import run_for, writable
@@ -35,6 +43,9 @@ T = TypeVar("T")
 
 #: A read or a send can complete immediately. After this many waits, a handler lets other work run.
 _WAITS_PER_TURN: Final = 32
+#: An undo that fails with one of these codes is repeated after this time.
+_OUTAGES: Final = (StatusCode.UNAVAILABLE, StatusCode.RESOURCE_EXHAUSTED, StatusCode.DATA_LOSS)
+_UNDO_PAUSE_S: Final = 0.5
 #: The RPCs that `ServiceCall.request` can call, by request class.
 _UNARY: Final = {
     rpc.request: rpc
@@ -58,7 +69,8 @@ def hosted(methods: Mapping[str, Method], method: ServiceMethod) -> tuple[RpcSpe
 
 
 def _start(methods: Mapping[str, Method], method: ServiceMethod, call: ServedCall, request: Any) -> None:
-    run_for(call, HandlerCall(methods, method, call).run(request), streaming=method.streaming)
+    # A unary call may wait as long as a stream, so it also ends when the leader that it requires is lost.
+    run_for(call, HandlerCall(methods, method, call).run(request), streaming=True)
 
 
 class _Wait:
@@ -78,6 +90,8 @@ class HandlerCall:
         self.served = call
         self._not_started = ""
         self.metadata = call.metadata
+        #: Called if the call does not succeed; None once that has happened.
+        self._undos: list[Callable[[], None]] | None = []
 
     def run(self, request: Any) -> Steps:
         """Handlers are resumed in the middle of the member's turn, which their exceptions must not interrupt."""
@@ -91,6 +105,8 @@ class HandlerCall:
             if not method.streaming and not isinstance(response, Message):
                 raise TypeError(f"the handler returned {type(response)}, which is not a protobuf message")
             data = b"" if method.streaming else self._encoded(response)
+            if not self.served.is_abandoned:
+                self._undos = []
         except Exception as error:
             if isinstance(error, ApiError) and is_valid_status(error):
                 raise
@@ -99,6 +115,10 @@ class HandlerCall:
                 cause += "An error needs a StatusCode other than OK, from trimaran.api.errors, and a str."
             self._member.host.warn("service_failed", rpc=method.path, error=cause)
             raise StatusError(StatusCode.INTERNAL, f"{method.path} failed; the member's log has the cause") from error
+        finally:
+            undos, self._undos = self._undos, None
+            for undo in reversed(undos or ()):
+                undo()
         if method.streaming:
             self.served.finish()
         else:
@@ -178,6 +198,12 @@ class HandlerCall:
     def request(self, message: Message) -> Waiting[Any]:
         return self._tracked("request", self._request(message))
 
+    def request_with_undo(self, message: Message, undo: Callable[[Any], Message | None]) -> Waiting[Any]:
+        return self._tracked("request_with_undo", self._request(message, partial(self._applied, message, undo)))
+
+    def next_events(self, key: bytes, range_end: bytes = b"", *, after: int) -> Waiting[WatchResponse]:
+        return self._tracked("next_events", self._next_events(key, range_end, after))
+
     def wait_for_change(
         self, key: bytes, range_end: bytes = b"", *, after: int, deletes_only: bool = False
     ) -> Waiting[None]:
@@ -205,15 +231,34 @@ class HandlerCall:
         return (yield _Wait(partial(ask_members, self._member, name, request, float(timeout_s))))
 
     def clean_up(self, message: Message) -> None:
-        def ended(result: bytes | ApiError) -> None:
-            if isinstance(result, ApiError) and not self.stopping:
-                self._member.host.warn("service_clean_up_failed", rpc=self.served.path, error=result.text)
+        self._permitted(_CleanUpCall(self.served, message)).start(self._methods, self._cleaned_up)
 
-        self._permitted(_CleanUpCall(self.served, message)).start(self._methods, ended)
+    def _cleaned_up(self, result: bytes | ApiError) -> None:
+        if isinstance(result, ApiError) and not self.stopping:
+            self._member.host.warn("service_clean_up_failed", rpc=self.served.path, error=result.text)
 
-    def _request(self, message: Message) -> Waiting[Any]:
+    def _applied(self, message: Message, undo: Callable[[Any], Message | None], response: bytes) -> None:
+        steps = self._undo(undo, _UNARY[type(message)].response.FromString(response))
+        if self._undos is None:
+            start(steps)
+        else:
+            self._undos.append(partial(start, steps))
+
+    def _undo(self, undo: Callable[[Any], Message | None], response: Message) -> Steps:
+        try:
+            message = undo(response)
+            while message is not None:
+                result = yield partial(_CleanUpCall(self.served, message).start, self._methods)
+                if not isinstance(result, ApiError) or result.code not in _OUTAGES or self.stopping:
+                    return self._cleaned_up(result)
+                yield later(self._member, _UNDO_PAUSE_S)
+        except Exception:
+            self._member.host.warn("service_failed", rpc=self._method.path, error=traceback.format_exc())
+
+    def _request(self, message: Message, on_applied: Callable[[bytes], None] | None = None) -> Waiting[Any]:
         while True:
             inner = self._permitted(_inner_call(self.served, message))
+            inner.on_applied = on_applied
             try:
                 result = yield _Wait(partial(inner.start, self._methods))
             finally:
@@ -227,18 +272,30 @@ class HandlerCall:
                 self.served.access.callers.principal(self.served.outer)
 
     def _wait_for_change(self, key: bytes, range_end: bytes, after: int, deletes_only: bool) -> Waiting[None]:
+        yield from self._watch(key, range_end, after, deletes_only)
+
+    def _next_events(self, key: bytes, range_end: bytes, after: int) -> Waiting[WatchResponse]:
+        fields, revision = yield from self._watch(key, range_end, after, False)
+        yield from self._require_watch(key, range_end)  # permissions may have changed during the wait
+        if not fields:
+            raise Compacted
+        return WatchResponse.FromString(self._member.header(revision) + fields)
+
+    def _require_watch(self, key: bytes, range_end: bytes) -> Waiting[None]:
         if not isinstance(key, bytes) or not isinstance(range_end, bytes):
             raise TypeError("key and range_end must be bytes")
-        member, sink, needs = self._member, _Wakeup(), Needs(self._method.path)
+        needs = Needs(self._method.path)
         needs.add(Verb.WATCH, key, range_end)
-        yield from _waits(self.served.require(needs))
-        start = max(int(after), 0) + 1
-        watcher = member.hub.add(
-            0, key, range_end, start, want_prev_kv=False, no_put=deletes_only, no_delete=False, sink=sink
-        )
+        return _waits(self.served.require(needs))
+
+    def _watch(self, key: bytes, range_end: bytes, after: int, deletes_only: bool) -> Waiting[Any]:
+        """Returns the value of a `_Wakeup`."""
+        yield from self._require_watch(key, range_end)
+        member, sink = self._member, _Wakeup()
+        watcher = member.hub.add(0, key, range_end, max(int(after), 0) + 1, no_put=deletes_only, sink=sink)
         member.host.wake()
         try:
-            yield _Wait(sink.wait)
+            return (yield _Wait(sink.wait))
         finally:
             member.hub.remove(watcher)
 
@@ -283,6 +340,8 @@ class _InnerCall(OnBehalf):
         self.on_cancel: Callable[[], None] | None = None
         self.on_writable: Callable[[], None] | None = None
         self.data = message.SerializeToString()
+        #: Gets the response of a write, even after `cancel`.
+        self.on_applied: Callable[[bytes], None] | None = None
         self._done: Resume | None = None
 
     def start(self, methods: Mapping[str, Method], done: Resume) -> None:
@@ -301,6 +360,8 @@ class _InnerCall(OnBehalf):
             done(result)
 
     def reply(self, message: bytes) -> None:
+        if self.on_applied is not None:
+            self.on_applied(message)
         self._end(message)
 
     def fail(self, code: int, text: str) -> None:
@@ -339,17 +400,17 @@ class _CleanUpCall(_InnerCall, Internal):
 
 
 class _Wakeup:
-    """The sink of a watcher. `wait` ends at the first event."""
+    """The sink of a watcher. `wait` gives the first delivery and its revision; an empty one after a compaction."""
 
     def __init__(self) -> None:
         future = Future()
         self.set, self.wait = future.set, future.wait
 
-    def deliver(self, _watcher: Watcher, _fields: bytes, _count: int, _revision: int) -> None:
-        self.set()
+    def deliver(self, _watcher: Watcher, fields: bytes, _count: int, revision: int) -> None:
+        self.set((fields, revision))
 
-    def compacted(self, _watcher: Watcher, _compact_revision: int) -> None:
-        self.set()
+    def compacted(self, _watcher: Watcher, compact_revision: int) -> None:
+        self.set((b"", compact_revision))
 
     def caught_up(self) -> None:
         """Ignored: no progress was requested."""

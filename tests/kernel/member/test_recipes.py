@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import pytest
 
+from tests.kernel.member.auth_fakes import Guarded
 from tests.kernel.member.plain import PlainCall, PlainMember
 from trimaran.api import errors
 from trimaran.api.messages import (
+    AuthUserRevokeRoleRequest,
     CampaignRequest,
+    CompactionRequest,
     LeaderKey,
     LeaderRequest,
     LeaseGrantRequest,
@@ -158,8 +161,7 @@ def test_waiter_neither_takes_nor_deletes_a_later_key_of_its_lease(is_cancelled:
     holder = queued(plain, LOCK, LockRequest(name=b"l", lease=lease(plain)))
     request = LockRequest(name=b"l", lease=lease(plain))
     early = queued(plain, LOCK, request)
-    queued(plain, LOCK, request).cancel()  # deletes the key that both calls share
-    plain.settle()
+    plain.call(UNLOCK, UnlockRequest(key=b"l/%x" % request.lease))
     other = queued(plain, LOCK, LockRequest(name=b"l", lease=lease(plain)))
     late = queued(plain, LOCK, request)
     if is_cancelled:
@@ -169,3 +171,96 @@ def test_waiter_neither_takes_nor_deletes_a_later_key_of_its_lease(is_cancelled:
     assert is_cancelled or early.status == (int(errors.SessionExpired.code), errors.SessionExpired.text)
     plain.call(UNLOCK, UnlockRequest(key=other.answer.key))
     assert late.status == (0, "")
+
+
+def proclaim(plain, leader, *values):
+    """All in one turn."""
+    calls = [plain.start(ELECTION + "Proclaim", ProclaimRequest(leader=leader, value=value)) for value in values]
+    plain.settle()
+    return calls[-1].answer.header.revision
+
+
+def campaign(plain, value):
+    return queued(plain, ELECTION + "Campaign", CampaignRequest(name=b"e", lease=lease(plain), value=value))
+
+
+def observing(plain, room=1_000):
+    observed = queued(plain, ELECTION + "Observe", LeaderRequest(name=b"e"))
+    observed.room = room
+    return observed
+
+
+def values(observed):
+    return [message.kv.value for message in observed.messages]
+
+
+@pytest.mark.parametrize("is_slow", [False, True])
+def test_observer_gets_every_value_of_every_leader(is_slow):
+    plain = PlainMember()
+    observed = observing(plain, room=1 if is_slow else 1_000)
+    first, proclaimed = campaign(plain, b"first").answer.leader, [b"%d" % (number // 2) for number in range(100)]
+    brief, withdrawn = lease(plain), campaign(plain, b"never leads")
+    queued(plain, ELECTION + "Campaign", CampaignRequest(name=b"e", lease=brief, value=b"brief"))
+    withdrawn.cancel()
+    campaign(plain, b"last")
+    proclaim(plain, first, *proclaimed)
+    for each in (first.lease, brief):
+        plain.start("/etcdserverpb.Lease/LeaseRevoke", LeaseRevokeRequest(ID=each))
+    plain.settle()
+    observed.drain()
+    plain.settle()
+    assert values(observed) == [b"first", *proclaimed, b"brief", b"last"]
+
+
+@pytest.mark.parametrize("unread", [[], [b"2"], [b"2", b"3"]])
+def test_compaction_ends_a_slow_observer_only_if_it_has_lost_a_value(unread):
+    plain = PlainMember()
+    leader = campaign(plain, b"0").answer.leader
+    observed = observing(plain, room=1)
+    for value in (b"1", *unread):
+        proclaim(plain, leader, value)
+    for _ in range(2):
+        revision = plain.call("/etcdserverpb.KV/Put", PutRequest(key=b"other")).header.revision
+    plain.call("/etcdserverpb.KV/Compact", CompactionRequest(revision=revision))
+    observed.drain()
+    plain.settle()
+    if len(unread) > 1:
+        assert (values(observed), observed.status[1]) == ([b"0", b"1"], errors.Compacted.text)
+    else:
+        proclaim(plain, leader, b"later")
+        assert values(observed) == [b"0", b"1", *unread, b"later"]
+
+
+def test_observer_that_keeps_up_loses_nothing_to_compactions():
+    plain = PlainMember()
+    leader = campaign(plain, b"first").answer.leader
+    observed = observing(plain)
+    for _ in range(50):
+        plain.call("/etcdserverpb.KV/Compact", CompactionRequest(revision=proclaim(plain, leader, b"a", b"b", b"c")))
+    assert values(observed) == [b"first", *[b"a", b"b", b"c"] * 50]
+
+
+def test_observer_gets_no_value_after_it_has_lost_its_permission():
+    guarded = Guarded()
+    guarded.enable()
+    request = CampaignRequest(name=b"k", value=b"public")
+    leader = guarded.call(ELECTION + "Campaign", request, "root").answer.leader
+    observed = guarded.call(ELECTION + "Observe", LeaderRequest(name=b"k"), "reader")
+    guarded.ask("UserRevokeRole", AuthUserRevokeRoleRequest(name="reader", role="read"), "root")
+    guarded.call(ELECTION + "Proclaim", ProclaimRequest(leader=leader, value=b"secret"), "root")
+    assert (values(observed), observed.status[1]) == ([b"public"], errors.PermissionDenied.text)
+
+
+def test_key_of_a_cancelled_call_is_deleted_although_its_token_has_expired():
+    guarded = Guarded()
+    guarded.enable()
+    call = guarded.plain.start(LOCK, LockRequest(name=b"k", lease=lease_of(guarded)), guarded.metadata("both"))
+    call.cancel()
+    guarded.port.given.clear()
+    guarded.plain.settle()
+    found = guarded.call("/etcdserverpb.KV/Range", RangeRequest(key=b"k/", range_end=b"k0"), "root").answer
+    assert (found.count, found.header.revision) == (0, 3)
+
+
+def lease_of(guarded):
+    return guarded.call("/etcdserverpb.Lease/LeaseGrant", LeaseGrantRequest(TTL=60), "both").answer.ID

@@ -64,10 +64,10 @@ class ScriptedCall:
 
 
 class RpcCall(ScriptedCall):
-    """Any RPC of the etcd API, by a name such as "Cluster/MemberList". Its responses are protobuf messages."""
+    """Any RPC of the etcd API, by a name such as "Cluster/MemberList" or by its path. Its responses are protobuf messages."""
 
     def __init__(self, host: Host, name: str, request: Any, metadata: Mapping[str, str]) -> None:
-        path = f"/etcdserverpb.{name}"
+        path = name if name.startswith("/") else f"/etcdserverpb.{name}"
         super().__init__(host, path, RPCS[path].response.FromString)
         self._call.metadata = {**self._call.metadata, **metadata}
         self._send(request.SerializeToString())

@@ -42,7 +42,6 @@ TOPIC.table(
         "a campaign nobody contests": [CampaignRequest(name=b"name", lease=1201, value=b"v"), LEADER, KEYS],
         "a campaign again by the same lease": [
             CampaignRequest(name=b"name", lease=1201, value=b"v"),
-            CampaignRequest(name=b"name", lease=1201, value=b"v"),
             CampaignRequest(name=b"name", lease=1201, value=b"w"),
             KEYS,
         ],

@@ -83,20 +83,7 @@ def test_every_role_does_its_work():
 
 
 #: By name: the plans that can show the fault, and its violation.
-FAULTS = {
-    "failed-lock-call-deletes-key": (
-        lambda plan: are_patient(plan) and hits(plan, "follower pauses during call", *SERVICES),
-        "one holder",
-    ),
-    "cancelled-lock-call-leaves-key": (
-        lambda plan: has(plan, *SERVICES) and plan.rounds[0].quiet_us < 11_000_000,
-        "no key left.* service.*a call failed",
-    ),
-    "observe-skips-values": (
-        lambda plan: has(plan, "observer service") and not plan.features.compaction,
-        "observed in order",
-    ),
-}
+FAULTS = {}
 
 
 def test_every_known_fault_of_the_programs_is_tested():
@@ -121,6 +108,23 @@ def has_embedded_follower(plan):
 RECIPES = "trimaran_client.recipes."
 #: The bug, the roles that can show it, and the invariant that it breaks.
 BUGS = [
+    (
+        Mutation(
+            "a repeated call does not rewrite its key",
+            "trimaran_concurrency.waiting:_take_turn",
+            "own.mod_revision == written",
+            "True",
+        ),
+        lambda plan: are_patient(plan) and hits(plan, "follower pauses during call", *SERVICES),
+        "one holder",
+    ),
+    (
+        Mutation(
+            "a failed call keeps its key", "trimaran_concurrency.waiting:_undo", "if entered.succeeded", "if False"
+        ),
+        lambda plan: has(plan, *SERVICES) and plan.rounds[0].quiet_us < 11_000_000,
+        "no key left.* service.*a call failed",
+    ),
     (
         Mutation(
             "a late request is forgotten", RECIPES + "leftovers:Leftovers.expect", "key not in self._watched", "False"

@@ -131,11 +131,11 @@ async def observe(program: Program) -> None:
         async for leader in program.client.election(name).observe():
             see(leader.value)
 
-    await observe_with(program, follow, may_skip=False)
+    await observe_with(program, follow, skips_compacted=True)
 
 
 async def observe_with(
-    program: Program, follow: Callable[[bytes, Callable[[bytes], None]], Awaitable[None]], *, may_skip: bool
+    program: Program, follow: Callable[[bytes, Callable[[bytes], None]], Awaitable[None]], *, skips_compacted: bool
 ) -> None:
     """`follow` passes each value of an election's leaders to a function."""
     while await program.continues():
@@ -146,7 +146,9 @@ async def observe_with(
         program.world.programs.calls[program.wanted.role, "ok"] += len(seen)
         hosts = [host for host in program.world.hosts if host.has_member]
         is_compacted = any(host.member.store.compact_revision > 0 for host in hosts)
-        program.world.programs.final_checks.append(partial(_check_seen, program, name, seen, may_skip or is_compacted))
+        program.world.programs.final_checks.append(
+            partial(_check_seen, program, name, seen, skips_compacted and is_compacted)
+        )
     await program.linger()
 
 

@@ -13,7 +13,7 @@ from trimaran_client.requests import Key
 from trimaran_testing.sim.programs.program import RECOVERY_US, Program
 from trimaran_testing.sim.programs.workloads.holders import Holder, holding, work
 from trimaran_testing.sim.programs.workloads.locks import observe_with
-from trimaran_testing.sim.programs.workloads.sessions import LIMIT, Sessions
+from trimaran_testing.sim.programs.workloads.sessions import Sessions
 
 _LOCK: Final = "/v3lockpb.Lock/"
 _ELECTION: Final = "/v3electionpb.Election/"
@@ -53,16 +53,15 @@ async def campaign(program: Program) -> None:
 
 
 async def _use(program: Program, kind: str, acquire: Acquire) -> None:
-    """After a failed call, it retries with the same lease. While that is unsafe, it skips the name, or gets a new lease."""
+    """After a failed call, it retries with the same lease."""
     random = program.random
-    retries = program.looks_for("failed-lock-call-deletes-key")
     async with Sessions(program) as sessions:
         while await program.continues():
             name, session = program.name(kind), await sessions.get()
-            if session is None or (sessions.use(session, name).has_failed and not retries):
+            if session is None:
                 continue
             has_failed = not await _call(program, sessions, session, name, acquire)
-            while has_failed and retries and not session.lost and await program.continues():
+            while has_failed and not session.lost and await program.continues():
                 has_failed = not await _call(program, sessions, session, name, acquire)
             if has_failed and random.random() < 0.3:
                 await sessions.drop()
@@ -78,7 +77,7 @@ async def _call(program: Program, sessions: Sessions, session: Session, name: by
     if not acquired:
         # A member that is down or cut off cannot delete the key.
         was_calm = calm_since_us == world.calm_since_us and (calm_since_us or began_us) + RECOVERY_US < began_us
-        use.has_failed, use.excuse = True, use.excuse or ("cancelled-lock-call-leaves-key" if was_calm else LIMIT)
+        use.has_failed, use.may_leave_key = True, use.may_leave_key or not was_calm
         return False
     key, release = acquired.value
     holder = Holder(program, name, lambda: session.lost, Key(key).exists)
@@ -96,4 +95,4 @@ async def observe(program: Program) -> None:
             async for response in responses:
                 see(response.kv.value)
 
-    await observe_with(program, follow, may_skip=not program.looks_for("observe-skips-values"))
+    await observe_with(program, follow, skips_compacted=False)

@@ -31,19 +31,13 @@ _BUFFER_BYTES_MIN: Final = 1_000
 
 @dataclass(slots=True)
 class Use:
-    """The calls of one lease for one name.
-
-    `excuse` is the known fault, or the limit, with which a service may leave a key.
-    """
+    """The calls of one lease for one name."""
 
     has_failed: bool = False
     #: A write got no response, so it may still be applied.
     had_trouble: bool = False
-    excuse: str = ""
-
-
-#: An excuse that always applies.
-LIMIT: Final = "limit"
+    #: A call of a service failed while its member may have been down or cut off.
+    may_leave_key: bool = False
 
 
 class Sessions:
@@ -99,16 +93,12 @@ class Sessions:
         def check(truth: Truth) -> None:
             for key, record in truth.at(b"r/", revision).items():
                 use = self._uses.get((lease, b"/".join(key.split(b"/")[:3]))) if record.lease == lease else None
-                if use is not None and not _is_excused(program, use):
+                if use is not None and not use.may_leave_key:
                     calls = "a call failed" if use.has_failed else "every call succeeded"
                     text = f"{program} has left {key!r} since revision {record.create_revision}; {calls}"
                     raise Violation(NO_KEY_LEFT, text)
 
         program.world.programs.final_checks.append(check)
-
-
-def _is_excused(program: Program, use: Use) -> bool:
-    return bool(use.excuse) and (use.excuse == LIMIT or not program.looks_for(use.excuse))
 
 
 async def within(timeout_s: float, call: Callable[[], Awaitable[T]]) -> T:
