@@ -6,6 +6,7 @@ from tests.kernel.member.plain import PlainCall, PlainMember
 from tests.kernel.member.plain_cluster import PlainCluster
 from trimaran.api import errors
 from trimaran.api import messages as pb
+from trimaran.api.call import ConnectionAddress
 from trimaran.member.parts import proposals
 from trimaran.raft import Message, MessageKind
 
@@ -29,12 +30,13 @@ def test_small_write_passes_a_burst_of_large_ones():
     assert plain.member.queues()["proposal_bytes"][0] == 0
 
 
-def test_quiet_connection_goes_before_the_backlog_of_a_busy_one(monkeypatch):
+@pytest.mark.parametrize("peers", [("busy", "quiet"), (ConnectionAddress("unix:/a"), ConnectionAddress("unix:/a"))])
+def test_quiet_connection_goes_before_the_backlog_of_a_busy_one(monkeypatch, peers):
     monkeypatch.setattr(proposals, "SMALL_WINDOW_BYTES", 1)
     monkeypatch.setattr(proposals, "PROPOSALS_MAX", 50)
     plain = PlainMember()
-    busy = [put(plain, "busy") for _ in range(51)]
-    quiet = put(plain, "quiet")
+    busy = [put(plain, peers[0]) for _ in range(51)]
+    quiet = put(plain, peers[1])
     plain.settle()
     assert (quiet.answer.header.revision, busy[-1].status[1]) == (4, errors.RequestTooManyRequests.text)
     assert [call.answer.header.revision for call in busy[:-1]] == [2, 3, *range(5, 53)]

@@ -52,10 +52,10 @@ Done = Callable[[ApplyResult], None]
 
 
 class Source(Protocol):
-    """A client's call. Calls with the same address share their turns."""
+    """A client's call. Calls with the same `connection` share their turns."""
 
     @property
-    def address(self) -> str: ...
+    def connection(self) -> str: ...
 
     @property
     def is_abandoned(self) -> bool: ...
@@ -135,7 +135,7 @@ class Proposals:
             self._propose(kind, body, done, who, added_bytes, cost, window)
         else:
             share = min(cost, window.limit)  # otherwise a mass delete would wait for gigabytes of other writes
-            window.queue.push(source.address, share, _Queued(kind, body, done, who, source, cost, added_bytes))
+            window.queue.push(source.connection, share, _Queued(kind, body, done, who, source, cost, added_bytes))
             self.queued += 1
             self.pending_bytes += len(body)
             self._reserved_bytes += added_bytes
@@ -237,7 +237,7 @@ class Proposals:
 
     def _is_modest(self, source: Source | None, cost: int) -> bool:
         """Whether the queues of others have filled the limits. They must not shut out this request."""
-        is_small = source is None or (cost <= _SMALL_BYTES and not self._small.queue.has(source.address))
+        is_small = source is None or (cost <= _SMALL_BYTES and not self._small.queue.has(source.connection))
         fits = len(self.pending) + self.queued < 2 * PROPOSALS_MAX and self.pending_bytes < 2 * PROPOSAL_BYTES_MAX
         return is_small and fits and self.queued > 0
 
