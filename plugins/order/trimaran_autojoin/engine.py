@@ -21,13 +21,12 @@ from trimaran.runtime.cluster.engine import EngineOwner, Resources
 from trimaran.runtime.cluster.exchange import Exchange
 from trimaran.runtime.cluster.initial_cluster import checked_initial_cluster
 from trimaran.runtime.cluster.join import Place
-from trimaran.runtime.cluster.start import ConsensusEngine, check_empty
+from trimaran.runtime.cluster.start import ConsensusEngine
 from trimaran.runtime.links.greeting import Greeting, OutdatedError, Purpose, RemovedError
 from trimaran.runtime.links.peer import REDIAL_MAX_S
 from trimaran.runtime.links.peers import Peers
-from trimaran.runtime.storage.identity import is_marked_removed, mark_removed, read_identity
+from trimaran.runtime.storage.identity import mark_removed, read_identity
 from trimaran.runtime.storage.stores import Stores, StoreWork
-from trimaran.state import membership
 from trimaran.state.cluster_version import objection
 from trimaran.state.membership import MemberInfo
 from trimaran_autojoin.admission import PROMOTION, Admission, unproved_claim
@@ -44,20 +43,11 @@ class AutoJoinEngine(ConsensusEngine):
         promotes = config.initial_cluster_state == AUTO and config.learner_policy == MANUAL
         return replace(config, learner_policy=PROMOTION) if promotes else config
 
-    async def find_place(self, resources: Resources, contents: LogContents) -> tuple[Place | None, LogContents]:
+    async def ask_for_place(
+        self, resources: Resources, contents: LogContents, *, was_removed: bool
+    ) -> tuple[Place | None, LogContents]:
         config, stores, log = resources.config, resources.stores, resources.host.log
-        if config.initial_cluster_state != AUTO:
-            return None, contents
         identity = read_identity(config.data_dir) if stores.data_dir is not None else None
-        has_data = stores.state.get(membership.META_BUCKET, membership.CLUSTER_ID_KEY) is not None
-        was_removed = identity is not None and (
-            is_marked_removed(config.data_dir)
-            or stores.state.get(membership.REMOVED_BUCKET, identity.member.to_bytes(8)) is not None
-        )
-        if has_data and (config.force_new_cluster or not was_removed):
-            return None, contents
-        if not was_removed:
-            check_empty(contents)  # before the leader removes the member that this log belongs to
         urls = tuple(config.initial_advertise_peer_urls)
         if config.name in config.initial_peer_urls():
             urls = tuple((await checked_initial_cluster(config))[config.name])  # spelled as the cluster knows them

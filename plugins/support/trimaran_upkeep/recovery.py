@@ -14,6 +14,7 @@ from trimaran.member.duties.progress import NOTHING
 from trimaran.mvcc.errors import MissingRecord
 from trimaran.runtime.base.waiting import wait_for
 from trimaran.runtime.cluster.engine import Resources
+from trimaran.runtime.cluster.repair import NO_REPAIR_ADVICE, RESTORE_ADVICE
 from trimaran.runtime.failure import SPLIT_ADVICE
 from trimaran.runtime.storage.persistence import Persistence
 from trimaran.runtime.storage.spool import Spool
@@ -24,12 +25,7 @@ if TYPE_CHECKING:
 
 #: The errors that say that the state is wrong. After any other, the disk or the program is at fault, and the node ends.
 DAMAGE: Final = (StorageCorruptError, MissingRecord, Outvoted)
-RESTORE_ADVICE: Final = (
-    "keep a copy of the data directory, and restore a backup with `trimaran snapshot restore`, from a file or the URL of "
-    "a continuous backup (docs/disaster-recovery.md)"
-)
 REPAIR_ADVICE: Final = "the member repairs itself; check its disk"
-NO_REPAIR_ADVICE: Final = "pass --auto-repair to let it fetch the state from another member"
 _RESTART_ADVICE: Final = "start the member again; if its log is in memory, replace it"
 
 

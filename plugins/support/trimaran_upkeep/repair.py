@@ -15,27 +15,20 @@ from typing import NamedTuple
 import trio
 
 from trimaran.hooks.log import QuietLog
-from trimaran.hooks.storage import (
-    LogContents,
-    StorageCorruptError,
-    StorageError,
-)
+from trimaran.hooks.storage import LogContents, StorageCorruptError, StorageError
 from trimaran.hooks.transport import LinkError
 from trimaran.order import SnapshotMeta
 from trimaran.runtime.cluster.engine import Resources
 from trimaran.runtime.cluster.join import ask_each_member
+from trimaran.runtime.cluster.repair import peer_urls
 from trimaran.runtime.failure import SPLIT_ADVICE
 from trimaran.runtime.storage.identity import REPLACE_ADVICE, Identity
 from trimaran.runtime.storage.install import holds, read_state
-from trimaran.runtime.storage.repair_files import (
-    has_repair_begun,
-    mark_repairing,
-    read_peers,
-)
+from trimaran.runtime.storage.repair_files import has_repair_begun, mark_repairing, read_peers
 from trimaran.runtime.storage.spool import IncomingFile, Spool
 from trimaran.state import meta
 from trimaran.state.dump import DumpError
-from trimaran.state.membership import MemberInfo
+from trimaran.state.membership import CLUSTER_ID_KEY, MemberInfo
 from trimaran_upkeep.repair_link import fetch_state
 
 
@@ -68,18 +61,25 @@ class Repair:
         self._members = read_peers(self._path) if members is None else members
         self._applied = applied
 
-    def _urls(self) -> list[str]:
-        """Those of the other members, as far as they are known."""
-        config = self._resources.config
-        known = [url for each in self._members or () if each.id != self.own.member for url in each.peer_urls]
-        if self._members is not None and not known:
-            return []
-        initial = [url for name, urls in config.initial_peer_urls().items() if name != config.name for url in urls]
-        return list(dict.fromkeys((*known, *initial)))
+    async def is_intact(self) -> bool:
+        """Whether the member's own state, opened again, matches all its checksums, its cluster and its log."""
+        return await self._stores.state_worker.run(self._is_intact)
 
-    @property
-    def is_alone(self) -> bool:
-        return not self._urls()
+    def _is_intact(self) -> bool:
+        stores = self._stores
+        try:
+            stores.reopen_state(lambda _files: None)
+            state = stores.checked
+            if state is None:
+                return False
+            state.verify()
+            stored = dict(state.scan(meta.BUCKET))
+        except (StorageError, OSError) as error:
+            stores.distrust(error)
+            return False
+        applied = meta.decode_applied(stored.get(meta.APPLIED_KEY, meta.encode_applied(0, 0)))
+        is_own = stored.get(CLUSTER_ID_KEY) == self.own.cluster.to_bytes(8)
+        return state.has_checksums and is_own and holds(self._contents, *applied)
 
     async def begin(self, reason: str, prepare: Callable[[], None]) -> None:
         """From now on, a restart continues the repair. `prepare` may block, and is skipped after such a restart."""
@@ -94,7 +94,8 @@ class Repair:
         peers = self._resources.peers
         if not self._is_running:
             peers.attach_to(self.own.member, self.own.cluster, self._members or ())
-            rosters = await ask_each_member(peers, self._urls(), peers.timeout_s, QuietLog())
+            urls = peer_urls(self._resources.config, self.own.member, self._members)
+            rosters = await ask_each_member(peers, urls, peers.timeout_s, QuietLog())
             reported = [each for roster in rosters if roster.cluster == self.own.cluster for each in roster.members]
             self._members = list({each.id: each for each in (*(self._members or ()), *reported)}.values()) or None
             peers.attach_to(self.own.member, self.own.cluster, self._members or ())

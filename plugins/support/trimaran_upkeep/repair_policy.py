@@ -15,22 +15,15 @@ import trio
 
 from trimaran.disk.fsync import fsync_dir, replace_file
 from trimaran.disk.space import RESERVE_BYTES, NoSpaceError
-from trimaran.hooks.storage import (
-    LogContents,
-    StorageCorruptError,
-    StorageError,
-    StorageForeignError,
-    StorageUnrecognizedError,
-)
+from trimaran.hooks.storage import LogContents, StorageError
 from trimaran.hooks.transport import LinkError
 from trimaran.runtime.base.config import AUTO
 from trimaran.runtime.cluster.engine import Resources
-from trimaran.runtime.cluster.repair import interrupted_repair
 from trimaran.runtime.failure import NodeError, NodeRemovedError
 from trimaran.runtime.links.greeting import DataLostError, OutdatedError, RemovedError
-from trimaran.runtime.storage.identity import REPLACE_ADVICE, Identity, mark_removed, read_identity, read_incarnation
-from trimaran.runtime.storage.repair_files import has_repair_begun, unmark_repairing
-from trimaran_upkeep.recovery import NO_REPAIR_ADVICE, REPAIR_ADVICE, RESTORE_ADVICE
+from trimaran.runtime.storage.identity import REPLACE_ADVICE, Identity, mark_removed, read_incarnation
+from trimaran.runtime.storage.repair_files import is_suspicion, unmark_repairing
+from trimaran_upkeep.recovery import REPAIR_ADVICE
 from trimaran_upkeep.repair import FetchedState, Repair
 from trimaran_upkeep.repair_link import SilentSourceError
 
@@ -46,6 +39,8 @@ _DELAY_MAX_S: Final = 600.0
 #: The pause between two rounds of the sources, and how long one may be silent. Both double while they are not enough.
 _PAUSE_S, _PAUSE_MAX_S = 0.25, 2.0
 _SILENCE_S, _SILENCE_MAX_S = 5.0, 300.0
+#: The pause between two verifications of its own state, which doubles too.
+_RECHECK_S, _RECHECK_MAX_S = 1.0, 60.0
 _LOG_AGAIN_S: Final = 30.0
 _DISK_ADVICE: Final = "free space on the member's disk, or replace the disk; a restart ends the wait"
 _WAITING_ADVICE: Final = "start a member that has intact data, or see docs/disaster-recovery.md#every-member-is-damaged"
@@ -68,26 +63,20 @@ class Repairs:
         self._times: list[int] = []
         self._logged_at: dict[str, float] = {}
 
-    async def at_start(self, contents: LogContents, reason: str) -> None:
-        """Raises StorageCorruptError if a repair is not allowed or possible."""
-        resources = self._resources
-        config, peers, damage = resources.config, resources.peers, resources.stores.damage
-        own = read_identity(config.data_dir)
-        repair = None if own is None or config.force_new_cluster else Repair(resources, own, contents)
-        if repair is None or repair.is_alone or not config.auto_repair:
-            advice = RESTORE_ADVICE if repair is None or repair.is_alone else NO_REPAIR_ADVICE
-            if own is None:
-                advice = f"replace it if the cluster has other members. Otherwise {advice}"
-            if interrupted_repair(resources) and not has_repair_begun(config.data_dir):
-                advice = (
-                    f"delete the file `repairing` to withdraw the request. If the state is missing or damaged, {advice}"
-                )
-            refusal = StorageUnrecognizedError if isinstance(damage, StorageForeignError) else StorageCorruptError
-            raise refusal(f"{config.data_dir}: {reason}. The member cannot start: {advice}") from damage
-        resources.host.log.error("state_damaged", reason=reason, next_step=REPAIR_ADVICE)
-        peers.incarnation = read_incarnation(config.data_dir)
-        await self._carry_out(repair, reason)
-        peers.incarnation = 0  # it is checked against the new state
+    async def is_intact(self, own: Identity, contents: LogContents) -> bool:
+        return await self._recheck(Repair(self._resources, own, contents))
+
+    async def _recheck(self, repair: Repair) -> bool:
+        if is_intact := await repair.is_intact():
+            self._log.warning(
+                "damage_not_confirmed", reason="the state verifies now", next_step="check the member's disk"
+            )
+        return is_intact
+
+    async def at_start(self, own: Identity, contents: LogContents, reason: str) -> None:
+        self._log.error("state_damaged", reason=reason, next_step=REPAIR_ADVICE)
+        self._resources.peers.incarnation = read_incarnation(self._path)
+        await self._carry_out(Repair(self._resources, own, contents), reason)
 
     async def while_running(self, own: Identity, contents: LogContents, applied: int, reason: str) -> None:
         await self._carry_out(Repair(self._resources, own, contents, self._resources.peers.members, applied), reason)
@@ -126,7 +115,7 @@ class Repairs:
         await repair.begin(reason, self._delete_kept)
         await self._wait(reason)
         try:
-            fetched = await self._fetch(repair)
+            fetched = await self._fetch(repair, is_suspicion(reason))
         except OutdatedError as error:
             raise NodeError(f"this member cannot be repaired: {error}") from error
         except DataLostError as error:
@@ -134,7 +123,8 @@ class Repairs:
         except RemovedError as error:
             raise NodeRemovedError(f"{error}, so it is not repaired: {await self._leave(repair)}") from error
         await self._resources.stores.state_worker.run(self._record)  # each snapshot counts, even if it is not installed
-        await repair.replace(fetched, partial(self._set_aside, fetched.file.size))
+        if fetched is not None:
+            await repair.replace(fetched, partial(self._set_aside, fetched.file.size))
 
     async def _leave(self, repair: Repair) -> str:
         """Returns the next step."""
@@ -145,9 +135,10 @@ class Repairs:
         unmark_repairing(self._path)
         return "at its next start it joins as a new member"
 
-    async def _fetch(self, repair: Repair) -> FetchedState:
-        """Asks the other members in turn, until one of them delivers."""
+    async def _fetch(self, repair: Repair, is_suspected: bool) -> FetchedState | None:
+        """Asks the other members in turn, until one of them delivers. None if its own state proves intact first."""
         pause_s, silence_s, disk_failures = _PAUSE_S, _SILENCE_S, 0
+        recheck_at, recheck_s = trio.current_time(), _RECHECK_S
         while True:
             sources, is_slow = await repair.sources(), False
             if not sources:
@@ -159,6 +150,8 @@ class Repairs:
                 except DataLostError:
                     raise
                 except (NoSpaceError, OSError) as error:  # its own disk, so another source would not help
+                    if (self._path / KEPT).exists():  # of an interrupted installation; a source is there again
+                        await self._resources.stores.state_worker.run(self._give_up_kept)
                     seconds = delay_s(_PROMPT_REPAIRS + disk_failures)
                     disk_failures += 1
                     self._log.warning("repair_waiting", reason=str(error), seconds=seconds, next_step=_DISK_ADVICE)
@@ -172,6 +165,10 @@ class Repairs:
                         "repair_fetched", peer=f"{source:x}", index=fetched.meta.index, bytes=fetched.file.size
                     )
                     return fetched
+            if is_suspected and trio.current_time() >= recheck_at:  # the others may be waiting for the same reason
+                if await self._recheck(repair):
+                    return None
+                recheck_at, recheck_s = trio.current_time() + recheck_s, min(2 * recheck_s, _RECHECK_MAX_S)
             await trio.sleep(pause_s)
             pause_s = min(2 * pause_s, _PAUSE_MAX_S)
             silence_s = min(2 * silence_s, _SILENCE_MAX_S) if is_slow else silence_s
@@ -190,25 +187,29 @@ class Repairs:
             elif folder.exists():
                 shutil.rmtree(folder)
 
-    def _set_aside(self, needed_bytes: int, files: Sequence[Path]) -> None:
+    def _set_aside(self, snapshot_bytes: int, files: Sequence[Path]) -> None:
         """Keep the files if the new state has space to be installed and to grow."""
-        kept = self._path / KEPT
-        if kept.exists():  # this repair was interrupted later, so these are not the damaged files
-            for file in files:
-                file.unlink()
-            fsync_dir(self._path)
-            return
-        moving = self._path / _MOVING
-        moving.mkdir(mode=0o700, exist_ok=True)
+        kept, moving = self._path / KEPT, self._path / _MOVING
+        is_repeated = kept.exists()  # an installation was interrupted, so these are not the damaged files
+        target = kept if is_repeated else moving
+        target.mkdir(mode=0o700, exist_ok=True)
         for file in files:
-            if (moving / file.name).exists():  # the store has made a new one since an interruption
+            if is_repeated or (moving / file.name).exists():  # or the store has made a new one since an interruption
                 file.unlink()
             else:
                 file.rename(moving / file.name)
-        moving.rename(kept)
-        if self._resources.host.system.free_bytes(self._path) < 2 * needed_bytes + RESERVE_BYTES:
-            shutil.rmtree(kept)
-            self._log.warning("damaged_files_deleted", reason="the disk has no space for them")
+        target.rename(kept)
+        # A store can be several times as large as its snapshot. The old one shows how much, unless that was too little before.
+        needed_bytes = snapshot_bytes + max(snapshot_bytes, sum(file.stat().st_size for file in kept.iterdir()))
+        if (
+            self._resources.host.system.free_bytes(self._path)
+            < (4 if is_repeated else 1) * needed_bytes + RESERVE_BYTES
+        ):
+            self._give_up_kept()
         else:
             self._log.info("damaged_files_kept", path=str(kept), next_step="delete them when they are no longer needed")
         fsync_dir(self._path)
+
+    def _give_up_kept(self) -> None:
+        self._delete_kept()
+        self._log.warning("damaged_files_deleted", reason="the disk has no space for them")

@@ -381,7 +381,8 @@ async def test_member_whose_disk_fails_waits_longer_before_each_snapshot(tmp_pat
     async with filled(tmp_path) as cluster:
         with monkeypatch.context() as patch:
             patch.setattr(IncomingFile, "write", fail)
-            cluster.nodes[follower(cluster)].store_failed("state", StorageCorruptError("damaged"))
+            await lose_a_record(node := cluster.nodes[follower(cluster)])
+            node.store_failed("state", StorageCorruptError("damaged"))
             await cluster.until(lambda: len(cluster.events.named("repair_waiting")) == 2)
         await cluster.until(lambda: cluster.events.named("repair_finished"))
         assert [each["seconds"] for each in cluster.events.named("repair_waiting")] == [1, 2]
@@ -507,6 +508,40 @@ async def test_files_that_a_repair_replaces_do_not_count_as_lost(tmp_path):
         node.disk.remember_files()
         await cluster.until(lambda: node.metrics.repairs)
         node.disk._check_directory()  # raises StorageError for a replaced file
+
+
+@pytest.mark.parametrize("storage", ["sqlite", "lmdb"])
+@under_trio
+async def test_members_whose_reads_have_all_failed_for_a_moment_continue(tmp_path, storage):
+    async with filled(tmp_path, storage=storage) as cluster:
+        for node in cluster.nodes.values():
+            node.store_failed("state", StorageCorruptError("database disk image is malformed"))
+        await cluster.until(lambda: len(cluster.events.named("repair_finished")) == 3)
+        assert cluster.events.named("damage_not_confirmed")
+        assert [await value_at(cluster, name) for name in cluster.nodes] == [VALUE] * 3
+        assert not list(tmp_path.glob("*/repairing"))
+
+
+@pytest.mark.parametrize(
+    ("reason", "is_damaged", "is_kept"),
+    [
+        ("database disk image is malformed", False, True),
+        ("database disk image is malformed", True, False),
+        ("member 1 has different data from the other members at revision 2", False, False),
+        ("the file `repairing` requests a repair", False, False),
+    ],
+)
+@under_trio
+async def test_start_keeps_a_marked_state_only_if_reading_it_again_can_clear_it(tmp_path, reason, is_damaged, is_kept):
+    async with filled(tmp_path) as cluster:
+        await cluster.stop("m2")
+        (tmp_path / "m2/repairing").write_text(reason)
+        if is_damaged:
+            overwrite(tmp_path / "m2")
+        node = await cluster.start("m2")
+        assert (node.metrics.repairs, bool(cluster.events.named("repair_fetched"))) == (not is_kept, not is_kept)
+        assert await value_at(cluster, "m2") == VALUE
+        assert not (tmp_path / "m2/repairing").exists()
 
 
 def test_repairs_are_limited_in_rate():

@@ -10,5 +10,8 @@ snapshots.py        all transfers of a member
 exchange.py         messages and snapshots of a consensus
 engine.py           a consensus or a shared log, behind one interface
 repair.py           damage and unfinished repairs at a start
+decision.py         how a member starts, as one pure function
+refusals.py         what it says if it does not
+findings.py         gathers the facts for that
 start.py            the engine for a consensus, up to the first turn
 """

@@ -1,27 +1,28 @@
-"""What a start needs to know about damage and unfinished repairs. The part `repair` (engine.py) carries them out."""
+"""What a start needs to know about damage and unfinished repairs. `Repairs` (engine.py) carries them out."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from trimaran.hooks.storage import (
-    LogContents,
-    StorageCorruptError,
-    StorageForeignError,
-)
+from trimaran.hooks.storage import LogContents, StorageCorruptError, StorageForeignError
+from trimaran.runtime.base.config import NodeConfig
 from trimaran.runtime.cluster.engine import Resources
-from trimaran.runtime.storage.repair_files import (
-    unfinished_repair,
-    unmark_repairing,
-)
+from trimaran.runtime.storage.repair_files import unfinished_repair, unmark_repairing
 from trimaran.runtime.storage.stores import Stores
+from trimaran.state.machine import Machine
+from trimaran.state.membership import MemberInfo
 
 LOG_ADVICE: Final = (
     "A log cannot be repaired: replace the member if the cluster has others, and otherwise restore a backup "
-    "(docs/disaster-recovery.md)"
+    "or run `trimaran salvage` (docs/disaster-recovery.md)"
 )
+RESTORE_ADVICE: Final = (
+    "keep a copy of the data directory, and restore a backup with `trimaran snapshot restore`, from a file or the URL of "
+    "a continuous backup. Without one, run `trimaran salvage` (docs/disaster-recovery.md#salvage-a-lone-member)"
+)
+NO_REPAIR_ADVICE: Final = "pass --auto-repair to let it fetch the state from another member"
 
 
 async def read_log(stores: Stores, read: Callable[[], LogContents]) -> LogContents:
@@ -40,17 +41,26 @@ async def load_log(resources: Resources) -> LogContents:
     try:
         return await read_log(stores, stores.log.load)
     except StorageForeignError as error:
-        if damage := stores.damage or interrupted_repair(resources):
+        is_marked = stores.data_dir is not None and not resources.config.force_new_cluster
+        if damage := stores.damage or (is_marked and unfinished_repair(resources.config.data_dir)):
             raise StorageForeignError(f"{damage}; a repair needs the log, but {error}") from error
         raise
 
 
-def interrupted_repair(resources: Resources) -> str | None:
-    """Its reason. An operator who forces a new cluster wants the data that is there."""
-    config = resources.config
-    if resources.stores.data_dir is None or config.force_new_cluster:
-        return None
-    return unfinished_repair(config.data_dir)
+def peer_urls(config: NodeConfig, own_id: int, members: Sequence[MemberInfo] | None) -> list[str]:
+    """Where a repair may find the other members. `members` is None if they are unknown."""
+    known = [url for each in members or () if each.id != own_id for url in each.peer_urls]
+    if members is not None and not known:
+        return []
+    initial = [url for name, urls in config.initial_peer_urls().items() if name != config.name for url in urls]
+    return list(dict.fromkeys((*known, *initial)))
+
+
+def misfit(contents: LogContents, machine: Machine) -> str:
+    return (
+        f"the state store has applied entry {machine.applied_index}, but the log covers positions {contents.start_index} "
+        f"to {contents.start_index + len(contents.entries)}: the two do not belong together"
+    )
 
 
 async def end_repair(stores: Stores) -> None:

@@ -1,57 +1,36 @@
 """Starts a member: from its stores or without data, up to its first turn.
 
 Without data there are two cases. The first members of a new cluster all begin with the same state. A member that joins
-begins with no state, and the leader sends it.
+begins with no state, and the leader sends it. decision.py chooses.
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 
 import trio
 
 from trimaran.hooks.loader import make_options
 from trimaran.hooks.log import Logger
 from trimaran.hooks.order import ConsensusOptions
-from trimaran.hooks.storage import (
-    LogContents,
-    StateStore,
-    StorageCorruptError,
-    StorageError,
-    StorageForeignError,
-    StorageUnrecognizedError,
-)
-from trimaran.member.base.core import MemberRandomness
+from trimaran.hooks.storage import LogContents, StateStore, StorageCorruptError, StorageError, StorageForeignError
 from trimaran.member.member import Member
 from trimaran.member.parts.replication import Replication
 from trimaran.order import Consensus, Order
-from trimaran.runtime.base.config import EXISTING, NEW, ConfigError, NodeConfig
+from trimaran.runtime.base.config import NEW, ConfigError, NodeConfig
+from trimaran.runtime.cluster.decision import File, Listing, Mark, Refusal, Step, decide
 from trimaran.runtime.cluster.engine import EngineOwner, Resources
 from trimaran.runtime.cluster.exchange import Exchange
+from trimaran.runtime.cluster.findings import Findings
 from trimaran.runtime.cluster.initial_cluster import as_registered, checked_initial_cluster
 from trimaran.runtime.cluster.join import Place, ask_each_member, find_cluster, place_in
 from trimaran.runtime.cluster.new_cluster import alone
-from trimaran.runtime.cluster.repair import (
-    LOG_ADVICE,
-    end_repair,
-    interrupted_repair,
-    load_log,
-    read_log,
-)
+from trimaran.runtime.cluster.repair import LOG_ADVICE, end_repair, load_log, misfit, read_log
 from trimaran.runtime.links.peers import Peers
-from trimaran.runtime.storage.identity import (
-    REPLACE_ADVICE,
-    Identity,
-    check_not_deleted,
-    check_not_restored,
-    new_incarnation,
-    read_identity,
-    read_incarnation,
-    write_identity,
-)
+from trimaran.runtime.storage.identity import REPLACE_ADVICE, Identity, new_incarnation, write_identity
 from trimaran.runtime.storage.install import settle
-from trimaran.runtime.storage.repair_files import INTERRUPTED, unfinished_repair
 from trimaran.runtime.storage.stores import Stores, StoreWork
 from trimaran.state.machine import Machine
 from trimaran.state.membership import MemberInfo, cluster_id, initial_members
@@ -64,6 +43,7 @@ _LOADED_BYTES_MAX = 64 * 1024 * 1024
 _ASK_S = 2.0
 #: A single member truncates its log at the start if it has more applied bytes than this: less is not worth two syncs.
 _APPLIED_BYTES_MAX = 1024 * 1024
+_FORCED_ADVICE = "restart without --force-new-cluster, then `member add`"
 
 
 class ConsensusEngine:
@@ -82,30 +62,75 @@ class ConsensusEngine:
 
     async def _start_member(self, resources: Resources) -> Member:
         """Not part of `start`, whose variables would keep the loaded log and state for as long as the node runs."""
-        stores = resources.stores
-        contents = await load_log(resources)
-        reason = interrupted_repair(resources)
-        if reason is None:
+        stores, log = resources.stores, resources.host.log
+        found, repair_began = Findings(resources, await load_log(resources)), 0.0
+        while True:
+            step, was_damaged = None, stores.damage is not None
             try:
-                return await self._load_member(resources, contents)
+                step = decide(found.facts(), resources.config)
+                if step is Step.LOAD:
+                    found.machine = await load_machine(stores, log)
+                    continue
+                if step in (Step.SERVE, Step.BOOTSTRAP, Step.JOIN, Step.ASK):
+                    member = await self._begin(resources, found, step)
+                    break
             except StorageError:
-                if stores.damage is None:
+                if was_damaged or stores.damage is None:
                     raise
-            reason = str(stores.damage)
-            contents = await read_log(stores, stores.reopen_log)
-        began = trio.current_time()
-        await resources.repairs.at_start(contents, reason)
-        member = await self._load_member(resources, contents)
-        member.metrics.repairs += 1
-        seconds = round(trio.current_time() - began, 3)
-        resources.host.log.info("repair_finished", index=member.machine.applied_index, seconds=seconds)
+                found.machine, found.contents = None, await read_log(stores, stores.reopen_log)
+            if isinstance(step, Refusal):
+                raise found.error(step)
+            if step is Step.RECHECK:
+                found.mark = (
+                    Mark.NONE if await resources.repairs.is_intact(found.own, found.contents) else Mark.CONFIRMED
+                )
+            elif step is Step.REPAIR:
+                repair_began, reason, found.machine = trio.current_time(), found.reason, None
+                await resources.repairs.at_start(found.own, found.contents, reason)
+                found.mark = Mark.FINISHED
+        if found.mark is Mark.FINISHED:
+            member.metrics.repairs += 1
+            seconds = round(trio.current_time() - repair_began, 3)
+            log.info("repair_finished", index=member.machine.applied_index, seconds=seconds)
         return member
 
-    async def _load_member(self, resources: Resources, contents: LogContents) -> Member:
-        place, contents = await self.find_place(resources, contents)
-        self._consensus, machine = await _load(resources, contents, place)
+    async def _begin(self, resources: Resources, found: Findings, step: Step | Refusal) -> Member:
+        """Carry out a step that ends the start. Raises ConfigError if the configuration does not match the cluster."""
+        config, stores, peers, log = resources.config, resources.stores, resources.peers, resources.host.log
+        contents, machine, place = found.contents, found.machine, None
+        if step is Step.ASK:
+            was_removed = found.facts().file is File.REMOVED or found.facts().listing is Listing.REMOVED
+            machine = found.machine = None  # a removed member's keys are freed
+            place, contents = await self.ask_for_place(resources, contents, was_removed=was_removed)
+        machine = machine or await load_machine(stores, log)
+        if step is Step.SERVE:
+            own_id = found.own.member
+            contents = await stores.log_worker.run(partial(settle, stores, contents, machine))
+            recorded = getattr(machine.members.get(own_id), "incarnation", 0)
+            # A directory that was restored, or written by an earlier release, gets one now.
+            peers.incarnation = recorded or found.stored_incarnation or new_incarnation(resources.random)
+            if peers.incarnation != found.stored_incarnation:
+                _remember(stores, found.own, peers.incarnation)
+        else:
+            peers.incarnation = new_incarnation(resources.random)
+            if step is Step.JOIN:
+                place = await _added_place(config, peers, log)
+            own_id = (
+                _join(place, stores, peers, machine, log)
+                if place
+                else await _found(config, stores, peers, machine, log)
+            )
+        if config.force_new_cluster:
+            contents = await stores.log_worker.run(partial(alone, stores.log, contents, machine, own_id))
+            _remember(
+                stores, Identity(own_id, machine.members.cluster_id), peers.incarnation
+            )  # clears a mark of removal
+            log.warning("cluster_forced", member=f"{own_id:x}", next_step=_FORCED_ADVICE)
+        if machine.conf_state.members() == (own_id,):
+            contents = await _truncate_applied(contents, machine, stores)
+        self._consensus = _open_consensus(resources, own_id, contents, machine)
         member = await start_member(resources, self._consensus, machine)
-        await end_repair(resources.stores)
+        await end_repair(stores)
         return member
 
     async def repair(self, node: EngineOwner, resources: Resources, reason: str) -> None:
@@ -127,57 +152,16 @@ class ConsensusEngine:
         member.adopt(machine)
         node.recovery.resume()
 
-    async def find_place(self, resources: Resources, contents: LogContents) -> tuple[Place | None, LogContents]:  # noqa: ARG002
-        """Where a cluster has just admitted this member, whose stores are then empty; None if its settings and data
-        decide. Also returns the log's contents afterwards, because a log must be loaded only once.
-        """
-        return None, contents
+    async def ask_for_place(
+        self, resources: Resources, contents: LogContents, *, was_removed: bool
+    ) -> tuple[Place | None, LogContents]:
+        """Step.ASK: where a cluster has admitted this member, or None to bootstrap; and the contents of its emptied log."""
+        raise NotImplementedError("only the engine for --initial-cluster-state auto asks")
 
     def connect(self, node: EngineOwner, resources: Resources, store_work: StoreWork) -> Exchange:
         worker = resources.stores.snapshot_worker
         self._exchange = Exchange(node, self._consensus, resources.peers, store_work, worker, resources.send_state)
         return self._exchange
-
-
-async def _load(resources: Resources, contents: LogContents, place: Place | None) -> tuple[Consensus, Machine]:
-    """Load, bootstrap or join.
-
-    Raises StorageError if the stores belong to another member or do not match each other, and ConfigError if the
-    configuration does not match the cluster.
-    """
-    config, stores, peers, random = resources.config, resources.stores, resources.peers, resources.random
-    log = resources.host.log
-    machine = await load_machine(stores, log)
-    if reason := machine.version.objection(machine.version.current):
-        raise StorageForeignError(f"{config.data_dir}: {reason}")
-    if machine.members.cluster_id == 0:
-        if stores.data_dir is not None and unfinished_repair(config.data_dir) is not None:
-            raise StorageForeignError(f"{config.data_dir} has no state: {INTERRUPTED}")
-        check_empty(contents)
-        peers.incarnation = new_incarnation(random)
-        if place is None and config.initial_cluster_state == EXISTING:
-            place = await _added_place(config, peers, log)
-        if place is None:
-            own_id = await _found(config, stores, peers, machine, log)
-        else:
-            own_id = _join(place, stores, peers, machine, log)
-    else:
-        own_id = _own_id(config, stores, machine)
-        contents = await stores.log_worker.run(lambda: settle(stores, contents, machine))
-        if machine.applied_index < contents.start_index:
-            stores.distrust(StorageUnrecognizedError(_misfit(contents, machine)))
-    check_contents(contents, machine)
-    if not peers.incarnation:
-        peers.incarnation = _own_incarnation(config, stores, machine, own_id, random)
-    if config.force_new_cluster:
-        contents = await stores.log_worker.run(lambda: alone(stores.log, contents, machine, own_id))
-        _remember(stores, Identity(own_id, machine.members.cluster_id), peers.incarnation)  # clears a mark of removal
-        log.warning(
-            "cluster_forced", member=f"{own_id:x}", next_step="restart without --force-new-cluster, then `member add`"
-        )
-    if machine.conf_state.members() == (own_id,):
-        contents = await _truncate_applied(contents, machine, stores)
-    return _open_consensus(resources, own_id, contents, machine), machine
 
 
 def _open_consensus(resources: Resources, own_id: int, contents: LogContents, machine: Machine) -> Consensus:
@@ -223,14 +207,6 @@ async def settled(member: Member, stores: Stores) -> Member:
 async def _found(config: NodeConfig, stores: Stores, peers: Peers, machine: Machine, log: Logger) -> int:
     """Make an empty machine a member of a new cluster. Returns the member's id."""
     wanted = await checked_initial_cluster(config)
-    known = read_identity(config.data_dir) if stores.data_dir is not None else None
-    if known is not None:
-        raise ConfigError(
-            f"{config.data_dir} belongs to member {known.member:x} of cluster {known.cluster:x}, but its data is missing. If the "
-            "storage options point to the wrong location, correct them. If the member was about to join the cluster, start it with "
-            "--initial-cluster-state existing. If the data is lost, replace the member or restore a snapshot "
-            "(docs/disaster-recovery.md). For a new cluster, use another --data-dir"
-        )
     initial = initial_members(wanted, config.initial_cluster_token)
     own = next(member for member in initial if member.name == config.name)
     cluster = cluster_id(member.id for member in initial)
@@ -339,86 +315,8 @@ def bootstrap(machine: Machine, state: StateStore, initial: Sequence[MemberInfo]
     machine.store.committed(batch)
 
 
-# From existing data.
-
-
-def _own_id(config: NodeConfig, stores: Stores, machine: Machine) -> int:
-    identity = read_identity(stores.data_dir.path) if stores.data_dir is not None else None
-    if identity is not None:
-        own_id, cluster = identity
-    else:
-        wanted: dict[str, Sequence[str]] = {name: tuple(urls) for name, urls in config.initial_peer_urls().items()}
-        initial = initial_members(wanted, config.initial_cluster_token)
-        own_id, cluster = next((m.id for m in initial if m.name == config.name), 0), machine.members.cluster_id
-        if stores.data_dir is not None:
-            check_not_deleted(config.data_dir, machine.members, own_id)
-    if machine.members.is_removed(own_id):
-        raise StorageForeignError(
-            f"member {own_id:x} has been permanently removed from the cluster: move {config.data_dir} aside; to rejoin, it "
-            "must be added again with `member add`"
-        )
-    if own_id not in machine.members or cluster != machine.members.cluster_id:
-        if identity is not None:
-            check_not_restored(config.data_dir)
-        raise StorageForeignError(
-            f"{config.data_dir} belongs to another member of cluster {machine.members.cluster_id:x}: start with the "
-            "--name, --initial-cluster and --initial-cluster-token it was created with, or use another --data-dir; if its "
-            "storage is on a server, use another location there too"
-        )
-    _check_not_another(config, machine, own_id)
-    return own_id
-
-
-def _own_incarnation(
-    config: NodeConfig, stores: Stores, machine: Machine, own_id: int, random: MemberRandomness
-) -> int:
-    """A directory that was restored, or written by an earlier release, gets one now. Raises StorageForeignError."""
-    stored = read_incarnation(stores.data_dir.path) if stores.data_dir is not None else 0
-    own = machine.members.get(own_id)
-    recorded = own.incarnation if own is not None else 0
-    if recorded and not stored and stores.data_dir is not None:
-        check_not_restored(config.data_dir)
-    if stored and machine.members.is_other_incarnation(own_id, stored) and not config.force_new_cluster:
-        raise StorageForeignError(
-            f"{config.data_dir} is not the current data of member {own_id:x}. If only its file `member` was replaced, put "
-            f"the old one back: it holds no data. Otherwise, {REPLACE_ADVICE}"
-        )
-    incarnation = recorded or stored or new_incarnation(random)
-    if incarnation != stored:
-        _remember(stores, Identity(own_id, machine.members.cluster_id), incarnation)
-    return incarnation
-
-
-def _check_not_another(config: NodeConfig, machine: Machine, own_id: int) -> None:
-    """Settings of the first start are ignored later and may have changed. But they must not be another member's."""
-    for member in machine.members.all():
-        if member.id != own_id and member.name == config.name:
-            own = machine.members.get(own_id)
-            raise StorageForeignError(
-                f"{config.data_dir} belongs to member {own_id:x} ({own.name if own else ''}), but --name {config.name} is "
-                f"member {member.id:x}: give each its own --data-dir"
-            )
-
-
-def check_empty(contents: LogContents) -> None:
-    """A joining member may have voted before it received the state, but it cannot have entries."""
-    if contents.entries or contents.start_index:
-        raise StorageForeignError(
-            "the log has entries, but the state store is empty: data is missing, or they belong to different members. "
-            "If the log is this member's own, create an empty file `repairing` in the data directory to fetch the state "
-            "from another member. Otherwise replace the member, or restore a backup if it is alone (docs/disaster-recovery.md)"
-        )
-
-
 def check_contents(contents: LogContents, machine: Machine) -> None:
     """The log must continue from the applied index without a gap. A state ahead of its log was not written from it."""
     last = contents.start_index + len(contents.entries)
     if machine.applied_index < contents.start_index or machine.applied_index > last:
-        raise StorageForeignError(f"{_misfit(contents, machine)}. {LOG_ADVICE}")
-
-
-def _misfit(contents: LogContents, machine: Machine) -> str:
-    return (
-        f"the state store has applied entry {machine.applied_index}, but the log covers positions {contents.start_index} "
-        f"to {contents.start_index + len(contents.entries)}: the two do not belong together"
-    )
+        raise StorageForeignError(f"{misfit(contents, machine)}. {LOG_ADVICE}")

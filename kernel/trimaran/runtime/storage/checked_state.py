@@ -260,6 +260,11 @@ class CheckedState:
             records, more = Pending(self).page(start, _PART_RECORDS)
             start = _after(records, start)
 
+    @property
+    def has_checksums(self) -> bool:
+        """Valid after any read."""
+        return self._has_checksums
+
     def snapshot(self) -> StateSnapshot:
         with self._writing, self.noting_damage():
             return _CheckedSnapshot(self.inner.snapshot(), self, self._written, always=self._always)

@@ -22,13 +22,13 @@ from trimaran.disk.fsync import fsync_dir, fsync_file
 from trimaran.hooks.log import Logger
 from trimaran.hooks.storage import StorageCorruptError, StorageForeignError
 from trimaran.member.base.core import MemberRandomness
-from trimaran.state.membership import Membership
 
 _FILE = "member"
 _NO_DATA = (
     "unlike in etcd, `member` holds no data. To restore a snapshot, replace the whole directory with the result of "
     "`trimaran snapshot restore`"
 )
+REPLACED = f"was replaced, but {_NO_DATA}. To keep the data, put the old file back, or delete this one for instructions"
 _NEW = "member.new"
 _REMOVED = "removed yes"
 #: Until the first start of a restored directory.
@@ -77,37 +77,12 @@ def is_marked_removed(data_dir: Path) -> bool:
     return _REMOVED in _lines(data_dir)
 
 
+def is_marked_restored(data_dir: Path) -> bool:
+    return _RESTORED in _lines(data_dir)
+
+
 def _lines(data_dir: Path) -> list[str]:
     return (data_dir / _FILE).read_text(encoding="ascii").splitlines()
-
-
-def check_not_deleted(data_dir: Path, members: Membership, own_id: int) -> None:
-    """For a directory with data but without the file. Raises StorageForeignError if the file must have existed.
-
-    It must have if the cluster has recorded an incarnation for `own_id`, the id that follows from the settings.
-    Deleting `member` is how etcd is reset, so the old keys must not be served as if nothing had happened.
-    """
-    own = members.get(own_id)
-    if own.incarnation if own is not None else any(member.incarnation for member in members.all()):
-        listed = ", ".join(f"{member.id:x} for {member.name}" for member in members.all() if member.name)
-        raise StorageForeignError(
-            f"{data_dir / _FILE} is missing, but the data is still there: unlike in etcd, deleting `member` does not reset "
-            f"a member. To start without data, empty {data_dir}. To keep the data, recreate the file with the two lines "
-            f"`member ID` ({listed}) and `cluster {members.cluster_id:x}`"
-        )
-
-
-def check_not_restored(data_dir: Path) -> None:
-    """For data that has been served. Raises StorageForeignError if the file is from a newly restored directory."""
-    if _RESTORED in _lines(data_dir):
-        raise _replaced(data_dir)
-
-
-def _replaced(data_dir: Path) -> StorageForeignError:
-    return StorageForeignError(
-        f"{data_dir / _FILE} was replaced, but {_NO_DATA}. To keep the data, put the old file back, or delete this one "
-        "for instructions"
-    )
 
 
 def warn_if_replaced(data_dir: Path, log: Logger) -> None:
@@ -130,7 +105,7 @@ def _read(data_dir: Path) -> tuple[Identity | None, int]:
     except FileNotFoundError:
         return None, 0
     except IsADirectoryError as error:
-        raise _replaced(data_dir) from error
+        raise StorageForeignError(f"{path} {REPLACED}") from error
     except (ValueError, KeyError) as error:
         raise StorageCorruptError(
             f"{path} cannot be read ({error}): it needs two lines, `member ID` and `cluster ID`, in hexadecimal as "

@@ -74,14 +74,20 @@ def read_state(
     return pairs, revisions
 
 
+def is_half_installed(stores: StoreJobs, contents: LogContents, machine: Machine) -> bool:
+    """Whether the member has crashed between the two steps."""
+    installed = stores.state.get(meta.BUCKET, meta.INSTALLED_KEY)
+    index, term = machine.applied_index, machine.applied_term
+    if installed is None or meta.decode_applied(installed) != (index, term):
+        return False
+    return not (index < contents.start_index or holds(contents, index, term))  # the first: the state has fallen back
+
+
 def settle(stores: StoreJobs, contents: LogContents, machine: Machine) -> LogContents:
     """After a crash between the two steps, reset the log to the state. Blocks. Returns the log's contents."""
-    installed = stores.state.get(meta.BUCKET, meta.INSTALLED_KEY)
-    if installed is None or meta.decode_applied(installed) != (machine.applied_index, machine.applied_term):
+    if not is_half_installed(stores, contents, machine):
         return contents
     index, term = machine.applied_index, machine.applied_term
-    if index < contents.start_index or holds(contents, index, term):  # the first: the state has fallen back
-        return contents
     hard_state = HardState(max(contents.hard_state.term, term), contents.hard_state.vote, index)
     if hard_state.term != contents.hard_state.term:
         hard_state = hard_state._replace(vote=0)

@@ -22,6 +22,9 @@ from trimaran.state.membership import MemberInfo, member_info
 _PEERS: Final = "peers"
 _REPAIRING: Final = "repairing"
 _EARLIER: Final = f"the file `{_REPAIRING}` records an unfinished repair, which began because "
+REQUESTED: Final = f"the file `{_REPAIRING}` requests a repair"
+#: Part of the reason if the member was outvoted. Like REQUESTED, it is stored in that file, so it must not change.
+OUTVOTED: Final = "has different data from the other members"
 #: For a state that is empty while `repairing` exists.
 INTERRUPTED: Final = (
     "a repair was interrupted or requested. It runs when the member starts normally; an interrupted one may have moved "
@@ -63,7 +66,12 @@ def unfinished_repair(data_dir: Path) -> str | None:
     reason = _read_mark(data_dir)
     if reason is None:
         return None
-    return f"{_EARLIER}{reason}" if reason else f"the file `{_REPAIRING}` requests a repair"
+    return f"{_EARLIER}{reason}" if reason else REQUESTED
+
+
+def is_suspicion(reason: str) -> bool:
+    """Whether reading the state again can show that this reason for a repair has passed."""
+    return REQUESTED not in reason and OUTVOTED not in reason
 
 
 def has_repair_begun(data_dir: Path) -> bool:
