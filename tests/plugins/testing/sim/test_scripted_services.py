@@ -126,6 +126,7 @@ def test_clean_up_is_repeated_until_its_member_reaches_the_others(name):
     name.ask(FIRST, name.leader)
     waiting = name.ask(OURS, name.follower)
     name.cluster.isolate(name.follower)
+    name.cluster.run_until(lambda: not name.follower.member.has_leader)
     waiting.cancel()
     assert name.queue(after_s=20) == [FIRST, OURS]
     name.cluster.heal()
