@@ -12,6 +12,7 @@ from tests.kernel.member.plain import PlainCall
 from tests.plugins.tasks.running import under_trio
 from trimaran.api import errors
 from trimaran.api.messages import AlarmRequest, AlarmType, PutRequest
+from trimaran.disk.space import RESERVE_BYTES
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError
 from trimaran.mvcc.batch import WriteBatch
@@ -542,6 +543,27 @@ async def test_start_keeps_a_marked_state_only_if_reading_it_again_can_clear_it(
         assert (node.metrics.repairs, bool(cluster.events.named("repair_fetched"))) == (not is_kept, not is_kept)
         assert await value_at(cluster, "m2") == VALUE
         assert not (tmp_path / "m2/repairing").exists()
+
+
+@pytest.mark.parametrize(
+    ("spare_states", "was_interrupted", "keeps"), [(2, False, True), (0.5, False, False), (2, True, False)]
+)
+@under_trio
+async def test_old_files_are_kept_only_if_a_state_of_their_size_fits(
+    tmp_path, monkeypatch, spare_states, was_interrupted, keeps
+):
+    """Here the state is far larger than its snapshot. After an interruption, that estimate may have been too low."""
+    async with filled(tmp_path) as cluster:
+        await cluster.stop("m2")
+        overwrite(folder := tmp_path / "m2")
+        if was_interrupted:
+            (folder / "repairing").write_text("damaged")
+            (folder / KEPT).mkdir()
+            shutil.copy(folder / "state.db", folder / KEPT)
+        free = RESERVE_BYTES + int(spare_states * (folder / "state.db").stat().st_size)
+        monkeypatch.setattr(System, "free_bytes", lambda _system, path: free if path == folder else 1 << 40)
+        await cluster.start("m2")
+        assert (await value_at(cluster, "m2"), (folder / KEPT).exists()) == (VALUE, keeps)
 
 
 def test_repairs_are_limited_in_rate():
