@@ -92,6 +92,8 @@ class OnBehalf:
 
     __slots__ = ()
     origin: Any
+    #: Gets the response of a write when it is applied, even if the call has failed or been cancelled.
+    on_applied: Callable[[bytes], None] | None = None
 
     def fail_with(self, error: ApiError) -> None:
         """The member calls this instead of `fail`."""

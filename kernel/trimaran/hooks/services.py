@@ -72,7 +72,7 @@ class ServiceCall(Protocol):
 
         If the write is applied and the call does not succeed, in either order, `undo` gets the write's response. The
         request that it returns is made with all permissions, and repeated during an outage, so it must be idempotent.
-        Nothing is undone if the write times out, or if the member stops first.
+        Nothing is undone if the member crashes, stops without a leader, or gets the write as part of a snapshot.
         """
         ...
 

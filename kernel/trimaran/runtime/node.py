@@ -391,6 +391,10 @@ class Node(Failures):
         with trio.move_on_after(_STOP_S):
             await wait_for(partial(checkpoint_leases, self.member.leader_requests))
             await self._exchange.hand_over(self.config.election_timeout_s)
+            self.member.end_streams(errors.Stopped())  # while their services can still undo their writes
+            while self.member.proposals.is_following and self.member.expects_leader:
+                await trio.sleep(self.member.config.heartbeat_s)
+                self.member.end_streams(errors.Stopped())
         # First stop accepting writes: under load there would always be more to save.
         self.member.stop(errors.Stopped())
         self._signal.set()

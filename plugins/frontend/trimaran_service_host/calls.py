@@ -248,7 +248,9 @@ class HandlerCall:
         try:
             message = undo(response)
             while message is not None:
-                result = yield partial(_CleanUpCall(self.served, message).start, self._methods)
+                call = _CleanUpCall(self.served, message)
+                call.on_applied = lambda _response: None  # a member that stops waits for such writes
+                result = yield partial(call.start, self._methods)
                 if not isinstance(result, ApiError) or result.code not in _OUTAGES or self.stopping:
                     return self._cleaned_up(result)
                 yield later(self._member, _UNDO_PAUSE_S)
@@ -340,8 +342,6 @@ class _InnerCall(OnBehalf):
         self.on_cancel: Callable[[], None] | None = None
         self.on_writable: Callable[[], None] | None = None
         self.data = message.SerializeToString()
-        #: Gets the response of a write, even after `cancel`.
-        self.on_applied: Callable[[bytes], None] | None = None
         self._done: Resume | None = None
 
     def start(self, methods: Mapping[str, Method], done: Resume) -> None:
@@ -360,8 +360,6 @@ class _InnerCall(OnBehalf):
             done(result)
 
     def reply(self, message: bytes) -> None:
-        if self.on_applied is not None:
-            self.on_applied(message)
         self._end(message)
 
     def fail(self, code: int, text: str) -> None:

@@ -148,9 +148,8 @@ class Applier:
                     break
                 begun = self._apply_config(entry)
             else:
-                answered = (
-                    bool(proposals.pending) and bool(entry.data) and request_id_of(entry.data) in proposals.pending
-                )
+                is_waiting = bool(proposals.pending) or bool(proposals.late)
+                answered = is_waiting and bool(entry.data) and proposals.expects(request_id_of(entry.data))
                 begun = machine.begin(entry.index, entry.term, entry.data, answered)
             while not isinstance(begun, ApplyResult):
                 try:
@@ -164,7 +163,7 @@ class Applier:
                     yield
                     began += stopwatch() - paused_at
             applied.append(backlog.popleft())
-            if proposals.pending:
+            if proposals.pending or proposals.late:
                 done, ended = proposals.settle(begun.request_id), stopwatch()
                 begun.apply_s, began = ended - began, ended
                 if done is not None:

@@ -47,6 +47,8 @@ _SMALL_BYTES: Final = 16 * 1024
 #: With more unsaved records than this, one large request is admitted per tick. A long save would block the log.
 _UNSAVED_BYTES_MAX: Final = 8 * 1024 * 1024
 _WARNING_INTERVAL_S = 600.0
+#: Failed `Followed` requests whose entries are still expected. Beyond this, the oldest is forgotten.
+_LATE_MAX: Final = 4096
 
 Done = Callable[[ApplyResult], None]
 
@@ -62,6 +64,18 @@ class Source(Protocol):
 
     @property
     def is_outdated(self) -> bool: ...
+
+
+class Followed:
+    """A callback for a request that may have to be undone. `applied` gets its outcome even after it has timed out."""
+
+    def __init__(self, done: Done, applied: Done) -> None:
+        self._done = done
+        self.applied = applied
+
+    def __call__(self, result: ApplyResult) -> None:
+        self.applied(result)
+        self._done(result)
 
 
 class _Queued:
@@ -93,6 +107,8 @@ class Proposals:
         #: Requests that wait for their outcome, by request id, in order of arrival:
         #: (deadline, bytes, bytes added to the store, cost, window, callback).
         self.pending: dict[int, tuple[float, int, int, int, _Window, Done]] = {}
+        #: For requests that have failed, but whose entries may still be applied.
+        self.late: dict[int, Done] = {}
         #: Includes the queued requests, which are not pending yet.
         self.pending_bytes = 0
         #: What all of them would add to the store. A request counts here until it ends, however it does.
@@ -271,10 +287,13 @@ class Proposals:
         if request_id in self.pending:
             self._remove(request_id)
 
+    def expects(self, request_id: int) -> bool:
+        return request_id in self.pending or request_id in self.late
+
     def settle(self, request_id: int) -> Done | None:
         """An entry was applied. If it is a pending request, the caller must call the result with its outcome."""
         if request_id not in self.pending:
-            return None
+            return self.late.pop(request_id, None)
         added_bytes, window, done = self._remove(request_id)
         self._member.used_bytes += added_bytes
         self.applied += 1
@@ -321,7 +340,8 @@ class Proposals:
             if request_id not in self.pending:
                 continue  # the callback of an earlier one has stopped the member
             self.forget(request_id)
-            self.entries.pop(request_id, None)
+            if self.entries.pop(request_id, None) is None:
+                self._expect_late(request_id, done)
             member.metrics.proposals_failed += 1
             if member.traces is not None:
                 member.traces.forget(request_id)
@@ -331,6 +351,17 @@ class Proposals:
             if cost and window.applied_at <= began:
                 member.metrics.proposals_failed += len(window.queue)
                 self._end_queued(window, error)
+
+    def _expect_late(self, request_id: int, done: Done) -> None:
+        if isinstance(done, Followed):
+            self.late[request_id] = done.applied
+            if len(self.late) > _LATE_MAX:
+                del self.late[next(iter(self.late))]
+
+    @property
+    def is_following(self) -> bool:
+        """Whether a `Followed` request is pending."""
+        return any(isinstance(each[-1], Followed) for each in self.pending.values())
 
     def _end_queued(self, window: _Window, error: ApiError) -> None:
         for queued in [self._dequeue(window) for _ in range(len(window.queue))]:
@@ -359,5 +390,6 @@ class Proposals:
         pending, self.pending, self.pending_bytes, self._reserved_bytes = self.pending, {}, 0, 0
         self.entries.clear()
         self.release_windows()
-        for _, _, _, _, _, done in pending.values():
+        for request_id, (_, _, _, _, _, done) in pending.items():
+            self._expect_late(request_id, done)
             done(ApplyResult(self._member.store.revision, b"", error))

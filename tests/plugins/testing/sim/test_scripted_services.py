@@ -155,3 +155,23 @@ def test_member_that_repairs_itself_deletes_the_keys_of_its_waiters(name):
         name.cluster.wait(waiting)
     name.cluster.wait_for_event(name.follower, "repair_finished")
     assert name.queue(after_s=15) == [FIRST]
+
+
+def test_write_that_is_applied_after_its_timeout_leaves_no_key(name):
+    name.cluster.hang_disk(name.follower)
+    name.cluster.hang_disk(name.other)
+    call = name.send(OURS, name.leader)
+    with pytest.raises(errors.ApiError, match="timed out"):
+        name.cluster.wait(call)
+    name.cluster.heal()
+    assert name.queue(after_s=15) == []
+    assert name.cluster.rpc("KV/Range", pb.RangeRequest(key=b"n")).header.revision == 3  # created, and deleted
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_member_that_stops_deletes_the_keys_of_its_waiters(name, role):
+    name.ask(FIRST, name.other)
+    waiting = name.ask(OURS, getattr(name, role))
+    name.cluster.stop(getattr(name, role))
+    assert name.queue(after_s=3) == [FIRST]
+    assert waiting.error is not None
