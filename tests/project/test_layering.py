@@ -56,6 +56,7 @@ INSIDERS = {
     "trimaran_tools.fill_log": _FORMATS,
     "trimaran_tools.restore": _FORMATS,
     "trimaran_tools.revision_bump": _FORMATS,
+    "trimaran_tools.salvage": _FORMATS,
     "trimaran_tools.snapshot_file": _FORMATS,
     "trimaran_tools.state_digest": _FORMATS,
     "trimaran_tools.stored_state": _FORMATS,
@@ -86,7 +87,8 @@ LIBRARIES = {
         "trimaran_tools",
     },
     "trimaran_tools": {
-        "trimaran_encrypted", "trimaran_parts", "trimaran_service_host", "trimaran_shared_log", "trimaran_snapshot",
+        "trimaran_encrypted", "trimaran_lmdb", "trimaran_parts", "trimaran_segments", "trimaran_service_host",
+        "trimaran_shared_log", "trimaran_snapshot", "trimaran_sqlite",
     },
 }  # fmt: skip
 WORLD = {

@@ -61,7 +61,7 @@ def pair_checksum(key: bytes, value: bytes) -> int:
     return checksum + _ONE
 
 
-def _fields_checksum(record: Revision) -> int:
+def fields_checksum(record: Revision) -> int:
     numbers = record.main * 1_009 + record.sub * 65_599 + record.create_revision * 524_309 + record.version * 999_983
     if record.lease:
         numbers += record.lease % _PRIME * 131_071
@@ -181,7 +181,7 @@ class RecordChecksums:
                 if done < count:
                     record = records[done]
                     is_here = positions[number] == (record.main % _ONE) << 32 | record.sub
-                    if is_here and _fields_checksum(record) == fields[number]:
+                    if is_here and fields_checksum(record) == fields[number]:
                         if has_values or record.wire:
                             _check_value(record, wires[number] if has_values else block.entry(number)[3])
                         total += fields[number] + _ONE
@@ -225,7 +225,7 @@ class RecordChecksums:
         entries: list[bytes] = []
         total = 0
         for record in records:
-            fields = _fields_checksum(record)
+            fields = fields_checksum(record)
             total += fields + _ONE
             entries.append(_pack_entry(record.main, record.sub, fields, _crc(record.wire)))
         self.total += total

@@ -75,6 +75,11 @@ GROUPS: Final = {
     "Back up and move data": (
         Command("snapshot", "Save, inspect and restore trimaran or etcd snapshots.", "trimaran_cli.snapshot:snapshot"),
         Command("backup", "Show what a continuous backup can restore.", "trimaran_cli.backup:backup"),
+        Command(
+            "salvage",
+            "Rescue the data of a damaged member from SOURCE into the new directory TARGET.",
+            "trimaran_cli.salvage:salvage",
+        ),
         Command("migrate", "Move a running etcd cluster into a new data directory.", "trimaran_cli.migrate:migrate"),
         Command(
             "make-mirror",
@@ -106,7 +111,7 @@ GROUPS: Final = {
     ),
 }
 #: Names added after the commands hook was released. They yield to the plugins and abbreviations that were in use then.
-LATER_NAMES: Final = frozenset({"backup", "doctor", "history", "list", "revert", "top"})
+LATER_NAMES: Final = frozenset({"backup", "doctor", "history", "list", "revert", "salvage", "top"})
 
 
 @hookimpl

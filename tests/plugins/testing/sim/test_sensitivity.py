@@ -112,7 +112,7 @@ BUGS = [
         Mutation(
             "the checksum of a record is not verified",
             "trimaran.mvcc.checksums:RecordChecksums._match",
-            "_fields_checksum(record) == fields[number]",
+            "fields_checksum(record) == fields[number]",
             "True",
         ),
         damages("record key", "record number"),

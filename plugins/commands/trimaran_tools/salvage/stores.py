@@ -1,0 +1,206 @@
+"""Opens the copy of a damaged state as far as possible, and the scratch store that receives what verifies.
+
+Both have the member's wrappers, but not the kernel's checksums, which would stop at the first damage. The scratch store
+is always SQLite: it takes records in any order, and cannot turn out to be the source's store on a server.
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterable, Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from trimaran.hooks.storage import StateStore, StorageCorruptError, StorageOptions, StoragePlugin
+from trimaran.hooks.wrapper import ForwardingState
+from trimaran.mvcc.batch import WriteBatch
+from trimaran.mvcc.revision import Revision, in_parts
+from trimaran.runtime.storage.wrappers import Wrappers
+from trimaran.state import meta
+from trimaran_sqlite.schema import MAIN_MAX, STATE, SUB_MAX
+from trimaran_sqlite.state import SqliteState
+from trimaran_tools.salvage.lmdb_file import LmdbRows, open_rows
+from trimaran_tools.salvage.report import DAMAGE, Report
+
+PART_RECORDS: Final = 1_000
+PART_BYTES: Final = 4 << 20
+_FILE: Final = "state.db"
+#: In SQLite's header: https://www.sqlite.org/fileformat.html#the_database_header
+_PAGE_SIZE, _PAGE_COUNT = slice(16, 18), slice(28, 32)
+_OLDER_PAGE_SIZE: Final = (4096).to_bytes(2)
+_LMDB_CHECKSUM_BYTES: Final = 4
+
+
+class DamagedState(NamedTuple):
+    """`is_authenticated`: a record that can be read is intact. `may_lack_pairs`: a scan may skip some without an error."""
+
+    store: StateStore
+    is_authenticated: bool
+    may_lack_pairs: bool
+
+
+def open_scratch(folder: Path, wrappers: Wrappers) -> StateStore:
+    return wrappers.state(_new_store(folder), on_disk=True)
+
+
+def _new_store(folder: Path) -> SqliteState:
+    folder.mkdir(mode=0o700)
+    return SqliteState(folder / _FILE)
+
+
+def open_damaged(plugin: StoragePlugin, options: StorageOptions, wrappers: Wrappers, report: Report) -> DamagedState:
+    """A state that cannot be opened at all is an empty one."""
+    copy, may_lack_pairs = options.data_dir, False
+    try:
+        if plugin.name == "lmdb":
+            store, may_lack_pairs = _from_lmdb(copy, report)
+        elif plugin.name == "sqlite":
+            store = _open_sqlite(copy, report)
+        else:
+            assert plugin.open_state is not None
+            store = plugin.open_state(options)
+    except DAMAGE as error:
+        if plugin.name == "lmdb" and not isinstance(error, StorageCorruptError):
+            raise  # writing the rows has failed
+        report.add_error(error)
+        store = _new_store(copy / ".empty")
+    return DamagedState(_wrapped(store, wrappers, report), "encrypted" in wrappers.formats, may_lack_pairs)
+
+
+class _Hiding(ForwardingState):
+    """Has no pairs while `is_hiding`."""
+
+    is_hiding = False
+
+    def scan(self, bucket: str) -> Iterable[tuple[bytes, bytes]]:
+        return [] if self.is_hiding else self.inner.scan(bucket)
+
+    def close(self) -> None:
+        """A wrapper that fails to open closes this, but the store is needed for the second attempt."""
+
+
+class _Closing(ForwardingState):
+    def __init__(self, wrapped: StateStore, store: StateStore) -> None:
+        super().__init__(wrapped)
+        self._store = store
+
+    def close(self) -> None:
+        with closing(self._store):
+            self.inner.close()
+
+
+def _wrapped(store: StateStore, wrappers: Wrappers, report: Report) -> StateStore:
+    """A wrapper may read a bucket of its own when it opens. If that one is damaged, it opens without."""
+    hiding = _Hiding(store)
+    try:
+        wrapped = wrappers.state(hiding, on_disk=True)
+    except DAMAGE as error:
+        report.add_error(error)
+        hiding.is_hiding = True
+        wrapped = wrappers.state(hiding, on_disk=True)
+        hiding.is_hiding = False
+    return _Closing(wrapped, store)
+
+
+def _open_sqlite(copy: Path, report: Report) -> StateStore:
+    """One bad byte in a header or in the schema makes SQLite refuse a file, so those are replaced if necessary."""
+    path, wal = copy / _FILE, copy / f"{_FILE}-wal"
+    if not path.exists():
+        raise StorageCorruptError(f"{path} is missing")
+    if not _is_readable(path, report):
+        _replace_first_page(path)
+        if wal.exists() and not _can_read_any(path):
+            wal.unlink()  # this leaves an earlier state, which the log continues
+    return SqliteState(path)
+
+
+def _is_readable(path: Path, report: Report) -> bool:
+    errors = _first_errors(path)
+    for error in errors:
+        report.add_error(error)
+    return not errors
+
+
+def _can_read_any(path: Path) -> bool:
+    return len(_first_errors(path)) <= 1
+
+
+def _first_errors(path: Path) -> list[Exception]:
+    """One for each of the two tables that cannot be read."""
+    errors: list[Exception] = []
+    for is_records in (True, False):
+        try:
+            with closing(SqliteState(path)) as store:
+                _ = store.revisions((0, 0), 1) if is_records else store.get(meta.BUCKET, meta.APPLIED_KEY)
+        except DAMAGE as error:
+            errors.append(error)
+    return errors
+
+
+def _replace_first_page(path: Path) -> None:
+    """Every state has the same schema, and the same root pages. Without a page count, SQLite uses the file's size."""
+    folder = path.parent / ".template"
+    with closing(_new_store(folder)) as template:
+        template.sync()
+    page = bytearray((folder / _FILE).read_bytes()[: STATE.page_bytes])
+    page[_PAGE_COUNT] = bytes(4)
+    shutil.rmtree(folder)
+    with path.open("r+b") as file:
+        if file.read(_PAGE_SIZE.stop)[_PAGE_SIZE] != _OLDER_PAGE_SIZE:
+            file.seek(0)
+            file.write(page)
+
+
+def _from_lmdb(copy: Path, report: Report) -> tuple[StateStore, bool]:
+    """Move the rows to SQLite as they are stored. Also returns whether pairs are missing."""
+    with open_rows(copy, "state") as file:
+        pairs, is_whole = _lmdb_pairs(file)
+        store = _new_store(copy / ".rows")
+        try:
+            store.commit(pairs)
+            for part in in_parts(_lmdb_records(file), PART_RECORDS, PART_BYTES):
+                batch, positions = WriteBatch(), {record.position: record for record in part}
+                batch.add([record for at, record in positions.items() if store.revision(*at) is None])
+                store.commit(batch)
+        except BaseException:
+            store.close()
+            raise
+        if file.skipped or not is_whole:
+            report.add_error(f"{copy}: the state's LMDB file has invalid pages or rows")
+    for path in copy.glob("state-*.mdb"):
+        path.unlink()
+    return store, not is_whole
+
+
+def _lmdb_pairs(file: LmdbRows) -> tuple[WriteBatch, bool]:
+    from trimaran_lmdb.records import pair_of  # needs the extra `lmdb`
+
+    batch, skipped = WriteBatch(), file.skipped
+    for stored, value in file.rows("pairs"):
+        name = stored.partition(b"\0")[0]
+        try:
+            batch.put(name.decode(), *pair_of(name + b"\0", stored, value))
+        except DAMAGE:
+            file.skipped += 1
+    return batch, file.skipped == skipped and sum(map(len, batch.pairs.values())) == file.count("pairs")
+
+
+def _lmdb_records(file: LmdbRows) -> Iterator[Revision]:
+    """Includes rows with a wrong checksum: they may still show their key, and the kernel's checksums reject them."""
+    from trimaran_lmdb.records import revision_of, sealed
+
+    for stored, value in file.rows("revisions"):
+        try:
+            record = revision_of(stored, sealed(stored, value[_LMDB_CHECKSUM_BYTES:]))
+        except DAMAGE:
+            file.skipped += 1
+            continue
+        if (
+            record.main <= MAIN_MAX
+            and record.sub <= SUB_MAX
+            and max(record.create_revision, record.version) <= MAIN_MAX
+        ):
+            yield record
+        else:
+            file.skipped += 1
