@@ -5,7 +5,9 @@ records are included depends on the requested revision r and the compaction revi
 * above c, up to r: all of them;
 * up to c: those that are visible at r, except tombstones. If no key is visible at r, etcd includes those visible at c
   instead (which is what a finished compaction leaves).
-The key index decides both, so the progress of a compaction, and of its commits, never changes the result.
+So HashKV omits versions that are visible at c but not at r, and tombstones at c. Clients can still read those, so members
+compare ReadableHash instead, which has every record up to r that a finished compaction at c leaves.
+The key index decides all this, so the progress of a compaction, and of its commits, never changes a result.
 Source: etcd server/storage/mvcc/hash.go, kvstore.go hashByRev, kvstore_compaction.go (behaviour).
 """
 
@@ -85,6 +87,16 @@ class RecordHash:
             unseen += data
 
 
+class ReadableHash(RecordHash):
+    """Covers every record up to r that a read or a watch can return."""
+
+    def _add(self, record: Revision, seen: list[bytes], unseen: list[bytes]) -> None:  # noqa: ARG002 - the base's signature
+        compacted = self.compact_revision
+        if record.main >= compacted or (not record.tombstone and is_newest(self._store, record, compacted)):
+            seen += (revision_key(record.main, record.sub, record.tombstone), record.wire)
+            self._sees = True
+
+
 def is_newest(store: Store, record: Revision, revision: int) -> bool:
     """Whether this is the newest record of its key up to `revision`."""
     newest = store.index.newest(record.key, revision)
@@ -97,13 +109,14 @@ class HashKV:
     Raises CompactedRevision or FutureRevision. `step` also raises CompactedRevision if a compaction passes the revision
     meanwhile. After a compaction at a lower revision, the work restarts, because the result is different. If a finished
     compaction has left a hash for exactly this revision, that is the result, as in etcd. `fresh` computes it from the
-    current data instead.
+    current data instead. `readable`, which needs `fresh`, computes ReadableHash.
     """
 
-    def __init__(self, store: Store, revision: int = 0, *, fresh: bool = False) -> None:
+    def __init__(self, store: Store, revision: int = 0, *, fresh: bool = False, readable: bool = False) -> None:
         kept = () if fresh else store.hashes
         self.result: KeyValueHash | None = next((each for each in kept if each.revision == revision), None)
         self._store = store
+        self._readable = readable
         self._revision = revision or store.revision
         if self.result is None:
             self._work = self._begin()
@@ -114,7 +127,7 @@ class HashKV:
             raise CompactedRevision(revision, store.compact_revision)
         if revision > store.revision:
             raise FutureRevision(revision, store.revision)
-        return RecordHash(store, store.compact_revision, revision)
+        return (ReadableHash if self._readable else RecordHash)(store, store.compact_revision, revision)
 
     def step(self, records_max: int) -> bool:
         if self.result is not None:

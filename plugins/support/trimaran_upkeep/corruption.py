@@ -30,8 +30,8 @@ from trimaran.mvcc.hash import HashKV
 from trimaran.mvcc.store import SLICE_RECORDS, KeyValueHash
 from trimaran.state.entry import Kind
 from trimaran.state.mark import Mark
+from trimaran_upkeep.verdict import READABLE_SINCE, Fingerprint, conclude, decode_fingerprint, scope
 from trimaran_upkeep.verdict import Comparison as Comparison
-from trimaran_upkeep.verdict import Fingerprint, conclude, decode_fingerprint
 
 if TYPE_CHECKING:
     from trimaran.member.member import Member
@@ -63,10 +63,12 @@ def is_blamed(member: Member) -> bool:
     return (AlarmType.CORRUPT, member.id) in member.machine.alarms.active()
 
 
-def hash_kv(member: Member, revision: int, *, fresh: bool = False) -> Generator[Wait, Any, KeyValueHash]:
+def hash_kv(
+    member: Member, revision: int, *, fresh: bool = False, readable: bool = False
+) -> Generator[Wait, Any, KeyValueHash]:
     """The hash of this member's history up to `revision` (0: the current one), computed in slices. Raises ApiError."""
     try:
-        work = HashKV(member.store, revision, fresh=fresh)
+        work = HashKV(member.store, revision, fresh=fresh, readable=readable)
         while not work.step(SLICE_RECORDS):
             yield member.next_turn
     except CompactedRevision as error:
@@ -77,7 +79,7 @@ def hash_kv(member: Member, revision: int, *, fresh: bool = False) -> Generator[
         if not member.allows(Use.STATE):
             raise errors.NoLeader from None
         yield from installed(member)
-        return (yield from hash_kv(member, revision, fresh=fresh))
+        return (yield from hash_kv(member, revision, fresh=fresh, readable=readable))
     assert work.result is not None, "a finished hash has a result"
     return work.result
 
@@ -338,14 +340,15 @@ class CorruptionCheck:
     def _compute(self, mark: Mark, computed: Future) -> Steps:
         member, machine = self._member, self._member.machine
         digest = yield from run_slices(member, mark.digest())
+        readable = machine.version.current >= READABLE_SINCE
         try:
-            hashed = yield from hash_kv(member, mark.revision, fresh=True)
+            hashed = yield from hash_kv(member, mark.revision, fresh=True, readable=readable)
         except ApiError as error:
             computed.set(
                 Fingerprint(digest, None, mark.revision).encode() if isinstance(error, errors.Compacted) else error
             )
             return
-        keys = (hashed.compact_revision, hashed.hash) if member.machine is machine else None
+        keys = (scope(hashed.compact_revision, readable=readable), hashed.hash) if member.machine is machine else None
         computed.set(Fingerprint(digest, keys, mark.revision).encode())
 
     def _serve_verdict(self, body: bytes, done: Callable[[bytes], None]) -> None:

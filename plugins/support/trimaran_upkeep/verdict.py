@@ -7,13 +7,17 @@ from collections.abc import Collection, Hashable, Mapping
 from struct import Struct
 from typing import Final, NamedTuple
 
+from trimaran.state.version import Version
+
+#: From this cluster version on, a fingerprint covers every readable record. Before, it has etcd's hash (mvcc/hash.py).
+READABLE_SINCE: Final = Version(3, 7, 5)
 _FINGERPRINT: Final = Struct(">Qq?qI")
 
 
 class Fingerprint(NamedTuple):
     """A member's state at one point. `digest` covers everything but the keys (state/mark.py).
 
-    `keys` is the compaction revision and the hash of the history; None if a compaction has passed the point.
+    `keys` is the `scope` and the hash of the history; None if a compaction has passed the point.
     """
 
     digest: int
@@ -22,6 +26,14 @@ class Fingerprint(NamedTuple):
 
     def encode(self) -> bytes:
         return _FINGERPRINT.pack(self.digest, self.revision, self.keys is not None, *(self.keys or (0, 0)))
+
+
+def scope(compact_revision: int, *, readable: bool) -> int:
+    """Says which records a hash covers. The two kinds never share one, because the version may change during a round.
+
+    To an older release, the other kind looks like a hash after another compaction, which it does not compare either.
+    """
+    return -3 - compact_revision if readable else compact_revision
 
 
 def decode_fingerprint(data: bytes) -> Fingerprint:
@@ -79,7 +91,7 @@ def _comparable(fingerprints: Mapping[int, Fingerprint]) -> Mapping[int, Hashabl
 
 
 def _comparable_keys(fingerprints: Mapping[int, Fingerprint]) -> Mapping[int, Hashable]:
-    """Hashes of keys can be compared only if they were made after the same compaction."""
+    """Hashes of keys can be compared only if they have the same scope."""
     hashes = {member: each.keys for member, each in sorted(fingerprints.items()) if each.keys is not None}
     common = [revision for revision, _ in Counter(keys[0] for keys in hashes.values()).most_common(1)]
     return {member: keys for member, keys in hashes.items() if keys[0] in common}

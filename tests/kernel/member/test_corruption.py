@@ -12,11 +12,13 @@ from trimaran.member.base.config import MemberConfig
 from trimaran.member.base.steps import Steps, run
 from trimaran.member.parts.peer_rpc_codec import PeerMethod, PeerRpc
 from trimaran.mvcc.batch import WriteBatch
+from trimaran.mvcc.hash import hash_kv
 from trimaran.mvcc.revision import Revision
 from trimaran.mvcc.store import KeyValueHash
 from trimaran.state.entry import Kind
+from trimaran.state.version import Version
 from trimaran_upkeep.corruption import UNREACHABLE_S, Comparison, Outvoted, dissenters
-from trimaran_upkeep.verdict import Fingerprint, conclude
+from trimaran_upkeep.verdict import Fingerprint, conclude, decode_fingerprint
 
 ALARM = "/etcdserverpb.Maintenance/Alarm"
 PUT = "/etcdserverpb.KV/Put"
@@ -257,6 +259,43 @@ def test_hash_that_outlasts_the_request_timeout_is_still_compared():
 
     mark.digest, slow.member.machine.marks = digest, Marks()
     assert compare(cluster, cluster.leader).all_agree
+
+
+def with_an_oldest_version():
+    """Revision 5 is visible at the compaction revision, and was overwritten later."""
+    cluster = filled()
+    cluster.call(cluster.leader, "/etcdserverpb.KV/Compact", CompactionRequest(revision=8, physical=True))
+    cluster.call(cluster.leader, PUT, PutRequest(key=b"k3", value=b"newer"))
+    cluster.run(1.0)
+    return cluster
+
+
+def test_version_that_only_the_compaction_revision_shows_is_compared():
+    cluster = with_an_oldest_version()
+    peer = cluster.followers[0]
+    current = peer.member.store.index.live[b"k3"]
+    damage(peer, 5)
+    peer.member.store.index.live[b"k3"] = current
+    assert hash_kv(peer.member.store) == hash_kv(cluster.leader.member.store)
+    assert compare(cluster, cluster.leader).corrupt == (peer.id,)
+
+
+@pytest.mark.parametrize("older", [1, 2, 3])
+def test_members_that_hash_at_different_cluster_versions_do_not_differ(older):
+    cluster = with_an_oldest_version()
+    for peer in cluster.alive[:older]:
+        peer.member.machine.version.current = Version(3, 7, 4)
+    comparison = compare(cluster, cluster.leader)
+    assert (comparison.corrupt, comparison.is_split, len(comparison.silent)) == ((), False, int(older < 3))
+
+
+def test_fingerprint_has_the_hash_of_earlier_releases_while_they_may_be_members():
+    cluster = with_an_oldest_version()
+    for peer in cluster.alive:
+        peer.member.machine.version.current = Version(3, 7, 4)
+    compare(cluster, cluster.leader)
+    (computed,) = cluster.leader.corruption._fingerprints.values()
+    assert decode_fingerprint(computed.value).keys == (8, hash_kv(cluster.leader.member.store).hash)
 
 
 def test_keys_are_compared_before_the_cluster_version_has_compare_entries():
