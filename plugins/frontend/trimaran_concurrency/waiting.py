@@ -61,7 +61,7 @@ def _take_turn(
     held_at = partial(Held, key, created, entered.header.revision)
     if entered.responses[1].response_range.kvs[0].create_revision == written:
         return held_at(written)
-    yield from _wait_for_predecessors(call, prefix, created)
+    yield from wait_for_predecessors(call, prefix, created)
     # During the wait, the lease may have expired, or the key may have been created again at the back of the queue.
     found: pb.RangeResponse = yield from call.request(pb.RangeRequest(key=key))
     if not found.kvs or found.kvs[0].create_revision != created:
@@ -105,8 +105,16 @@ def created_at(key: bytes, revision: int) -> pb.Compare:
     return pb.Compare(key=key, target=pb.Compare.CREATE, result=pb.Compare.EQUAL, create_revision=revision)
 
 
+def is_absent(key: bytes) -> pb.Compare:
+    return created_at(key, 0)
+
+
 def _written_at(key: bytes, revision: int) -> pb.Compare:
     return pb.Compare(key=key, target=pb.Compare.MOD, result=pb.Compare.EQUAL, mod_revision=revision)
+
+
+def range_op(request: pb.RangeRequest) -> pb.RequestOp:
+    return pb.RequestOp(request_range=request)
 
 
 def put_op(key: bytes, value: bytes, lease_id: int) -> pb.RequestOp:
@@ -115,9 +123,9 @@ def put_op(key: bytes, value: bytes, lease_id: int) -> pb.RequestOp:
 
 def _create_or_get(prefix: bytes, key: bytes, value: bytes, lease_id: int) -> pb.TxnRequest:
     """Creates the key, or reads it if it exists. Then it reads the oldest key."""
-    get, oldest = pb.RequestOp(request_range=pb.RangeRequest(key=key)), pb.RequestOp(request_range=oldest_first(prefix))
+    get, oldest = range_op(pb.RangeRequest(key=key)), range_op(oldest_first(prefix))
     put = put_op(key, value, lease_id)
-    return pb.TxnRequest(compare=[created_at(key, 0)], success=[put, oldest], failure=[get, oldest])
+    return pb.TxnRequest(compare=[is_absent(key)], success=[put, oldest], failure=[get, oldest])
 
 
 def _undo(key: bytes, entered: pb.TxnResponse) -> pb.TxnRequest | None:
@@ -129,7 +137,7 @@ def _deletion(key: bytes, mod_revision: int) -> pb.TxnRequest:
     return pb.TxnRequest(compare=[_written_at(key, mod_revision)], success=[delete])
 
 
-def _wait_for_predecessors(call: ServiceCall, prefix: bytes, own_revision: int) -> Waiting[None]:
+def wait_for_predecessors(call: ServiceCall, prefix: bytes, own_revision: int) -> Waiting[None]:
     """Wait until every key under `prefix` that was created before `own_revision` is gone.
 
     Watches one key at a time, the youngest of them. So the release of a lock wakes only the next waiter.

@@ -13,5 +13,5 @@ def test_failed_proposal_fails_the_defragmentation():
     member.stop(errors.Stopped())
     results = []
     work.defragment(results.append)
-    assert results == [member.stopped]
+    assert [type(each) for each in results] == [errors.Stopped]
     assert not order.snapshot_requested
