@@ -110,7 +110,7 @@ class _Limits:
     def _reserve_lease(self, request: Request) -> bool:
         self._leases.forget_if_ended(_lease_id(request))
         limit = self._limits_of(request.principal).max_leases
-        return limit is None or self._leases.reserve(_caller(request.principal), limit, _lease_id(request))
+        return limit is None or self._leases.reserve(_caller(request.principal), limit)
 
     def _refuse(self, limit: str, principal: Principal, **details: str) -> ApiError:
         self._refusals[limit] += 1

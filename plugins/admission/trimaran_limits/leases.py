@@ -24,17 +24,12 @@ class Leases:
         self._held: OrderedDict[Hashable, OrderedDict[int, None]] = OrderedDict()
         self._owners: dict[int, Hashable] = {}
         self._in_flight: Counter[Hashable] = Counter()
-        #: The grants in flight that name an existing lease. They fail, and must not be charged for it.
-        self._duplicates: Counter[tuple[Hashable, int]] = Counter()
 
     def __len__(self) -> int:
         return len(self._owners)
 
-    def reserve(self, caller: Hashable, limit: int, lease: int = 0) -> bool:
-        """Whether the caller may have another lease. If so, `release` must be called when the grant has ended.
-
-        `lease` is the ID that the grant names, or 0.
-        """
+    def reserve(self, caller: Hashable, limit: int) -> bool:
+        """Whether the caller may have another lease. If so, `release` must be called when the grant has ended."""
         self._sweep_next_caller()
         self._sweep(caller, LOOKUPS_PER_GRANT)
         if self._count(caller) >= limit:
@@ -42,8 +37,6 @@ class Leases:
             if self._count(caller) >= limit:
                 return False
         self._in_flight[caller] += 1
-        if lease and self._exists(lease):
-            self._duplicates[caller, lease] += 1
         return True
 
     def release(self, caller: Hashable, lease: int) -> None:
@@ -51,10 +44,7 @@ class Leases:
         self._in_flight[caller] -= 1
         if not self._in_flight[caller]:
             del self._in_flight[caller]
-        if duplicates := self._duplicates.pop((caller, lease), 0):
-            if duplicates > 1:
-                self._duplicates[caller, lease] = duplicates - 1
-        elif lease and lease not in self._owners:
+        if lease and lease not in self._owners:
             self._owners[lease] = caller
             self._held.setdefault(caller, OrderedDict())[lease] = None
 

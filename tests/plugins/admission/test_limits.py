@@ -222,15 +222,6 @@ def test_a_reused_lease_id_is_charged_to_its_new_owner():
     assert not grant(context, user("bob"))
 
 
-def test_grants_that_fail_because_their_lease_exists_are_not_charged_for_it():
-    context = limits(max_leases=2, users={"root": {"max_leases": math.inf}})
-    requests = [granting(user(), grant(context, user("root")))] * 2
-    assert [context.opened.admit(each) for each in requests] == [None, None]
-    for each in requests:
-        context.opened.finished(each)
-    assert [bool(grant(context, user())) for _ in range(3)] == [True, True, False]
-
-
 def test_a_grant_looks_up_a_bounded_number_of_leases_and_churn_below_the_limit_is_never_refused():
     context = limits(max_leases=4000)
     assert all(grant(context, user()) for _ in range(3000))
