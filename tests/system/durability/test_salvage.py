@@ -8,6 +8,7 @@ import sqlite3
 from base64 import b64decode
 from contextlib import closing
 from dataclasses import replace
+from random import Random
 
 import pytest
 import trio
@@ -29,6 +30,7 @@ from trimaran_encrypted.key_file import KeyFile, write_key_file
 from trimaran_tools.new_directory import NewDirectory
 from trimaran_tools.restore import run_restore
 from trimaran_tools.salvage.buckets import LOST_LEASE_TTL_S
+from trimaran_tools.salvage.lmdb_file import open_rows
 from trimaran_tools.salvage.report import SalvageError
 from trimaran_tools.salvage.run import DEFAULT_BUMP, salvage
 
@@ -160,12 +162,32 @@ def test_damaged_block_of_checksums_makes_only_its_keys_doubtful(tmp_path):
     assert (report.doubtful.keys(), report.doubts, len(found.keys)) == ({b"128", b"129"}, [], 130)
 
 
-@pytest.mark.parametrize("offset", [0, 16, 68, 100, 16_000])
+@pytest.mark.parametrize("offset", [0, 16, 68, 100, 16_380, 4 * 16384, 6 * 16384 - 9])
 def test_damaged_header_or_schema_of_sqlite_loses_nothing(tmp_path, offset):
     config = stopped(tmp_path)
     flip(config.data_dir / "state.db", offset)
     report, found = s.salvaged(config)
     assert (report.is_complete, found.values) == (True, VALUES)
+
+
+@pytest.mark.parametrize("backend", ["sqlite", "lmdb", "encrypted"])
+def test_records_below_a_damaged_root_page_are_found(tmp_path, backend):
+    config = s.member(tmp_path, backend)
+    s.run(config, lambda node: s.write_at_random(node, Random(1), 200, compacts=backend != "lmdb"))
+    s.write(config, (b"large", bytes(range(256)) * 200))
+    s.forget_log(config)
+    (path,), expected = s.state_files(config), s.contents(config)
+    if backend == "lmdb":
+        with open_rows(config.data_dir, "state") as file:
+            root = file._table("revisions")[1] * file._page_bytes
+    else:
+        with closing(sqlite3.connect(path)) as database:
+            root = database.execute(
+                "SELECT (rootpage - 1) * 16384 FROM sqlite_master WHERE name = 'revisions'"
+            ).fetchone()[0]
+    flip(path, root)
+    report, found = s.salvaged(config)
+    assert (bool(report.errors), report.is_complete, found.keys) == (True, True, expected.keys)
 
 
 @pytest.mark.parametrize("backend", ["sqlite", "lmdb", "encrypted"])

@@ -10,6 +10,8 @@ from tests.seeds import fault_seed
 from tests.system.durability import salvaging as s
 from trimaran_tools.salvage.report import SalvageError
 
+pytestmark = pytest.mark.long
+
 SEED = fault_seed()
 ROUNDS = int(os.environ.get("TRIMARAN_FAULT_ROUNDS", "8"))
 

@@ -6,6 +6,7 @@ access; data that was encrypted is never written as plaintext.
 report.py       what was lost, and what is doubtful
 files.py        locks the source and copies it, so that everything else works on the copy
 lmdb_file.py    reads the rows of an LMDB file without LMDB
+sqlite_file.py  finds the records in the leaf pages of a SQLite file
 stores.py       opens the copy of the state, and the scratch store
 log.py          reads the intact entries of the log
 buckets.py      reads and verifies leases, users and the rest

@@ -62,6 +62,12 @@ class LmdbRows:
         """Raises StorageCorruptError."""
         return self._walk(self._table(table)[1])
 
+    def leaf_rows(self) -> Iterator[Row]:
+        """The rows of all leaf pages, whatever their table or transaction, for when a branch page is damaged."""
+        for number in range(len(self._data) // self._page_bytes):
+            if _PAGE.unpack_from(self._data, number * self._page_bytes)[:2] == (number, _LEAF):
+                yield from self._walk(number)
+
     def _table(self, name: str) -> tuple[int, int]:
         if name.encode() not in self._tables:
             raise StorageCorruptError(f"{self._path}: the table {name} is missing")

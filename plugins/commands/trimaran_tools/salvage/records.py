@@ -8,6 +8,7 @@ sum over all existing records tells those from lost ones.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -96,6 +97,8 @@ class RecordCopy:
 
     def __init__(self, state: DamagedState, checksums: Checksums, compacted: int | None, report: Report) -> None:
         self._store = state.store
+        self._open_strays = state.open_strays
+        self._may_have_removed = False
         self._checksums = checksums
         self._compacted = compacted
         self._report = report
@@ -111,7 +114,32 @@ class RecordCopy:
         write_records(scratch, filter(None, map(self._verified, readable_records(self._store, self._report))))
         if self._deficit() != 0:
             write_records(scratch, filter(None, map(self._looked_up, self._checksums.not_found())))
+        if self._deficit() != 0:
+            self._copy_strays(scratch)
         return self._missing()
+
+    def _copy_strays(self, scratch: StateStore) -> None:
+        """A stray record that a compaction may have removed could bring back a deleted key.
+
+        So those are taken only if they complete the sum, or if nothing else could be read.
+        """
+        wanted = {each.position: each for each in self._checksums.not_found() if each.position not in self._unverified}
+        if not wanted:
+            return
+        has_nothing = not self._verified_total
+        with closing(self._open_strays(wanted.__contains__)) as strays:
+
+            def found() -> Iterator[tuple[Expected, Revision]]:
+                for record in readable_records(strays, self._report):
+                    if wanted[record.position].matches(record):
+                        yield wanted[record.position], record
+
+            terms = sum(each.term for each, _ in found() if not self._must_exist(each))
+            terms += sum(each.term for each in wanted.values() if self._must_exist(each))
+            takes_all = has_nothing or terms + self._unverified_total == self._deficit()
+            self._may_have_removed = has_nothing
+            taken = (self._take(each, record) for each, record in found() if takes_all or self._must_exist(each))
+            write_records(scratch, filter(None, taken))
 
     def _deficit(self) -> int | None:
         summary = self._checksums.summary
@@ -189,7 +217,8 @@ class RecordCopy:
                 if (lost := self._explain(deficit - unverified, possible)) is not None:
                     return Missing(self._holes(certain + lost), has_surplus=unverified != self._unverified_total)
         holes = self._holes(certain)
-        if deficit and deficit > 0 and possible and self._checksums.is_whole and not self._unverified:
+        is_covered = self._checksums.is_whole and not (self._unverified or self._may_have_removed)
+        if deficit and deficit > 0 and possible and is_covered:
             return Missing(holes, unlisted_until=possible[-1].main)
         return Missing(holes, is_unbounded=True)
 

@@ -49,7 +49,7 @@ class Rescue:
         if missing.has_surplus:
             drop_records(self._scratch, lambda record: checksums.expected(record.position) is None)
         if missing.is_unbounded:
-            why = "are damaged" if checksums.summary or report.errors else "do not exist"
+            why = "are damaged or do not add up" if checksums.summary or report.errors else "do not exist"
             report.doubts.append(f"the state's checksums {why}, so records may be wrong or missing unnoticed")
 
         def is_verified(record: Revision) -> bool:

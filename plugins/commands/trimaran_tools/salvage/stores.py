@@ -7,8 +7,10 @@ is always SQLite: it takes records in any order, and cannot turn out to be the s
 from __future__ import annotations
 
 import shutil
-from collections.abc import Iterable, Iterator
-from contextlib import closing
+import sqlite3
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -21,23 +23,30 @@ from trimaran.state import meta
 from trimaran_sqlite.schema import MAIN_MAX, STATE, SUB_MAX
 from trimaran_sqlite.state import SqliteState
 from trimaran_tools.salvage.lmdb_file import LmdbRows, open_rows
-from trimaran_tools.salvage.report import DAMAGE, Report
+from trimaran_tools.salvage.report import DAMAGE, Position, Report
+from trimaran_tools.salvage.sqlite_file import FREE_LIST, OLDER_PAGE_BYTES, PAGE_SIZE, leaf_records
 
 PART_RECORDS: Final = 1_000
 PART_BYTES: Final = 4 << 20
 _FILE: Final = "state.db"
 #: In SQLite's header: https://www.sqlite.org/fileformat.html#the_database_header
-_PAGE_SIZE, _PAGE_COUNT = slice(16, 18), slice(28, 32)
-_OLDER_PAGE_SIZE: Final = (4096).to_bytes(2)
+_PAGE_COUNT: Final = slice(28, 32)
 _LMDB_CHECKSUM_BYTES: Final = 4
 
 
 class DamagedState(NamedTuple):
-    """`is_authenticated`: a record that can be read is intact. `may_lack_pairs`: a scan may skip some without an error."""
+    """The copy of the source's state.
+
+    Attributes:
+        is_authenticated: a record that can be read is intact.
+        may_lack_pairs: a scan may skip some without an error.
+        open_strays: a store with the wanted records that are anywhere in the file, even removed ones. Call it once.
+    """
 
     store: StateStore
     is_authenticated: bool
     may_lack_pairs: bool
+    open_strays: Callable[[Callable[[Position], bool]], StateStore]
 
 
 def open_scratch(folder: Path, wrappers: Wrappers) -> StateStore:
@@ -52,11 +61,14 @@ def _new_store(folder: Path) -> SqliteState:
 def open_damaged(plugin: StoragePlugin, options: StorageOptions, wrappers: Wrappers, report: Report) -> DamagedState:
     """A state that cannot be opened at all is an empty one."""
     copy, may_lack_pairs = options.data_dir, False
+    strays: Callable[[], Iterator[Revision]] | None = None
     try:
         if plugin.name == "lmdb":
             store, may_lack_pairs = _from_lmdb(copy, report)
+            strays = partial(_lmdb_strays, copy)
         elif plugin.name == "sqlite":
             store = _open_sqlite(copy, report)
+            strays = partial(leaf_records, copy / _FILE)
         else:
             assert plugin.open_state is not None
             store = plugin.open_state(options)
@@ -65,7 +77,32 @@ def open_damaged(plugin: StoragePlugin, options: StorageOptions, wrappers: Wrapp
             raise  # writing the rows has failed
         report.add_error(error)
         store = _new_store(copy / ".empty")
-    return DamagedState(_wrapped(store, wrappers, report), "encrypted" in wrappers.formats, may_lack_pairs)
+
+    def open_strays(is_wanted: Callable[[Position], bool]) -> StateStore:
+        found = () if strays is None else filter(_is_storable, strays())
+        wanted = (record for record in found if is_wanted(record.position))
+        return _wrapped(_filled(copy / ".strays", WriteBatch(), wanted), wrappers, report)
+
+    return DamagedState(_wrapped(store, wrappers, report), "encrypted" in wrappers.formats, may_lack_pairs, open_strays)
+
+
+def _filled(folder: Path, pairs: WriteBatch, records: Iterable[Revision]) -> StateStore:
+    """Of several records at one position, the first counts."""
+    store = _new_store(folder)
+    try:
+        store.commit(pairs)
+        for part in in_parts(records, PART_RECORDS, PART_BYTES):
+            batch, positions = WriteBatch(), {record.position: record for record in reversed(part)}
+            batch.add([record for at, record in positions.items() if store.revision(*at) is None])
+            store.commit(batch)
+    except BaseException:
+        store.close()
+        raise
+    return store
+
+
+def _is_storable(record: Revision) -> bool:
+    return record.sub <= SUB_MAX and max(record.main, record.create_revision, record.version) <= MAIN_MAX
 
 
 class _Hiding(ForwardingState):
@@ -108,22 +145,12 @@ def _open_sqlite(copy: Path, report: Report) -> StateStore:
     path, wal = copy / _FILE, copy / f"{_FILE}-wal"
     if not path.exists():
         raise StorageCorruptError(f"{path} is missing")
-    if not _is_readable(path, report):
+    if errors := _first_errors(path):
+        report.add_error(errors[0])
         _replace_first_page(path)
-        if wal.exists() and not _can_read_any(path):
+        if wal.exists() and len(_first_errors(path)) > 1:
             wal.unlink()  # this leaves an earlier state, which the log continues
     return SqliteState(path)
-
-
-def _is_readable(path: Path, report: Report) -> bool:
-    errors = _first_errors(path)
-    for error in errors:
-        report.add_error(error)
-    return not errors
-
-
-def _can_read_any(path: Path) -> bool:
-    return len(_first_errors(path)) <= 1
 
 
 def _first_errors(path: Path) -> list[Exception]:
@@ -139,15 +166,23 @@ def _first_errors(path: Path) -> list[Exception]:
 
 
 def _replace_first_page(path: Path) -> None:
-    """Every state has the same schema, and the same root pages. Without a page count, SQLite uses the file's size."""
+    """Every state has the same tables and root pages, and without its views the schema fits into the first page.
+
+    Without a page count, SQLite uses the file's size.
+    """
     folder = path.parent / ".template"
     with closing(_new_store(folder)) as template:
         template.sync()
+    with closing(sqlite3.connect(folder / _FILE)) as database:
+        views = database.execute("SELECT name FROM sqlite_master WHERE type = 'view'").fetchall()
+        database.executescript("".join(f'DROP VIEW "{name}";' for (name,) in views) + "VACUUM")
     page = bytearray((folder / _FILE).read_bytes()[: STATE.page_bytes])
     page[_PAGE_COUNT] = bytes(4)
     shutil.rmtree(folder)
     with path.open("r+b") as file:
-        if file.read(_PAGE_SIZE.stop)[_PAGE_SIZE] != _OLDER_PAGE_SIZE:
+        header = file.read(FREE_LIST.stop).ljust(FREE_LIST.stop, b"\0")
+        page[FREE_LIST] = header[FREE_LIST]
+        if int.from_bytes(header[PAGE_SIZE]) != OLDER_PAGE_BYTES:
             file.seek(0)
             file.write(page)
 
@@ -156,20 +191,9 @@ def _from_lmdb(copy: Path, report: Report) -> tuple[StateStore, bool]:
     """Move the rows to SQLite as they are stored. Also returns whether pairs are missing."""
     with open_rows(copy, "state") as file:
         pairs, is_whole = _lmdb_pairs(file)
-        store = _new_store(copy / ".rows")
-        try:
-            store.commit(pairs)
-            for part in in_parts(_lmdb_records(file), PART_RECORDS, PART_BYTES):
-                batch, positions = WriteBatch(), {record.position: record for record in part}
-                batch.add([record for at, record in positions.items() if store.revision(*at) is None])
-                store.commit(batch)
-        except BaseException:
-            store.close()
-            raise
+        store = _filled(copy / ".rows", pairs, filter(_is_storable, _lmdb_records(file)))
         if file.skipped or not is_whole:
             report.add_error(f"{copy}: the state's LMDB file has invalid pages or rows")
-    for path in copy.glob("state-*.mdb"):
-        path.unlink()
     return store, not is_whole
 
 
@@ -192,15 +216,15 @@ def _lmdb_records(file: LmdbRows) -> Iterator[Revision]:
 
     for stored, value in file.rows("revisions"):
         try:
-            record = revision_of(stored, sealed(stored, value[_LMDB_CHECKSUM_BYTES:]))
+            yield revision_of(stored, sealed(stored, value[_LMDB_CHECKSUM_BYTES:]))
         except DAMAGE:
             file.skipped += 1
-            continue
-        if (
-            record.main <= MAIN_MAX
-            and record.sub <= SUB_MAX
-            and max(record.create_revision, record.version) <= MAIN_MAX
-        ):
-            yield record
-        else:
-            file.skipped += 1
+
+
+def _lmdb_strays(copy: Path) -> Iterator[Revision]:
+    from trimaran_lmdb.records import revision_of
+
+    with open_rows(copy, "state") as file:
+        for row in file.leaf_rows():
+            with suppress(*DAMAGE):  # a row of another table, or one that was reported already
+                yield revision_of(*row)
