@@ -23,7 +23,7 @@ from trimaran.api import errors
 from trimaran.api.errors import ApiError
 from trimaran.api.learner_policy import LearnerMode
 from trimaran.api.wire import varint
-from trimaran.member.base.condition import Condition, Event, Use
+from trimaran.member.base.condition import Event, Use
 from trimaran.member.base.config import MemberConfig
 from trimaran.member.base.core import MemberCore, MemberRandomness
 from trimaran.member.base.host import MemberHost
@@ -125,7 +125,7 @@ class Member(MemberCore):
 
         serial = random.getrandbits(31) << 32
         self.proposals = Proposals(self, serial)
-        self.leader_requests = LeaderRequests(self, self.proposals)
+        self.leader_requests = LeaderRequests(self, self.proposals, self._all_unapplied)
         self.reads = Reads(self, serial)
         #: Confirms that this member still leads, without waiting for its state. Its contexts differ from those of reads.
         self.leadership = Reads(self, serial | 1 << 63, needs_state=False)
@@ -209,8 +209,8 @@ class Member(MemberCore):
 
     @property
     def is_reloading(self) -> bool:
-        """Over a shared log, a repaired member resumes before it has reloaded its state."""
-        return self.condition is Condition.CATCHING_UP and self.store.retired
+        """Whether a repair has yet to load the new state. Over a shared log, that lasts into CATCHING_UP."""
+        return self.store.retired and not self.allows(Use.CALL)
 
     @property
     def is_current(self) -> bool:
@@ -251,6 +251,10 @@ class Member(MemberCore):
         if consensus is not None and index <= consensus.last_index:
             return consensus.tail(self.machine.applied_index, index)
         return list(self.applier.backlog) if index <= self.applier.last_index else None
+
+    def _all_unapplied(self) -> Sequence[Entry]:
+        consensus = self.order.consensus
+        return self.unapplied(0 if consensus is None else consensus.last_index) or ()
 
     def in_this_turn(self, job: Callable[[], None]) -> None:
         """Run a job when the input of this turn has been read, to handle it as one batch."""

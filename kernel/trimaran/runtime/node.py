@@ -320,7 +320,7 @@ class Node(Failures):
     # Used by the exchange with other members (exchange.ExchangeOwner, and the shared log's).
 
     def page(self, path: str) -> Any:
-        """What the peer port responds to a GET; None for an unknown path."""
+        """The peer port's response to a GET; None for an unknown path."""
         if path == "/version":
             return self.version()
         return self._parts.members_page(self.member.machine.members) if path == "/members" else None
@@ -392,7 +392,7 @@ class Node(Failures):
             await wait_for(partial(checkpoint_leases, self.member.leader_requests))
             await self._exchange.hand_over(self.config.election_timeout_s)
             self.member.end_streams(errors.Stopped())  # while their services can still undo their writes
-            while self.member.proposals.is_following and self.member.expects_leader:
+            while self.member.proposals.has_undoable and self.member.expects_leader:
                 await trio.sleep(self.member.config.heartbeat_s)
                 self.member.end_streams(errors.Stopped())
         # First stop accepting writes: under load there would always be more to save.

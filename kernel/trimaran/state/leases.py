@@ -180,7 +180,7 @@ class Lessor:
         assert not dropped.keys, f"lease {lease:x} dropped while {len(dropped.keys or ())} keys are attached to it"
         batch.delete(BUCKET, _KEY.pack(lease & _ID_MASK))
 
-    def meant_by(self, lease: int, sequence: int) -> Lease | None:
+    def target_of(self, lease: int, sequence: int) -> Lease | None:
         """The lease with this ID, unless it was granted after the leader's request with this sequence number was made."""
         found = self._leases.get(lease)
         return None if found is None or 0 < decided_at(sequence) < found.generation else found
@@ -194,7 +194,7 @@ class Lessor:
 
     def checkpoint(self, lease: int, remaining: int, batch: WriteBatch, sequence: int = 0) -> None:
         """Store a remaining TTL, from the entry with this sequence number, if any. Ignored for an unknown lease."""
-        found = self.meant_by(lease, sequence)
+        found = self.target_of(lease, sequence)
         if found is None:
             return
         found.remaining = remaining

@@ -487,7 +487,7 @@ class Machine:
         # A leader of an earlier term may have been paused while clients renewed: its entry is ignored (etcd issues
         # 12528, 15247).
         for lease in expired if term == self.applied_term else ():
-            if self.lessor.meant_by(lease, sequence) is not None:
+            if self.lessor.target_of(lease, sequence) is not None:
                 if self._expired:
                     keys = to_end(self._revoke(lease))
                 else:

@@ -6,7 +6,7 @@ of a call long after the call has failed. These rules keep such a write from del
 1. Every deletion names the mod revision that it has seen, so it has no effect once the key has been written again.
 2. A call that does not succeed deletes the key only if it has created it, and only at that revision.
 3. A call succeeds only with a key that it was the last to write. So if it has found the key, it writes it again when its
-   turn has come. That voids all deletions in flight, and only repeated calls pay for it.
+   turn has come. That voids all deletions in flight, and only repeated calls need the extra write.
 4. If the key that a call has found is deleted, the call queues again: the creator may have failed.
 
 A key can outlive failed calls in three ways: the response of a successful call is lost, a call ends during the write of
@@ -77,14 +77,22 @@ def _take_turn(
 
 
 def release(call: ServiceCall, key: bytes, created: int | None = None) -> Waiting[pb.ResponseHeader]:
-    """Delete the key; with `created`, only if that is its create revision. Raises ApiError."""
-    while True:
-        found: pb.RangeResponse = yield from call.request(pb.RangeRequest(key=key, keys_only=True))
-        is_found = bool(found.kvs) and created in (None, found.kvs[0].create_revision)
-        # Without a key, the comparison fails, but the caller's permission to delete is still checked.
-        deleted: pb.TxnResponse = yield from call.request(_deletion(key, found.kvs[0].mod_revision if is_found else -1))
-        if deleted.succeeded or not is_found:
-            return deleted.header
+    """Delete the key; with `created`, only if that is its create revision. Raises ApiError.
+
+    It is not repeated if the key has changed meanwhile: the caller may have released it elsewhere, and acquired it again.
+    """
+    found: pb.RangeResponse = yield from call.request(pb.RangeRequest(key=key, keys_only=True))
+    is_found = bool(found.kvs) and created in (None, found.kvs[0].create_revision)
+    # Without a key, the comparison fails, but the caller's permission to delete is still checked.
+    deletion = _deletion(key, found.kvs[0].mod_revision if is_found else -1)
+    deletion.failure.append(range_op(pb.RangeRequest(key=key, keys_only=True)))
+    deleted: pb.TxnResponse = yield from call.request(deletion)
+    remaining = [] if deleted.succeeded else deleted.responses[0].response_range.kvs
+    if is_found and remaining and remaining[0].create_revision == found.kvs[0].create_revision:
+        raise errors.StatusError(
+            errors.StatusCode.ABORTED, "trimaran: the key was written again, so it was not released"
+        )
+    return deleted.header
 
 
 def session_lease(call: ServiceCall, lease_id: int) -> Waiting[int]:

@@ -28,6 +28,7 @@ from trimaran.member.waits import installed, later, proposal, serve_peers
 from trimaran.mvcc.errors import CompactedRevision, FutureRevision, StoreReplaced
 from trimaran.mvcc.hash import HashKV
 from trimaran.mvcc.store import SLICE_RECORDS, KeyValueHash
+from trimaran.runtime.storage.repair_files import OUTVOTED
 from trimaran.state.entry import Kind
 from trimaran.state.mark import Mark
 from trimaran_upkeep.verdict import READABLE_SINCE, Fingerprint, conclude, decode_fingerprint, scope
@@ -368,7 +369,7 @@ class CorruptionCheck:
         return mark is not None and mark in self._fingerprints
 
     def _outvoted(self, revision: int, *, repairs: bool) -> None:
-        error = Outvoted(f"member {self._member.id:x} has different data from the other members at revision {revision}")
+        error = Outvoted(f"member {self._member.id:x} {OUTVOTED} at revision {revision}")
         error.is_repairable = repairs
         self._member.fail(error)
 

@@ -5,6 +5,7 @@ repair.py has the mechanism.
 
 from __future__ import annotations
 
+import errno
 import shutil
 from collections.abc import Sequence
 from functools import partial
@@ -150,7 +151,8 @@ class Repairs:
                 except DataLostError:
                     raise
                 except (NoSpaceError, OSError) as error:  # its own disk, so another source would not help
-                    if (self._path / KEPT).exists():  # of an interrupted installation; a source is there again
+                    is_full = isinstance(error, NoSpaceError) or error.errno == errno.ENOSPC
+                    if is_full and (self._path / KEPT).exists():  # left by an interrupted installation
                         await self._resources.stores.state_worker.run(self._give_up_kept)
                     seconds = delay_s(_PROMPT_REPAIRS + disk_failures)
                     disk_failures += 1
@@ -199,7 +201,8 @@ class Repairs:
             else:
                 file.rename(moving / file.name)
         target.rename(kept)
-        # A store can be several times as large as its snapshot. The old one shows how much, unless that was too little before.
+        # A store can be several times as large as its snapshot, and the old one shows how much. An interruption may mean
+        # that this estimate was too low, so the second attempt needs a wide margin.
         needed_bytes = snapshot_bytes + max(snapshot_bytes, sum(file.stat().st_size for file in kept.iterdir()))
         if (
             self._resources.host.system.free_bytes(self._path)

@@ -5,6 +5,7 @@ from itertools import product
 import pytest
 
 from tests.kernel.member.plain import PlainMember
+from tests.kernel.member.plain_cluster import PlainCluster
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.member.base.condition import ALLOWED, TRANSITIONS, Condition, Event, Use
@@ -65,3 +66,17 @@ def test_wait_for_the_next_condition_ends_only_with_a_change():
     member.fail(OSError("second"))
     member.suspend()
     assert (seen, member.condition) == ([Condition.FAILED], Condition.REPAIRING)
+
+
+@pytest.mark.parametrize(("is_third_down", "status"), [(False, OK), (True, errors.Unhealthy.text)])
+def test_impaired_voter_is_removed_only_if_the_others_are_a_quorum(is_third_down, status):
+    cluster = PlainCluster()
+    cluster.run(6.0)
+    impaired, third = cluster.followers
+    if is_third_down:
+        cluster.stop(third)
+    impaired.member.handle(Event.DISK_LATE)
+    cluster.run(2.0)
+    call = cluster.leader.start("/etcdserverpb.Cluster/MemberRemove", pb.MemberRemoveRequest(ID=impaired.id))
+    cluster.finish([call])
+    assert call.status[1] == status

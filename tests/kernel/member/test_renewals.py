@@ -9,8 +9,10 @@ from trimaran.api import messages as pb
 from trimaran.member.base.config import MemberConfig
 from trimaran.member.parts.peer_rpc_codec import PeerMethod, PeerRpc
 from trimaran.raft import Message, MessageKind
+from trimaran.state.cluster_version import Step, encode_version
 from trimaran.state.entry import Kind
 from trimaran.state.leases import digest
+from trimaran.state.version import VERSIONS, Version
 
 LEASE = "/etcdserverpb.Lease/"
 RENEWING = (PeerMethod.LEASE_RENEW, PeerMethod.LEASE_RENEW_PROMPTLY)
@@ -173,8 +175,13 @@ def test_lease_whose_expiry_is_stuck_delays_no_other_renewal_of_its_batch():
 
 
 @pytest.mark.parametrize("end", ["expiry", "revocation", "conditional revocation"])
-def test_leader_that_lags_does_not_shorten_a_lease_that_reuses_an_id(end):
+@pytest.mark.parametrize("version", [Version(3, 7, 4), VERSIONS[-1]], ids=str)
+def test_leader_that_lags_does_not_shorten_a_lease_that_reuses_an_id(end, version):
     cluster = PlainCluster()
+    cluster.leader.member.propose(Kind.DOWNGRADE, encode_version(version), lambda _: None)
+    cluster.leader.member.propose(Kind.CLUSTER_VERSION, Step(VERSIONS[-1], version).encode(), lambda _: None)
+    cluster.settle()
+    assert cluster.leader.member.machine.version.current == version
     grant(cluster, 1, ttl_s=2)
     cluster.lost = lambda _, to, sent: isinstance(sent, Message) and sent.kind is MessageKind.APPEND
     follower = cluster.followers[0]

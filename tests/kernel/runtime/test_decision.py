@@ -39,7 +39,7 @@ def test_member_serves_exactly_if_its_state_is_its_own_and_its_log_continues_it(
     for facts, config, decision in combinations():
         forced = config.force_new_cluster
         is_own = facts.listing is Listing.LISTED and {
-            Incarnation.FITS: True,
+            Incarnation.MATCHES: True,
             Incarnation.LOST: facts.file not in (File.MISSING, File.RESTORED),
             Incarnation.OTHER: forced,
         }[facts.incarnation]  # fmt: skip
@@ -90,7 +90,7 @@ def test_state_is_loaded_only_once():
         ({"state": State.EMPTY, "log": Log.EMPTY}, settings(), Refusal.DATA_MISSING),
         ({"state": State.EMPTY, "log": Log.EMPTY}, settings(EXISTING), Step.JOIN),
         ({"log": Log.BEGINS_LATER}, settings(), Step.REPAIR),
-        ({"log": Log.ENDS_EARLIER}, settings(), Refusal.LOG_MISFIT),
+        ({"log": Log.ENDS_EARLIER}, settings(), Refusal.LOG_MISMATCH),
         ({"listing": Listing.REMOVED}, settings(), Refusal.REMOVED),
         ({"listing": Listing.REMOVED}, settings(AUTO), Step.ASK),
         ({"listing": Listing.ABSENT}, settings(), Refusal.ANOTHER_MEMBER),

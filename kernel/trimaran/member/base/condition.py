@@ -6,14 +6,14 @@ Code that asks whether the member may do something uses the table ALLOWED, throu
 In service. The monitor of progress (duties/progress.py) reports one of these four at every tick, so each can follow any other:
 
     SERVING      all is well
-    BLOCKED      it has a leader, but its writes do not commit. The cause may be elsewhere
-    LAGGING      the others have committed entries that its disk has not written
-    STALLED      that has lasted, so it sends clients to other members. It still passes lease renewals on
+    BLOCKED      it has a leader, but its writes do not commit. The cause may be elsewhere, so it counts for a quorum
+    LAGGING      the others have committed entries that its disk has not written. This takes precedence over BLOCKED
+    STALLED      it has been LAGGING for two election timeouts, and sends clients to other members, except for renewals
 
 Out of service. A failure leads here from any of those, and a repair (trimaran_upkeep/recovery.py) leads back:
 
     FAILED       its state must not be used. In the next turn, the node either begins a repair or ends
-    REPAIRING    its state is being replaced, and it takes no part in the consensus
+    REPAIRING    its state is being replaced, and it neither votes nor leads
     CATCHING_UP  it has a state again, but that may be older than what its clients have seen
 
     in service --FAILURE--> FAILED --REPAIR--> REPAIRING --NEW_STATE--> CATCHING_UP --CAUGHT_UP--> SERVING
@@ -21,7 +21,7 @@ Out of service. A failure leads here from any of those, and a repair (trimaran_u
 
 The end. STOP leads here from everywhere, and nothing leads back:
 
-    STOPPED      it was in service, so its last changes are still saved
+    STOPPED      it was in service, so its last changes are still saved, and can be read without a quorum
     ABORTED      it was out of service, or has failed since
 
 Whether a member leads or votes is not part of its condition. Nor is `Store.retired`, which is also set while a member in
@@ -64,9 +64,9 @@ class Use(Enum):
     CALL = auto()  # any request of a client or another member, such as a serializable read
     READ = auto()  # a linearizable read; for a client, CALL is needed too
     WRITE = auto()  # a client's write
-    OWN_WRITE = auto()  # an entry of the member itself, such as a lease expiry
+    OWN_WRITE = auto()  # an entry of the member itself, such as a service's clean-up
     RENEWAL = auto()  # as the leader: renew a lease, or report its remaining time
-    STATE = auto()  # apply entries, and save the state
+    STATE = auto()  # apply entries, save the state, and as the leader, expire leases
     QUORUM = auto()  # a membership change may count on it (parts/peer_conditions.py)
 
 

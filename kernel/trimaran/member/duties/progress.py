@@ -70,8 +70,8 @@ class ProgressMonitor:
         self._writes_s: deque[float] = deque([0.0, 0.0], _RECENT_WRITES)
         #: The last entry that was handed over to be applied, and the number of applied proposals.
         self._index, self._applied = 0, member.proposals.applied
-        #: For how long the disk has owed a write, the member has been lagging, and its proposals have waited.
-        self._owed_ticks = self._lagging_ticks = self._waited_ticks = 0
+        #: For how long a write has been outstanding, the member has been lagging, and its proposals have waited.
+        self._outstanding_ticks = self._lagging_ticks = self._waited_ticks = 0
         self._why_lagging = self._why_blocked = ""
 
     @property
@@ -82,7 +82,7 @@ class ProgressMonitor:
     def written(self, seconds: float) -> None:
         """A write of the log has ended."""
         self._writes_s.append(seconds)
-        self._owed_ticks = 0
+        self._outstanding_ticks = 0
 
     def start(self) -> None:
         """Check at every tick, as long as the member runs."""
@@ -120,9 +120,11 @@ class ProgressMonitor:
     def _check_disk(self, disk: Disk) -> None:
         member = self._member
         index = member.applier.last_index
-        is_owing = index == self._index and disk.is_writing and self._committed() > index
-        self._index, self._owed_ticks = index, self._owed_ticks + 1 if is_owing else 0
-        if is_owing and (self._lagging_ticks or self._owed_ticks * member.config.heartbeat_s >= self._limit_s(disk)):
+        is_behind = index == self._index and disk.is_writing and self._committed() > index
+        self._index, self._outstanding_ticks = index, self._outstanding_ticks + 1 if is_behind else 0
+        if is_behind and (
+            self._lagging_ticks or self._outstanding_ticks * member.config.heartbeat_s >= self._limit_s(disk)
+        ):
             if not self._lagging_ticks:
                 self._why_lagging = _BACKLOGGED if member.applier.is_backlogged else "its disk does not complete writes"
                 seconds = round(self._limit_s(disk), 3)

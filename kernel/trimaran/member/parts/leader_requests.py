@@ -9,17 +9,20 @@ Invariant: the requests of a term take effect in that term and in the order in w
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from trimaran.member.base.core import MemberCore
 from trimaran.member.parts.proposals import Proposals
+from trimaran.order import Entry
 from trimaran.state.auth import MEMBER
 from trimaran.state.entry import Kind, encode_leader_only, first_sequence
+from trimaran.state.leases import GENERATIONS_SINCE, changed_by
 from trimaran.state.machine import ApplyResult
 
 
 class LeaderRequests:
-    def __init__(self, member: MemberCore, proposals: Proposals) -> None:
+    def __init__(self, member: MemberCore, proposals: Proposals, unapplied: Callable[[], Sequence[Entry]]) -> None:
+        self._unapplied = unapplied
         self._proposals = proposals
         self.member = member
         # The term and sequence number of the last request.
@@ -36,6 +39,10 @@ class LeaderRequests:
     def next_sequence(self) -> int:
         machine = self.member.machine
         return max(self._sequence + 1, machine.leader_sequence + 1, first_sequence(machine.applied_index))
+
+    def unsafe_leases(self) -> set[int]:
+        """Until leases have generations: those whose IDs may belong to new leases when a request is applied."""
+        return set() if self.member.machine.version.current >= GENERATIONS_SINCE else changed_by(self._unapplied())
 
     def propose(self, kind: Kind, body: bytes, done: Callable[[ApplyResult], None]) -> None:
         """Like `Member.propose`, for a leader. The outcome of a request that came too late is LeaderChanged."""

@@ -21,7 +21,7 @@ from trimaran.member.parts.leader_requests import LeaderRequests
 from trimaran.member.parts.peer_rpc_codec import PeerMethod, decode_numbers
 from trimaran.member.parts.peer_rpcs import PeerRpcs
 from trimaran.state.entry import Kind, encode_expiry
-from trimaran.state.leases import checkpoint_request
+from trimaran.state.leases import Checkpoint, checkpoint_request
 from trimaran.state.machine import ApplyResult
 
 #: The longest time between two ticks of the leases, even if the heartbeat interval is longer.
@@ -84,7 +84,7 @@ class LeaseExpiry:
             self._inquiry = _Inquiry(lessor.now)
             self._confirm_leadership(partial(self._ask, self._inquiry))
         checkpoints = lessor.due_checkpoints(CHECKPOINTS_PER_TICK, requests.next_sequence) if requests.fenced else []
-        if checkpoints:
+        if checkpoints := _safe(requests, checkpoints):
             requests.propose(Kind.LEASE_CHECKPOINT, checkpoint_request(checkpoints), _ignore_outcome)
 
     def _ask(self, inquiry: _Inquiry, error: ApiError | None) -> None:
@@ -148,6 +148,8 @@ def expire_leases(requests: LeaderRequests, expired_done: Callable[[ApplyResult]
     member = requests.member
     lessor = member.machine.lessor
     expired = lessor.expired(EXPIRIES_PER_TICK, until)
+    if expired and (unsafe := requests.unsafe_leases()):
+        expired = [lease for lease in expired if lease not in unsafe]
     member.metrics.leases_expired += len(expired)
     small = [lease for lease in expired if lessor.key_count(lease) <= _SHARED_ENTRY_KEYS_MAX]
     large = [[lease] for lease in expired if lessor.key_count(lease) > _SHARED_ENTRY_KEYS_MAX]
@@ -162,13 +164,18 @@ def checkpoint_leases(requests: LeaderRequests, done: Callable[[ApplyResult], No
     member = requests.member
     saves = member.is_leader and requests.fenced
     checkpoints = member.machine.lessor.checkpoint_all(requests.next_sequence) if saves else []
-    if not checkpoints:
+    if not (checkpoints := _safe(requests, checkpoints)):
         done(ApplyResult(member.store.revision, b"", None))
     # Split: one entry with a hundred thousand leases would delay all others.
     for start in range(0, len(checkpoints), CHECKPOINTS_PER_TICK):
         part = checkpoints[start : start + CHECKPOINTS_PER_TICK]
         last = start + len(part) == len(checkpoints)
         requests.propose(Kind.LEASE_CHECKPOINT, checkpoint_request(part), done if last else _ignore_outcome)
+
+
+def _safe(requests: LeaderRequests, checkpoints: list[Checkpoint]) -> list[Checkpoint]:
+    unsafe = requests.unsafe_leases() if checkpoints else set()
+    return [each for each in checkpoints if each.lease not in unsafe]
 
 
 def _ignore_outcome(_: ApplyResult) -> None:

@@ -1,6 +1,6 @@
 """Which members a membership change may count on. A link alone does not show that.
 
-A member whose condition does not count towards a quorum tells the others at every tick, and they believe it for an election
+A member whose condition does not count towards a quorum tells the others at every tick, and a report is valid for one election
 timeout. So healthy members send nothing, and a restart leaves nothing stale. Silence covers a member that cannot send, and a
 repair in a release that does not report its condition.
 """
@@ -50,4 +50,6 @@ class PeerConditions:
         reported_at, condition = self._reported.get(peer, (-inf, ""))
         if reported_at >= recently:
             return condition
-        return "" if self._heard_at.get(peer, -inf) >= recently else SILENT
+        # Raft's `active` is false for a moment in each election timeout, and another consensus may be silent while idle.
+        is_active = any(each.id == peer and each.active for each in member.order.status().progress)
+        return "" if is_active or self._heard_at.get(peer, -inf) >= recently else SILENT

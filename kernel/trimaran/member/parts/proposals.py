@@ -47,7 +47,7 @@ _SMALL_BYTES: Final = 16 * 1024
 #: With more unsaved records than this, one large request is admitted per tick. A long save would block the log.
 _UNSAVED_BYTES_MAX: Final = 8 * 1024 * 1024
 _WARNING_INTERVAL_S = 600.0
-#: Failed `Followed` requests whose entries are still expected. Beyond this, the oldest is forgotten.
+#: Failed `Undoable` requests whose entries are still expected. Beyond this, the oldest is forgotten.
 _LATE_MAX: Final = 4096
 
 Done = Callable[[ApplyResult], None]
@@ -66,7 +66,7 @@ class Source(Protocol):
     def is_outdated(self) -> bool: ...
 
 
-class Followed:
+class Undoable:
     """A callback for a request that may have to be undone. `applied` gets its outcome even after it has timed out."""
 
     def __init__(self, done: Done, applied: Done) -> None:
@@ -353,15 +353,15 @@ class Proposals:
                 self._end_queued(window, error)
 
     def _expect_late(self, request_id: int, done: Done) -> None:
-        if isinstance(done, Followed):
+        if isinstance(done, Undoable):
             self.late[request_id] = done.applied
             if len(self.late) > _LATE_MAX:
                 del self.late[next(iter(self.late))]
 
     @property
-    def is_following(self) -> bool:
-        """Whether a `Followed` request is pending."""
-        return any(isinstance(each[-1], Followed) for each in self.pending.values())
+    def has_undoable(self) -> bool:
+        """Whether a `Undoable` request is pending."""
+        return any(isinstance(each[-1], Undoable) for each in self.pending.values())
 
     def _end_queued(self, window: _Window, error: ApiError) -> None:
         for queued in [self._dequeue(window) for _ in range(len(window.queue))]:

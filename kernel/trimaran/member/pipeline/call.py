@@ -26,7 +26,7 @@ from trimaran.member.base.activity import CallTimer
 from trimaran.member.base.condition import Use
 from trimaran.member.base.steps import Wait
 from trimaran.member.member import Member
-from trimaran.member.parts.proposals import Done, Followed
+from trimaran.member.parts.proposals import Done, Undoable
 from trimaran.member.pipeline.report import CallReport
 from trimaran.mvcc.txn import WriteTxn
 from trimaran.state.auth import MEMBER, NOBODY, Who
@@ -259,7 +259,7 @@ class ServedCall:
             kind, head = self.wrap(kind)
         respond: Done = self.respond if done is None else done
         if isinstance(self.outer, OnBehalf) and self.outer.on_applied is not None:
-            respond = Followed(respond, partial(self._applied, self.outer.on_applied))
+            respond = Undoable(respond, partial(self._applied, self.outer.on_applied))
         # No client would repeat a service's clean-up, so it is not refused during a stall.
         source = None if isinstance(self.outer, Internal) else self
         self.member.proposals.add(kind, body, respond, added_bytes, self.who, head, source, keys)

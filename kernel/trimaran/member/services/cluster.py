@@ -47,6 +47,7 @@ from trimaran.state.membership import ChangeKind, MemberChange, MemberInfo, deco
 SERVICE = "/etcdserverpb.Cluster/"
 #: A peer counts as connected after this many seconds of connection; etcd's HealthInterval.
 HEALTH_S = 5.0
+_NOT_CONNECTED: Final = f"not connected for {HEALTH_S:g} s"
 
 #: The leader's response to a change: the index up to which it had applied when the change took effect.
 _APPLIED = Struct(">Q")
@@ -267,8 +268,11 @@ class Reconfiguration:
             return errors.LearnerNotReady() if member.peer_conditions.impairment(changed) else None
         problems = {voter.id: self._problem(voter.id) for voter in member.machine.members.voters()}
         voters, healthy = len(problems), list(problems.values()).count("")
-        if change.kind is ChangeKind.REMOVE:  # to remove an unhealthy voter does not reduce the healthy ones
-            enough = problems.get(changed) != "" or 2 * (healthy - 1) > voters - 1
+        if (
+            change.kind is ChangeKind.REMOVE
+        ):  # an impaired voter may still be part of the quorum, but an absent one is not
+            problem = problems.get(changed, SILENT)
+            enough = problem in (SILENT, _NOT_CONNECTED) or 2 * (healthy - (not problem)) > voters - 1
         else:  # the new member counts as a voter that is not connected yet
             enough = voters == 1 or 2 * healthy > voters + 1
         if enough:
@@ -280,7 +284,7 @@ class Reconfiguration:
     def _problem(self, voter: int) -> str:
         member, now = self._member, self._member.timers.now
         if voter != member.id and now - member.linked_since.get(voter, now) < HEALTH_S:
-            return f"not connected for {HEALTH_S:g} s"
+            return _NOT_CONNECTED
         return member.peer_conditions.impairment(voter)
 
     def _propose(self, change: MemberChange) -> Wait | None:

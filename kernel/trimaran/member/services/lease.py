@@ -129,7 +129,7 @@ class _Renewal:
 
 
 class KeepAliveStream:
-    """One LeaseKeepAlive call: one response per request, in order. TTL 0 means that the lease does not exist.
+    """One LeaseKeepAlive call: one response per request, in order for each lease. TTL 0 means that the lease does not exist.
 
     Each renewal starts when it arrives. Its response waits for the earlier ones, and for the client to read. But one that
     waits for the log must not cost the client its other leases, so their responses overtake it after a moment.

@@ -2,9 +2,9 @@
 
 start.py gathers the facts, calls `decide`, and carries out the step. Three steps change the facts, so it decides again:
 
-    LOAD       read the state. It is then EMPTY, LOADED or DAMAGED
+    LOAD       read the state. It is then EMPTY, LOADED, DAMAGED or TOO_NEW
     RECHECK    verify a state that was only suspected of damage. The mark is then NONE or CONFIRMED
-    REPAIR     fetch the state from another member. The mark is then FINISHED, and the state UNREAD
+    REPAIR     fetch the state from another member, or wait until its own verifies. It is then UNREAD, and the mark FINISHED
 
 The others end the start, unless they find the state DAMAGED:
 
@@ -14,7 +14,8 @@ The others end the start, unless they find the state DAMAGED:
     ASK        --initial-cluster-state auto: ask the others whether to bootstrap or join, and discard a removed member's data
 
 So does a Refusal, which changes nothing on disk; refusals.py has their texts. With --force-new-cluster, a member that has
-got this far then removes the others. That flag means "use the data that is here", so it rules out a repair.
+got this far then removes the others. That flag means "use the data that is here", so it rules out a repair, and a
+mark only matters if the state is empty.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ class File(Enum):
     NO_DIRECTORY = auto()
     MISSING = auto()
     PRESENT = auto()
-    RESTORED = auto()  # a restore has written it, and the member has not started since
+    RESTORED = auto()  # a restore wrote it, and the member has not started since
     REMOVED = auto()  # the others have told the member that it was removed
 
 
@@ -71,11 +72,11 @@ class Listing(Enum):
 
 
 class Incarnation(Enum):
-    """How the file's incarnation relates to the one in the state."""
+    """The random number that identifies a data directory (storage/identity.py): the file's, compared with the state's."""
 
-    FITS = auto()  # or the state has none
-    LOST = auto()
-    OTHER = auto()
+    MATCHES = auto()  # or the state has none
+    LOST = auto()  # the file has none
+    OTHER = auto()  # the cluster knows this member with another directory
 
 
 class Facts(NamedTuple):
@@ -87,7 +88,7 @@ class Facts(NamedTuple):
     has_peers: bool
     log: Log = Log.EMPTY
     listing: Listing = Listing.LISTED
-    incarnation: Incarnation = Incarnation.FITS
+    incarnation: Incarnation = Incarnation.MATCHES
 
 
 class Step(Enum):
@@ -108,7 +109,7 @@ class Refusal(Enum):
     TOO_NEW = auto()
     REPAIR_INTERRUPTED = auto()
     LOG_WITHOUT_STATE = auto()
-    LOG_MISFIT = auto()
+    LOG_MISMATCH = auto()
     DATA_MISSING = auto()
     FILE_DELETED = auto()
     FILE_REPLACED = auto()
@@ -167,10 +168,10 @@ def _with_data(facts: Facts, config: NodeConfig) -> Step | Refusal:
         return Refusal.FILE_REPLACED if facts.file is File.RESTORED else Refusal.ANOTHER_MEMBER
     if facts.listing is Listing.NAME_TAKEN:
         return Refusal.NAME_TAKEN
-    if facts.log is Log.BEGINS_LATER:  # the state has fallen back
+    if facts.log is Log.BEGINS_LATER:  # the state is older than the log
         return _repair(facts, config)
     if facts.log is Log.ENDS_EARLIER:
-        return Refusal.LOG_MISFIT
+        return Refusal.LOG_MISMATCH
     if facts.file is File.RESTORED and facts.incarnation is Incarnation.LOST:
         return Refusal.FILE_REPLACED
     if facts.incarnation is Incarnation.OTHER and not config.force_new_cluster:

@@ -6,7 +6,7 @@ from trimaran.hooks.storage import LogContents, StorageCorruptError, StorageFore
 from trimaran.runtime.cluster.decision import Facts, File, Incarnation, Listing, Log, Mark, Refusal, State
 from trimaran.runtime.cluster.engine import Resources
 from trimaran.runtime.cluster.refusals import REFUSALS
-from trimaran.runtime.cluster.repair import misfit, peer_urls
+from trimaran.runtime.cluster.repair import mismatch, peer_urls
 from trimaran.runtime.storage import identity, repair_files
 from trimaran.runtime.storage.install import is_half_installed
 from trimaran.state.machine import Machine
@@ -55,7 +55,7 @@ class Findings:
         """Why the state needs a repair."""
         if self.mark is Mark.CONFIRMED and not self._config.force_new_cluster:
             return self._unfinished
-        return str(self._stores.damage or (self.machine and misfit(self.contents, self.machine)))
+        return str(self._stores.damage or (self.machine and mismatch(self.contents, self.machine)))
 
     def facts(self) -> Facts:
         machine, own = self.machine, self._identity
@@ -98,10 +98,12 @@ class Findings:
         members, own_id = self._members, self.own.member
         if self.stored_incarnation:
             return (
-                Incarnation.OTHER if members.is_other_incarnation(own_id, self.stored_incarnation) else Incarnation.FITS
+                Incarnation.OTHER
+                if members.is_other_incarnation(own_id, self.stored_incarnation)
+                else Incarnation.MATCHES
             )
         is_recorded = any(each.incarnation for each in members.all() if each.id == own_id or own_id not in members)
-        return Incarnation.LOST if is_recorded else Incarnation.FITS
+        return Incarnation.LOST if is_recorded else Incarnation.MATCHES
 
     def error(self, refusal: Refusal) -> Exception:
         kind, text = REFUSALS[refusal]
@@ -121,7 +123,7 @@ class Findings:
                 reason=self.reason,
                 withdraw=_WITHDRAW if is_requested else "",
                 objection=machine and machine.version.objection(machine.version.current),
-                misfit=machine and misfit(self.contents, machine),
+                mismatch=machine and mismatch(self.contents, machine),
             )
         )
         error.__cause__ = damage

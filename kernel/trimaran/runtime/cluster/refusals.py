@@ -30,7 +30,7 @@ REFUSALS: Final[dict[Refusal, tuple[type[Exception], str]]] = {
         "from another member. Otherwise replace the member, or if it is alone, restore a backup or run `trimaran salvage` "
         "(docs/disaster-recovery.md)",
     ),
-    Refusal.LOG_MISFIT: (StorageForeignError, "{misfit}. " + LOG_ADVICE),
+    Refusal.LOG_MISMATCH: (StorageForeignError, "{mismatch}. " + LOG_ADVICE),
     Refusal.DATA_MISSING: (
         ConfigError,
         "{dir} belongs to member {own.member:x} of cluster {own.cluster:x}, but its data is missing. If the "

@@ -56,7 +56,7 @@ def peer_urls(config: NodeConfig, own_id: int, members: Sequence[MemberInfo] | N
     return list(dict.fromkeys((*known, *initial)))
 
 
-def misfit(contents: LogContents, machine: Machine) -> str:
+def mismatch(contents: LogContents, machine: Machine) -> str:
     return (
         f"the state store has applied entry {machine.applied_index}, but the log covers positions {contents.start_index} "
         f"to {contents.start_index + len(contents.entries)}: the two do not belong together"

@@ -27,7 +27,7 @@ from trimaran.runtime.cluster.findings import Findings
 from trimaran.runtime.cluster.initial_cluster import as_registered, checked_initial_cluster
 from trimaran.runtime.cluster.join import Place, ask_each_member, find_cluster, place_in
 from trimaran.runtime.cluster.new_cluster import alone
-from trimaran.runtime.cluster.repair import LOG_ADVICE, end_repair, load_log, misfit, read_log
+from trimaran.runtime.cluster.repair import LOG_ADVICE, end_repair, load_log, mismatch, read_log
 from trimaran.runtime.links.peers import Peers
 from trimaran.runtime.storage.identity import REPLACE_ADVICE, Identity, new_incarnation, write_identity
 from trimaran.runtime.storage.install import settle
@@ -319,4 +319,4 @@ def check_contents(contents: LogContents, machine: Machine) -> None:
     """The log must continue from the applied index without a gap. A state ahead of its log was not written from it."""
     last = contents.start_index + len(contents.entries)
     if machine.applied_index < contents.start_index or machine.applied_index > last:
-        raise StorageForeignError(f"{misfit(contents, machine)}. {LOG_ADVICE}")
+        raise StorageForeignError(f"{mismatch(contents, machine)}. {LOG_ADVICE}")

@@ -56,7 +56,7 @@ def test_membership_change_does_not_count_on_an_impaired_member(why):
             cluster.world.damage.read_everything()
             cluster.wait_for_event(impaired, "state_damaged")
         cluster.put(b"k", b"later", leader)
-        cluster.run(seconds=1.5)
+        cluster.run(seconds=2.2)  # Raft notices silence within two election timeouts
         for change in (partial(cluster.remove_member, healthy, leader), cluster.add_member):
             with pytest.raises(errors.Unhealthy):
                 change()

@@ -1,9 +1,12 @@
 """A member over a shared log repairs its damaged state cache, whatever else it is doing."""
 
+import pytest
+
 from trimaran_client.requests import Put
 from trimaran_shared_log.core import SnapshotPace
 from trimaran_testing.sim.plan_types import SHARED_LOG, Features
 from trimaran_testing.sim.script import scripted
+from trimaran_upkeep import repair_policy
 
 CACHED = Features(state_cache=True)
 
@@ -51,3 +54,21 @@ def test_member_is_repaired_when_it_finds_damage_while_it_saves_a_snapshot():
         cluster.wait_for_event(leader, "repair_finished")
         assert cluster.get(b"k", leader) == b"v"
         cluster.check_converged()
+
+
+@pytest.mark.parametrize("which", [0, 1])
+def test_member_that_waits_for_its_repair_does_not_lead(monkeypatch, which):
+    monkeypatch.setattr(repair_policy, "delay_s", lambda _recent: 30.0)  # as after many repairs
+    with scripted(order=SHARED_LOG, features=CACHED) as cluster:
+        leader, followers = cluster.leader(), cluster.followers()
+        damaged, healthy = followers[which], followers[1 - which]
+        cluster.put(b"k", b"v")
+        cluster.check_converged()
+        cluster.run(seconds=3)
+        cluster.damage(damaged, "record value")
+        cluster.world.damage.read_everything()
+        cluster.wait_for_event(damaged, "state_damaged")
+        cluster.stop(leader)
+        cluster.run(seconds=15)
+        assert (damaged.member.is_leader, healthy.member.is_leader) == (False, True)
+        cluster.run(seconds=30)

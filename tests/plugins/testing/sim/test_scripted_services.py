@@ -175,3 +175,20 @@ def test_member_that_stops_deletes_the_keys_of_its_waiters(name, role):
     name.cluster.stop(getattr(name, role))
     assert name.queue(after_s=3) == [FIRST]
     assert waiting.error is not None
+
+
+@pytest.mark.parametrize("service", ["lock", "election"])
+def test_delayed_release_does_not_delete_a_later_key_of_its_lease(service):
+    with scripted(members=3) as cluster:
+        name = Name(cluster, service)
+        ours = name.ask(OURS, name.leader)
+        name.release(ours, name.follower)
+        while not name.follower.member.proposals.pending:  # it has read the key
+            cluster.run(0.00002)
+        cluster.fault("one way", name.follower, name.leader)
+        cluster.run(0.1)
+        cluster.wait(name.release(ours, name.leader))
+        name.ask(OURS, name.leader)
+        name.ask(THEIRS, name.leader)
+        cluster.heal()
+        assert name.queue(after_s=3) == [OURS, THEIRS]
