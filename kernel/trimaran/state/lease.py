@@ -5,14 +5,14 @@ its whole TTL again, so the remaining time of a lease that is not renewed is sav
 
     RUNNING       the log has no checkpoint of it, and none is on its way. A renewal succeeds immediately
     CHECKPOINTED  the log has one, or may soon. A renewal first waits for an entry that clears it
-    EXPIRING      its expiry was proposed, and is repeated if lost. A renewal waits until it is gone, or the leader changes
+    EXPIRING      its expiry was proposed, and is repeated if lost. A renewal waits for the outcome, or a new leader
 
     grant --> RUNNING --checkpointed--> CHECKPOINTED --cleared--> RUNNING
               RUNNING or CHECKPOINTED --expire--> EXPIRING
               any --take_over, by a new leader--> CHECKPOINTED if the state has a checkpoint, otherwise RUNNING
 
 An applied expiry or revocation ends the lease in any phase. While a renewal waits (`holds`), the leader neither takes a
-checkpoint nor begins an expiry. Only the leader's phases matter: apply never depends on it.
+checkpoint nor begins an expiry. Only the leader's phases matter: apply never depends on them.
 
 Clients may choose IDs, so an expiry or a checkpoint can arrive when its ID belongs to a later lease. A lease's *generation* is
 the index of the entry that granted it; 0 if that was before cluster version 3.7.5, or in another cluster. A leader's request

@@ -151,7 +151,7 @@ class Repairs:
                 except DataLostError:
                     raise
                 except (NoSpaceError, OSError) as error:  # its own disk, so another source would not help
-                    is_full = isinstance(error, NoSpaceError) or error.errno == errno.ENOSPC
+                    is_full = isinstance(error, NoSpaceError) or error.errno in (errno.ENOSPC, errno.EDQUOT)
                     if is_full and (self._path / KEPT).exists():  # left by an interrupted installation
                         await self._resources.stores.state_worker.run(self._give_up_kept)
                     seconds = delay_s(_PROMPT_REPAIRS + disk_failures)

@@ -69,13 +69,17 @@ def test_wait_for_the_next_condition_ends_only_with_a_change():
 
 
 @pytest.mark.parametrize(("is_third_down", "status"), [(False, OK), (True, errors.Unhealthy.text)])
-def test_impaired_voter_is_removed_only_if_the_others_are_a_quorum(is_third_down, status):
+@pytest.mark.parametrize("why", ["lagging", "just connected"])
+def test_impaired_voter_is_removed_only_if_the_others_are_a_quorum(is_third_down, status, why):
     cluster = PlainCluster()
     cluster.run(6.0)
     impaired, third = cluster.followers
     if is_third_down:
         cluster.stop(third)
-    impaired.member.handle(Event.DISK_LATE)
+    if why == "lagging":
+        impaired.member.handle(Event.DISK_LATE)
+    else:
+        cluster.leader.member.link_up(impaired.id)
     cluster.run(2.0)
     call = cluster.leader.start("/etcdserverpb.Cluster/MemberRemove", pb.MemberRemoveRequest(ID=impaired.id))
     cluster.finish([call])

@@ -360,7 +360,7 @@ class Proposals:
 
     @property
     def has_undoable(self) -> bool:
-        """Whether a `Undoable` request is pending."""
+        """Whether an `Undoable` request is pending."""
         return any(isinstance(each[-1], Undoable) for each in self.pending.values())
 
     def _end_queued(self, window: _Window, error: ApiError) -> None:

@@ -9,6 +9,7 @@ Source: etcd server/etcdserver/api/v3rpc/member.go, server/etcdserver/server.go 
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Mapping
+from math import inf
 from struct import Struct
 from typing import Any, Final
 
@@ -47,7 +48,7 @@ from trimaran.state.membership import ChangeKind, MemberChange, MemberInfo, deco
 SERVICE = "/etcdserverpb.Cluster/"
 #: A peer counts as connected after this many seconds of connection; etcd's HealthInterval.
 HEALTH_S = 5.0
-_NOT_CONNECTED: Final = f"not connected for {HEALTH_S:g} s"
+_JUST_CONNECTED: Final = f"connected for less than {HEALTH_S:g} s"
 
 #: The leader's response to a change: the index up to which it had applied when the change took effect.
 _APPLIED = Struct(">Q")
@@ -266,15 +267,15 @@ class Reconfiguration:
         member, changed = self._member, change.member.id
         if change.kind is ChangeKind.PROMOTE:
             return errors.LearnerNotReady() if member.peer_conditions.impairment(changed) else None
-        problems = {voter.id: self._problem(voter.id) for voter in member.machine.members.voters()}
-        voters, healthy = len(problems), list(problems.values()).count("")
-        if (
-            change.kind is ChangeKind.REMOVE
-        ):  # an impaired voter may still be part of the quorum, but an absent one is not
-            problem = problems.get(changed, SILENT)
-            enough = problem in (SILENT, _NOT_CONNECTED) or 2 * (healthy - (not problem)) > voters - 1
-        else:  # the new member counts as a voter that is not connected yet
-            enough = voters == 1 or 2 * healthy > voters + 1
+        voters = [voter.id for voter in member.machine.members.voters()]
+        problems = {voter: self._problem(voter) for voter in voters}
+        if change.kind is not ChangeKind.REMOVE:  # the new member counts as a voter that is not connected yet
+            enough = len(voters) == 1 or 2 * list(problems.values()).count("") > len(voters) + 1
+        else:
+            # A voter that is absent can always go. Any other may be part of the quorum, even if it is not healthy.
+            leaving = problems.pop(changed, SILENT)
+            counted = ("", _JUST_CONNECTED) if leaving else ("",)
+            enough = leaving == SILENT or 2 * sum(each in counted for each in problems.values()) > len(problems)
         if enough:
             return None
         unhealthy = {f"{voter:x}": problem.lower() for voter, problem in problems.items() if problem}
@@ -282,10 +283,13 @@ class Reconfiguration:
         return errors.Unhealthy()
 
     def _problem(self, voter: int) -> str:
-        member, now = self._member, self._member.timers.now
-        if voter != member.id and now - member.linked_since.get(voter, now) < HEALTH_S:
-            return _NOT_CONNECTED
-        return member.peer_conditions.impairment(voter)
+        member = self._member
+        since = -inf if voter == member.id else member.linked_since.get(voter)
+        if since is None:
+            return SILENT
+        return member.peer_conditions.impairment(voter) or (
+            _JUST_CONNECTED if member.timers.now - since < HEALTH_S else ""
+        )
 
     def _propose(self, change: MemberChange) -> Wait | None:
         """Propose the change and return the wait for its outcome; None if the caller must try again later."""
