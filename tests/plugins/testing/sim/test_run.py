@@ -25,6 +25,8 @@ from trimaran_testing.sim.wrong_bytes import CHANGES
 
 #: For a longer search: `trimaran sim --seeds 1000`.
 SEEDS = int(os.environ.get("TRIMARAN_SIM_SEEDS", "100"))
+#: Three times the longest retention of a backup, which counts only the time in which its task runs.
+EXPIRY_S = 45
 DAMAGE = {"wrong bytes", "older state", "older data", "malformed log", "divergence"}
 
 
@@ -52,7 +54,7 @@ def test_seed_gives_the_same_run_in_every_process(clients: str) -> None:
 
 def seed_with_every_feature(order: str) -> int:
     def has_all(seed: int) -> bool:
-        features = make_plan(seed, RunSettings(3, 30, order=order)).features
+        features = make_plan(seed, RunSettings(3, EXPIRY_S, order=order)).features
         return features.encrypted and features.auth and features.policy and features.audit and features.compaction
 
     return next(filter(has_all, count()))
@@ -63,7 +65,7 @@ def test_run_with_every_feature_replays_exactly_and_uses_no_thread(order, recipe
     monkeypatch.delattr(threading.Thread, "start")
     monkeypatch.delattr(trio.to_thread, "run_sync")
     seed = seed_with_every_feature(order)
-    settings = RunSettings(3, 30, order=order, backup=True, recipes=recipes)
+    settings = RunSettings(3, EXPIRY_S, order=order, backup=True, recipes=recipes)
     first, second = (run(seed, settings, trace=traced) for traced in (True, False))
     assert first.violation is None
     assert first.digest == second.digest

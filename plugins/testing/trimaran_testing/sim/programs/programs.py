@@ -188,7 +188,11 @@ class Programs:
                 raise Violation("liveness", f"{program} cannot close its sessions and caches, without faults")
         self.check_seen()
 
+    def truth(self) -> Truth:
+        """The store's history so far."""
+        return Truth([*self._applied.by_position.values(), *self._world.observer.stored])
+
     def check_seen(self) -> None:
-        truth = Truth([*self._applied.by_position.values(), *self._world.observer.stored] if self.final_checks else ())
+        truth = self.truth() if self.final_checks else Truth(())
         for check in self.final_checks:
             check(truth)

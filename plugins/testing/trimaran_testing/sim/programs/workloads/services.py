@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final
 
 from trimaran.api import messages as pb
+from trimaran.api.errors import DeadlineExceeded
 from trimaran_client.client import Client
 from trimaran_client.recipes.session import Session
 from trimaran_client.requests import Key
@@ -68,11 +69,31 @@ async def _use(program: Program, kind: str, acquire: Acquire) -> None:
         await program.linger()
 
 
+class _TakenError(Exception):
+    """Another lease was ahead for the whole call. That of a dead program stays for its TTL, even without faults."""
+
+
+async def _unless_taken(
+    acquire: Acquire, program: Program, name: bytes, lease: int
+) -> tuple[bytes, Callable[[], Awaitable[object]]]:
+    programs = program.world.programs
+    began = programs.revision
+    try:
+        return await acquire(program, name, lease)
+    except DeadlineExceeded as error:
+        queue = programs.truth().final(name + b"/").values()
+        if any(each.lease != lease and each.create_revision <= began for each in queue):
+            raise _TakenError(error) from error
+        raise
+
+
 async def _call(program: Program, sessions: Sessions, session: Session, name: bytes, acquire: Acquire) -> bool:
     world, use = program.world, sessions.use(session, name)
     calm_since_us, began_us = world.calm_since_us, world.loop.now_us
     acquired = await program.attempt(
-        f"{program.wanted.role}: acquire", partial(acquire, program, name, session.lease_id)
+        f"{program.wanted.role}: acquire",
+        partial(_unless_taken, acquire, program, name, session.lease_id),
+        expected=(_TakenError,),
     )
     if not acquired:
         # A member that is down or cut off cannot delete the key.
