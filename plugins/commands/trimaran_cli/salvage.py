@@ -18,6 +18,7 @@ from trimaran.node import DEFAULT_NAME, DEFAULT_PEER_URL, DEFAULT_TOKEN, ConfigE
 from trimaran_cli.ctl.gotext import quote
 from trimaran_cli.ctl.printer_keys import counted, printable
 from trimaran_cli.offline import OfflineCommand
+from trimaran_cli.settings import warn_of_unused_member_settings
 from trimaran_cli.storage_flags import data_flags
 from trimaran_cli.values import Urls
 from trimaran_tools.salvage.report import Report, SalvageError
@@ -87,6 +88,7 @@ def salvage(
     """
     if root_password_file is not None and accept_unverified_auth:
         raise click.UsageError("--root-password-file and --accept-unverified-auth cannot be combined")
+    warn_of_unused_member_settings(click.get_current_context(), into_log=False)
     try:
         run = partial(run_salvage, source, _config(target, flags), root_password=_password(root_password_file))
         salvaged = trio.run(partial(run, bump_revision=bump_revision, accept_unverified_auth=accept_unverified_auth))

@@ -432,3 +432,50 @@ def test_running_member_and_a_target_inside_the_source_are_refused(tmp_path):
     with pytest.raises(SalvageError, match="must not change"):
         trio.run(salvage, config.data_dir, replace(config, data_dir=config.data_dir / "new"))
     assert os.listdir(tmp_path) == ["data"]
+
+
+def test_member_settings_that_are_not_taken_from_the_file_cause_a_warning(tmp_path):
+    config, file = stopped(tmp_path, wal_dir=tmp_path / "wal"), tmp_path / "member.toml"
+    file.write_text(f'name = "m1"\nwal-dir = "{config.wal_dir}"\n')
+    result = invoke(config, "--config-file", str(file), "-w", "json")
+    assert "using the defaults of --name, --wal-dir" in result.stderr
+    assert json.loads(result.stdout)["complete"]
+
+
+@pytest.mark.parametrize("text", [None, "", "trimaran data directory 1\nlog segments\nstate sqlitd\n"])
+def test_refusal_of_a_damaged_format_file_leads_to_a_rescue(tmp_path, text):
+    config = stopped(tmp_path)
+    file = config.data_dir / "format"
+    file.unlink()
+    if text is not None:
+        file.write_text(text)
+    assert "#a-damaged-format-file" in invoke(config).stderr
+    file.write_text("trimaran data directory 1\nlog segments\nstate sqlite\n")
+    assert s.salvaged(config)[1].values == VALUES
+
+
+@pytest.mark.parametrize("enabled", [False, True])
+def test_unverified_auth_that_is_off_is_said_to_give_full_access(tmp_path, enabled):
+    config = stopped(tmp_path)
+    s.add_users(config, enabled=enabled)
+    shutil.rmtree(config.data_dir / "log")
+    for flags, code in [((), 1), (("--accept-unverified-auth",), 3)]:
+        result = invoke(config, *flags)
+        assert (result.exit_code, "anyone gets full access" in result.output) == (code, not enabled)
+
+
+@pytest.mark.parametrize("failing", [1, 2])
+def test_full_disk_while_a_header_is_replaced_is_not_taken_for_damage(tmp_path, monkeypatch, failing):
+    config, connect, seen = stopped(tmp_path), sqlite3.connect, []
+    s.change_bytes(s.state_files(config), b"SQLite format 3", b"sqlite format 3")
+
+    def connecting(path, *args, **kwargs):
+        if ".template" in str(path):
+            seen.append(path)
+            if len(seen) == failing:
+                raise sqlite3.OperationalError("database or disk is full")
+        return connect(path, *args, **kwargs)
+
+    monkeypatch.setattr(sqlite3, "connect", connecting)
+    with pytest.raises(SalvageError, match=r"cannot write to the new directory's disk: .*disk is full"):
+        s.salvaged(config)

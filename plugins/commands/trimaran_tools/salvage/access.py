@@ -68,7 +68,8 @@ def decide(found: AuthPairs, doubt: str, choice: AccessChoice, report: Report, *
         return _only_root(_loaded(found).revision + _REVISION_BUMP, choice.hash_root_password())
     if is_damaged:
         raise SalvageError(f"{doubt}. Pass {_RESET_ADVICE}")
-    summary = _loaded(found).summary()
+    state = _loaded(found)
+    summary = state.summary() + ("" if state.enabled else "; auth may have been on, but now anyone gets full access")
     if not choice.accepts_unverified:
         raise SalvageError(
             f"{doubt}. Pass --accept-unverified-auth to keep what was found (auth is {summary}), or {_RESET_ADVICE}"

@@ -19,6 +19,7 @@ from trimaran_tools.salvage.report import Report, SalvageError
 
 #: Not zeros, which would pass for the end of a log.
 UNREADABLE: Final = b"\xff"
+FORMAT_ADVICE: Final = "If `format` is lost or damaged, see docs/disaster-recovery.md#a-damaged-format-file"
 _CHUNK_BYTES: Final = 1 << 20
 _BLOCK_BYTES: Final = 4096
 #: The states that repairs have replaced.
@@ -31,7 +32,7 @@ def check_source(source: Path, *targets: Path | None) -> None:
     """Raises SalvageError, StorageError."""
     if not is_used(source):
         check_no_etcd(source)
-        raise SalvageError(f"{source} is not a trimaran data directory: it has no `format` file")
+        raise SalvageError(f"{source} is not a trimaran data directory: it has no `format` file. {FORMAT_ADVICE}")
     for target in filter(None, targets):
         if any(target.resolve().is_relative_to(own.resolve()) for own in (source, source / LOG_LINK)):
             raise SalvageError(f"{target} is part of {source}, which must not change: choose another directory")

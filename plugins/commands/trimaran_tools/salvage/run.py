@@ -18,7 +18,7 @@ from trimaran.disk.datadir import LOG_LINK, open_data_dir
 from trimaran.hooks.auth import AuthOptions
 from trimaran.hooks.loader import Plugins, make_options
 from trimaran.hooks.log import QuietLog
-from trimaran.hooks.storage import StateStore, StorageError, StorageOptions
+from trimaran.hooks.storage import StateStore, StorageError, StorageForeignError, StorageOptions
 from trimaran.mvcc.revision import Revision
 from trimaran.runtime.base.config import AUTH_PASSWORDS, NodeConfig
 from trimaran.runtime.base.system import SYSTEM
@@ -27,7 +27,7 @@ from trimaran.runtime.storage.wrappers import Wrappers, open_wrappers
 from trimaran_tools.restore import ReadState, Restored, StateSource, restore_state
 from trimaran_tools.revision_bump import compacted_at, read_bumped
 from trimaran_tools.salvage.access import AccessChoice
-from trimaran_tools.salvage.files import check_source, copy_directory, locked
+from trimaran_tools.salvage.files import FORMAT_ADVICE, check_source, copy_directory, locked
 from trimaran_tools.salvage.history import stored_records
 from trimaran_tools.salvage.log import read_log
 from trimaran_tools.salvage.report import Report, SalvageError
@@ -104,8 +104,11 @@ def _rescue(
     state_plugin, log_plugin = storage_plugins(config, plugins)
     with ExitStack() as stack:
         # This refuses other plugins than the source's, so an encrypted source cannot become a plain target.
-        held = stack.enter_context(open_data_dir(copy, tighten=False))
-        held.claim(log=log_plugin.name, state=state_plugin.name, wrappers=wrappers.formats)
+        try:
+            held = stack.enter_context(open_data_dir(copy, tighten=False))
+            held.claim(log=log_plugin.name, state=state_plugin.name, wrappers=wrappers.formats)
+        except StorageForeignError as error:
+            raise SalvageError(f"{error}. {FORMAT_ADVICE}") from error
         state = open_damaged(
             state_plugin, StorageOptions(copy, storage_options(config, state_plugin)), wrappers, report
         )

@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from trimaran.hooks.storage import StateStore, StorageCorruptError, StorageOptions, StoragePlugin
+from trimaran.hooks.storage import StateStore, StorageCorruptError, StorageError, StorageOptions, StoragePlugin
 from trimaran.hooks.wrapper import ForwardingState
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision, in_parts
@@ -23,7 +23,7 @@ from trimaran.state import meta
 from trimaran_sqlite.schema import MAIN_MAX, STATE, SUB_MAX
 from trimaran_sqlite.state import SqliteState
 from trimaran_tools.salvage.lmdb_file import LmdbRows, open_rows
-from trimaran_tools.salvage.report import DAMAGE, Position, Report
+from trimaran_tools.salvage.report import DAMAGE, Position, Report, SalvageError
 from trimaran_tools.salvage.sqlite_file import FREE_LIST, OLDER_PAGE_BYTES, PAGE_SIZE, leaf_records
 
 PART_RECORDS: Final = 1_000
@@ -165,12 +165,11 @@ def _first_errors(path: Path) -> list[Exception]:
     return errors
 
 
-def _replace_first_page(path: Path) -> None:
+def _first_page(folder: Path) -> bytearray:
     """Every state has the same tables and root pages, and without its views the schema fits into the first page.
 
     Without a page count, SQLite uses the file's size.
     """
-    folder = path.parent / ".template"
     with closing(_new_store(folder)) as template:
         template.sync()
     with closing(sqlite3.connect(folder / _FILE)) as database:
@@ -179,6 +178,14 @@ def _replace_first_page(path: Path) -> None:
     page = bytearray((folder / _FILE).read_bytes()[: STATE.page_bytes])
     page[_PAGE_COUNT] = bytes(4)
     shutil.rmtree(folder)
+    return page
+
+
+def _replace_first_page(path: Path) -> None:
+    try:
+        page = _first_page(path.parent / ".template")
+    except (StorageError, sqlite3.Error) as error:  # must not pass for damage of the source
+        raise SalvageError(f"cannot write to the new directory's disk: {error}") from error
     with path.open("r+b") as file:
         header = file.read(FREE_LIST.stop).ljust(FREE_LIST.stop, b"\0")
         page[FREE_LIST] = header[FREE_LIST]
