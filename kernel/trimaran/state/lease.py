@@ -15,7 +15,7 @@ An applied expiry or revocation ends the lease in any phase. While a renewal wai
 checkpoint nor begins an expiry. Only the leader's phases matter: apply never depends on them.
 
 Clients may choose IDs, so an expiry or a checkpoint can arrive when its ID belongs to a later lease. A lease's *generation* is
-the index of the entry that granted it; 0 if that was before cluster version 3.7.5, or in another cluster. A leader's request
+the index of the entry that granted it; 0 if that was before cluster version 3.7.5, a downgrade or a restore. A leader's request
 says up to which index the leader had applied (entry.py), and has no effect on a lease of a later generation.
 """
 

@@ -13,7 +13,7 @@ In service. The monitor of progress (duties/progress.py) reports one of these fo
 Out of service. A failure leads here from any of those, and a repair (trimaran_upkeep/recovery.py) leads back:
 
     FAILED       its state must not be used. In the next turn, the node either begins a repair or ends
-    REPAIRING    its state is being replaced, and it neither votes nor leads
+    REPAIRING    its state is being replaced, in as many attempts as needed. A leader first hands over; then it does not vote
     CATCHING_UP  it has a state again, but that may be older than what its clients have seen
 
     in service --FAILURE--> FAILED --REPAIR--> REPAIRING --NEW_STATE--> CATCHING_UP --CAUGHT_UP--> SERVING
@@ -25,7 +25,7 @@ The end. STOP leads here from everywhere, and nothing leads back:
     ABORTED      it was out of service, or has failed since
 
 Whether a member leads or votes is not part of its condition. Nor is `Store.retired`, which is also set while a member in
-service installs a snapshot.
+service installs a snapshot. A repair at the start (runtime/cluster/decision.py) ends before there is a member.
 """
 
 from __future__ import annotations

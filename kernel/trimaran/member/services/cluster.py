@@ -25,6 +25,7 @@ from trimaran.api.messages import (
     MemberUpdateRequest,
 )
 from trimaran.member.base.steps import Future, Steps, Wait
+from trimaran.member.duties.progress import propose_nothing
 from trimaran.member.member import Member
 from trimaran.member.parts.peer_conditions import SILENT
 from trimaran.member.parts.peer_rpc_codec import PeerMethod
@@ -218,6 +219,8 @@ class Reconfiguration:
     def _carry_out(self, change: MemberChange) -> Generator[Wait, Any, bytes]:
         member = self._member
         deadline = member.deadline()
+        if member.config.strict_reconfig_check and member.is_leader and member.linked_since:
+            yield from self._probe_disks(change)
         while True:
             proposed = None
             if self._knows_the_voters():
@@ -231,6 +234,19 @@ class Reconfiguration:
             if member.timers.now >= deadline:
                 raise errors.Timeout
             yield later(member, member.config.heartbeat_s)
+
+    def _probe_disks(self, change: MemberChange) -> Steps:
+        """A hung disk shows only at a write. Wait until each member has written an entry, or has had time to report it."""
+        member = self._member
+        if self._knows_the_voters():
+            self._validate(change)  # a change that is refused anyway writes nothing
+        index, ends_at = member.order.status().last_index, member.timers.now + 2 * member.config.election_s
+        propose_nothing(member)
+        while member.timers.now < ends_at and any(
+            each.match <= index and self._problem(each.id) in ("", _JUST_CONNECTED)
+            for each in member.order.status().progress
+        ):
+            yield later(member, 0.0)
 
     def _knows_the_voters(self) -> bool:
         """A new leader first waits for the responses to its first messages, at most for an election timeout."""

@@ -13,9 +13,11 @@ The others end the start, unless they find the state DAMAGED:
     JOIN       take the place that `member add` has made
     ASK        --initial-cluster-state auto: ask the others whether to bootstrap or join, and discard a removed member's data
 
-So does a Refusal, which changes nothing on disk; refusals.py has their texts. With --force-new-cluster, a member that has
-got this far then removes the others. That flag means "use the data that is here", so it rules out a repair, and a
-mark only matters if the state is empty.
+A Refusal ends it with an error, and changes nothing on disk; refusals.py has the texts. A step can also fail with its own
+error, and a damaged log is refused when it is opened, before any decision.
+
+With --force-new-cluster, a member that has started removes the others. That flag means "use the data that is here", so
+it rules out a repair, and a mark only matters if the state is empty.
 """
 
 from __future__ import annotations

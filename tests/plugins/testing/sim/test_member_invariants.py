@@ -67,6 +67,18 @@ def test_membership_change_does_not_count_on_an_impaired_member(why):
         cluster.wait_for_error(healthy)
 
 
+def test_membership_change_finds_a_hung_disk_in_an_idle_cluster():
+    with scripted(3) as cluster:
+        cluster.run(seconds=6)
+        leader, (hung, healthy) = cluster.leader(), cluster.followers()
+        cluster.hang_disk(hung)
+        cluster.run(seconds=10)
+        with pytest.raises(errors.Unhealthy):
+            cluster.remove_member(healthy, leader)
+        cluster.put(b"k", b"v", leader)
+        cluster.heal()
+
+
 @pytest.mark.parametrize("procedure", PROCEDURES)
 def test_procedure_reaches_its_end_without_faults(procedure):
     with scripted(3, **WITH_CALLBACKS) as cluster:
