@@ -329,7 +329,9 @@ def _read_format(path: Path) -> dict[str, str]:
     lines = (path / _FORMAT).read_text(encoding="utf-8", errors="replace").splitlines()
     magic, _, version = (lines[0] if lines else "").rpartition(" ")
     if magic != _MAGIC or not version.isdigit():
-        raise StorageForeignError(f"{path / _FORMAT} was not written by trimaran: choose another directory")
+        raise StorageForeignError(
+            f"{path / _FORMAT} was not written by trimaran: choose another directory, or see docs/disaster-recovery.md"
+        )
     if int(version) > FORMAT_VERSION:
         raise StorageForeignError(
             f"{path} has format {version}, but this release supports up to {FORMAT_VERSION}: use a newer release"

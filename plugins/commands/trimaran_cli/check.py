@@ -22,7 +22,7 @@ from trimaran_tools.check import CheckReport, Progress, check_data_dir
 
 _ADVICE = (
     "Before you move or delete anything: a member of a cluster repairs a damaged state when it starts, and must be "
-    "replaced if its log is damaged (docs/guarantees.md)"
+    "replaced if its log is damaged (docs/guarantees.md). For a lone member, restore a backup or run `trimaran salvage`"
 )
 _DATA_DIR = "DATA_DIR"
 _PERF = "perf"

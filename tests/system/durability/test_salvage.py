@@ -190,6 +190,44 @@ def test_records_below_a_damaged_root_page_are_found(tmp_path, backend):
     assert (bool(report.errors), report.is_complete, found.keys) == (True, True, expected.keys)
 
 
+def test_records_are_found_and_doubted_if_the_checksums_are_lost_with_their_root_page(tmp_path):
+    config = s.member(tmp_path, "sqlite")
+    s.run(config, lambda node: s.write_at_random(node, Random(1), 200, compacts=False))
+    s.forget_log(config)
+    (path,), expected = s.state_files(config), s.contents(config)
+    with closing(sqlite3.connect(path)) as database:
+        roots = dict(database.execute("SELECT name, (rootpage - 1) * 16384 FROM sqlite_master"))
+    flip(path, roots["revisions"])
+    flip(path, roots["pairs"])
+    report, found = s.salvaged(config, root_password=b"new")
+    assert found.keys == expected.keys
+    assert any("may be wrong or missing" in doubt for doubt in report.doubts)
+
+
+def test_write_that_a_lost_alarm_may_have_refused_is_doubtful(tmp_path):
+    config, member = stopped(tmp_path, has_log=True), b"a member"
+    alarm = pb.AlarmRequest(action=pb.AlarmRequest.ACTIVATE, alarm=1, memberID=int.from_bytes(member))
+    s.run(config, lambda node: call(node, "/etcdserverpb.Maintenance/Alarm", alarm))
+    s.forget_log(config)
+
+    async def refused(node):
+        with pytest.raises(Exception, match="space exceeded"):
+            await put(node, b"account", b"refused")
+
+    s.leave_unapplied(config, lambda: s.run(config, refused))
+    s.change_bytes(s.state_files(config), member, b"a number")
+    assert list(s.salvaged(config)[0].doubtful) == [b"account"]
+
+
+def test_refusal_of_a_log_that_cannot_be_opened_names_the_command(tmp_path):
+    config = s.member(tmp_path, "lmdb", log_storage="lmdb")
+    s.write(config, *CHANGES)
+    (path,) = config.data_dir.rglob("log-*.mdb")
+    os.truncate(path, path.stat().st_size // 2)
+    with pytest.raises(StorageError, match="trimaran salvage"):
+        s.write(config, *CHANGES)
+
+
 @pytest.mark.parametrize("backend", ["sqlite", "lmdb", "encrypted"])
 def test_block_that_the_disk_cannot_read_loses_only_its_records(tmp_path, backend, monkeypatch):
     config = s.member(tmp_path, backend)

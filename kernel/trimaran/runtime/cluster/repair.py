@@ -10,14 +10,10 @@ from trimaran.hooks.storage import LogContents, StorageCorruptError, StorageFore
 from trimaran.runtime.base.config import NodeConfig
 from trimaran.runtime.cluster.engine import Resources
 from trimaran.runtime.storage.repair_files import unfinished_repair, unmark_repairing
-from trimaran.runtime.storage.stores import Stores
+from trimaran.runtime.storage.stores import LOG_ADVICE, Stores
 from trimaran.state.machine import Machine
 from trimaran.state.membership import MemberInfo
 
-LOG_ADVICE: Final = (
-    "A log cannot be repaired: replace the member if the cluster has others, and otherwise restore a backup "
-    "or run `trimaran salvage` (docs/disaster-recovery.md)"
-)
 RESTORE_ADVICE: Final = (
     "keep a copy of the data directory, and restore a backup with `trimaran snapshot restore`, from a file or the URL of "
     "a continuous backup. Without one, run `trimaran salvage` (docs/disaster-recovery.md#salvage-a-lone-member)"

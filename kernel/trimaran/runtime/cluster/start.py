@@ -27,11 +27,11 @@ from trimaran.runtime.cluster.findings import Findings
 from trimaran.runtime.cluster.initial_cluster import as_registered, checked_initial_cluster
 from trimaran.runtime.cluster.join import Place, ask_each_member, find_cluster, place_in
 from trimaran.runtime.cluster.new_cluster import alone
-from trimaran.runtime.cluster.repair import LOG_ADVICE, end_repair, load_log, mismatch, read_log
+from trimaran.runtime.cluster.repair import end_repair, load_log, mismatch, read_log
 from trimaran.runtime.links.peers import Peers
 from trimaran.runtime.storage.identity import REPLACE_ADVICE, Identity, new_incarnation, write_identity
 from trimaran.runtime.storage.install import settle
-from trimaran.runtime.storage.stores import Stores, StoreWork
+from trimaran.runtime.storage.stores import LOG_ADVICE, Stores, StoreWork
 from trimaran.state.machine import Machine
 from trimaran.state.membership import MemberInfo, cluster_id, initial_members
 

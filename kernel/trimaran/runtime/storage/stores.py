@@ -35,6 +35,10 @@ from trimaran.runtime.storage.checked_state import CheckedState
 from trimaran.runtime.storage.spool import Spool, SpooledSnapshot, WriteSnapshot, write_dump
 from trimaran.runtime.storage.wrappers import NO_WRAPPERS, Wrappers, open_wrappers
 
+LOG_ADVICE: Final = (
+    "A log cannot be repaired: replace the member if the cluster has others, and otherwise restore a backup "
+    "or run `trimaran salvage` (docs/disaster-recovery.md)"
+)
 #: The default value cache is the memory divided by this. The index, responses and the file cache need the rest.
 _MEMORY_PARTS: Final = 4
 
@@ -213,8 +217,10 @@ def _open(
             state = _unopened(error)  # the member finds it at its first read, and may be repaired
         try:
             log = openers.log()
-        except BaseException:
+        except BaseException as failure:
             state.close()
+            if to_serve and type(failure) is StorageCorruptError:
+                raise StorageCorruptError(f"{failure}. {LOG_ADVICE}") from failure
             raise
     except BaseException:
         if data_dir is not None:

@@ -116,6 +116,10 @@ class RecordCopy:
             write_records(scratch, filter(None, map(self._looked_up, self._checksums.not_found())))
         if self._deficit() != 0:
             self._copy_strays(scratch)
+        if self._checksums.summary is None and not (self._verified_total or self._unverified):
+            # Neither the records nor their list could be read. The report then doubts every key.
+            with closing(self._open_strays(lambda _: True)) as strays:
+                write_records(scratch, filter(None, map(self._verified, readable_records(strays, self._report))))
         return self._missing()
 
     def _copy_strays(self, scratch: StateStore) -> None:

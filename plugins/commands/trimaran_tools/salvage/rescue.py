@@ -14,7 +14,7 @@ from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision, revision_key
 from trimaran.mvcc.store import FINISHED_COMPACT_KEY, SCHEDULED_COMPACT_KEY
 from trimaran.order import Entry
-from trimaran.state import leases, membership, meta
+from trimaran.state import alarms, leases, membership, meta
 from trimaran.state.cluster_version import VERSION_KEY, encode_version
 from trimaran_tools.salvage import access
 from trimaran_tools.salvage.access import AccessChoice
@@ -106,6 +106,8 @@ class Rescue:
         pairs[leases.BUCKET] = kept_leases(buckets, leased, report)
         self._write(pairs)
         is_exact = report.is_complete and self._is_meta_verified and users is not None
+        if entries and alarms.BUCKET not in buckets.verified:  # an alarm may have refused them
+            is_exact = False
         if not is_exact:
             self._compact(report.revision)
         elif self._history.whole_from > buckets.compacted():

@@ -11,6 +11,7 @@ import sqlite3
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
 from functools import partial
+from itertools import count
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -40,7 +41,7 @@ class DamagedState(NamedTuple):
     Attributes:
         is_authenticated: a record that can be read is intact.
         may_lack_pairs: a scan may skip some without an error.
-        open_strays: a store with the wanted records that are anywhere in the file, even removed ones. Call it once.
+        open_strays: a store with the wanted records that are anywhere in the file, even removed ones.
     """
 
     store: StateStore
@@ -78,10 +79,12 @@ def open_damaged(plugin: StoragePlugin, options: StorageOptions, wrappers: Wrapp
         report.add_error(error)
         store = _new_store(copy / ".empty")
 
+    folders = (copy / f".strays-{number}" for number in count())
+
     def open_strays(is_wanted: Callable[[Position], bool]) -> StateStore:
         found = () if strays is None else filter(_is_storable, strays())
         wanted = (record for record in found if is_wanted(record.position))
-        return _wrapped(_filled(copy / ".strays", WriteBatch(), wanted), wrappers, report)
+        return _wrapped(_filled(next(folders), WriteBatch(), wanted), wrappers, report)
 
     return DamagedState(_wrapped(store, wrappers, report), "encrypted" in wrappers.formats, may_lack_pairs, open_strays)
 
