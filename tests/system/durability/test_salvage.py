@@ -206,13 +206,14 @@ def test_records_are_found_and_doubted_if_the_checksums_are_lost_with_their_root
 
 def test_write_that_a_lost_alarm_may_have_refused_is_doubtful(tmp_path):
     config, member = stopped(tmp_path, has_log=True), b"a member"
-    alarm = pb.AlarmRequest(action=pb.AlarmRequest.ACTIVATE, alarm=1, memberID=int.from_bytes(member))
+    alarm = pb.AlarmRequest(
+        action=pb.AlarmRequest.ACTIVATE, alarm=pb.AlarmType.NOSPACE, memberID=int.from_bytes(member)
+    )
     s.run(config, lambda node: call(node, "/etcdserverpb.Maintenance/Alarm", alarm))
     s.forget_log(config)
 
     async def refused(node):
-        with pytest.raises(Exception, match="space exceeded"):
-            await put(node, b"account", b"refused")
+        assert not await put(node, b"account", b"refused")
 
     s.leave_unapplied(config, lambda: s.run(config, refused))
     s.change_bytes(s.state_files(config), member, b"a number")
