@@ -220,7 +220,7 @@ class Reconfiguration:
         member = self._member
         deadline = member.deadline()
         if member.config.strict_reconfig_check and member.is_leader and member.linked_since:
-            yield from self._probe_disks(change)
+            yield from self._probe_disks(change, deadline)
         while True:
             proposed = None
             if self._knows_the_voters():
@@ -235,13 +235,18 @@ class Reconfiguration:
                 raise errors.Timeout
             yield later(member, member.config.heartbeat_s)
 
-    def _probe_disks(self, change: MemberChange) -> Steps:
+    def _probe_disks(self, change: MemberChange, deadline: float) -> Steps:
         """A hung disk shows only at a write. Wait until each member has written an entry, or has had time to report it."""
         member = self._member
         if self._knows_the_voters():
             self._validate(change)  # a change that is refused anyway writes nothing
-        index, ends_at = member.order.status().last_index, member.timers.now + 2 * member.config.election_s
+        index = member.order.status().last_index
         propose_nothing(member)
+        while member.is_leader and member.order.commit <= index:  # until then, no member knows that it lags
+            if member.timers.now >= deadline:
+                raise errors.Timeout
+            yield later(member, 0.0)
+        ends_at = member.timers.now + 2 * member.config.election_s
         while member.timers.now < ends_at and any(
             each.match <= index and self._problem(each.id) in ("", _JUST_CONNECTED)
             for each in member.order.status().progress

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import closing
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from trimaran.api.wire import decode_kv, encode_tombstone, record_fields
@@ -35,12 +35,14 @@ class Missing:
         has_surplus: the records without a checksum were not part of the state.
         unlisted_until: further records are lost up to this revision, but it is unknown which; 0 for none.
         is_unbounded: further records may be lost at any revision.
+        has_only_strays: its records come from a search of the file, which misses the latest ones.
     """
 
     holes: dict[Expected, bytes | None] = field(default_factory=dict)
     has_surplus: bool = False
     unlisted_until: int = 0
     is_unbounded: bool = False
+    has_only_strays: bool = False
 
 
 def write_records(scratch: StateStore, records: Iterable[Revision]) -> None:
@@ -120,6 +122,7 @@ class RecordCopy:
             # Neither the records nor their list could be read. The report then doubts every key.
             with closing(self._open_strays(lambda _: True)) as strays:
                 write_records(scratch, filter(None, map(self._verified, readable_records(strays, self._report))))
+            return replace(self._missing(), has_only_strays=True)
         return self._missing()
 
     def _copy_strays(self, scratch: StateStore) -> None:

@@ -46,6 +46,7 @@ class Rescue:
         compacted = buckets.compacted() if self._is_meta_verified else None
         finished = buckets.compacted(FINISHED_COMPACT_KEY) if self._is_meta_verified else 0
         missing = RecordCopy(self._state, checksums, compacted, report).run(self._scratch)
+        self._has_only_strays = missing.has_only_strays
         if missing.has_surplus:
             drop_records(self._scratch, lambda record: checksums.expected(record.position) is None)
         if missing.is_unbounded:
@@ -73,11 +74,15 @@ class Rescue:
         if (members := len(self._buckets.pairs[membership.MEMBERS_BUCKET])) > 1:
             report.notes.append(f"this was one of {members} members: the others may have later writes")
 
+    @property
+    def _prefers_log(self) -> bool:
+        return self._has_only_strays or not self._history.keys
+
     def _has_whole_history(self, log: FoundLog) -> bool:
         applied = self._buckets.applied
         if self._is_meta_verified and applied is not None:
             return log.has_all(1, max(1, applied[0]))
-        if not self._history.keys:
+        if self._prefers_log:
             return log.has_all(1, 1)
         return log.is_end_known and log.has_all(1, max(1, log.last))
 
@@ -106,13 +111,16 @@ class Rescue:
         pairs[leases.BUCKET] = kept_leases(buckets, leased, report)
         self._write(pairs)
         is_exact = report.is_complete and self._is_meta_verified and users is not None
-        if entries and alarms.BUCKET not in buckets.verified:  # an alarm may have refused them
-            is_exact = False
         if not is_exact:
             self._compact(report.revision)
         elif self._history.whole_from > buckets.compacted():
             self._compact(self._history.whole_from)
             is_exact = not touched.reads_history
+        if entries and alarms.BUCKET not in buckets.verified:
+            report.changes.append(
+                "the alarms are lost, so writes and lease operations that they refused may have been applied"
+            )
+            is_exact = False
         if entries:
             self._replay(entries, None if is_exact else touched)
         self._settle_access(doubt, touched, choice, is_damaged=users is None)
@@ -127,7 +135,7 @@ class Rescue:
         doubt = "the state's position in the log cannot be verified"
         if applied is not None and applied[0] + 1 in log.entries:
             return _entries_after(log, applied[0]), doubt
-        return [] if self._history.keys else _entries_after(log, 0), doubt
+        return _entries_after(log, 0) if self._prefers_log else [], doubt
 
     def _write(self, pairs: Mapping[str, Mapping[bytes, bytes | None]]) -> None:
         batch = WriteBatch()

@@ -79,6 +79,19 @@ def test_membership_change_finds_a_hung_disk_in_an_idle_cluster():
         cluster.heal()
 
 
+def test_membership_change_is_not_proposed_while_hung_disks_prevent_commits():
+    with scripted(3) as cluster:
+        cluster.run(seconds=6)
+        leader, followers = cluster.leader(), cluster.followers()
+        for each in followers:
+            cluster.hang_disk(each)
+        with pytest.raises(errors.Timeout):
+            cluster.remove_member(followers[0], leader)
+        cluster.heal()
+        cluster.run(seconds=3)
+        assert len(leader.member.machine.members) == 3
+
+
 @pytest.mark.parametrize("procedure", PROCEDURES)
 def test_procedure_reaches_its_end_without_faults(procedure):
     with scripted(3, **WITH_CALLBACKS) as cluster:
