@@ -38,6 +38,7 @@ CALLS_MAX: Final = 10_000
 #: The shortest time between two log lines about failures of one plugin, and the time that `on_close` jobs get.
 _LOG_INTERVAL_S: Final = 1.0
 _CLOSE_S: Final = 5.0
+_TIMEOUT_STEPS: Final = 4
 
 #: Runs work from outside a turn, and then the turn.
 Arrive = Callable[[Callable[[], None]], None]
@@ -232,9 +233,12 @@ class Policies:
             except BaseException as error:
                 return error
 
-        with trio.move_on_after(timeout_s):
-            return await self.system.run_on_thread(guarded, limiter)
-        return TimeoutError(f"no result within {timeout_s:g} s")
+        result: Any = TimeoutError(f"no result within {timeout_s:g} s")
+        async with trio.open_nursery() as waiting:
+            waiting.start_soon(_cancel_after, waiting.cancel_scope, timeout_s)
+            result = await self.system.run_on_thread(guarded, limiter)
+            waiting.cancel_scope.cancel()
+        return result
 
     def failed(self, plugin: str, error: BaseException) -> None:
         if isinstance(error, KeyboardInterrupt):  # Ctrl-C during an inline function is not the plugin's failure
@@ -295,6 +299,13 @@ def _is_deferred(function: Any) -> bool:
     """Whether calling it would not run it."""
     kinds = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
     return any(is_kind(function) for is_kind in kinds)
+
+
+async def _cancel_after(scope: trio.CancelScope, timeout_s: float) -> None:
+    """In steps, because a pause of the whole process is not the plugin's fault: it uses up only one."""
+    for _ in range(_TIMEOUT_STEPS):
+        await trio.sleep(timeout_s / _TIMEOUT_STEPS)
+    scope.cancel()
 
 
 _OBSERVER_METRICS: Final = (

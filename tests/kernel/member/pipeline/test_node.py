@@ -10,6 +10,7 @@ from urllib.request import urlopen
 
 import pytest
 import trio
+from trio.testing import MockClock, wait_all_tasks_blocked
 
 import trimaran
 from trimaran.api import errors
@@ -273,3 +274,20 @@ def test_members_report_the_digest_of_their_rules_and_warn_if_it_differs(tmp_pat
 def test_authorizer_after_the_stored_roles_is_reported(opened, log):
     with opened(authorization=["rbac", lambda _principal, _action: None]):
         assert "cannot deny" in log.wait_for("authorizer_cannot_deny")["reason"]
+
+
+def test_pause_of_the_process_does_not_time_out_a_plugin():
+    clock = MockClock(rate=1)
+
+    async def pause():
+        clock.jump(100)
+        await wait_all_tasks_blocked()
+
+    async def main():
+        token = trio.lowlevel.current_trio_token()
+        check = AdmissionCheck(lambda _: trio.from_thread.run(pause, trio_token=token), timeout_s=60)
+        async with trimaran.open_node(storage="memory", admission=[check]) as node:
+            await node.put("k", b"v")
+            return await node.get("k")
+
+    assert trio.run(main, clock=clock).value == b"v"
