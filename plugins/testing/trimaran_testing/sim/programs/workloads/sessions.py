@@ -165,6 +165,8 @@ async def _hand_over(program: Program) -> None:
         return
     await first.value.orphan()
     await leave(program, "close session", first.value)
+    if program.world.draining:  # over a slow link, two more calls could outlast the run
+        return
     second = await program.attempt("resume session", client.session(lease_id=first.value.lease_id).__aenter__)
     if second:
         await leave(program, "close session", second.value)
