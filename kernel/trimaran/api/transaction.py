@@ -194,7 +194,12 @@ def is_readonly(request: TxnFields) -> bool:
 
 
 def is_serializable(request: TxnFields) -> bool:
-    """Whether a member may answer from its own state: every operation is a serializable Range."""
+    """Whether a member may answer from its own state: every operation is a serializable Range.
+
+    Unlike in etcd, not if it only compares: such a request has not asked for a stale result.
+    """
+    if request.compare and not (request.success or request.failure):
+        return False
     return all(
         isinstance(op, RangeFields) and op.serializable for ops in (request.success, request.failure) for op in ops
     )

@@ -85,7 +85,9 @@ ROWS: dict[str, list[float]] = {
     f"Ranges of more than {SLICE_KEYS:,} keys in progress": [member.LONG_READS_MAX],
     "sign-ins in progress": [auth.SIGN_INS_MAX],
     "sign-ins of one user, or from one address, that wait after failures": [auth_attempts.WAITING_MAX],
-    f"passwords that wait for one of the {passwords.THREADS} threads that check them": [passwords.WAITING_MAX],
+    f"passwords that wait for one of the {passwords.THREADS} threads that check them, not counting abandoned logins": [
+        passwords.WAITING_MAX
+    ],
     "users and addresses whose failed sign-ins are remembered": [auth_attempts.REMEMBERED_MAX],
     "snapshots being read, and defragmentations": [maintenance.SNAPSHOTS_MAX, maintenance.DEFRAGMENTS_MAX],
     "state: keys and leases": [config.QUOTA_BYTES],

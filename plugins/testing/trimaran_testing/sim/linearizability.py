@@ -107,7 +107,7 @@ def _is_checked(operation: Operation) -> bool:
         return False
     request = operation.request
     if isinstance(request, Txn):
-        # A transaction with only serializable reads, or with none, is answered from any member's own state.
+        # A transaction with only serializable reads, or in etcd with none, is answered from any member's own state.
         local = all(isinstance(op, Get) and (op.serializable or op.revision) for op in ops_of(request))
         return not local and (writes(request) or operation.outcome is CallOutcome.OK)
     if isinstance(request, Get):

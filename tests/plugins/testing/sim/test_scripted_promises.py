@@ -74,3 +74,13 @@ def test_only_streams_that_require_a_leader_end_when_it_is_lost():
             cluster.wait(asking)
         cluster.run(seconds=10)
         assert not patient.is_over
+
+
+def test_transaction_that_only_compares_is_linearizable():
+    with scripted(3) as cluster:
+        leader, (lagging, _) = cluster.leader(), cluster.followers()
+        cluster.slow_disk(lagging, 0.4, seconds=1)
+        cluster.put(b"k", b"v", leader)
+        is_missing = pb.Compare(key=b"k", target=pb.Compare.VERSION, result=pb.Compare.EQUAL, version=0)
+        assert lagging.member.store.revision == 1
+        assert not cluster.rpc("KV/Txn", pb.TxnRequest(compare=[is_missing]), lagging).succeeded

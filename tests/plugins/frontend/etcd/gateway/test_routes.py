@@ -110,9 +110,9 @@ MAINTENANCE: list[Step] = [
     ("maintenance/hash", {}),
     ("maintenance/transfer-leadership", {"targetID": "5"}),
 ]
+#: Without a repeated call, which takes one revision more than in etcd (docs/compatibility.md).
 LOCKS: list[Step] = [
     ("lease/grant", {"TTL": 600, "ID": "4660"}),
-    ("lock/lock", {"name": b64("l"), "lease": "4660"}),
     ("lock/lock", {"name": b64("l"), "lease": "4660"}),
     ("lock/unlock", {"key": b64("l/1234")}),
     ("lock/unlock", {"key": b64("nosuch")}),
