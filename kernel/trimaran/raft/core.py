@@ -509,7 +509,11 @@ class Raft:
             return False
         if kind is MessageKind.PRE_VOTE or (kind is MessageKind.PRE_VOTE_RESPONSE and not message.reject):
             return True  # about a term that has not started yet
+        # Only a vote that it grants restarts the timer (paper, figure 2). In etcd a refused one does too, so without
+        # pre-votes, members with shorter logs can keep the only electable one from campaigning.
+        elapsed_ticks = self._elapsed_ticks if kind is MessageKind.VOTE else 0
         self._become_follower(message.term, message.sender if kind in _FROM_LEADER else 0)
+        self._elapsed_ticks = elapsed_ticks
         return True
 
     @property

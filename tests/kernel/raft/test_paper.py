@@ -203,6 +203,17 @@ def test_a_vote_request_waits_for_the_log_it_names_to_be_durable() -> None:
     assert [m.kind for m in ready.messages_after_persist] == [K.APPEND_RESPONSE, K.VOTE, K.VOTE]
 
 
+def test_refused_votes_do_not_postpone_an_election() -> None:
+    """Figure 2: only a leader's message or a granted vote does."""
+    raft = member(1, 1)
+    for term in range(2, 100):
+        raft.step(Message(K.VOTE, to=1, sender=2, term=term, index=1, log_term=1))
+        raft.tick()
+        if role(raft) is not Role.FOLLOWER:
+            break
+    assert role(raft) is Role.CANDIDATE
+
+
 def test_a_pre_vote_request_does_not_wait_for_the_disk() -> None:
     """Thesis 9.6: a pre-vote request is no promise."""
     raft = member(pre_vote=True)
