@@ -1,7 +1,7 @@
 """Clears the NOSPACE alarm once there is enough space again, if the configuration asks for that.
 
 Each member decides about its own alarm, because stores differ in size. The leader also decides about those of members
-that have left the cluster.
+that have left the cluster or are down, so that a minority cannot block writes. One that returns full raises it again.
 """
 
 from __future__ import annotations
@@ -39,5 +39,6 @@ def _watch(member: Member) -> Steps:
 
 def _may_clear(member: Member, owner: int) -> bool:
     quota = member.config.quota_bytes
-    responsible = owner == member.id or (member.is_leader and owner not in member.machine.members)
+    is_down = member.order.consensus is not None and owner not in member.linked_since
+    responsible = owner == member.id or (member.is_leader and (is_down or owner not in member.machine.members))
     return responsible and (quota <= 0 or member.used_bytes < CLEARED_BELOW * quota)

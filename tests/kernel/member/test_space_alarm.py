@@ -30,7 +30,7 @@ def test_alarm_clears_below_nine_tenths_of_the_quota(enabled, used, cleared):
     assert plain.machine.alarms.no_space is not cleared
 
 
-def test_member_clears_its_own_alarm_and_the_leader_those_of_former_members():
+def test_member_clears_its_own_alarm_and_the_leader_those_of_former_and_stopped_members():
     cluster = PlainCluster(config=MemberConfig(quota_bytes=QUOTA, auto_disarm_nospace=True))
     leader, (full, freed) = cluster.leader, cluster.followers
     for request in (activation(full.id), activation(freed.id), activation(7), activation(7, pb.AlarmType.CORRUPT)):
@@ -40,3 +40,6 @@ def test_member_clears_its_own_alarm_and_the_leader_those_of_former_members():
         space_alarm.start(peer.member)
     cluster.run(3)
     assert leader.member.machine.alarms.active() == [(pb.AlarmType.NOSPACE, full.id), (pb.AlarmType.CORRUPT, 7)]
+    cluster.stop(full)
+    cluster.run(3)
+    assert leader.member.machine.alarms.active() == [(pb.AlarmType.CORRUPT, 7)]
