@@ -1,7 +1,8 @@
 """Clears the NOSPACE alarm once there is enough space again, if the configuration asks for that.
 
 Each member decides about its own alarm, because stores differ in size. The leader also decides about those of members
-that have left the cluster or are down, so that a minority cannot block writes. One that returns full raises it again.
+that have left the cluster or are down, so that a minority cannot block writes. If one returns full, the next write
+through it raises its alarm again.
 """
 
 from __future__ import annotations

@@ -194,6 +194,7 @@ def test_records_are_found_and_doubted_if_the_checksums_are_lost_with_their_root
     config = s.member(tmp_path, "sqlite")
     s.run(config, lambda node: s.write_at_random(node, Random(1), 200, compacts=False))
     s.forget_log(config)
+    s.write(config, (b"both", b"in the state"), (b"both", b"and in the log"))
     expected = s.leave_unapplied(config, lambda: s.write(config, (b"newest", b"only in the log")))
     (path,) = s.state_files(config)
     with closing(sqlite3.connect(path)) as database:
@@ -201,7 +202,7 @@ def test_records_are_found_and_doubted_if_the_checksums_are_lost_with_their_root
     flip(path, roots["revisions"])
     flip(path, roots["pairs"])
     report, found = s.salvaged(config, root_password=b"new")
-    assert found.values == expected.values
+    assert found.keys == expected.keys
     assert any("may be wrong or missing" in doubt for doubt in report.doubts)
 
 

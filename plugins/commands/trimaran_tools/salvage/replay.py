@@ -91,6 +91,21 @@ class Touched:
             self.add(inner)
 
 
+def may_put(entry: Entry, key: bytes, value: bytes) -> bool:
+    """In any branch."""
+    for kind, body in _requests([entry]):
+        if kind is Kind.PUT:
+            return _puts(pb.RequestOp(request_put=pb.PutRequest.FromString(body)), key, value)
+        if kind is Kind.TXN:
+            return _puts(pb.RequestOp(request_txn=pb.TxnRequest.FromString(body)), key, value)
+    return False
+
+
+def _puts(op: pb.RequestOp, key: bytes, value: bytes) -> bool:
+    inner = (*op.request_txn.success, *op.request_txn.failure)
+    return (op.request_put.key, op.request_put.value) == (key, value) or any(_puts(each, key, value) for each in inner)
+
+
 def touched_by(entries: Iterable[Entry]) -> Touched:
     touched = Touched()
     for kind, body in _requests(entries):

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from trimaran.api.wire import decode_kv
 from trimaran.hooks.storage import StateStore
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision, revision_key
@@ -23,7 +24,7 @@ from trimaran_tools.salvage.checksums import Checksums
 from trimaran_tools.salvage.history import History, drop_records, live_positions
 from trimaran_tools.salvage.log import FoundLog
 from trimaran_tools.salvage.records import RecordCopy
-from trimaran_tools.salvage.replay import Touched, apply_entries, first_version, touched_by
+from trimaran_tools.salvage.replay import Touched, apply_entries, first_version, may_put, touched_by
 from trimaran_tools.salvage.report import Report, SalvageError
 from trimaran_tools.salvage.stores import DamagedState
 
@@ -74,15 +75,11 @@ class Rescue:
         if (members := len(self._buckets.pairs[membership.MEMBERS_BUCKET])) > 1:
             report.notes.append(f"this was one of {members} members: the others may have later writes")
 
-    @property
-    def _prefers_log(self) -> bool:
-        return self._has_only_strays or not self._history.keys
-
     def _has_whole_history(self, log: FoundLog) -> bool:
         applied = self._buckets.applied
         if self._is_meta_verified and applied is not None:
             return log.has_all(1, max(1, applied[0]))
-        if self._prefers_log:
+        if not self._history.keys:
             return log.has_all(1, 1)
         return log.is_end_known and log.has_all(1, max(1, log.last))
 
@@ -135,7 +132,19 @@ class Rescue:
         doubt = "the state's position in the log cannot be verified"
         if applied is not None and applied[0] + 1 in log.entries:
             return _entries_after(log, applied[0]), doubt
-        return _entries_after(log, 0) if self._prefers_log else [], doubt
+        if self._has_only_strays and self._history.keys:
+            self._report.doubts.append("log entries may have been applied twice")
+            return _entries_after(log, self._likely_applied(log)), doubt
+        return [] if self._history.keys else _entries_after(log, 0), doubt
+
+    def _likely_applied(self, log: FoundLog) -> int:
+        """The index of the first entry that puts the state's newest value; 0 if there is none."""
+        newest = max(live_positions(self._scratch).values(), default=None)
+        wire = None if newest is None else self._scratch.revision(*newest)
+        if wire is None:
+            return 0
+        kv = decode_kv(wire)
+        return next((each.index for each in _entries_after(log, 0) if may_put(each, kv.key, kv.value)), 0)
 
     def _write(self, pairs: Mapping[str, Mapping[bytes, bytes | None]]) -> None:
         batch = WriteBatch()
