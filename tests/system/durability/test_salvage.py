@@ -27,6 +27,7 @@ from trimaran.state.entry import Kind, encode_entry, encode_expiry, encode_leade
 from trimaran_cli.salvage import salvage as command
 from trimaran_encrypted.cipher import Key
 from trimaran_encrypted.key_file import KeyFile, write_key_file
+from trimaran_segments.format import decode_header, records
 from trimaran_tools.new_directory import NewDirectory
 from trimaran_tools.restore import run_restore
 from trimaran_tools.salvage.buckets import LOST_LEASE_TTL_S
@@ -204,6 +205,38 @@ def test_records_are_found_and_doubted_if_the_checksums_are_lost_with_their_root
     report, found = s.salvaged(config, root_password=b"new")
     assert found.keys == expected.keys
     assert any("may be wrong or missing" in doubt for doubt in report.doubts)
+
+
+def test_log_that_ends_before_unverified_records_is_doubted(tmp_path):
+    config = stopped(tmp_path, has_log=True)
+    older = shutil.copytree(config.data_dir / "log", tmp_path / "older-log")
+    s.write(config, (b"account", b"newest-balance=300"))
+    shutil.copytree(older, config.data_dir / "log", dirs_exist_ok=True)
+    sql(config, "DELETE FROM pairs")
+    report, _ = s.salvaged(config, root_password=b"new")
+    assert any("the log ends before revision 8" in doubt for doubt in report.doubts)
+
+
+@pytest.mark.parametrize("is_reused", [False, True])
+def test_garbled_last_record_at_the_start_of_a_block_is_told_from_old_data(tmp_path, is_reused):
+    config = stopped(tmp_path)
+    large = [(b"first", bytes(40_000)), (b"last", bytes(40_000))]  # the second begins a segment
+    s.leave_unapplied(config, lambda: s.write(config, *large))
+    old, new = s.log_files(config)
+    rest = old.read_bytes()[4096:] if is_reused else Random(1).randbytes(61_440)
+    new.write_bytes(new.read_bytes()[:4096] + rest)
+    assert s.salvaged(config, root_password=b"new")[0].is_complete is is_reused
+
+
+def test_segment_with_a_damaged_header_that_is_cut_between_records_is_doubted(tmp_path):
+    config = stopped(tmp_path)
+    s.leave_unapplied(config, lambda: s.write(config, (b"account", b"newest-balance=300")))
+    (path,) = s.log_files(config)
+    data = path.read_bytes()
+    cut = next(at for at, body in records(data, decode_header(data)) if b"newest-balance" in body)
+    path.write_bytes(data[:cut])
+    flip(path, 20)
+    assert s.salvaged(config, root_password=b"new")[0].doubts
 
 
 def test_write_that_a_lost_alarm_may_have_refused_is_doubtful(tmp_path):

@@ -33,6 +33,7 @@ from trimaran_tools.salvage.report import DAMAGE, Report
 _RECORD: Final = Struct("<IIQ")
 #: The CRC of any data followed by its own CRC is a constant, so records can be verified without their header.
 _SEED: Final = segment.Header(0, 0, 0, 0, 0, 0, 0, HardState()).seed
+_ALIGN: Final = 8
 _LMDB_START: Final = Struct(">QQ")
 _LMDB_SEAL_AT: Final = 8
 _WRITES_FILE: Final = "log-writes"
@@ -126,7 +127,7 @@ def _read_by_plugin(plugin: StoragePlugin, options: StorageOptions, log: FoundLo
 def _read_segments(folder: Path, log: FoundLog, report: Report) -> None:
     sequence: int | None = None
     for path in sorted(path for path in folder.glob("*.seg") if re.fullmatch(r"\d{16}", path.stem)):
-        data, size = path.read_bytes(), 0
+        data = path.read_bytes()
         try:
             header = segment.decode_header(data)
         except ValueError as error:
@@ -134,6 +135,7 @@ def _read_segments(folder: Path, log: FoundLog, report: Report) -> None:
             first = segment.body_at(data, _SEED, segment.HEADER_BYTES)
             log.is_end_known &= first is not None and first[0] == sequence
             sequence = sequence if first is None else first[0]
+            size = len(data) + _RECORD.size  # the file may be truncated
         else:
             log.cut(header.base_index)
             sequence, size = header.first_sequence, header.file_bytes
@@ -165,10 +167,16 @@ def _read_records(path: Path, data: bytes, sequence: int, log: FoundLog, report:
 
 
 def _is_clean_end(data: bytes, offset: int, sequence: int) -> bool:
-    """Each write fills its last block with zeros. Later blocks may have data from an earlier use of the file."""
-    is_damaged = data.startswith(UNREADABLE * _RECORD.size, offset) or any(
-        data[offset : offset - offset % -BLOCK_BYTES]
-    )
+    """Each write fills its last block with zeros. Later blocks may have data from an earlier use of the file.
+
+    If the records end with a block, data in the next one counts as that old only if an older record begins there.
+    """
+    block_end = offset - offset % BLOCK_BYTES + BLOCK_BYTES
+    if offset % BLOCK_BYTES == 0:
+        records = (segment.body_at(data, _SEED, at) for at in range(offset, block_end, _ALIGN))
+        if any(found is not None and found[0] < sequence for found in records):
+            return True
+    is_damaged = any(data[offset:block_end])
     return not (is_damaged or segment.record_begun(data, offset, sequence))
 
 

@@ -91,7 +91,7 @@ class Rescue:
         self._scratch.install({meta.BUCKET: [(VERSION_KEY, version)]}, ())
         report.revision = apply_entries(self._scratch, entries)
         doubt = _gap_after(log, 0)
-        if not doubt and self._checksums.summary is not None and report.revision < self._history.revision:
+        if not doubt and report.revision < self._history.revision:
             doubt = f"the log ends before revision {found}, which the state had"
         if doubt:
             report.doubts.append(f"{doubt}, so writes may be missing")
