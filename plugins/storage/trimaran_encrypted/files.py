@@ -160,12 +160,21 @@ class _TemporaryFile(_BlockFile):
             rest = rest[count:]
         return len(data)
 
-    def _load(self, number: int) -> bytes:
+    def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
+        """Stores a block that it leaves: by the next read, the space that the writer has checked may be gone."""
+        if super().seek(offset, whence) // BLOCK_BYTES != self._number:
+            self._store()
+        return self._position
+
+    def _store(self) -> None:
         if self._dirty:
             self._file.seek(self._number * _SEALED_BLOCK_BYTES)
             self._file.write(self._key.seal(b"T%d" % self._number, bytes(self._block)))
             self._stored.add(self._number)
             self._dirty = False
+
+    def _load(self, number: int) -> bytes:
+        self._store()
         if number not in self._stored:
             return bytes(BLOCK_BYTES)
         self._file.seek(number * _SEALED_BLOCK_BYTES)

@@ -72,6 +72,15 @@ def test_truncated_reordered_and_spliced_streams_are_refused():
             decode(key, bad)
 
 
+def test_temporary_file_does_not_grow_after_it_is_rewound():
+    disk, data = io.BytesIO(), b"x" * (BLOCK_BYTES + 1)
+    with encrypt_temporary_file(disk) as file:
+        file.write(data)
+        file.seek(0)
+        stored = disk.getvalue()
+        assert (file.read(), disk.getvalue()) == (data, stored)
+
+
 def test_temporary_file_behaves_like_a_file_and_stores_no_plaintext():
     random, disk, model = Random(1), io.BytesIO(), io.BytesIO()
     with encrypt_temporary_file(disk) as file:
