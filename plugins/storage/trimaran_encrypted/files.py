@@ -162,8 +162,9 @@ class _TemporaryFile(_BlockFile):
 
     def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
         """Stores a block that it leaves: by the next read, the space that the writer has checked may be gone."""
-        if super().seek(offset, whence) // BLOCK_BYTES != self._number:
+        if super().seek(offset, whence) // BLOCK_BYTES != self._number and self._dirty:
             self._store()
+            self._file.flush()
         return self._position
 
     def _store(self) -> None:

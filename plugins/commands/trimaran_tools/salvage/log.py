@@ -171,13 +171,14 @@ def _is_clean_end(data: bytes, offset: int, sequence: int) -> bool:
 
     If the records end with a block, data in the next one counts as that old only if an older record begins there.
     """
+    if segment.record_begun(data, offset, sequence):
+        return False
     block_end = offset - offset % BLOCK_BYTES + BLOCK_BYTES
     if offset % BLOCK_BYTES == 0:
         records = (segment.body_at(data, _SEED, at) for at in range(offset, block_end, _ALIGN))
         if any(found is not None and found[0] < sequence for found in records):
             return True
-    is_damaged = any(data[offset:block_end])
-    return not (is_damaged or segment.record_begun(data, offset, sequence))
+    return not any(data[offset:block_end])
 
 
 def _follow(record: segment.Append | segment.Start | segment.Reset, log: FoundLog) -> None:
