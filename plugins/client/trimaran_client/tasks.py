@@ -14,7 +14,7 @@ import logging
 import sys
 from collections.abc import Callable, Coroutine
 from contextvars import Context
-from functools import partial
+from functools import cache, partial
 from typing import Any, Final, Protocol
 
 import anyio
@@ -36,6 +36,7 @@ def spawn(task: Callable[[], Coroutine[Any, Any, None]], ended: Callable[[], obj
         import trio
 
         if trio.lowlevel.in_trio_run() and not _in_asyncio_task():
+            _enable_protection()
             trio.lowlevel.spawn_system_task(_run_and_end, task, ended, context=context)
             return
     # Not `create_task`: the program's task factory may start it before this function returns.
@@ -43,6 +44,23 @@ def spawn(task: Callable[[], Coroutine[Any, Any, None]], ended: Callable[[], obj
     _running.add(spawned)
     spawned.add_done_callback(_running.discard)
     spawned.add_done_callback(lambda _: ended())
+
+
+async def protected(task: Callable[..., Coroutine[Any, Any, Any]], *args: Any) -> None:
+    """For the children of a background task: `group.start_soon(protected, task)`.
+
+    trio delivers Ctrl-C to the main task while a system task runs, but would raise it in that task's children, and then
+    end the program with an internal error.
+    """
+    await task(*args)
+
+
+@cache
+def _enable_protection() -> None:
+    """Not a decorator, because asyncio programs do not import trio. It marks the function's code."""
+    import trio
+
+    trio.lowlevel.enable_ki_protection(protected)
 
 
 def _in_asyncio_task() -> bool:

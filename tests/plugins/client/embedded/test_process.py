@@ -209,3 +209,28 @@ def test_monkey_patching_is_named_as_the_cause(tmp_path, server, library, patch,
                 print("{library} has monkey-patched" in str(error))
     """
     assert run(program, tmp_path, server.client_urls[0]) == ["True", "True"]
+
+
+@pytest.mark.source
+@pytest.mark.parametrize("task", ["_attend", "_keep_alive"])
+def test_ctrl_c_during_a_background_task_reaches_the_main_task_under_trio(tmp_path, server, task):
+    program = f"""
+        import signal, sys, trio, trimaran
+        from trimaran_client.remote.link import ServerLink
+
+        async def interrupted(link, run=ServerLink.{task}):
+            signal.raise_signal(signal.SIGINT)
+            await run(link)
+
+        async def main():
+            async with trimaran.connect(sys.argv[1]) as client:
+                try:
+                    await trio.sleep_forever()
+                except KeyboardInterrupt:
+                    print(await client.increment("interruptions"))
+
+        ServerLink.{task} = interrupted
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        trio.run(main)
+    """
+    assert run(program, tmp_path, server.client_urls[0]) == ["1"]
