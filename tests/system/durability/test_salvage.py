@@ -144,7 +144,7 @@ def test_missing_record_of_an_unknown_key_makes_the_older_keys_doubtful(tmp_path
     assert report.doubtful.keys() == {b"first", b"account", b"gone"}
 
 
-def test_missing_record_is_told_from_compacted_ones(tmp_path):
+def test_missing_record_is_distinguished_from_compacted_ones(tmp_path):
     config = stopped(tmp_path)
     s.run(config, lambda node: call(node, "/etcdserverpb.KV/Compact", pb.CompactionRequest(revision=7, physical=True)))
     assert s.salvaged(config)[0].lost_records == {}
@@ -218,7 +218,7 @@ def test_log_that_ends_before_unverified_records_is_doubted(tmp_path):
 
 
 @pytest.mark.parametrize("is_reused", [False, True])
-def test_garbled_last_record_at_the_start_of_a_block_is_told_from_old_data(tmp_path, is_reused):
+def test_garbled_last_record_at_the_start_of_a_block_is_distinguished_from_old_data(tmp_path, is_reused):
     config = stopped(tmp_path)
     large = [(b"first", bytes(40_000)), (b"last", bytes(40_000))]  # the second begins a segment
     s.leave_unapplied(config, lambda: s.write(config, *large))

@@ -1,4 +1,4 @@
-"""After random damage, a salvage has each key right or in its report, and gives nobody more access."""
+"""After random damage, each salvaged key is correct or is listed in the report, and no user gains a permission."""
 
 import os
 from functools import partial

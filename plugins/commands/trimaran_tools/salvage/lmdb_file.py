@@ -63,7 +63,7 @@ class LmdbRows:
         return self._walk(self._table(table)[1])
 
     def leaf_rows(self) -> Iterator[Row]:
-        """The rows of all leaf pages, whatever their table or transaction, for when a branch page is damaged."""
+        """The rows of the leaf pages of every table and transaction, including those below a damaged branch page."""
         for number in range(len(self._data) // self._page_bytes):
             if _PAGE.unpack_from(self._data, number * self._page_bytes)[:2] == (number, _LEAF):
                 yield from self._walk(number)

@@ -87,33 +87,33 @@ class Touched:
         elif op.HasField("request_delete_range"):
             self.keys.add(op.request_delete_range.key)
         self.reads_history |= op.request_range.revision > 0
-        for inner in (*op.request_txn.success, *op.request_txn.failure):
-            self.add(inner)
+
+
+def _operations(kind: Kind, body: bytes) -> Iterator[pb.RequestOp]:
+    """A request's operations on keys, in any branch."""
+    if kind is Kind.PUT:
+        yield pb.RequestOp(request_put=pb.PutRequest.FromString(body))
+    elif kind is Kind.DELETE_RANGE:
+        yield pb.RequestOp(request_delete_range=pb.DeleteRangeRequest.FromString(body))
+    elif kind is Kind.TXN:
+        yield from _nested(pb.TxnRequest.FromString(body))
+
+
+def _nested(txn: pb.TxnRequest) -> Iterator[pb.RequestOp]:
+    for op in (*txn.success, *txn.failure):
+        yield op
+        yield from _nested(op.request_txn)
 
 
 def may_put(entry: Entry, key: bytes, value: bytes) -> bool:
-    """In any branch."""
-    for kind, body in _requests([entry]):
-        if kind is Kind.PUT:
-            return _puts(pb.RequestOp(request_put=pb.PutRequest.FromString(body)), key, value)
-        if kind is Kind.TXN:
-            return _puts(pb.RequestOp(request_txn=pb.TxnRequest.FromString(body)), key, value)
-    return False
-
-
-def _puts(op: pb.RequestOp, key: bytes, value: bytes) -> bool:
-    inner = (*op.request_txn.success, *op.request_txn.failure)
-    return (op.request_put.key, op.request_put.value) == (key, value) or any(_puts(each, key, value) for each in inner)
+    puts = (op.request_put for kind, body in _requests([entry]) for op in _operations(kind, body))
+    return any((put.key, put.value) == (key, value) for put in puts)
 
 
 def touched_by(entries: Iterable[Entry]) -> Touched:
     touched = Touched()
     for kind, body in _requests(entries):
         touched.changes_auth |= kind in _AUTH_KINDS
-        if kind is Kind.PUT:
-            touched.keys.add(pb.PutRequest.FromString(body).key)
-        elif kind is Kind.DELETE_RANGE:
-            touched.add(pb.RequestOp(request_delete_range=pb.DeleteRangeRequest.FromString(body)))
-        elif kind is Kind.TXN:
-            touched.add(pb.RequestOp(request_txn=pb.TxnRequest.FromString(body)))
+        for op in _operations(kind, body):
+            touched.add(op)
     return touched
