@@ -14,7 +14,7 @@ import logging
 import sys
 from collections.abc import Callable, Coroutine
 from contextvars import Context
-from functools import cache, partial
+from functools import partial
 from typing import Any, Final, Protocol
 
 import anyio
@@ -36,8 +36,9 @@ def spawn(task: Callable[[], Coroutine[Any, Any, None]], ended: Callable[[], obj
         import trio
 
         if trio.lowlevel.in_trio_run() and not _in_asyncio_task():
-            _enable_protection()
-            trio.lowlevel.spawn_system_task(_run_and_end, task, ended, context=context)
+            from trimaran_client.system_tasks import spawn_system_task
+
+            spawn_system_task(task, ended, context)
             return
     # Not `create_task`: the program's task factory may start it before this function returns.
     spawned = asyncio.Task(task(), loop=asyncio.get_running_loop(), context=context)
@@ -46,33 +47,9 @@ def spawn(task: Callable[[], Coroutine[Any, Any, None]], ended: Callable[[], obj
     spawned.add_done_callback(lambda _: ended())
 
 
-async def protected(task: Callable[..., Coroutine[Any, Any, Any]], *args: Any) -> None:
-    """For the children of a background task: `group.start_soon(protected, task)`.
-
-    trio delivers Ctrl-C to the main task while a system task runs, but would raise it in that task's children, and then
-    end the program with an internal error.
-    """
-    await task(*args)
-
-
-@cache
-def _enable_protection() -> None:
-    """Not a decorator, because asyncio programs do not import trio. It marks the function's code."""
-    import trio
-
-    trio.lowlevel.enable_ki_protection(protected)
-
-
 def _in_asyncio_task() -> bool:
     """In trio's guest mode, one thread runs both libraries."""
     return asyncio._get_running_loop() is not None and asyncio.current_task() is not None
-
-
-async def _run_and_end(task: Callable[[], Coroutine[Any, Any, None]], ended: Callable[[], object]) -> None:
-    try:
-        await task()
-    finally:
-        ended()
 
 
 class Tasks:

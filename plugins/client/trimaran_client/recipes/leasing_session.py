@@ -26,7 +26,7 @@ from trimaran_client.outage import RETRY_S
 from trimaran_client.recipes.leasing_owned import OwnedKeys
 from trimaran_client.recipes.signal import Notifier
 from trimaran_client.requests import Delete, Key, Txn
-from trimaran_client.tasks import Tasks, protected
+from trimaran_client.tasks import Tasks
 from trimaran_client.values import EventKind
 from trimaran_client.watching import Watch
 
@@ -139,8 +139,8 @@ class LeasingSession:
                     self._tasks, self._lease, self._failure = tasks, lease, None
                     self._owned.begin_session(lease.id)
                     self._changed.send()
-                    tasks.start_soon(protected, self._handle_events, watch, tasks)
-                    tasks.start_soon(protected, self._give_up_all)
+                    tasks.start_soon(self._handle_events, watch, tasks)
+                    tasks.start_soon(self._give_up_all)
                     with suppress(ApiError):  # the node is gone
                         await lease.wait_lost()
                     tasks.cancel_scope.cancel()

@@ -24,7 +24,7 @@ from trimaran_client.remote.channel import Channel, ChannelSettings
 from trimaran_client.remote.endpoint import ServerEndpoint
 from trimaran_client.remote.failures import NotSent
 from trimaran_client.remote.retrying import Backoff, Random, member_at_fault
-from trimaran_client.tasks import Starter, protected
+from trimaran_client.tasks import Starter
 
 #: The maximum lag of a member, in log entries; etcd's servers reject proposals at the same lag.
 LAG_ENTRIES_MAX = 5_000
@@ -264,7 +264,7 @@ class Balancer:
                 continue
             async with anyio.create_task_group() as looks:
                 for sub in self._usable:
-                    looks.start_soon(protected, self._check_status, sub)
+                    looks.start_soon(self._check_status, sub)
 
     async def _check_status(self, sub: Subchannel) -> None:
         why = await self._diagnose(sub)

@@ -25,7 +25,7 @@ from trimaran_client.remote.failures import ConnectionLost, DialFailed, NotSent
 from trimaran_client.remote.grpc import CONTENT_TYPE, GZIP_BYTES_MIN, Head, framed, parse_head
 from trimaran_client.remote.link import ServerLink
 from trimaran_client.system import SYSTEM
-from trimaran_client.tasks import Starter, protected
+from trimaran_client.tasks import Starter
 from trimaran_h2.client import ClientConnection, ClientLimits
 from trimaran_h2.connection import MIB
 from trimaran_h2.headers import Fields
@@ -271,7 +271,7 @@ class Channel:
 
         self.reconnect(0)
         async with anyio.create_task_group() as racing:
-            racing.start_soon(protected, wait_gone)
+            racing.start_soon(wait_gone)
             if await link.responds(self._settings.keepalive_timeout_s) and link.accepting and self._dialling:
                 self._dialling.scope.cancel()
             racing.cancel_scope.cancel()

@@ -21,7 +21,6 @@ from trimaran_client.remote.addresses import Address, look_up
 from trimaran_client.remote.endpoint import ServerEndpoint
 from trimaran_client.remote.failures import DialFailed, describe_error
 from trimaran_client.system import SYSTEM
-from trimaran_client.tasks import protected
 from trimaran_support.keepalive import enable_keepalive
 from trimaran_support.tls_files import TlsPipe
 
@@ -74,7 +73,7 @@ class _Race:
             async with anyio.create_task_group() as group:
                 for address in self._addresses:
                     failed = anyio.Event()
-                    group.start_soon(protected, self._attempt, address, failed, group.cancel_scope)
+                    group.start_soon(self._attempt, address, failed, group.cancel_scope)
                     with anyio.move_on_after(ATTEMPT_DELAY_S):
                         await failed.wait()
         except BaseException:

@@ -30,7 +30,6 @@ from trimaran_client.remote.deadlines import Deadlines
 from trimaran_client.remote.failures import describe_error
 from trimaran_client.remote.grpc import Head
 from trimaran_client.system import SYSTEM
-from trimaran_client.tasks import protected
 from trimaran_h2.client import ClientConnection
 from trimaran_h2.client_stream import ClientStream, Ending
 from trimaran_support.tls_files import TlsPipe
@@ -135,9 +134,9 @@ class ServerLink:
         try:
             with self._scope:
                 async with anyio.create_task_group() as self._tasks:
-                    self._tasks.start_soon(protected, self._keep_alive)
-                    self._tasks.start_soon(protected, self._attend)
-                    self._tasks.start_soon(protected, self.deadlines.run)
+                    self._tasks.start_soon(self._keep_alive)
+                    self._tasks.start_soon(self._attend)
+                    self._tasks.start_soon(self.deadlines.run)
                     self._end(await self._read())
         finally:
             self._end("the connection's task has ended")
@@ -345,7 +344,7 @@ class ServerLink:
     def _keep(self, unsent: memoryview, size: int) -> None:
         self._unsent = unsent
         if self._tasks is not None:
-            self._tasks.start_soon(protected, self._write, size)
+            self._tasks.start_soon(self._write, size)
 
     async def _write(self, size: int) -> None:
         """Runs while the socket is full. `size` bytes of output count as sent when the next write succeeds."""

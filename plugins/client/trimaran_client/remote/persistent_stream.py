@@ -20,7 +20,6 @@ from trimaran_client.remote.caller import RemoteCaller
 from trimaran_client.remote.channel import ChannelStream
 from trimaran_client.remote.failures import ConnectionLost, NotSent
 from trimaran_client.remote.retrying import Backoff, RetryVerdict, classify_error
-from trimaran_client.tasks import protected
 
 #: The number of consecutive rejections after which no new token is requested.
 _TOKENS_MAX = 4
@@ -125,9 +124,9 @@ class PersistentStream:
         try:
             self._handler.on_open()
             async with anyio.create_task_group() as sides:
-                sides.start_soon(protected, self._write, stream, sides.cancel_scope)
-                sides.start_soon(protected, self._move, sub, sides.cancel_scope)
-                sides.start_soon(protected, self._follow_channel, stream, sides.cancel_scope)
+                sides.start_soon(self._write, stream, sides.cancel_scope)
+                sides.start_soon(self._move, sub, sides.cancel_scope)
+                sides.start_soon(self._follow_channel, stream, sides.cancel_scope)
                 failure = await self._read(stream)
                 sides.cancel_scope.cancel()
         finally:

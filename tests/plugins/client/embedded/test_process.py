@@ -234,3 +234,49 @@ def test_ctrl_c_during_a_background_task_reaches_the_main_task_under_trio(tmp_pa
         trio.run(main)
     """
     assert run(program, tmp_path, server.client_urls[0]) == ["1"]
+
+
+@pytest.mark.source
+def test_ctrl_c_during_any_task_of_an_awaited_node_reaches_the_main_task_under_trio(tmp_path):
+    """Each task is interrupted once, in its outermost frame. The program's own tasks stay interruptible."""
+    program = """
+        import signal, sys, trio, trimaran
+
+        interrupted = set()
+
+        def interrupt(frame, event, _):
+            if event == "call" and trio.lowlevel.in_trio_task():
+                task = trio.lowlevel.current_task()
+                if frame is task.coro.cr_frame and task not in interrupted:
+                    interrupted.add(task)
+                    signal.raise_signal(signal.SIGINT)
+
+        async def use(node, done):
+            print(trio.lowlevel.currently_ki_protected())
+            interrupted.add(trio.lowlevel.current_task())
+            sys.setprofile(interrupt)
+            async with node.watch("n") as watch, node.lock("lock"):
+                await node.increment("n")
+                await anext(watch)
+            sys.setprofile(None)
+            done.set()
+
+        async def main():
+            interrupted.add(trio.lowlevel.current_task())
+            node, done, received = await trimaran.open_node(data_dir="data"), trio.Event(), 0
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(use, node, done)
+                while True:
+                    try:
+                        await done.wait()
+                        await trio.lowlevel.checkpoint()
+                        break
+                    except KeyboardInterrupt:
+                        received += 1
+            print(received > 0, len(interrupted) > 4, await node.increment("n"))
+            await node.aclose()
+
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        trio.run(main)
+    """
+    assert " ".join(run(program, tmp_path)) == "False True True 2"
