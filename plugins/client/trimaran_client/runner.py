@@ -21,6 +21,7 @@ from typing import Any, Final, Generic, TypeVar
 
 import trio
 
+from trimaran.clock import monotonic
 from trimaran_client.closed import ClientClosed
 from trimaran_client.crossing import Inbox, Outcome, PortalCall
 from trimaran_client.detached import Abandoned
@@ -44,6 +45,18 @@ class ForkedClient(RuntimeError):
 
     def __reduce__(self) -> tuple[object, ...]:
         return type(self), ()
+
+
+class _RealClock(trio.abc.Clock):
+    """Unlike trio's default clock, it keeps running while a test freezes the time."""
+
+    current_time = staticmethod(monotonic)
+
+    def start_clock(self) -> None:
+        pass
+
+    def deadline_to_sleep_time(self, deadline: float) -> float:
+        return deadline - monotonic()
 
 
 class Runner(Generic[C]):
@@ -165,7 +178,7 @@ class Runner(Generic[C]):
         RUNNING.add(self)
         try:
             with LogRelay(f"{self._thread.name}-logging"):
-                trio.run(self._main)
+                trio.run(self._main, clock=_RealClock())
         except BaseException as error:
             self._finish(error)
         else:

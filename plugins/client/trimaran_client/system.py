@@ -16,15 +16,13 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
+from trimaran import clock
+
 #: `time.monotonic` stops during a suspension on Linux and macOS; these do not (clock_gettime in their manuals).
 _BOOT_CLOCK: Final = getattr(time, "CLOCK_MONOTONIC" if sys.platform == "darwin" else "CLOCK_BOOTTIME", None)
 
 
 # These look their function up at each call, because libraries such as freezegun and gevent replace it.
-
-
-def _monotonic() -> float:
-    return time.monotonic()
 
 
 def _unix_time_ns() -> int:
@@ -39,9 +37,11 @@ def _open_socket(family: int) -> socket.socket:
 class System:
     """The defaults are the real ones. Any thread may use them."""
 
-    monotonic: Callable[[], float] = _monotonic
+    monotonic: Callable[[], float] = clock.monotonic
     #: A monotonic clock that continues while the machine is suspended.
-    boot_time: Callable[[], float] = _monotonic if _BOOT_CLOCK is None else partial(time.clock_gettime, _BOOT_CLOCK)
+    boot_time: Callable[[], float] = (
+        clock.monotonic if _BOOT_CLOCK is None else partial(time.clock_gettime, _BOOT_CLOCK)
+    )
     unix_time_ns: Callable[[], int] = _unix_time_ns
     #: It has no state, so forked processes do not repeat each other's numbers.
     random: random.Random = field(default_factory=random.SystemRandom)

@@ -10,7 +10,6 @@ import errno
 import resource
 import socket
 import sys
-import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import islice
@@ -19,6 +18,7 @@ from typing import Final
 import trio
 
 from trimaran.api.call import ConnectionAddress
+from trimaran.clock import monotonic
 from trimaran.disk.forks import release_in_children
 from trimaran.hooks.activity import OpenConnection
 from trimaran.hooks.frontend import Served
@@ -99,7 +99,7 @@ class EtcdFrontend:
         self._queue = SliceQueue(self._on_queued)
         self._queued = trio.Event()
         extensive = self._options.metrics == EXTENSIVE
-        self._calls = CallMetrics(timed=extensive, stopwatch=time.perf_counter)
+        self._calls = CallMetrics(timed=extensive, stopwatch=monotonic)
         self._checks = CheckMetrics()
         self._exposition = Exposition(self.figures)
         self._context = CallContext(
@@ -109,7 +109,7 @@ class EtcdFrontend:
             trio.current_time,
             self._on_deadline,
             self._queue,
-            stopwatch=time.perf_counter,
+            stopwatch=monotonic,
             tracing=tracing,
         )
 

@@ -10,13 +10,13 @@ connections that have used the least time go first: a client that sends little d
 from __future__ import annotations
 
 import socket
-import time
 from collections.abc import Callable
 from selectors import EVENT_READ, EVENT_WRITE, DefaultSelector, SelectorKey
 from typing import Final, Protocol
 
 import trio
 
+from trimaran.clock import monotonic
 from trimaran.hooks.frontend import Served
 
 READ: Final = EVENT_READ
@@ -45,7 +45,7 @@ class Poll:
         self,
         served: Served,
         round_s: float = ROUND_S,
-        clock: Callable[[], float] = time.perf_counter,
+        clock: Callable[[], float] = monotonic,
         *,
         charges: bool = True,
         selector: DefaultSelector | None = None,

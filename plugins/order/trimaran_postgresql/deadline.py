@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import os
 import socket
-import time
 from contextlib import suppress
 from math import inf
 from threading import Event, Lock, Thread
 from typing import Final
 
+from trimaran.clock import monotonic
 from trimaran.disk.forks import release_in_children
 
 #: How long the server may take to respond, in seconds. Longer than the lock timeout in the schema's procedures, whose
@@ -52,16 +52,16 @@ class Deadline:
     def start(self, at_least_s: float = 0.0) -> None:
         """Expect a response within TIMEOUT_S from now, or within `at_least_s` if that is longer."""
         limit_s = max(self._timeout_s, at_least_s)
-        self._due = (time.monotonic() + limit_s, limit_s)
+        self._due = (monotonic() + limit_s, limit_s)
 
     def stop(self) -> None:
         self._due = (inf, 0.0)
 
     def _watch(self) -> None:
         # A deadline that starts during a sleep cannot be due before that sleep ends.
-        while not self._closed.wait(min(self._timeout_s, self._due[0] - time.monotonic())):
+        while not self._closed.wait(min(self._timeout_s, self._due[0] - monotonic())):
             due, limit_s = self._due
-            if due <= time.monotonic():
+            if due <= monotonic():
                 self.missed_s = limit_s
                 self.interrupt()
                 return

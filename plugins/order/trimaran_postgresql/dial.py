@@ -9,7 +9,6 @@ from __future__ import annotations
 import ctypes
 import re
 import select
-import time
 from collections.abc import Callable
 from functools import cache
 from importlib import import_module
@@ -20,6 +19,7 @@ from psycopg import pq
 from psycopg.pq.abc import PGconn
 from psycopg.pq.misc import find_libpq_full_path
 
+from trimaran.clock import monotonic
 from trimaran.hooks.order import AwayError, SharedLogError
 from trimaran_postgresql.errors import PASSWORD_ADVICE, refusal
 
@@ -43,7 +43,7 @@ def dial(conninfo: str, address: str, timeout_s: float, cancelled: Callable[[], 
         if line.status == pq.ConnStatus.BAD and pq.PGconn.ping(conninfo.encode()) == pq.Ping.NO_ATTEMPT:
             raise SharedLogError(f"{_message(line)}: correct the DSN or the PG* environment variables")
         _set_verbosity(line, _VERBOSE)
-        if not _poll(line, time.monotonic() + timeout_s, cancelled):
+        if not _poll(line, monotonic() + timeout_s, cancelled):
             raise UnreachableError(f"{address} did not accept a connection within {timeout_s:g} s")
         if line.status != pq.ConnStatus.OK:
             raise _failure(line)
@@ -66,7 +66,7 @@ def _poll(line: PGconn, until: float, cancelled: Callable[[], bool]) -> bool:
         ready.register(line.socket, select.POLLIN if step == pq.PollingStatus.READING else select.POLLOUT)
         if ready.poll(_CHECK_S * 1000):
             step = line.connect_poll()
-        elif cancelled() or time.monotonic() > until:
+        elif cancelled() or monotonic() > until:
             return False
     return True
 

@@ -23,6 +23,7 @@ from typing import Any, Final
 import psycopg
 from psycopg import sql
 
+from trimaran.clock import monotonic
 from trimaran.hooks.log import Logger
 from trimaran.hooks.order import PendingCall, Position, SharedLog, SharedLogOptions, View
 from trimaran_postgresql.binding import bind, binding_check
@@ -110,7 +111,7 @@ class PostgresqlLog:
         self._messages_seen = _ID_MAX
         self._messages_read_at = -inf
         # The newest message at some earlier time, and how far messages have been deleted.
-        self._messages_at = (time.monotonic(), 0)
+        self._messages_at = (monotonic(), 0)
         self._messages_deleted = 0
         self._throttle = Throttle()
         self._closed = Event()
@@ -182,7 +183,7 @@ class PostgresqlLog:
     def _view(self, after: int, own_bytes: int, view: View) -> View:
         """The view lacks the data that this call has added: `own_bytes`."""
         batches = view.batches
-        self._viewed_at = time.monotonic()
+        self._viewed_at = monotonic()
         if any(batch.count >= _BUSY_BATCH_ENTRIES for batch in batches if batch.last > after):
             self._busy_at = self._viewed_at
         if grown := own_bytes + sum([len(batch.data) for batch in batches]):
@@ -201,12 +202,12 @@ class PostgresqlLog:
 
     def _delete_messages(self, connection: psycopg.Connection[Any]) -> None:
         at, newest = self._messages_at
-        if time.monotonic() - at < _MESSAGE_TTL_S:
+        if monotonic() - at < _MESSAGE_TTL_S:
             return
         query = self._messaging.pinned(self._delete_messages_query)
         [(newer,)] = connection.execute(query, [self._messages_deleted, newest]).fetchall()
         self._messages_deleted = newest if newer >= newest else 0  # IDs may go back in a crash or a failover
-        self._messages_at = time.monotonic(), newer
+        self._messages_at = monotonic(), newer
 
     def leave(self, member: int) -> None:
         self._messaging.run(lambda connection: connection.execute(self._messaging.pinned(self._leave_query), [member]))
@@ -228,21 +229,21 @@ class PostgresqlLog:
         self._waiting.connect()
         if self._polls:
             time.sleep(min(timeout_s, _POLL_S))
-        elif not self._messages_due(timeout_s) and time.monotonic() < self._messages_read_at + _MESSAGES_POLL_S:
+        elif not self._messages_due(timeout_s) and monotonic() < self._messages_read_at + _MESSAGES_POLL_S:
             return ()
         return self._new_messages(member)
 
     def _new_messages(self, member: int) -> list[bytes]:
         rows = self._waiting.rows(self._messages_text, self._messages_seen, member)
-        self._messages_read_at = time.monotonic()
+        self._messages_read_at = monotonic()
         # The next read continues after the newest message, even if IDs have gone back in a crash or a failover.
         self._messages_seen = int.from_bytes(rows[0][0])
         return [data for _, number, data in rows if number]
 
     def _messages_due(self, timeout_s: float) -> bool:
         """Wait until there may be messages, or until another member may have added something."""
-        until = time.monotonic() + timeout_s
-        while (now := time.monotonic()) < until:
+        until = monotonic() + timeout_s
+        while (now := monotonic()) < until:
             busy = now < self._busy_at + _BUSY_S
             if busy == self._notified:
                 [[done]] = self._waiting.rows(self._unlock_text if busy else self._lock_text, self._notified_lock)
@@ -287,7 +288,7 @@ class PostgresqlLog:
         self._snapshots.trim(index)
 
     def _pause(self, size_bytes: int) -> None:
-        self._closed.wait(self._throttle.pause_s(size_bytes, time.monotonic()))
+        self._closed.wait(self._throttle.pause_s(size_bytes, monotonic()))
 
     def close(self) -> None:
         self._closed.set()

@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from time import perf_counter
 from typing import Final, Protocol
 
+from trimaran.clock import monotonic
 from trimaran.hooks.order import Position, TrimmedError, View
 from trimaran.metrics.histogram import Histogram
 from trimaran.metrics.member import DISK_S
@@ -147,7 +147,7 @@ class Appender:
         sent.attempts += 1
         self._calling = True
         self._number += 1
-        self._call_began = perf_counter()
+        self._call_began = monotonic()
         self._calls.append(sent.end.index, sent.mark, len(sent.payloads), sent.data, partial(self._called, sent))
 
     def _gather(self) -> _Sent:
@@ -177,7 +177,7 @@ class Appender:
         else:
             self._sent = None
             self.added_at = self._now
-            self.durations_s.observe(perf_counter() - self._call_began)
+            self.durations_s.observe(monotonic() - self._call_began)
             self._backoff.end()
             together = len(sent.payloads) + len(self._waiting)
             if together >= self.gather_threshold:

@@ -12,9 +12,9 @@ import re
 import ssl
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
-from time import monotonic
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
+from trimaran.clock import monotonic
 from trimaran.hooks.log import Logger
 from trimaran_support.certificate_names import names_of
 from trimaran_support.tls_files import TlsFileError as TlsFileError

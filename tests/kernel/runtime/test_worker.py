@@ -61,7 +61,7 @@ def test_a_disk_that_turns_slow_sends_jobs_to_the_thread_until_it_is_quick_again
 ) -> None:
     """The time of most jobs decides: one slow job changes nothing."""
     clock = SimpleNamespace(now=0.0)
-    monkeypatch.setattr(worker_module, "time", SimpleNamespace(perf_counter=lambda: clock.now))
+    monkeypatch.setattr(worker_module, "monotonic", lambda: clock.now)
     quick_s, slow_s = worker_module.IN_PLACE_S / 4, worker_module.IN_PLACE_S * 4
 
     async def main() -> None:

@@ -16,6 +16,7 @@ from typing import TypeVar
 
 import trio
 
+from trimaran.clock import monotonic
 from trimaran.disk.space import free_bytes
 from trimaran.runtime.base.memory import memory_bytes
 from trimaran.runtime.base.worker import Arrivals, Worker
@@ -28,10 +29,10 @@ class System:
 
     def __init__(self) -> None:
         self.random: random.Random = random.SystemRandom()
-        self.monotonic: Callable[[], float] = time.monotonic
+        self.monotonic: Callable[[], float] = monotonic
         self.unix_time: Callable[[], float] = time.time
         #: For durations in metrics; no decision depends on it.
-        self.stopwatch: Callable[[], float] = time.perf_counter
+        self.stopwatch: Callable[[], float] = monotonic
 
     def worker(self, purpose: str, label: str = "", arrivals: Arrivals | None = None) -> Worker:
         return Worker("-".join(filter(None, ("trimaran", purpose, label))), arrivals)

@@ -12,13 +12,14 @@ delays the loop for a few jobs, and then for one job every TRY_AGAIN_S.
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable
 from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
 
 import trio
+
+from trimaran.clock import monotonic
 
 T = TypeVar("T")
 
@@ -75,10 +76,10 @@ class Worker:
         Then `done` is called before this returns.
         """
         if short and not self._handed_over:
-            began = time.perf_counter()
+            began = monotonic()
             if self._slow < _SLOW_MAX or began >= self._try_again_at:
                 result = result_of(job) if self.may_block else self._wait_for(job, done)
-                ended = time.perf_counter()
+                ended = monotonic()
                 self._slow = min(self._slow + 1, _SLOW_MAX) if ended - began > IN_PLACE_S else max(self._slow - 1, 0)
                 self._try_again_at = ended + TRY_AGAIN_S
                 if result is not _STILL_RUNNING:

@@ -7,11 +7,11 @@ KeyboardInterrupt, or the loss that a `cancel_on_loss` block of the thread waits
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, TypeVar
 
+from trimaran.clock import monotonic
 from trimaran_client.crossing import Outcome, PortalCall, wait_any
 from trimaran_client.portal import Portal
 
@@ -83,8 +83,8 @@ def wait_unless_lost(*outcomes: Outcome[Any], timeout_s: float | None = None) ->
 
 
 def deadline_after(timeout_s: float | None) -> float | None:
-    return None if timeout_s is None else time.monotonic() + timeout_s
+    return None if timeout_s is None else monotonic() + timeout_s
 
 
 def left_until(deadline: float | None) -> float | None:
-    return None if deadline is None else max(0.0, deadline - time.monotonic())
+    return None if deadline is None else max(0.0, deadline - monotonic())
