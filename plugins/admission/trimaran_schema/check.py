@@ -12,6 +12,7 @@ from trimaran.hooks.policy import AdmissionCheck, PolicyContext, Request
 from trimaran_schema import keywords
 from trimaran_schema.options import SchemaOptions
 from trimaran_schema.workers import Workers
+from trimaran_support.locations import expand_home
 from trimaran_support.prefixes import PrefixTable
 from trimaran_support.text import NotTextError, text_of
 
@@ -68,7 +69,7 @@ def _schema_text(prefix: str, schema: str | Path | Mapping[str, Any]) -> str:
         except TypeError as error:
             raise ValueError(f"{where} is not JSON: {error}") from error
     try:
-        return text_of(Path(schema).read_bytes())
+        return text_of(Path(expand_home(schema)).read_bytes())
     except OSError as error:
         raise ValueError(f"cannot read {schema}, {where}: {error.strerror or error}") from error
     except NotTextError as error:

@@ -18,6 +18,7 @@ from trimaran.hooks.log import Logger
 from trimaran_jwt.ed25519 import Ed25519
 from trimaran_jwt.options import JwtOptions
 from trimaran_jwt.signing import BadKeyError, KeyKind, Private, Public, Sign, Verify
+from trimaran_support.locations import expand_home
 from trimaran_support.text import is_utf16
 
 #: An RSA key of 16384 bits takes 13 KiB as PEM.
@@ -122,7 +123,7 @@ def _public(kind: KeyKind, option: str, path: str) -> Public:
 def _content(option: str, path: str) -> tuple[bytes, int]:
     """The file's content and its mode."""
     try:
-        with open(path, "rb") as file:
+        with open(expand_home(path), "rb") as file:
             mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
             content = file.read(_FILE_BYTES_MAX + 1)
     except (OSError, ValueError) as error:

@@ -17,6 +17,7 @@ from trimaran.hooks.storage import StorageCorruptError, StorageError
 from trimaran.node import NodeConfig
 from trimaran_cli.ctl.grammar import CtlGroup, behind_the_command
 from trimaran_cli.storage_flags import data_flags, member_name_flag, stopped_member
+from trimaran_cli.values import UserPath
 from trimaran_settings.plugin_options import PluginOptions
 from trimaran_tools.check import CheckReport, Progress, check_data_dir
 
@@ -62,7 +63,7 @@ class _Unnamed(click.Command):
 
 
 @click.command(_DATA_DIR, cls=_Unnamed, context_settings={"show_default": True})
-@click.argument("data_dir", type=click.Path(exists=True, file_okay=False, path_type=Path))
+@click.argument("data_dir", type=UserPath(exists=True, file_okay=False, path_type=Path))
 @data_flags
 @member_name_flag
 def data_directory(

@@ -12,10 +12,11 @@ import click
 
 from trimaran_cli.ctl.grammar import CtlGroup
 from trimaran_cli.rotation import reencrypt, status
+from trimaran_cli.values import UserPath
 from trimaran_encrypted.cipher import Key, new_key
 from trimaran_encrypted.key_file import KeyFile, KeyFileError, read_key_file, retired_path, write_key_file
 
-_file = click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
+_file = click.argument("file", type=UserPath(dir_okay=False, path_type=Path))
 _key_id = click.argument("key_id", metavar="ID")
 
 
@@ -86,7 +87,7 @@ def remove_key(file: Path, key_id: str) -> None:
 @click.option(
     "--from",
     "source",
-    type=click.Path(dir_okay=False, path_type=Path),
+    type=UserPath(dir_okay=False, path_type=Path),
     show_default="FILE.ID.retired",
     help="Key file that has the key.",
 )

@@ -25,7 +25,7 @@ from trimaran_cli.ctl.grammar import flag
 from trimaran_cli.ctl.session import connected, for_stored_values, run_trio
 from trimaran_cli.new_member import new_member_flags
 from trimaran_cli.settings import warn_of_unused_member_settings
-from trimaran_cli.values import Duration
+from trimaran_cli.values import Duration, UserPath
 
 if TYPE_CHECKING:
     from trimaran_cli.migration.copy import Copied
@@ -43,7 +43,7 @@ _POLL_S = 0.1
 @command("migrate", context_settings={"show_default": True})
 @click.option(
     "--data-dir",
-    type=click.Path(file_okay=False, path_type=Path),
+    type=UserPath(file_okay=False, path_type=Path),
     help="Directory to create. It must not exist, or must be empty.",
 )
 @click.option(

@@ -9,6 +9,7 @@ import click
 from trimaran import __version__
 from trimaran.hooks.loader import KINDS, installed
 from trimaran_cli.scaffold import SCAFFOLDS, InvalidNameError, check_name, distribution_of, render
+from trimaran_cli.values import UserPath
 
 
 @click.group()
@@ -21,7 +22,7 @@ def plugin() -> None:
 @click.argument("name")
 @click.option(
     "--into",
-    type=click.Path(path_type=Path),
+    type=UserPath(path_type=Path),
     show_default="./trimaran-NAME",
     help="Directory to write the package to. It must not exist, or must be empty.",
 )

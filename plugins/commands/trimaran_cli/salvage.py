@@ -20,7 +20,7 @@ from trimaran_cli.ctl.printer_keys import counted, printable
 from trimaran_cli.offline import OfflineCommand
 from trimaran_cli.settings import warn_of_unused_member_settings
 from trimaran_cli.storage_flags import data_flags
-from trimaran_cli.values import Urls
+from trimaran_cli.values import Urls, UserPath
 from trimaran_tools.salvage.report import Report, SalvageError
 from trimaran_tools.salvage.run import DEFAULT_BUMP, Salvaged
 from trimaran_tools.salvage.run import salvage as run_salvage
@@ -28,11 +28,11 @@ from trimaran_tools.snapshot_file import RestoreError
 
 #: The exit code if the new directory was written, but something current is lost or doubtful.
 INCOMPLETE: Final = 3
-_DIRECTORY: Final = click.Path(file_okay=False, path_type=Path)
+_DIRECTORY: Final = UserPath(file_okay=False, path_type=Path)
 
 
 @click.command(cls=OfflineCommand, context_settings={"show_default": True})
-@click.argument("source", type=click.Path(exists=True, file_okay=False, path_type=Path))
+@click.argument("source", type=UserPath(exists=True, file_okay=False, path_type=Path))
 @click.argument("target", type=_DIRECTORY)
 @click.option("--name", default=DEFAULT_NAME, help="Name of the member.")
 @click.option(

@@ -23,7 +23,7 @@ from trimaran.node import ConfigError
 from trimaran_cli import fallbacks
 from trimaran_cli.health_check import SOCKET_VARIABLE
 from trimaran_cli.protections import WEAKENS
-from trimaran_cli.values import FALSE, TRUE, Parsed
+from trimaran_cli.values import FALSE, TRUE, Parsed, UserPath
 from trimaran_settings.config_file import ConfigFile, ConfigFileError, read_config_file
 from trimaran_settings.doubts import doubts
 from trimaran_settings.etcd_settings import ALIASES, OFF, SWITCHES, UNSUPPORTED, own_name, refusal
@@ -128,7 +128,7 @@ def file_flag(callback: Callable[..., Any], text: str) -> Callable[[F], F]:
         "--config-file",
         "plugin_options",
         cls=_FileOption,
-        type=click.Path(dir_okay=False, path_type=Path),
+        type=UserPath(dir_okay=False, path_type=Path),
         envvar=[variable(prefix, _CONFIG_FILE) for prefix in (OWN_PREFIX, ETCD_PREFIX)],
         callback=callback,
         is_eager=True,

@@ -18,7 +18,7 @@ import click
 
 from trimaran.hooks.loader import PluginError, Plugins
 from trimaran_cli.storage_flags import plugin_option_flags
-from trimaran_cli.values import Parsed
+from trimaran_cli.values import Parsed, UserPath
 from trimaran_settings.plugin_options import PluginOptions
 from trimaran_settings.syntax import PLUGINS
 from trimaran_testing.sim.known_faults import KNOWN_FAULTS
@@ -87,7 +87,7 @@ class Result(NamedTuple):
 )
 @click.option(
     "--trace",
-    type=click.Path(dir_okay=False, path_type=Path),
+    type=UserPath(dir_okay=False, path_type=Path),
     help="Write the events of the run with --seed to a file.",
 )
 @click.option("--digest", is_flag=True, help="Print the digest of each run.")

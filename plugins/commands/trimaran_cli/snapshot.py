@@ -26,7 +26,7 @@ from trimaran_cli.offline import OfflineCommand
 from trimaran_cli.settings import warn_of_unused_member_settings
 from trimaran_cli.snapshot_save import key_file_flag, save
 from trimaran_cli.snapshot_source import SnapshotSource, local_file
-from trimaran_cli.values import TimeType
+from trimaran_cli.values import TimeType, UserPath
 from trimaran_support.s3_url import S3Url
 from trimaran_tools.new_directory import check_target, mark_incomplete
 from trimaran_tools.restore import run_restore
@@ -84,13 +84,13 @@ def status(file: Path | S3Url, write_out: str, encryption_key_file: Path | None)
 @click.option("--name", default=DEFAULT_NAME, help="Name of the member.")
 @click.option(
     "--data-dir",
-    type=click.Path(file_okay=False, path_type=Path),
+    type=UserPath(file_okay=False, path_type=Path),
     show_default="NAME.trimaran",
     help="Directory to create. It must not exist, or must be empty.",
 )
 @click.option(
     "--wal-dir",
-    type=click.Path(file_okay=False, path_type=Path),
+    type=UserPath(file_okay=False, path_type=Path),
     show_default="in --data-dir",
     help="Directory for the Raft log. It must not exist, or must be empty.",
 )

@@ -20,6 +20,7 @@ from trimaran_cli.ctl.member_keys import is_encrypted
 from trimaran_cli.ctl.progress import counting
 from trimaran_cli.ctl.session import for_long_calls, run
 from trimaran_cli.interrupts import unwinding_on_signals
+from trimaran_cli.values import UserPath
 from trimaran_client.recipes.snapshot import (
     SavedSnapshot,
     SnapshotIncomplete,
@@ -31,7 +32,7 @@ from trimaran_client.remote.connecting import RemoteClient
 from trimaran_encrypted import Keyring
 from trimaran_encrypted.files import StreamEncoder
 from trimaran_encrypted.key_file import KeyFileError
-from trimaran_support.locations import path_mistake
+from trimaran_support.locations import expand_home, path_mistake
 from trimaran_support.s3 import S3Store
 from trimaran_support.s3_url import SCHEME, S3Error, S3Url
 
@@ -41,7 +42,7 @@ _UPDATE_S = 0.1
 
 key_file_flag = click.option(
     "--encryption-key-file",
-    type=click.Path(dir_okay=False, path_type=Path),
+    type=UserPath(dir_okay=False, path_type=Path),
     help="Key file with which the backup is encrypted; see `trimaran encryption`.",
 )
 
@@ -85,7 +86,7 @@ def save(settings: Settings, words: tuple[str, ...], encryption_key_file: Path |
             elif words[0] == "-":
                 _save_to_stdout(settings, encoder)
             else:
-                saved = _save_to_file(settings, Path(words[0]), encoder)
+                saved = _save_to_file(settings, Path(expand_home(words[0])), encoder)
                 _report(saved.path, saved)
     except (KeyFileError, SnapshotIncomplete, OSError) as error:
         raise Failed(f"{'the snapshot' if words[0] == '-' else words[0]} was not saved: {error}") from error

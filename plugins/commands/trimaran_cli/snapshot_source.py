@@ -15,6 +15,7 @@ import click
 
 from trimaran.hooks.storage import StorageError
 from trimaran_cli.ctl.progress import counting
+from trimaran_cli.values import UserPath
 from trimaran_support.locations import path_mistake
 from trimaran_support.s3 import S3Store
 from trimaran_support.s3_url import SCHEME, S3Error, S3Url
@@ -23,7 +24,7 @@ from trimaran_tools.snapshot_file import RestoreError
 STDIN = Path("-")
 
 
-class SnapshotSource(click.Path):
+class SnapshotSource(UserPath):
     def __init__(self, *, dir_okay: bool = False) -> None:
         super().__init__(exists=True, dir_okay=dir_okay, allow_dash=True, path_type=Path)
 

@@ -11,6 +11,7 @@ from trimaran_settings import syntax
 from trimaran_settings.syntax import Syntax
 from trimaran_settings.syntax import parse_duration as parse_duration
 from trimaran_settings.syntax import parse_retention as parse_retention
+from trimaran_support.locations import expand_home
 from trimaran_support.times import parse_time
 
 if TYPE_CHECKING:
@@ -66,6 +67,13 @@ class Urls(Parsed):
 class PluginOption(Parsed):
     def __init__(self) -> None:
         super().__init__(syntax.OPTIONS)
+
+
+class UserPath(click.Path):
+    """Expands `~`, which a shell leaves alone in `--flag=~/path`."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        return super().convert(expand_home(value), param, ctx)
 
 
 class TimeType(ParamType):

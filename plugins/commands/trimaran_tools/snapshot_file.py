@@ -24,6 +24,7 @@ from trimaran.state.version import VERSIONS
 from trimaran_encrypted import Keyring, files
 from trimaran_snapshot import etcd_database
 from trimaran_snapshot.bolt import BoltError, BoltFile, ReadAt, whole_bytes
+from trimaran_support.locations import expand_home
 
 _READ_BYTES = 1 << 20
 
@@ -66,7 +67,7 @@ class SnapshotStatus(NamedTuple):
 
 def keyring_of(key_file: str | Path | None) -> Keyring | None:
     """Raises StorageError."""
-    return None if key_file is None else Keyring(Path(key_file))
+    return None if key_file is None else Keyring(Path(expand_home(key_file)))
 
 
 def open_snapshot(path: Path, keys: files.Decrypter | None = None) -> BinaryIO:
@@ -88,7 +89,7 @@ def _size(file: BinaryIO) -> int:
 
 def snapshot_status(path: str | Path, keys: files.Decrypter | None = None) -> SnapshotStatus:
     """Read a whole snapshot and verify its checksums. Blocks meanwhile. Raises RestoreError."""
-    path = Path(path)
+    path = Path(expand_home(path))
     try:
         check_kind(path, keys)
         with open_snapshot(path, keys) as file:

@@ -11,7 +11,14 @@ from typing import Any, Final
 from trimaran.api.learner_policy import LearnerMode, LearnerPolicy
 from trimaran.node import DEFAULT_PEER_URL, AutoCompactionMode, ConfigError, NodeConfig
 from trimaran_settings.model import BACKUP, SETTINGS
-from trimaran_settings.plugin_options import PluginOptions, checked_tables, merged, with_option, with_option_flags
+from trimaran_settings.plugin_options import (
+    PluginOptions,
+    checked_tables,
+    merged,
+    with_homes_expanded,
+    with_option,
+    with_option_flags,
+)
 from trimaran_settings.syntax import MILLISECONDS, parse_retention
 from trimaran_settings.targets import DEFAULTS, Field, Option
 
@@ -88,7 +95,8 @@ def _computed(values: Mapping[str, Any], default_peer_urls: tuple[str, ...]) -> 
 def _check_backup(values: Mapping[str, Any], config: NodeConfig) -> None:
     """An operator who sets how to back up must not believe that there is a backup."""
     url = values["backup_url"]
-    if url and "://" not in url and Path(os.path.abspath(url)).is_relative_to(os.path.abspath(config.data_dir)):
+    is_local = url and "://" not in url
+    if is_local and Path(os.path.abspath(os.path.expanduser(url))).is_relative_to(os.path.abspath(config.data_dir)):
         raise ConfigError("--backup-url is inside the data directory, so the backup would be lost with the data")
     if url or ("backup" in values["tasks"] and config.plugin_options.get(BACKUP, {}).get("url")):
         return
@@ -132,4 +140,4 @@ def _all_plugin_options(options: PluginOptions, values: Mapping[str, Any]) -> Pl
     for name, _, (_, default, _), target in SETTINGS.values():
         if isinstance(target, Option) and values[name] not in (None, default):
             options = with_option(options, f"{target.table}.{target.path or name}", values[name])
-    return with_option_flags(options, values["plugin_option"] or ())
+    return with_homes_expanded(with_option_flags(options, values["plugin_option"] or ()))

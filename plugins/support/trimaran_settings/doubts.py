@@ -28,6 +28,8 @@ def doubts(values: Mapping[str, Any], file: ConfigFile | None, keywords: Mapping
         is_created = setting.syntax is DIRECTORY or name == "audit_log"
         if is_created and values.get(name) and path_mistake(str(values[name])):
             yield f"{setting.key} is used as a local path, but looks like a URL, or has quotes or spaces around it"
+        if is_created and str(values.get(name)).startswith("~/"):
+            yield f'{setting.key} exists in a folder named "~" in the working directory, and is used there: move it'
 
 
 def _lacks_unit(value: object) -> bool:

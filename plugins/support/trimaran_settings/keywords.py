@@ -15,6 +15,7 @@ from trimaran_settings.model import PYTHON_ONLY, SETTINGS
 from trimaran_settings.plugin_options import checked_tables, overlaid
 from trimaran_settings.syntax import suggestion
 from trimaran_settings.targets import Field
+from trimaran_support.locations import expand_home
 
 #: Keywords that are fields of NodeConfig.
 _FIELD_KEYWORDS: Final = sorted(PYTHON_ONLY - {"config_file", "plugin_options"})
@@ -36,7 +37,7 @@ def resolve(keywords: Mapping[str, Any]) -> Resolved:
     given = {name: value for name, value in keywords.items() if value is not None}
     if "config_file" in given:
         try:
-            file = read_config_file(Path(given["config_file"]), given.get("name"))
+            file = read_config_file(Path(expand_home(given["config_file"])), given.get("name"))
             given = {**file.settings(), **given}
         except ConfigFileError as error:
             raise ConfigError(str(error)) from error

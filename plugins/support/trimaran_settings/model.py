@@ -47,6 +47,7 @@ Duration = Annotated[float | str | timedelta, syntax.DURATION]
 LongDuration = Annotated[float | str | timedelta, syntax.LONG_DURATION]
 Seconds = Annotated[float | str | timedelta, syntax.SECONDS]
 Milliseconds = Annotated[int | str | timedelta, syntax.MILLISECONDS]
+File = Annotated[str | PathLike[str] | Sequence[str], syntax.FILE]
 Directory = Annotated[str | PathLike[str], syntax.DIRECTORY]
 Urls = Annotated[str | Sequence[str], syntax.URLS]
 Options = Annotated[Sequence[str] | Mapping[str, Any], syntax.OPTIONS]
@@ -194,9 +195,9 @@ class NodeSettings(_PythonOnly, total=False):
     discovery_insecure_skip_tls_verify: Annotated[
         Boolean, Help("Skip verification of the discovery service's certificate. For tests only.", False)
     ]
-    discovery_cacert: Annotated[Text, Help("PEM file with the CA certificates for discovery.", "")]
-    discovery_cert: Annotated[Text, Help("PEM file with the client certificate for discovery.", "")]
-    discovery_key: Annotated[Text, Help("PEM file with the key of --discovery-cert.", "")]
+    discovery_cacert: Annotated[File, Help("PEM file with the CA certificates for discovery.", "")]
+    discovery_cert: Annotated[File, Help("PEM file with the client certificate for discovery.", "")]
+    discovery_key: Annotated[File, Help("PEM file with the key of --discovery-cert.", "")]
     discovery_user: Annotated[Text, Help("User for discovery: NAME[:PASSWORD].", "")]
     discovery_password: Annotated[Text, Help("Password, if --discovery-user does not contain it.", "")]
     discovery_srv: Annotated[
@@ -286,11 +287,11 @@ class NodeSettings(_PythonOnly, total=False):
         Help("If this member's state is damaged, fetch it from another member and continue, instead of stopping."),
     ]
     cert_file: Annotated[
-        Text, Help("PEM file with the server certificate for clients (https)."), Field("client_tls", "cert_file")
+        File, Help("PEM file with the server certificate for clients (https)."), Field("client_tls", "cert_file")
     ]
-    key_file: Annotated[Text, Help("PEM file with the private key."), Field("client_tls", "key_file")]
+    key_file: Annotated[File, Help("PEM file with the private key."), Field("client_tls", "key_file")]
     trusted_ca_file: Annotated[
-        Text, Help("PEM file with the CA that signs the clients' certificates."), Field("client_tls", "trusted_ca_file")
+        File, Help("PEM file with the CA that signs the clients' certificates."), Field("client_tls", "trusted_ca_file")
     ]
     client_cert_auth: Annotated[
         Boolean,
@@ -303,7 +304,7 @@ class NodeSettings(_PythonOnly, total=False):
             "Use a self-signed certificate for clients if --cert-file is not set. It is kept in DATA-DIR/fixtures/client."
         ),
     ]
-    client_crl_file: Annotated[Text, Help("Revocation list for client certificates, in PEM or DER."), _FRONTEND]
+    client_crl_file: Annotated[File, Help("Revocation list for client certificates, in PEM or DER."), _FRONTEND]
     client_cert_allowed_hostname: Annotated[
         Text, Help("Comma-separated host names. A client's certificate must be valid for one of them."), _FRONTEND
     ]
@@ -320,14 +321,14 @@ class NodeSettings(_PythonOnly, total=False):
         _FRONTEND,
     ]
     peer_cert_file: Annotated[
-        Text, Help("PEM file with this member's certificate for other members."), Field("peer_tls", "cert_file")
+        File, Help("PEM file with this member's certificate for other members."), Field("peer_tls", "cert_file")
     ]
-    peer_key_file: Annotated[Text, Help("PEM file with the private key."), Field("peer_tls", "key_file")]
+    peer_key_file: Annotated[File, Help("PEM file with the private key."), Field("peer_tls", "key_file")]
     peer_trusted_ca_file: Annotated[
-        Text, Help("PEM file with the CA that signs the members' certificates."), Field("peer_tls", "trusted_ca_file")
+        File, Help("PEM file with the CA that signs the members' certificates."), Field("peer_tls", "trusted_ca_file")
     ]
     peer_client_cert_file: Annotated[
-        Text,
+        File,
         Help(
             "PEM file with the certificate that this member presents when it connects to others.",
             shown="--peer-cert-file",
@@ -335,7 +336,7 @@ class NodeSettings(_PythonOnly, total=False):
         Field("peer_tls", "client_cert_file"),
     ]
     peer_client_key_file: Annotated[
-        Text, Help("PEM file with its private key.", shown="--peer-key-file"), Field("peer_tls", "client_key_file")
+        File, Help("PEM file with its private key.", shown="--peer-key-file"), Field("peer_tls", "client_key_file")
     ]
     peer_auto_tls: Annotated[
         Boolean,
@@ -366,7 +367,7 @@ class NodeSettings(_PythonOnly, total=False):
         Field("peer_tls", "skip_client_san_verification"),
     ]
     peer_crl_file: Annotated[
-        Text, Help("Revocation list for peer certificates (PEM or DER)."), Field("peer_tls", "crl_file")
+        File, Help("Revocation list for peer certificates (PEM or DER)."), Field("peer_tls", "crl_file")
     ]
     auth_token: Annotated[
         OnePlugin[AuthPlugin],
@@ -397,7 +398,7 @@ class NodeSettings(_PythonOnly, total=False):
         Help("Comma-separated authorizers, in the order in which they are consulted."),
     ]
     policy_file: Annotated[
-        Text, Help("TOML file with the rules of the `policy` authorizer.", ""), Option("authorizer.policy", "file")
+        File, Help("TOML file with the rules of the `policy` authorizer.", ""), Option("authorizer.policy", "file")
     ]
     admission: Annotated[
         PluginList[AdmissionPlugin | AdmissionCheck | Admit],
@@ -408,7 +409,7 @@ class NodeSettings(_PythonOnly, total=False):
         Help("Comma-separated plugins that are notified of finished calls."),
     ]
     audit_log: Annotated[
-        Text, Help("File for the audit log. Enables the observer `audit`.", ""), Option("observer.audit", "file")
+        File, Help("File for the audit log. Enables the observer `audit`.", ""), Option("observer.audit", "file")
     ]
     tasks: Annotated[
         PluginList[TaskPlugin | TaskFunction | Task], Help("Comma-separated plugins that run in the background.")
@@ -430,7 +431,7 @@ class NodeSettings(_PythonOnly, total=False):
         Option(BACKUP, "snapshot_interval_s"),
     ]
     backup_key_file: Annotated[
-        Text,
+        File,
         Help("File with the keys that encrypt the backup.", "", shown="the store's key file, if it is encrypted"),
         Option(BACKUP, "key_file"),
     ]

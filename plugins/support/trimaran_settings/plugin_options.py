@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+import re
 import tomllib
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from pathlib import Path
 from typing import Any, Final
 
 from trimaran.hooks.commands import COMMANDS
 from trimaran.hooks.loader import KINDS
 from trimaran.node import ConfigError
 from trimaran_settings.syntax import suggestion
+from trimaran_support.locations import expand_home
 
 PluginOptions = Mapping[str, Mapping[str, Any]]
 #: The kinds of plugin that take options.
 OPTION_KINDS: Final = tuple(kind.name for kind in KINDS if kind is not COMMANDS)
+#: The names of options whose values are paths.
+_PATH_OPTION: Final = re.compile(r"(.*[-_])?(file|dir|directory|path)")
 
 
 def checked_tables(options: Any) -> PluginOptions:
@@ -52,6 +57,18 @@ def with_option(options: PluginOptions, path: str, value: Any) -> PluginOptions:
     for key in reversed(keys):
         value = {key: value}
     return merged(options, f"{kind}.{name}", value)
+
+
+def with_homes_expanded(options: PluginOptions) -> PluginOptions:
+    return {
+        table: {name: _expanded(name, value) for name, value in values.items()} for table, values in options.items()
+    }
+
+
+def _expanded(name: str, value: Any) -> Any:
+    if not (isinstance(value, str | Path) and _PATH_OPTION.fullmatch(str(name))):
+        return value
+    return expand_home(value) if isinstance(value, str) else Path(expand_home(value))
 
 
 def with_option_flags(options: PluginOptions, given: Iterable[tuple[str, Any]]) -> PluginOptions:

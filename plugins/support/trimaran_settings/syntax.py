@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 
 from trimaran.api.quantities import parse_duration as parse_duration
 from trimaran.api.quantities import parse_integer
-from trimaran_support.locations import stray_characters
+from trimaran_support.locations import expand_home, stray_characters
 
 _UNITS_S: Final = {"s": 1.0, "m": 60.0, "h": 3600.0}
 _BOOLEANS: Final = {
@@ -114,8 +114,13 @@ def _retention(value: Any) -> float | str:
     return float(value) if _is_number(value) else _text(value)
 
 
+def _file(value: Any) -> str:
+    return expand_home(_text(value))
+
+
 def _path(value: Any) -> Path:
-    path = Path(_text(value))
+    text = _file(value)
+    path = Path(text).absolute() if text.startswith("./~") else Path(text)  # Path drops the dot
     if path.is_file():
         raise ValueError(f"{str(path)!r} is a file, not a directory.")
     return path
@@ -211,6 +216,7 @@ LONG_DURATION: Final = Syntax("DURATION", _long_duration, format=_format_duratio
 SECONDS: Final = Syntax("SECONDS", _seconds, format=_format_duration)
 MILLISECONDS: Final = Syntax("MILLISECONDS", _milliseconds, format=lambda seconds: round(seconds * 1000))
 DIRECTORY: Final = Syntax("DIRECTORY", _path)
+FILE: Final = Syntax("FILE", _file)
 FILE_MODE: Final = Syntax("MODE", _file_mode)
 PLUGIN: Final = Syntax("PLUGIN", _plugin)
 PLUGINS: Final = Syntax("PLUGINS", _plugins, format=_text)

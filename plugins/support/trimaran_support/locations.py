@@ -1,10 +1,11 @@
-"""Finds typing errors in URLs and paths, so that a mistyped URL does not become a local directory.
+"""URLs and paths as people type them: expands `~`, and finds typing errors that would create a local directory.
 
 The messages do not repeat the text, because a URL may contain a password.
 """
 
 from __future__ import annotations
 
+import os
 import re
 from typing import Final
 
@@ -32,3 +33,9 @@ def path_mistake(text: str) -> str | None:
         return f"the scheme {scheme[1]!r} is not supported here"
     like_a_url = "it looks like a mistyped URL; begin it with ./ if it is a local path"
     return stray_characters(text) or (like_a_url if _LIKE_A_URL.match(text) else None)
+
+
+def expand_home(path: str | os.PathLike[str]) -> str:
+    """Expand a leading `~` or `~user`, unless the path exists as written: releases before 0.5 took it literally."""
+    text = os.fspath(path)
+    return os.path.expanduser(text) if text.startswith("~") and not os.path.lexists(text) else text

@@ -26,6 +26,7 @@ from trimaran.hooks.log import Logger
 from trimaran.hooks.transport import UNIX as UNIX
 from trimaran.hooks.transport import Link, LinkError, TransportError, TransportOptions, scheme_of
 from trimaran_support.framing import HttpRequestServed
+from trimaran_support.locations import expand_home
 
 #: Errors for an address whose family the system does not support: in most hosts files, localhost is also ::1.
 NO_SUCH_ADDRESS: Final = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
@@ -67,7 +68,7 @@ def host_and_port(url: str) -> tuple[str, int]:
 
 def path_of(url: str) -> str:
     """The file of a unix:// URL. As in etcd, a host is the beginning of a relative path."""
-    return url.partition("://")[2]
+    return expand_home(url.partition("://")[2])
 
 
 def address_of(host: str, port: int) -> str:

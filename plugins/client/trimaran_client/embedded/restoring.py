@@ -7,6 +7,7 @@ from typing import Unpack
 
 from trimaran.hooks.loader import Plugins
 from trimaran_client.embedded.opening import NodeSettings, make_config
+from trimaran_support.locations import expand_home
 from trimaran_tools.restore import Restored, run_restore
 from trimaran_tools.snapshot_file import keyring_of
 
@@ -29,7 +30,7 @@ def restore_snapshot(
     Raises ConfigError, RestoreError, StorageError, PluginError, and then creates no directory.
     """
     return run_restore(
-        Path(path),
+        Path(expand_home(path)),
         make_config(settings),
         skip_hash_check=skip_hash_check,
         bump_revision=bump_revision,

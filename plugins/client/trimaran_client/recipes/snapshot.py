@@ -22,6 +22,7 @@ import anyio.to_thread
 from trimaran.api.snapshot import ALIGNMENT_BYTES, HASH_BYTES
 from trimaran.disk.fsync import fsync_dir, fsync_file
 from trimaran_client.client import Client
+from trimaran_support.locations import expand_home
 
 T = TypeVar("T")
 
@@ -186,7 +187,7 @@ class _Part:
 
     def __init__(self, target: str | Path, encoder: SnapshotEncoder | None = None) -> None:
         self._encoder = encoder
-        self.target = Path(target)
+        self.target = Path(expand_home(target))
         self.checksum = _Checksum()
         self._lock = threading.Lock()
         self._discarded = False

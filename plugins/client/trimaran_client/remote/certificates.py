@@ -8,6 +8,7 @@ import ssl
 from pathlib import Path
 
 from trimaran_client.log_relay import log
+from trimaran_support.locations import expand_home
 from trimaran_support.tls_files import FilePath, make_context
 
 __all__ = ["CertificateFiles", "FilePath", "client_context"]
@@ -51,7 +52,7 @@ class CertificateFiles:
         verify: bool = True,
     ) -> None:
         # The program may change its working directory. Links are not resolved, because a renewal may replace them.
-        self._files = [Path(each).absolute() if each else None for each in (ca_file, cert_file, key_file)]
+        self._files = [Path(expand_home(each)).absolute() if each else None for each in (ca_file, cert_file, key_file)]
         self._verify = verify
         self._context: ssl.SSLContext | None = None
         self._contents: list[bytes | None] = []

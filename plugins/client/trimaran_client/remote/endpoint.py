@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 from urllib.parse import urlsplit
 
-from trimaran_support.locations import stray_characters
+from trimaran_support.locations import expand_home, stray_characters
 
 PORT_DEFAULT: Final = 2379
 
@@ -53,7 +53,7 @@ def _unix(text: str, scheme: str, rest: str) -> ServerEndpoint:
     if not path.strip("/"):
         raise ValueError(f"endpoint {text!r} contains no socket path; use {scheme}:///path/of/the.socket")
     name = path.rpartition("/")[2].partition(":")[0] or "localhost"
-    return ServerEndpoint(f"{scheme}://{path}", scheme == "unixs", name, 0, path, "localhost")
+    return ServerEndpoint(f"{scheme}://{path}", scheme == "unixs", name, 0, expand_home(path), "localhost")
 
 
 def _network(text: str, scheme: str, url: str) -> ServerEndpoint:

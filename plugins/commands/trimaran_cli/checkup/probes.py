@@ -20,6 +20,7 @@ from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
 from trimaran_client.remote.failures import describe_error
 from trimaran_diagnostics.checkup.facts import Certificate, Clock
 from trimaran_diagnostics.checkup.readings import Metrics
+from trimaran_support.locations import expand_home
 
 #: With `--metrics extensive`, etcd sends about 1 MB.
 _BODY_BYTES_MAX: Final = 32 * 1024 * 1024
@@ -79,7 +80,7 @@ async def presented_certificate(url: str, unverified: ssl.SSLContext, timeout_s:
 
 def certificate_in(flag: str, path: str) -> Certificate:
     try:
-        return _certificate(f"of {flag}", Path(path).read_bytes())
+        return _certificate(f"of {flag}", Path(expand_home(path)).read_bytes())
     except OSError as error:
         raise ProbeFailed(describe_error(error)) from error
 

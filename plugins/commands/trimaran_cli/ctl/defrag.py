@@ -20,6 +20,7 @@ from trimaran_cli.ctl.member_keys import rewrite_state
 from trimaran_cli.ctl.progress import working
 from trimaran_cli.ctl.session import call, for_long_calls, run, text_of
 from trimaran_cli.storage_flags import data_flags, member_name_flag, stopped_member
+from trimaran_cli.values import UserPath
 from trimaran_client.remote.connecting import RemoteClient
 from trimaran_settings.plugin_options import PluginOptions
 
@@ -28,7 +29,7 @@ from trimaran_settings.plugin_options import PluginOptions
 @cluster_flag
 @click.option(
     "--data-dir",
-    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    type=UserPath(exists=True, file_okay=False, path_type=Path),
     help="Defragment this directory instead. Its member must not be running.",
 )
 @data_flags

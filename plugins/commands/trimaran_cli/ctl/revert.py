@@ -25,7 +25,7 @@ from trimaran_cli.ctl.progress import counting
 from trimaran_cli.ctl.ranges import one_key
 from trimaran_cli.ctl.revert_source import Backup, read_backup, second_of
 from trimaran_cli.ctl.session import for_stored_values, next_step, run, text_of, until_signal
-from trimaran_cli.values import TIME_HELP, TimeType
+from trimaran_cli.values import TIME_HELP, TimeType, UserPath
 from trimaran_client.client import Client
 from trimaran_client.undo.revert import Revert, RevertPreview
 from trimaran_client.undo.steps import RevertAction, RevertStep
@@ -208,7 +208,7 @@ async def _heading(client: Client, revision: int, backup: Backup | None) -> str:
 @click.option(
     "--encryption-key-file",
     "key_file",
-    type=click.Path(dir_okay=False, path_type=Path),
+    type=UserPath(dir_okay=False, path_type=Path),
     help="Key file with which the backup is encrypted.",
 )
 def revert(settings: Settings, words: tuple[str, ...], url: str | None, key_file: Path | None, **flags: Any) -> None:

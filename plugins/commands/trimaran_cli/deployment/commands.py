@@ -18,8 +18,9 @@ from trimaran_cli.deployment.contents import cluster_files
 from trimaran_cli.deployment.directory import member_folders, require_empty, shell_word, write_files
 from trimaran_cli.deployment.plan import CA_FOLDER, PROFILE, Member, parse_hosts, plan_members
 from trimaran_cli.deployment.runner import LOG_FILE, Runner
+from trimaran_cli.values import UserPath
 
-_directory = click.argument("directory", type=click.Path(file_okay=False, path_type=Path))
+_directory = click.argument("directory", type=UserPath(file_okay=False, path_type=Path))
 
 
 def _backup_location(text: str) -> str:
