@@ -213,6 +213,11 @@ def is_used(path: Path) -> bool:
     return (Path(path) / _FORMAT).is_file()
 
 
+def is_open_here(path: Path) -> bool:
+    """Whether this process holds the directory, or its parent did during the fork. Waiting for it is then futile."""
+    return (path / LOCK).exists() and _file_id(path / LOCK) in _holders
+
+
 def hold_unused(path: Path) -> DataDir:
     """Lock an existing, unused directory without marking it; `adopt` marks it.
 
@@ -354,8 +359,8 @@ def _write_format(path: Path, found: dict[str, str]) -> None:
     replace_file(path / _FORMAT, text.encode())
 
 
-def _file_id(fd: int) -> tuple[int, int]:
-    status = os.fstat(fd)
+def _file_id(file: int | Path) -> tuple[int, int]:
+    status = os.stat(file)
     return status.st_dev, status.st_ino
 
 

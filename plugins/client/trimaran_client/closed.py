@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from threading import get_ident
 
 from trimaran.api.errors import Canceled, Stopped
@@ -17,14 +18,15 @@ class ClientClosed(Stopped, Canceled):
 class OwnLoop:
     """The event loop in which this object was created. A thread runs one trio loop at a time."""
 
-    __slots__ = ("_loop",)
+    __slots__ = ("_loop", "_process_id")
 
     def __init__(self) -> None:
         self._loop = running_loop()
+        self._process_id = os.getpid()
 
     def check(self) -> None:
         """Raises RuntimeError in any other loop, where the connections would hang intermittently."""
-        if running_loop() != self._loop:
+        if running_loop() != self._loop or os.getpid() != self._process_id:
             raise RuntimeError(
                 "the client belongs to another event loop: open one in each loop, or use connect_blocking"
             )

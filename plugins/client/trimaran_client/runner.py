@@ -38,10 +38,10 @@ RUNNING: Final[set[Runner[Any]]] = set()
 
 
 class ForkedClient(RuntimeError):
-    """The process was forked after the client was opened. The client's thread exists only in the parent."""
+    """A forked child has used what belongs to its parent: an embedded node, a lock, a lease or a watch."""
 
     def __init__(self) -> None:
-        super().__init__("the client belongs to the parent process: open a new one after the fork")
+        super().__init__("this node, lock, lease or watch belongs to the parent process: open a new one after the fork")
 
     def __reduce__(self) -> tuple[object, ...]:
         return type(self), ()
@@ -113,11 +113,11 @@ class Runner(Generic[C]):
         return len(self._pending) + len(self._settling)
 
     def close(self) -> Future[None]:
+        self.is_closing = True
         if self.is_forked:
             done: Future[None] = Future()
             done.set_result(None)
             return done
-        self.is_closing = True
         self.post(self._shut_down)
         return self.ended
 
@@ -128,7 +128,7 @@ class Runner(Generic[C]):
     def begin(self, call: PortalCall[Any]) -> None:
         """Start the call, unless it has started. Raises ForkedClient."""
         if self.is_forked:
-            raise ForkedClient
+            self.check_open()
         if self.closed.is_done:
             call.fail(_refusal())
             return
@@ -157,7 +157,7 @@ class Runner(Generic[C]):
     def check_open(self) -> None:
         """Raises ForkedClient, or ClientClosed for a call that was not started."""
         if self.is_forked:
-            raise ForkedClient
+            raise _refusal() if self.is_closing else ForkedClient
         if self.closed.is_done:
             raise _refusal()
 
@@ -282,6 +282,15 @@ class Runner(Generic[C]):
         finally:
             del self._settling[ended]
             ended.set()
+
+
+def _disown_all() -> None:
+    """A later descendant may get the ID of the process that has opened a client, once that has exited."""
+    for runner in RUNNING:
+        runner._process_id = 0
+
+
+os.register_at_fork(after_in_child=_disown_all)
 
 
 def _refusal() -> ClientClosed:

@@ -18,6 +18,7 @@ from contextlib import AbstractAsyncContextManager
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar
 
+from trimaran_client.blocking.binding import Binding
 from trimaran_client.blocking.holding import BlockManager, EnteredBlock, Entering
 from trimaran_client.blocking.pulling import Pull
 from trimaran_client.blocking.waiting import call_in
@@ -36,12 +37,26 @@ class Adapter(Generic[C]):
     """`inner` is for use in the portal's thread only; this object can be used in any other thread."""
 
     def __init__(self, portal: Portal[Any], inner: C) -> None:
-        self.portal = portal
-        self.inner = inner
+        self.binding = Binding(portal, inner)
+
+    @classmethod
+    def of(cls, binding: Binding[C]) -> Self:
+        adapter = cls(binding.portal, binding.inner)
+        adapter.binding = binding
+        return adapter
+
+    @property
+    def portal(self) -> Portal[Any]:
+        return self.binding.current().portal
+
+    @property
+    def inner(self) -> C:
+        return self.binding.current().inner
 
     def run(self, method: Callable[Concatenate[C, P], Coroutine[Any, Any, T]], *args: P.args, **kwargs: P.kwargs) -> T:
         """Call a coroutine method of `inner`, and wait for its result."""
-        return call_in(self.portal, method, self.inner, *args, **kwargs)
+        bound = self.binding.current()
+        return call_in(bound.portal, method, bound.inner, *args, **kwargs)
 
 
 def blocking(method: Callable[Concatenate[C, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Adapter[C], P], T]:
@@ -107,7 +122,7 @@ class IteratorAdapter(Generic[T]):
     """Iterate over it, or call `next` with a timeout. Several threads can do so; each item goes to one of them."""
 
     _items: Pull[Any]
-    portal: Portal[Any]
+    binding: Binding[Any]
 
     def __iter__(self) -> Self:
         return self
@@ -119,7 +134,7 @@ class IteratorAdapter(Generic[T]):
             return self._take(taken, None)
         except BaseException as error:
             self._items.put_back(taken)
-            if not (isinstance(error, ClientClosed) and self.portal.is_closing):
+            if not (isinstance(error, ClientClosed) and self.binding.portal.is_closing):
                 raise
         _LOG.warning("%s stopped: the client is closed", type(self).__name__)
         raise StopIteration
@@ -149,16 +164,15 @@ class IteratorAdapter(Generic[T]):
 class ContextAdapter(BlockManager[Any], Generic[C]):
     """A context manager, for an async context manager that returns itself."""
 
-    portal: Portal[Any]
-    inner: C
+    binding: Binding[C]
 
     if TYPE_CHECKING:
 
         def __enter__(self) -> Self: ...
 
     def _new_block(self) -> EnteredBlock[Any]:
-        inner: Any = self.inner
-        return EnteredBlock(self.portal, lambda: inner)
+        inner: Any = self.binding.inner
+        return EnteredBlock(self.binding.portal, lambda: inner)
 
     def _adapt(self, _value: Any) -> Self:
         return self

@@ -1,7 +1,7 @@
 """The client for threads: the methods of trimaran_client.Client without `await`. Any number of threads can use it.
 
 An exception from a signal handler, such as KeyboardInterrupt, cancels a waiting call. After the client is closed, all
-calls, including pending ones, raise ClientClosed. In a forked child, all calls raise ForkedClient.
+calls, including pending ones, raise ClientClosed.
 """
 
 from __future__ import annotations
@@ -38,7 +38,8 @@ class BlockingClient(Adapter[Client]):
     """The methods of `Client` without `await`, for any number of threads.
 
     Signal handlers may call it. An exception from one, such as KeyboardInterrupt, cancels a waiting call. After the client
-    is closed, calls raise ClientClosed; in a forked child, ForkedClient.
+    is closed, calls raise ClientClosed. In a forked child, it opens a connection of its own; an embedded node, and the
+    parent's locks, leases and watches, raise ForkedClient.
 
     `inner` is the async client, for use in the portal's thread only.
 
@@ -64,28 +65,32 @@ class BlockingClient(Adapter[Client]):
 
     @property
     def backend(self) -> BlockingBackend:
-        return BlockingBackend(self.portal, self.inner.backend)
+        return BlockingBackend.of(self.binding.view(lambda client: client.backend))
 
     @property
     def cluster(self) -> BlockingCluster:
-        return BlockingCluster(self.portal, self.inner.cluster)
+        return BlockingCluster.of(self.binding.view(lambda client: client.cluster))
 
     @property
     def maintenance(self) -> BlockingMaintenance:
-        return BlockingMaintenance(self.portal, self.inner.maintenance)
+        return BlockingMaintenance.of(self.binding.view(lambda client: client.maintenance))
 
     @property
     def auth(self) -> BlockingAuth:
-        return BlockingAuth(self.portal, self.inner.auth)
+        return BlockingAuth.of(self.binding.view(lambda client: client.auth))
 
     def using(self, *, timeout_s: float | None = None, require_leader: bool = False) -> BlockingClient:
         """Same as Client.using: returns a client with other options for all its calls."""
-        here = self._here and self._here.using(timeout_s=timeout_s, require_leader=require_leader)
-        return BlockingClient(self.portal, self.inner.using(timeout_s=timeout_s, require_leader=require_leader), here)
+        return self._view(lambda client: client.using(timeout_s=timeout_s, require_leader=require_leader))
 
     def namespace(self, prefix: KeyLike) -> BlockingClient:
         """Same as Client.namespace: returns a client that puts `prefix` before every key."""
-        return BlockingClient(self.portal, self.inner.namespace(prefix), self._here and self._here.namespace(prefix))
+        return self._view(lambda client: client.namespace(prefix))
+
+    def _view(self, make: Callable[[Client], Client]) -> BlockingClient:
+        view = BlockingClient.of(self.binding.view(make))
+        view._here = self._here and make(self._here)
+        return view
 
     def typed(self, codec: Codec[V] | type[V]) -> BlockingCodecView[V]:
         """Return a view that converts values: `client.typed(JSON)`, or with a dataclass or a pydantic model."""
@@ -161,7 +166,10 @@ class BlockingClient(Adapter[Client]):
     session = entering(Client.session, BlockingSession)
     lock = entering(Client.lock, BlockingMutex)
     semaphore = entering(Client.semaphore, BlockingClaim)
-    election = deriving(Client.election, BlockingElection)
+
+    def election(self, name: KeyLike) -> BlockingElection:
+        """An election, to campaign or observe: `with client.election("db").campaign(b"me") as leadership:`."""
+        return BlockingElection.of(self.binding.view(lambda client: client.election(name)))
 
 
 async def _do(client: Client, op: Op) -> OpResult:

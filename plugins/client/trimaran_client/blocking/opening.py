@@ -8,12 +8,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial, wraps
 from types import TracebackType
-from typing import ParamSpec, Self
+from typing import ParamSpec, Self, cast
 
 from trimaran_client.blocking.acquiring import give_up_acquisitions
 from trimaran_client.blocking.adapters import run_on_thread
+from trimaran_client.blocking.binding import Binding
 from trimaran_client.blocking.client import BlockingClient
 from trimaran_client.blocking.waiting import call_in
+from trimaran_client.client import Client
 from trimaran_client.portal import Portal
 from trimaran_client.remote.connecting import RemoteClient, connect
 
@@ -25,11 +27,12 @@ class OpenClient(BlockingClient):
 
     def close(self) -> None:
         """Revokes the leases that it holds. Threads blocked in a call raise ClientClosed."""
-        self.portal.check_may_wait()
-        give_up_acquisitions(self.portal)
-        self.portal.close_and_wait()
-        if not self.portal.is_forked:
-            self.portal.closed.result()
+        portal = self.binding.latest().portal
+        portal.check_may_wait()
+        give_up_acquisitions(portal)
+        portal.close_and_wait()
+        if not portal.is_forked:
+            portal.closed.result()
 
     def __enter__(self) -> Self:
         return self
@@ -45,7 +48,10 @@ class BlockingRemoteClient(OpenClient):
 
     def __init__(self, portal: Portal[RemoteClient], inner: RemoteClient) -> None:
         super().__init__(portal, inner)
-        self._remote = inner
+
+    @property
+    def _remote(self) -> RemoteClient:
+        return cast(RemoteClient, self.inner)
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -66,11 +72,19 @@ class BlockingRemoteClient(OpenClient):
         return call_in(self.portal, self._remote.sync)
 
 
+def open_in_thread(opening: connect) -> BlockingRemoteClient:
+    return BlockingRemoteClient.of(_bind(opening))
+
+
+def _bind(opening: connect) -> Binding[Client]:
+    portal: Portal[RemoteClient] = Portal(lambda: opening, "client")
+    return Binding(portal, portal.open(), lambda: _bind(opening.for_child()))
+
+
 def _connecting(opening: Callable[P, connect]) -> Callable[P, BlockingRemoteClient]:
     @wraps(opening, assigned=("__doc__",), updated=())
     def connect_blocking(*args: P.args, **kwargs: P.kwargs) -> BlockingRemoteClient:
-        portal: Portal[RemoteClient] = Portal(partial(opening, *args, **kwargs), "client")
-        return BlockingRemoteClient(portal, portal.open())
+        return open_in_thread(opening(*args, **kwargs))
 
     return connect_blocking
 

@@ -156,7 +156,7 @@ class BlockingResolver(IteratorAdapter[dict[bytes, Endpoint]], Adapter[Resolver]
 
 class BlockingEndpointManager(Adapter[EndpointManager]):
     def __init__(self, client: BlockingClient, target: str) -> None:
-        super().__init__(client.portal, EndpointManager(client.inner, target))
+        self.binding = client.binding.view(lambda inner: EndpointManager(inner, target))
         self.target = target
 
     add = blocking(EndpointManager.add)

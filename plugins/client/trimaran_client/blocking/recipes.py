@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
@@ -13,7 +14,6 @@ from trimaran_client.blocking.adapters import (
     blocking,
     entering,
     on_thread,
-    run_on_thread,
 )
 from trimaran_client.blocking.callbacks import call_with
 from trimaran_client.blocking.client import BlockingClient
@@ -39,7 +39,7 @@ T = TypeVar("T")
 
 class BlockingBarrier(Adapter[Barrier]):
     def __init__(self, client: BlockingClient, name: KeyLike) -> None:
-        super().__init__(client.portal, Barrier(client.inner, name))
+        self.binding = client.binding.view(lambda inner: Barrier(inner, name))
 
     hold = acquiring(Barrier.hold)
     release = releasing(Barrier.release)
@@ -58,7 +58,7 @@ class BlockingDoubleBarrier(ContextAdapter[DoubleBarrier], Adapter[DoubleBarrier
 
 class BlockingQueue(Adapter[Queue]):
     def __init__(self, client: BlockingClient, name: KeyLike) -> None:
-        super().__init__(client.portal, Queue(client.inner, name))
+        self.binding = client.binding.view(lambda inner: Queue(inner, name))
 
     enqueue = blocking(Queue.enqueue)
     dequeue = acquiring(Queue.dequeue)
@@ -66,7 +66,7 @@ class BlockingQueue(Adapter[Queue]):
 
 class BlockingPriorityQueue(Adapter[PriorityQueue]):
     def __init__(self, client: BlockingClient, name: KeyLike) -> None:
-        super().__init__(client.portal, PriorityQueue(client.inner, name))
+        self.binding = client.binding.view(lambda inner: PriorityQueue(inner, name))
 
     enqueue = blocking(PriorityQueue.enqueue)
     dequeue = acquiring(PriorityQueue.dequeue)
@@ -110,15 +110,15 @@ class BlockingWorkQueue(Adapter[WorkQueue]):
         retry_delay_max_s: float | None = None,
         attempts_max: int | None = None,
     ) -> None:
-        inner = WorkQueue(
-            client.inner,
-            name,
+        make = partial(
+            WorkQueue,
+            name=name,
             ttl_s=ttl_s,
             retry_delay_s=retry_delay_s,
             retry_delay_max_s=retry_delay_max_s,
             attempts_max=attempts_max,
         )
-        super().__init__(client.portal, inner)
+        self.binding = client.binding.view(make)
 
     enqueue = blocking(WorkQueue.enqueue)
     enqueue_op = on_thread(WorkQueue.enqueue_op)
@@ -158,12 +158,12 @@ def stm_blocking(
 
 def ordered_blocking(client: BlockingClient) -> BlockingClient:
     """The blocking form of `ordered`: a client whose reads never return older state than earlier ones."""
-    return BlockingClient(client.portal, run_on_thread(client.portal, lambda: ordered(client.inner)))
+    return BlockingClient.of(client.binding.view(ordered))
 
 
 def traced_blocking(client: BlockingClient, provider: TracerProvider | None = None) -> BlockingClient:
     """The blocking form of `traced`: a client that creates an OpenTelemetry span for each call."""
-    return BlockingClient(client.portal, run_on_thread(client.portal, lambda: traced(client.inner, provider)))
+    return BlockingClient.of(client.binding.view(lambda inner: traced(inner, provider)))
 
 
 def save_snapshot_blocking(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from trimaran_client.blocking.adapters import Adapter, IteratorAdapter
 from trimaran_client.blocking.holding import Entering
@@ -65,40 +65,39 @@ class BlockingLive(IteratorAdapter[V], Adapter[Live[V]]):
         return self.inner.error
 
 
-class BlockingCodecView(Generic[V]):
+class BlockingCodecView(Adapter[CodecView[V]]):
     """A view of a client that converts values. The codec runs in the client's thread."""
 
     def __init__(self, client: BlockingClient, codec: Codec[V] | type[V]) -> None:
-        self._portal = client.portal
-        self._view: CodecView[V] = CodecView(client.inner, codec)
+        self.binding = client.binding.view(lambda inner: CodecView(inner, codec))
 
     def get(self, key: KeyLike) -> V | None:
-        return call_in(self._portal, self._view.get, key)
+        return call_in(self.portal, self.inner.get, key)
 
     def get_prefix(self, prefix: KeyLike) -> dict[bytes, V]:
-        return call_in(self._portal, self._view.get_prefix, prefix)
+        return call_in(self.portal, self.inner.get_prefix, prefix)
 
     def put(self, key: KeyLike, value: V, *, lease: int = 0, ttl_s: int | None = None) -> PutResult:
-        return call_in(self._portal, self._view.put, key, value, lease=lease, ttl_s=ttl_s)
+        return call_in(self.portal, self.inner.put, key, value, lease=lease, ttl_s=ttl_s)
 
     def compare_and_set(self, key: KeyLike, expected: V | None, value: V) -> bool:
         """Same as CodecView.compare_and_set."""
-        return call_in(self._portal, self._view.compare_and_set, key, expected, value)
+        return call_in(self.portal, self.inner.compare_and_set, key, expected, value)
 
     def delete(self, key: KeyLike) -> DeleteResult:
-        return call_in(self._portal, self._view.delete, key)
+        return call_in(self.portal, self.inner.delete, key)
 
     def delete_prefix(self, prefix: KeyLike) -> DeleteResult:
-        return call_in(self._portal, self._view.delete_prefix, prefix)
+        return call_in(self.portal, self.inner.delete_prefix, prefix)
 
     def watch(self, key: KeyLike, *, start_revision: int = 0) -> Entering[BlockingTypedWatch[V]]:
-        make = partial(self._view.watch, key, start_revision=start_revision)
-        return Entering(self._portal, make, BlockingTypedWatch[V])
+        make = partial(self.inner.watch, key, start_revision=start_revision)
+        return Entering(self.portal, make, BlockingTypedWatch[V])
 
     def watch_prefix(self, prefix: KeyLike, *, start_revision: int = 0) -> Entering[BlockingTypedWatch[V]]:
-        make = partial(self._view.watch_prefix, prefix, start_revision=start_revision)
-        return Entering(self._portal, make, BlockingTypedWatch[V])
+        make = partial(self.inner.watch_prefix, prefix, start_revision=start_revision)
+        return Entering(self.portal, make, BlockingTypedWatch[V])
 
     def live(self, key: KeyLike, *, default: V | None = None) -> Entering[BlockingLive[V]]:
         """The key's latest valid value, kept up to date: `with view.live("config") as config: config.value`."""
-        return Entering(self._portal, partial(self._view.live, key, default=default), BlockingLive[V])
+        return Entering(self.portal, partial(self.inner.live, key, default=default), BlockingLive[V])

@@ -24,6 +24,7 @@ from trimaran_client.detached import finish_detached
 from trimaran_client.embedded.aio_tasks import in_running_loop
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.embedded.deadlines import bounded
+from trimaran_client.embedded.locked import open_when_unlocked
 from trimaran_client.embedded.opening import EmbeddedNode, NodeSettings, open_node
 from trimaran_client.embedded.posted import PostedBackend, PostedCalls
 from trimaran_client.mailbox import Mailbox
@@ -221,7 +222,8 @@ def open_node_asyncio(
 ) -> Opening[AsyncioNode]:
     """`open_node` for asyncio. If a store fails, calls raise Stopped, and exiting the block raises NodeError.
 
-    Raises TimeoutError if the node is not ready within `open_timeout_s`, for example without a quorum.
+    Raises TimeoutError if the node is not ready within `open_timeout_s`, for example without a quorum. With that
+    timeout, it also waits for another process to release the directory.
     Functions in `tasks` run in the calling loop.
     """
     return OpeningBlock(_run_node(partial(open_node, plugins=plugins, log=log), settings, open_timeout_s))
@@ -247,7 +249,7 @@ async def _run_node(
     opening: Callable[..., Opening[EmbeddedNode]], settings: NodeSettings, timeout_s: float | None
 ) -> AsyncIterator[AsyncioNode]:
     name = settings.get("name", "default")
-    portal = Portal(partial(opening, **_with_tasks_in_this_loop(settings)), name)
+    portal = Portal(partial(open_when_unlocked, opening, _with_tasks_in_this_loop(settings), timeout_s), name)
     ready = portal.start()
     try:
         opened = asyncio.wrap_future(ready)

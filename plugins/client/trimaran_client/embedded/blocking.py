@@ -16,6 +16,7 @@ from trimaran_client.blocking.waiting import call_in
 from trimaran_client.client import Client
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.embedded.deadlines import bounded
+from trimaran_client.embedded.locked import open_when_unlocked
 from trimaran_client.embedded.opening import EmbeddedNode, NodeSettings, open_node
 from trimaran_client.embedded.posted import PostedBackend, PostedCalls
 from trimaran_client.portal import Portal
@@ -85,9 +86,10 @@ def open_node_blocking(
 ) -> BlockingNode:
     """`open_node` for threads: `with trimaran.open_node_blocking(data_dir="data") as node:`, or until `node.close()`.
 
-    Waits until the member has a leader; raises TimeoutError after `open_timeout_s`, with nothing left open.
+    Waits until the member has a leader; raises TimeoutError after `open_timeout_s`, with nothing left open. With that
+    timeout, it also waits for another process to release the directory, before it raises StorageLockedError.
     If a store fails, calls raise ClientClosed, and closing the node raises NodeError.
     """
-    opening = partial(open_node, plugins=plugins, log=log, **settings)
+    opening = partial(open_when_unlocked, partial(open_node, plugins=plugins, log=log), settings, open_timeout_s)
     portal = Portal(opening, settings.get("name", "default"))
     return BlockingNode(portal, portal.open(open_timeout_s))

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Iterable, Mapping, Sequence
+from copy import copy
 from types import TracebackType
+from typing import Self
 
 import anyio
 
@@ -170,13 +172,19 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
             receive_bytes_max=receive_bytes_max,
             gzip=gzip,
         )
-        self._tokens = ClientToken(user, password, token)
+        self._credentials = (user, password, token)
         self._options = CallOptions(timeout_s, require_leader)
         self._metadata = tuple(metadata)
         self._probe_interval_s = probe_interval_s
         self._auto_sync_interval_s = auto_sync_interval_s
         self._reject_old_cluster = reject_old_cluster
         self._tasks: Tasks | None = None
+
+    def for_child(self) -> Self:
+        """For a forked child: the same arguments and the open client's current endpoints, ready to be entered."""
+        child = copy(self)
+        child._tasks, child._endpoints = None, [parse_endpoint(url) for url in self._caller.balancer.endpoints]
+        return child
 
     async def __aenter__(self) -> RemoteClient:
         if self._tasks is not None:
@@ -185,7 +193,7 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
         self._caller = RemoteCaller(
             self._endpoints,
             self._settings,
-            self._tokens,
+            ClientToken(*self._credentials),
             self._tasks,
             SYSTEM.random,
             metadata=self._metadata,

@@ -248,12 +248,12 @@ def in_child(function: Callable[[], None]) -> int:
     return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
 
 
-def test_call_in_a_forked_child_raises_and_does_not_hang(threads_end: BlockingEnd) -> None:
+def test_inherited_lock_or_watch_raises_in_a_forked_child_and_does_not_hang(threads_end: BlockingEnd) -> None:
     client, name = threads_end.client, threads_end.key("lock")
-    with client.lock(name), client.watch(name) as watch:
+    with client.lock(name) as lock, client.watch(name) as watch:
 
         def refused() -> None:
-            for call in (lambda: client.get("k"), watch.next, lambda: client.lock(name).__enter__()):
+            for call in (watch.next, lock.release, lock.session.orphan):
                 with pytest.raises(ForkedClient, match="after the fork"):
                     call()
 

@@ -1,5 +1,7 @@
 """A node or a client in someone else's process: global state, forks, exit functions, logging, and green threads."""
 
+import fcntl
+
 import pytest
 
 import trimaran
@@ -280,3 +282,19 @@ def test_ctrl_c_during_any_task_of_an_awaited_node_reaches_the_main_task_under_t
         trio.run(main)
     """
     assert " ".join(run(program, tmp_path)) == "False True True 2"
+
+
+def test_open_timeout_also_waits_for_a_locked_directory(tmp_path, monkeypatch):
+    """The test's own lock stands for another process."""
+    with (tmp_path / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        with pytest.raises(trimaran.StorageLockedError):
+            trimaran.open_node_blocking(data_dir=tmp_path)
+        with monkeypatch.context() as patch:
+            patch.setattr("trimaran_client.embedded.locked._WAIT_SHARE", 0.01)
+            with pytest.raises(trimaran.StorageLockedError):
+                trimaran.open_node_blocking(data_dir=tmp_path, open_timeout_s=60)
+            patch.setattr("trimaran_client.embedded.locked.is_open_here", lambda _: lock.close())
+            node = trimaran.open_node_blocking(data_dir=tmp_path, open_timeout_s=6000)
+    with node, pytest.raises(trimaran.StorageLockedError, match="already open in this process"):
+        trimaran.open_node_blocking(data_dir=tmp_path, open_timeout_s=6000)

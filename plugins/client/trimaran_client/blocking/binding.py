@@ -1,0 +1,52 @@
+"""Which async object an adapter calls in this process.
+
+A client's thread does not exist in a forked child. So at its first use there, a client with a connection is opened again,
+and views of it that own nothing, such as namespaces and queues, are derived again. Everything else stays bound to the
+parent's portal, which raises ForkedClient: that is why a child cannot release its parent's locks.
+
+Like crossing.py, this takes no lock. If several threads open the client at once, all but one close theirs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Generic, TypeVar
+
+from trimaran_client.portal import Portal
+
+C = TypeVar("C")
+D = TypeVar("D")
+
+
+class Binding(Generic[C]):
+    """`rebind` makes its successor for a forked child."""
+
+    __slots__ = ("_rebind", "_successor", "inner", "portal")
+
+    def __init__(self, portal: Portal[Any], inner: C, rebind: Callable[[], Binding[C]] | None = None) -> None:
+        self.portal = portal
+        self.inner = inner
+        self._rebind = rebind
+        #: The first one counts. It is a list because appending is atomic.
+        self._successor: list[Binding[C]] = []
+
+    def latest(self) -> Binding[C]:
+        """Opens nothing, so it may belong to a parent process."""
+        return self._successor[0].latest() if self._successor else self
+
+    def current(self) -> Binding[C]:
+        """Raises the error of opening the client, in which case the next call tries again."""
+        if self._successor:
+            return self._successor[0].current()
+        if self._rebind is None or not self.portal.is_forked or self.portal.is_closing:
+            return self
+        made = self._rebind()
+        self._successor.append(made)
+        if made.portal is not self._successor[0].portal or self.portal.is_closing:
+            made.portal.close()
+        return self._successor[0]
+
+    def view(self, make: Callable[[C], D]) -> Binding[D]:
+        """For an object that owns nothing. `make` must not need the client's thread."""
+        current = self.current()
+        return Binding(current.portal, make(current.inner), current._rebind and (lambda: current.view(make)))
