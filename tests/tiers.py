@@ -16,6 +16,7 @@ KERNEL = "tests/kernel"
 SIMULATOR = "tests/plugins/testing/sim"
 #: The long tests in these run clusters of processes with real timeouts, so they must not compete for the CPU.
 CLUSTERS = (
+    "tests/plugins/client/shared/test_growing.py",
     "tests/plugins/client/test_members_fail.py",
     "tests/plugins/commands/test_cluster_run.py",
     "tests/plugins/observer/diagnostics",

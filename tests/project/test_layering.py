@@ -72,10 +72,11 @@ LIBRARIES = {
     # The `trimaran` program itself: the command line of all these packages, and the host of command plugins.
     "trimaran_cli": {
         "trimaran_backup", "trimaran_client", "trimaran_diagnostics", "trimaran_encrypted", "trimaran_settings",
-        "trimaran_testing", "trimaran_tools",
+        "trimaran_host", "trimaran_testing", "trimaran_tools",
     },
     "trimaran_callers": {"trimaran_client"},
     "trimaran_client": {"trimaran_h2", "trimaran_settings", "trimaran_tools"},
+    "trimaran_host": {"trimaran_client", "trimaran_etcd", "trimaran_settings"},
     "trimaran_maintenance": {"trimaran_snapshot", "trimaran_upkeep"},
     "trimaran_parts": {part.partition(".")[0] for part in PARTS},
     "trimaran_service_host": {"trimaran_callers", "trimaran_client"},
@@ -236,9 +237,9 @@ def is_test_module(name: str) -> bool:
 
 
 def test_client_imports_no_server_code() -> None:
-    """The exception is `embedded`, which runs a node in the client's own process."""
+    """The exceptions are `embedded` and `shared`, which start a node."""
     for path, name in imported(PLUGINS["trimaran_client"]):
-        if path.parent.name != "embedded":
+        if path.parent.name not in ("embedded", "shared"):
             assert layer_of(name) in ("api", None) or name.startswith(("trimaran.disk.fsync", "trimaran.disk.forks")), (
                 f"{path} imports {name}"
             )

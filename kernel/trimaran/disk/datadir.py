@@ -46,20 +46,17 @@ _FORMAT_NEW = "format.new"
 #: An empty file, from the beginning of a restore until one succeeds.
 _INCOMPLETE = ".incomplete-restore"
 #: Names allowed in an unused directory: files written here before `format`; those that mkfs, a file server or a desktop
-#: leave in the root of a volume; placeholders that keep an empty directory in a repository or an image; and a directory
-#: for --wal-dir.
+#: leave in the root of a volume; placeholders that keep an empty directory in a repository or an image; a directory
+#: for --wal-dir; and that of a shared store's socket and locks.
 _IGNORED = frozenset(
-    {LOCK, _FORMAT_NEW, _INCOMPLETE, "lost+found", ".snapshot", ".DS_Store", "wal"}
+    {LOCK, _FORMAT_NEW, _INCOMPLETE, "lost+found", ".snapshot", ".DS_Store", "wal", "trimaran.run"}
     | {".keep", ".gitkeep", ".gitignore", ".keepdir", ".placeholder", ".empty"}
 )
 #: Prefix of a folder in which the directory's contents are being prepared (trimaran_tools/new_directory.py).
 UNFINISHED_PREFIX = ".unfinished-"
 #: Keys and certificates are allowed too: they may be there before the member's first start.
 _KEY_SUFFIXES = (".key", ".pem", ".crt")
-_WORKERS_ADVICE = (
-    "If several workers need it, open one node in their parent process and connect the workers to it: see "
-    '"Multi-process servers" in docs/embedding.md'
-)
+_WORKERS_ADVICE = "To share it between processes, open it with trimaran.open_store or open_store_blocking in each"
 #: The process that holds each directory, by the device and inode of its lock. A forked child inherits these entries.
 _holders: dict[tuple[int, int], int] = {}
 
@@ -201,7 +198,7 @@ def open_data_dir(path: Path, *, tighten: bool = True) -> DataDir:
     """
     path = Path(path)
     try:
-        _check_no_failed_restore(path)
+        check_no_failed_restore(path)
         make_dirs(path)
     except OSError as error:
         raise StorageError(f"data directory {path} cannot be used: {error.strerror or error}") from error
@@ -271,7 +268,7 @@ def restore_markers(path: Path) -> tuple[Path, Path]:
     return real / _INCOMPLETE, real.parent / f".{real.name}{_INCOMPLETE}"
 
 
-def _check_no_failed_restore(path: Path) -> None:
+def check_no_failed_restore(path: Path) -> None:
     for marker in restore_markers(path):
         if os.path.lexists(marker) and not is_used(path):
             raise StorageForeignError(

@@ -40,6 +40,9 @@ from trimaran_client.requests import Op as Op
 from trimaran_client.requests import Put as Put
 from trimaran_client.requests import Txn as Txn
 from trimaran_client.responses import Responses as Responses
+from trimaran_client.shared.blocking import open_store_blocking as open_store_blocking
+from trimaran_client.shared.opening import open_store as open_store
+from trimaran_client.shared.terms import StoreConflictError as StoreConflictError
 from trimaran_client.snapshot import Snapshot as Snapshot
 from trimaran_client.typed import CodecView as CodecView
 from trimaran_client.typed import TypedEvent as TypedEvent

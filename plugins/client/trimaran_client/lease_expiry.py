@@ -25,6 +25,8 @@ class TimedGrant(LeaseGrant):
     """`sent_at` is when its request was sent, by `now`."""
 
     sent_at: float
+    #: Its block has chosen its ID and will revoke it, so it is of no use once the process has died.
+    is_own: bool = False
 
 
 class Expiry:

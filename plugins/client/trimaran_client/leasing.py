@@ -128,7 +128,8 @@ class HeldLease:
         lease_id, granted = lease_id or SYSTEM.random.randrange(1, 1 << 63), None
         try:
             granted = await self._backend.lease_grant(ttl_s, lease_id)
-            return await self._start_renewing(TimedGrant(granted.id, granted.ttl_s, sent_at))
+            is_own = self._revoke and not self._may_be_reused
+            return await self._start_renewing(TimedGrant(granted.id, granted.ttl_s, sent_at, is_own))
         except ApiError as error:
             revoke = partial(self._until_gone, partial(self._backend.lease_revoke, lease_id), sent_at + ttl_s)
             if not self._may_be_reused and (granted is not None or not error.retry_safe):
@@ -142,7 +143,7 @@ class HeldLease:
         if (now := lease_expiry.now()) - grant.sent_at <= grant.ttl_s / 2:
             return grant, await self._backend.lease_hold(grant)
         # The grant was slow, so renew it now. The next renewals do not wait for this one, because the network may be slow.
-        grant = TimedGrant(grant.id, grant.ttl_s, now)
+        grant = TimedGrant(grant.id, grant.ttl_s, now, grant.is_own)
         hold = await self._backend.lease_hold(grant)
         try:
             await self._backend.lease_renew(grant.id)

@@ -13,13 +13,15 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
+from contextlib import nullcontext, suppress
 from math import inf
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 import anyio
 
+from trimaran.api.errors import LeaseNotFound
 from trimaran_client import lease_expiry
-from trimaran_client.lease_expiry import Expiry
+from trimaran_client.lease_expiry import Expiry, TimedGrant
 from trimaran_client.tasks import Starter
 from trimaran_client.values import LeaseGrant
 
@@ -37,11 +39,22 @@ class Renewal(NamedTuple):
     sent_at: float
 
 
+class OwnLeases(Protocol):
+    """Records the leases that should be revoked if this process dies."""
+
+    def add(self, lease_id: int) -> None: ...
+
+    def discard(self, lease_id: int) -> None: ...
+
+
 class RenewedLease:
     """A lease that is renewed (backend.LeaseHold)."""
 
     def __init__(self, renewals: Renewals, grant: LeaseGrant) -> None:
         self.grant = grant
+        self._record = renewals.own if isinstance(grant, TimedGrant) and grant.is_own else None
+        if self._record is not None:
+            self._record.add(grant.id)
         self.expiry = Expiry.of(grant)
         self.held_since = lease_expiry.now()
         self.due_at = self.expiry.renewal_due_at(grant.ttl_s)
@@ -66,7 +79,10 @@ class RenewedLease:
     async def stop(self, *, revoke: bool) -> None:
         self._renewals.forget(self)
         if revoke and not self.lost:
-            await self._renewals.revoke(self.grant.id)
+            with suppress(LeaseNotFound) if self._record is not None else nullcontext():
+                await self._renewals.revoke(self.grant.id)
+        if self._record is not None:
+            self._record.discard(self.grant.id)
 
     # -- for Renewals
 
@@ -91,6 +107,7 @@ class Renewals(ABC):
 
     def __init__(self, tasks: Starter) -> None:
         self.tasks = tasks
+        self.own: OwnLeases | None = None
         #: By lease ID. A session can use a lease that the same client already holds.
         self._holds: dict[int, list[RenewedLease]] = {}
         self._changed: anyio.Event | None = None

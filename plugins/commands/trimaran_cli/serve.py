@@ -24,6 +24,7 @@ from trimaran_cli.memory import keep_freed_memory
 from trimaran_cli.settings import SettingsCommand, doubtful, not_followed, refuse_variables, serve_flags, with_places
 from trimaran_cli.supervisor import Supervisor
 from trimaran_client.embedded.discovery import Discovery
+from trimaran_host.sharing import sharing_as_server
 from trimaran_settings.build import node_config as node_config
 from trimaran_settings.logs import make_logger
 from trimaran_settings.selection import OptionsReport, check_options
@@ -65,7 +66,7 @@ def serve(
     keep_freed_memory()
     _raise_file_limit()
     try:
-        trio.run(_serve, config, discovery, log)
+        trio.run(_serve, config, discovery, log, flags)
     except BaseExceptionGroup as group:
         drain_outputs()
         known, rest = group.split(StartupError)
@@ -103,7 +104,7 @@ def checked_settings(
         raise click.ClickException(str(error)) from error
 
 
-async def _serve(config: NodeConfig, discovery: Discovery, log: Logger) -> None:
+async def _serve(config: NodeConfig, discovery: Discovery, log: Logger, flags: Mapping[str, Any]) -> None:
     launcher = click.get_current_context().find_object(Launcher)
     supervisor = Supervisor(os.environ, log)
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
@@ -125,7 +126,7 @@ async def _serve(config: NodeConfig, discovery: Discovery, log: Logger) -> None:
             nursery.start_soon(supervisor.pat)
             with starting:
                 config = await discovery.settled(config, log)
-                async with open_node(config, log=log) as node:
+                async with open_node(config, log=log) as node, sharing_as_server(node, flags):
                     started = True
                     gc.freeze()  # a million loaded keys are a million objects that no collection needs to scan
                     urls = [url for frontend in node.frontends for url in frontend.urls]

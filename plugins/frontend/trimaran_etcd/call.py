@@ -42,6 +42,7 @@ from trimaran_etcd.h2.connection import Connection
 from trimaran_etcd.h2.stream import Stream
 from trimaran_etcd.h2.turns import Turns
 from trimaran_etcd.h2web import WebStream
+from trimaran_etcd.program import ProgramAddress, ProgramCall
 from trimaran_etcd.reads import RANGE_STREAM, is_repeatable
 from trimaran_h2.frames import (
     DATA,
@@ -77,12 +78,13 @@ _REPLY_OVERHEAD_BYTES: Final = _REPLY_START.size + _REPLY_END.size
 class CallSession:
     """The data shared by the calls of one connection. All connections of a frontend share `parse`."""
 
-    __slots__ = ("common_name", "context", "peer", "site")
+    __slots__ = ("common_name", "context", "is_program", "peer", "site")
 
     def __init__(self, context: CallContext, peer: str, common_name: str, site: Site | None = None) -> None:
         """Without a `site`, HTTP requests that are not gRPC are reset."""
         self.context = context
         self.peer = peer
+        self.is_program = isinstance(peer, ProgramAddress)
         self.common_name = common_name
         self.site = site
 
@@ -163,6 +165,7 @@ class GrpcCall(Stream):
         "handler",
         "head",
         "headers_sent",
+        "is_program",
         "message",
         "metadata",
         "on_cancel",
@@ -191,6 +194,7 @@ class GrpcCall(Stream):
         self.path: str = head.path
         self.metadata: Mapping[str, str] = head.metadata
         self.peer: str = session.peer
+        self.is_program: bool = session.is_program
         self.common_name: str = session.common_name
         self.cancelled = False
         self.on_cancel: Callable[[], None] | None = None
@@ -338,11 +342,17 @@ class GrpcCall(Stream):
         if message is not None:
             self._start_unary(message)
 
+    def _for_member(self) -> object:
+        """Credentials count even on the program's own connections."""
+        if self.is_program and "token" not in self.metadata and "authorization" not in self.metadata:
+            return ProgramCall(self)
+        return self
+
     def start_stream(self) -> None:
         method = self.head.method
         assert method is not None
         try:
-            self.handler = method.start(self)
+            self.handler = method.start(self._for_member())
         except Exception as error:  # noqa: BLE001, RUF100
             self._broken(error)
 
@@ -362,9 +372,10 @@ class GrpcCall(Stream):
             if self.span is not None:
                 self.span.message("RECEIVED")
                 with self.span.current():
-                    self.head.method.start(self, message)  # type: ignore[union-attr]
+                    self.head.method.start(self._for_member(), message)  # type: ignore[union-attr]
                 return
-            self.head.method.start(self, message)  # type: ignore[union-attr]  # a call without a method was refused
+            # A call without a method was refused.
+            self.head.method.start(self._for_member(), message)  # type: ignore[union-attr]
         except Exception as error:  # noqa: BLE001, RUF100
             self._broken(error)
 

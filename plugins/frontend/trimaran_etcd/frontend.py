@@ -36,6 +36,7 @@ from trimaran_etcd.metrics.checks import CheckMetrics
 from trimaran_etcd.metrics.exposition import Exposition
 from trimaran_etcd.options import EXTENSIVE, EtcdOptions
 from trimaran_etcd.poll import HANDSHAKES_ROUND_S, Poll
+from trimaran_etcd.program import ProgramAddress
 from trimaran_etcd.tracing import Tracing
 from trimaran_etcd.wire import ClientWire, FrontendState
 
@@ -81,7 +82,8 @@ class EtcdFrontend:
             )
         )
         self._served = served
-        self._listeners = listeners
+        self._listeners = list(listeners)
+        self._accept_loops: trio.Nursery | None = None
         self._options = options or EtcdOptions()
         self._pages = pages
         self._tracing = tracing
@@ -191,11 +193,17 @@ class EtcdFrontend:
 
     # ---- accepting
 
+    def add_listener(self, listener: Listener) -> None:
+        """Any time before `drain`. It is not listed in `urls`."""
+        self._listeners.append(listener)
+        if self._accept_loops is not None and self._shared is not None:
+            self._accept_loops.start_soon(self._accept_loop, listener, self._shared)
+
     async def _accept_all(self, shared: FrontendState) -> None:
         with self._accepting:
-            async with trio.open_nursery() as nursery:
+            async with trio.open_nursery() as self._accept_loops:
                 for listener in self._listeners:
-                    nursery.start_soon(self._accept_loop, listener, shared)
+                    self._accept_loops.start_soon(self._accept_loop, listener, shared)
                 await trio.sleep_forever()
 
     async def _accept_loop(self, listener: Listener, shared: FrontendState) -> None:
@@ -228,7 +236,7 @@ class EtcdFrontend:
             accepted.close()
             return
         tls = None if listener.tls is None else listener.tls.layer()
-        peer = ConnectionAddress(_peer_name(address, listener))
+        peer = (ProgramAddress if listener.is_for_program else ConnectionAddress)(_peer_name(address, listener))
         wire = ClientWire(shared, accepted, peer, tls, listener.serves, bool(listener.plain_url))
         self._wires[wire] = None
         wire.start()
@@ -334,4 +342,4 @@ def _peer_name(address: object, listener: Listener) -> str:
     if isinstance(address, tuple):
         host = f"[{address[0]}]" if ":" in str(address[0]) else str(address[0])
         return f"{host}:{address[1]}"
-    return f"unix:{listener.path}"
+    return f"unix:{listener.path or listener.url}"

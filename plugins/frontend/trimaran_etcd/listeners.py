@@ -61,6 +61,8 @@ class Listener:
     path: str = ""
     serves: Serves = Serves.ALL
     plain_url: str = ""
+    #: See program.py.
+    is_for_program: bool = False
 
     def close(self) -> None:
         if self.socket.fileno() >= 0:

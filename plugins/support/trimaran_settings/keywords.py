@@ -30,20 +30,35 @@ class Resolved(NamedTuple):
     doubtful: tuple[str, ...]
 
 
-def resolve(keywords: Mapping[str, Any]) -> Resolved:
-    """Raises ConfigError for an invalid value, and TypeError for an unknown keyword."""
+def check_names(keywords: Mapping[str, Any]) -> None:
     for name in keywords.keys() - SETTINGS.keys() - PYTHON_ONLY:
         raise TypeError(f"unknown setting {name!r}.{suggestion(name, [*SETTINGS, *PYTHON_ONLY])}")
+
+
+def without_file(keywords: Mapping[str, Any]) -> dict[str, Any]:
+    """The keywords, with the present contents of `config_file` in its place."""
+    return _merged(keywords)[0]
+
+
+def _merged(keywords: Mapping[str, Any]) -> tuple[dict[str, Any], ConfigFile]:
     given = {name: value for name, value in keywords.items() if value is not None}
     if "config_file" in given:
         try:
-            file = read_config_file(Path(expand_home(given["config_file"])), given.get("name"))
+            file = read_config_file(Path(expand_home(given.pop("config_file"))), given.get("name"))
             given = {**file.settings(), **given}
         except ConfigFileError as error:
             raise ConfigError(str(error)) from error
     else:
         file = ConfigFile(Path())
         given.setdefault("data_dir", "default.trimaran")  # whatever its name, as in earlier releases
+    given["plugin_options"] = overlaid(file.plugin_options, checked_tables(given.get("plugin_options", {})))
+    return given, file
+
+
+def resolve(keywords: Mapping[str, Any]) -> Resolved:
+    """Raises ConfigError for an invalid value, and TypeError for an unknown keyword."""
+    check_names(keywords)
+    given, file = _merged(keywords)
     overrides = {field: _field_value(field, given[field]) for field in _FIELD_KEYWORDS if field in given}
     for field in overrides:
         # An object must not silently replace several settings of the file, such as those that require certificates.
@@ -51,8 +66,7 @@ def resolve(keywords: Mapping[str, Any]) -> Resolved:
         if both := [name for name in _settings_of(field) if name in others]:
             raise ConfigError(f"{field} and {both[0]} set the same thing: use only {both[0]}")
     values = complete({"listen_client_urls": (), **given})
-    options = overlaid(file.plugin_options, checked_tables(given.get("plugin_options", {})))
-    config = node_config(options, values, overrides, default_peer_urls=())
+    config = node_config(given["plugin_options"], values, overrides, default_peer_urls=())
     return Resolved(config, values, file.ignored(), tuple(doubts(values, file, keywords)))
 
 

@@ -65,8 +65,12 @@ def with_homes_expanded(options: PluginOptions) -> PluginOptions:
     }
 
 
+def is_path_option(name: str, value: Any) -> bool:
+    return isinstance(value, str | Path) and value != "" and _PATH_OPTION.fullmatch(str(name)) is not None
+
+
 def _expanded(name: str, value: Any) -> Any:
-    if not (isinstance(value, str | Path) and _PATH_OPTION.fullmatch(str(name))):
+    if not is_path_option(name, value):
         return value
     return expand_home(value) if isinstance(value, str) else Path(expand_home(value))
 

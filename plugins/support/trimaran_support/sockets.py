@@ -27,6 +27,7 @@ from trimaran.hooks.transport import UNIX as UNIX
 from trimaran.hooks.transport import Link, LinkError, TransportError, TransportOptions, scheme_of
 from trimaran_support.framing import HttpRequestServed
 from trimaran_support.locations import expand_home
+from trimaran_support.socket_paths import socket_address
 
 #: Errors for an address whose family the system does not support: in most hosts files, localhost is also ::1.
 NO_SUCH_ADDRESS: Final = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
@@ -306,7 +307,8 @@ def bind_file(path: str, backlog: int, mode: int = 0o600) -> socket.socket:
     bound = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     release_in_children(bound)
     try:
-        bound.bind(path)
+        with socket_address(path) as address:
+            bound.bind(address)
         # Clients cannot connect before `listen`. Changing the umask instead would affect the process's other threads.
         os.chmod(path, mode)
         bound.listen(backlog)
@@ -324,9 +326,9 @@ def _remove_stale(path: str) -> None:
             return
     except FileNotFoundError:
         return
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe, socket_address(path) as address:
         try:
-            probe.connect(path)
+            probe.connect(address)
         except ConnectionRefusedError:
             os.unlink(path)
 

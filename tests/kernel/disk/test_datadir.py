@@ -52,7 +52,7 @@ def test_another_process_is_refused_until_the_first_one_exits(tmp_path: Path) ->
     ) as holder:
         assert holder.stdout is not None
         assert holder.stdout.readline() == b"held\n"
-        with pytest.raises(StorageLockedError, match=f"process {holder.pid}: .*Multi-process servers"):
+        with pytest.raises(StorageLockedError, match=f"process {holder.pid}: .*open_store"):
             open_data_dir(tmp_path)
         # The process was killed and could not clean up: the kernel releases the lock.
         holder.kill()

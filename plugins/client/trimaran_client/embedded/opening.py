@@ -7,9 +7,10 @@ Differences from trimaran.node: listeners only if configured, log events go to t
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import replace
+from functools import partial
 from importlib import import_module
 from typing import Any, Unpack
 
@@ -26,7 +27,7 @@ from trimaran_client.detached import finish_detached
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.embedded.discovery import Discovery
 from trimaran_client.opening import Opening, OpeningBlock
-from trimaran_settings.keywords import resolve, unitless_retention
+from trimaran_settings.keywords import Resolved, resolve, unitless_retention
 from trimaran_settings.model import LOG_LEVELS
 from trimaran_settings.model import NodeSettings as NodeSettings
 from trimaran_settings.selection import check_options
@@ -101,14 +102,16 @@ def open_node(
     If a store fails, the body is cancelled and NodeError is raised. Each node in a process needs its own data
     directory.
     """
-    return OpeningBlock(_run_node(plugins, log, settings))
+    return OpeningBlock(run_node(plugins, log, partial(resolve, settings)))
 
 
 @asynccontextmanager
-async def _run_node(plugins: Plugins | None, log: Logger | None, settings: NodeSettings) -> AsyncIterator[EmbeddedNode]:
+async def run_node(
+    plugins: Plugins | None, log: Logger | None, resolved: Callable[[], Resolved]
+) -> AsyncIterator[EmbeddedNode]:
     if not trio.lowlevel.in_trio_run():
         raise RuntimeError("open_node requires trio: under asyncio, use open_node_asyncio")
-    config, values, ignored, doubtful = resolve(settings)
+    config, values, ignored, doubtful = resolved()
     discovery, plugins = Discovery.of(values), plugins or Plugins()
     report = check_options(config, plugins)
     logger = log if log is not None else _logger(values)

@@ -7,7 +7,7 @@ gracefully, its running calls finish, and new calls use a new link. Knows nothin
 from __future__ import annotations
 
 import ssl
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from math import inf
 
@@ -64,6 +64,8 @@ class ChannelSettings:
     gzip: bool = False
     user_agent: str = "trimaran"
     certificates: CertificateFiles = field(default_factory=CertificateFiles)
+    #: Waits until the server has started, which `dial_timeout_s` does not limit. Raises DialFailed.
+    before_dial: Callable[[ServerEndpoint], Awaitable[None]] | None = None
 
     def __post_init__(self) -> None:
         names = ("dial_timeout_s", "keepalive_interval_s", "keepalive_timeout_s", "send_bytes_max", "receive_bytes_max")
@@ -298,7 +300,10 @@ class Channel:
     async def _dial(self, dialling: _Dialling) -> None:
         timeout_s = self._settings.dial_timeout_s
         try:
-            with dialling.scope, anyio.move_on_after(timeout_s):
+            with dialling.scope:
+                if self._settings.before_dial is not None:
+                    await self._settings.before_dial(self.endpoint)
+                dialling.scope.deadline = anyio.current_time() + timeout_s
                 dialling.reason = f"looking up {self.endpoint.host!r} took longer than {timeout_s:g} s"
                 addresses = await self._addresses.get()
                 dialling.reason = f"no connection within {timeout_s:g} s"

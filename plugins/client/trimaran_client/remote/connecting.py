@@ -93,7 +93,8 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
 
     Args:
         endpoints: URLs ("http://host:2379", "https://...", "unix:///path"), or "host:2379" for http; several as a list
-            or separated by commas. Each gets one connection, and calls are sent to them in turn.
+            or separated by commas. Each gets one connection, and calls are sent to them in turn. A path such as
+            "./data" is a data directory that another process has open with `open_store` or `trimaran serve`.
         user, password: the user to log in as. The token is requested when needed, and renewed when a server rejects it.
         token: an existing token (for example a JWT), instead of user and password.
         ca_file, cert_file, key_file, verify: for https. Without `ca_file`, the system's CAs are trusted; `verify=False`

@@ -11,17 +11,18 @@ import os
 import socket
 import ssl
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Any, Final
 
 import anyio
 
 from trimaran.disk.forks import release_in_children
 from trimaran_client.remote.addresses import Address, look_up
-from trimaran_client.remote.endpoint import ServerEndpoint
+from trimaran_client.remote.endpoint import ServerEndpoint, is_directory
 from trimaran_client.remote.failures import DialFailed, describe_error
 from trimaran_client.system import SYSTEM
 from trimaran_support.keepalive import enable_keepalive
+from trimaran_support.socket_paths import socket_address
 from trimaran_support.tls_files import TlsPipe
 
 HANDSHAKE_READ_BYTES: Final = 16 * 1024
@@ -36,7 +37,12 @@ async def dial(
 
     Without `addresses`, they are looked up. Leaves nothing open if cancelled.
     """
-    sock = await _connect_any(addresses or await look_up(endpoint))
+    try:
+        sock = await _connect_any(addresses or await look_up(endpoint))
+    except DialFailed as error:
+        if is_directory(endpoint.url) and isinstance(error.__cause__, FileNotFoundError | ConnectionRefusedError):
+            raise DialFailed("no process has this directory open with open_store or `trimaran serve`") from error
+        raise
     try:
         if context is None:
             return sock, None
@@ -107,7 +113,8 @@ async def _connect(family: int, address: Any) -> socket.socket:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             enable_keepalive(sock)
         try:
-            sock.connect(address)
+            with socket_address(address) if family == socket.AF_UNIX else nullcontext(address) as reachable:
+                sock.connect(reachable)
         except BlockingIOError:
             await anyio.wait_writable(sock)
             if code := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):

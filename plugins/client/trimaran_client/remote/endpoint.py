@@ -1,6 +1,7 @@
 """Parses an endpoint's URL.
 
-Accepts the same forms as etcd's Go client: http, https, unix, unixs, and `host:port` alone.
+Accepts the same forms as etcd's Go client: http, https, unix, unixs, and `host:port` alone. A path stands for the
+socket in that data directory.
 Source: etcd client/v3/internal/endpoint/endpoint.go (a unix socket's file name, up to a colon, is the name in its
 certificate).
 """
@@ -8,12 +9,15 @@ certificate).
 from __future__ import annotations
 
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
 from trimaran_support.locations import expand_home, stray_characters
 
 PORT_DEFAULT: Final = 2379
+#: Where the host of a shared store listens, in its data directory.
+DIRECTORY_SOCKET: Final = "trimaran.run/socket"
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,8 +35,16 @@ class ServerEndpoint:
     authority: str
 
 
+def is_directory(text: str) -> bool:
+    """A bare name is a host."""
+    return text in (".", "..") or text.startswith(("/", "./", "../", "~"))
+
+
 def parse_endpoint(text: str) -> ServerEndpoint:
     """Raises ValueError that names the URL and the problem."""
+    if is_directory(text):
+        directory = Path(expand_home(text)).absolute()
+        return ServerEndpoint(str(directory), False, "localhost", 0, str(directory / DIRECTORY_SOCKET), "localhost")
     if any(char.isspace() or not char.isprintable() for char in text):
         raise ValueError(f"endpoint {text!r} contains a space or control character")
     if mistake := stray_characters(text):

@@ -21,6 +21,7 @@ from trimaran_client.remote.failures import describe_error
 from trimaran_diagnostics.checkup.facts import Certificate, Clock
 from trimaran_diagnostics.checkup.readings import Metrics
 from trimaran_support.locations import expand_home
+from trimaran_support.socket_paths import socket_address
 
 #: With `--metrics extensive`, etcd sends about 1 MB.
 _BODY_BYTES_MAX: Final = 32 * 1024 * 1024
@@ -118,5 +119,6 @@ async def _connection(
 
 async def _open(endpoint: ServerEndpoint) -> trio.SocketStream:
     if endpoint.path:
-        return await trio.open_unix_socket(endpoint.path)
+        with socket_address(endpoint.path) as address:
+            return await trio.open_unix_socket(address)
     return await trio.open_tcp_stream(endpoint.host, endpoint.port)

@@ -18,6 +18,7 @@ from trimaran_cli.ctl.exits import EXIT_BAD_FEATURE, Failed
 from trimaran_cli.ctl.grammar import CtlCommand
 from trimaran_cli.ctl.values import GoBool
 from trimaran_cli.values import Duration, Integer
+from trimaran_client.remote.endpoint import is_directory
 
 FORMATS = ("simple", "json", "fields", "table", "protobuf")
 #: Starts click's names for the global flags, so that a command can have a parameter called `key` or `user`.
@@ -52,7 +53,7 @@ class Settings:
 
     def url(self, endpoint: str) -> str:
         """The endpoint with a scheme. Without one it is https if there is any TLS setting, as in etcdctl."""
-        if "://" in endpoint or endpoint.startswith(("unix:", "unixs:")):
+        if "://" in endpoint or endpoint.startswith(("unix:", "unixs:")) or is_directory(endpoint):
             return endpoint
         asked = self.cacert or self.cert or self.key or self.insecure_skip_tls_verify or not self.insecure_transport
         return f"https://{endpoint}" if asked else endpoint
@@ -106,7 +107,11 @@ def _text(*names: str, **kwargs: Any) -> click.Option:
 
 def global_options() -> list[click.Option]:
     return [
-        _option("--endpoints", default="127.0.0.1:2379", help="Comma-separated server endpoints."),
+        _option(
+            "--endpoints",
+            default="127.0.0.1:2379",
+            help="Comma-separated server endpoints, or a data directory such as ./data.",
+        ),
         _option(
             "-w",
             "--write-out",

@@ -1,0 +1,15 @@
+"""A store that any number of processes open by its directory. docs/design.md, "A shared store", has the reasons.
+
+One process, the *host*, runs the node: a background process (trimaran_host), or `trimaran serve`. All others are ordinary
+clients on a Unix socket. Each module imports only those above it:
+
+locks.py          file locks, which show who is alive
+run_directory.py  the files through which the host and its clients find each other
+terms.py          the version and settings on which they agree
+settings.py       the settings, in a form that can be compared and sent
+plan.py           from the arguments of `open_store` to what a host needs
+launch.py         starts a host
+attachment.py     the states of one client: joining, waiting for a host, leaving
+opening.py        `open_store`
+blocking.py       `open_store_blocking`
+"""

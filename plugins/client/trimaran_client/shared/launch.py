@@ -1,0 +1,108 @@
+"""Starts a background host (trimaran_host/background.py).
+
+It is a new interpreter, so it inherits no thread or library state. It forks once and has its own session, so it is not
+the program's child: a server does not mistake it for a worker, and Ctrl-C does not reach it. It gets the locked
+`host.lock`, and a socket as standard input, on which it reads a request and writes a report in JSON.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import pickle
+import socket
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+import anyio
+
+import trimaran
+from trimaran.disk.forks import release_in_children
+from trimaran.failures import StartupError
+from trimaran_client.shared.locks import NO_FORK, LockFile
+from trimaran_client.shared.plan import Plan
+from trimaran_client.shared.run_directory import RunDirectory
+
+_BOOTSTRAP: Final = (
+    "import os; os.fork() and os._exit(0); import gc, pickle, sys; gc.disable(); "
+    "sys.path[:], request = pickle.load(sys.stdin.buffer); "
+    "from trimaran_host.background import main; main(sys.argv[1], **request)"
+)
+#: In a host: its own directory.
+HOSTED: Final[set[Path]] = set()
+
+
+async def launch(plan: Plan, run: RunDirectory, lock: LockFile) -> bool:
+    """Wait until a new host is ready. False if it has ended without a report. Raises its StartupError, or OSError.
+
+    Closes `lock`. If this is cancelled, the host continues for the other clients.
+    """
+    request = {"version": plan.terms.version, "lock": lock.fileno(), "settings": plan.pickled_settings}
+    with lock, NO_FORK:
+        own, other = socket.socketpair()
+        release_in_children(own)
+        try:
+            with other:
+                starter = _spawn(plan, run, lock, other)
+        except BaseException:
+            own.close()
+            raise
+    try:
+        with own:
+            report = await _exchange(own, pickle.dumps((plan.import_path, request)))
+    finally:
+        starter.kill()  # it has exited long ago, unless this was cancelled immediately
+        starter.wait()
+    if not report.endswith(b"\n"):
+        return False
+    if failure := json.loads(report):
+        kind = getattr(trimaran, failure["kind"], None)
+        raise (kind if isinstance(kind, type) and issubclass(kind, StartupError) else StartupError)(failure["text"])
+    return True
+
+
+def _spawn(plan: Plan, run: RunDirectory, lock: LockFile, stdin: socket.socket) -> subprocess.Popen[bytes]:
+    owner = run.other_owner()
+    identity: dict[str, Any] = {"user": owner[0], "group": owner[1], "extra_groups": []} if owner else {}
+    with run.open(run.log, os.O_APPEND) as log:
+        return subprocess.Popen(  # noqa: S603
+            [_interpreter(), "-P", "-c", _BOOTSTRAP, plan.data_dir],
+            stdin=stdin.fileno(),
+            stdout=log.fileno(),
+            stderr=log.fileno(),
+            pass_fds=[lock.fileno()],
+            cwd=plan.working_directory if os.access(plan.working_directory, os.X_OK) else "/",
+            env=plan.environment,
+            start_new_session=True,
+            **identity,
+        )
+
+
+def _interpreter() -> str:
+    """In a server that embeds Python, such as uWSGI, `sys.executable` is the server."""
+    installed = Path(sys.exec_prefix, "bin", f"python{sys.version_info.major}.{sys.version_info.minor}")
+    for path in (Path(sys.executable or ""), installed):
+        if path.name.lower().startswith("python") and path.exists():
+            return str(path)
+    raise StartupError(
+        f"there is no Python interpreter for the store's host process at {installed}: run `trimaran serve` on the "
+        "directory, or use open_node_blocking"
+    )
+
+
+async def _exchange(channel: socket.socket, request: bytes) -> bytes:
+    channel.setblocking(False)
+    report = b""
+    with suppress(ConnectionError):  # the host has died
+        while request:
+            await anyio.wait_writable(channel)
+            request = request[channel.send(request, getattr(socket, "MSG_NOSIGNAL", 0)) :]
+        while not report.endswith(b"\n"):
+            await anyio.wait_readable(channel)
+            if not (data := channel.recv(65536)):
+                break
+            report += data
+    return report

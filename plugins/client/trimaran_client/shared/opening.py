@@ -1,0 +1,106 @@
+"""`open_store`: a client of a directory that several processes share, or of a remote cluster."""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+from collections.abc import Mapping
+from dataclasses import replace
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Final, Unpack
+
+import trimaran
+from trimaran_client.remote.connecting import RemoteClient, connect
+from trimaran_client.remote.endpoint import parse_endpoint
+from trimaran_client.shared.attachment import Attachment
+from trimaran_client.shared.launch import HOSTED
+from trimaran_client.shared.plan import Plan, make_plan
+from trimaran_client.timeouts import TIMEOUT_S
+
+if TYPE_CHECKING:
+    from trimaran_settings.model import NodeSettings
+
+OPEN_TIMEOUT_S: Final = 30.0
+_URL: Final = re.compile(r"(https?|unixs?)://", re.IGNORECASE)
+#: A program that passes one of these relies on it, so it is not ignored for a remote cluster.
+_RELIED_ON: Final = re.compile(r"admission|auth.*|observers|audit_log|wrappers|tasks|backup_url|.*_file|client_tls")
+_LOG: Final = logging.getLogger("trimaran.client")
+
+
+def open_store(
+    location: str | os.PathLike[str] | None = None,
+    *,
+    timeout_s: float | None = TIMEOUT_S,
+    open_timeout_s: float | None = OPEN_TIMEOUT_S,
+    client_options: Mapping[str, Any] | None = None,
+    **settings: Unpack[NodeSettings],
+) -> connect:
+    """A store that any number of processes share: `async with trimaran.open_store("data") as store:`.
+
+    For trio or asyncio. A background process runs the node while any process has the store open.
+
+    Args:
+        location: a data directory; a member's configuration file; or the URLs of a remote cluster, separated by commas.
+        timeout_s: the time limit for one call; None for no limit.
+        open_timeout_s: how long opening waits for the node; None for no limit.
+        client_options: further arguments of `connect`, such as `user` or `ca_file`.
+        settings: those of `open_node`. All processes must pass the same.
+
+    Raises a StartupError, such as StoreConflictError, or TimeoutError.
+    """
+    options = {"timeout_s": timeout_s, **(client_options or {})}
+    given = {name: value for name, value in settings.items() if value is not None}
+    if isinstance(location, str) and _URL.match(location):
+        if given:
+            _check_unused(given)
+        return connect(location, **options)
+    plan = make_plan(location, given)
+    if plan.data_dir in HOSTED:
+        raise trimaran.ConfigError(
+            "a plugin's module opens the store when the store's host process imports it: move the plugin to a module "
+            "of its own"
+        )
+    return _SharedStore(plan, open_timeout_s, options)
+
+
+def _check_unused(settings: Mapping[str, Any]) -> None:
+    from trimaran_settings.keywords import check_names
+
+    check_names(settings)
+    if names := sorted(filter(_RELIED_ON.fullmatch, settings)):
+        raise trimaran.ConfigError(
+            f"{', '.join(names)} cannot apply to a remote cluster: configure its members instead, and pass the "
+            "client's own certificates in client_options"
+        )
+    _LOG.warning("these settings have no effect on a remote cluster: %s", ", ".join(settings))
+
+
+class _SharedStore(connect):
+    def __init__(self, plan: Plan, open_timeout_s: float | None, options: Mapping[str, Any]) -> None:
+        super().__init__(**{"send_bytes_max": 2**31 - 1, **options})  # the node's own limit applies
+        self._endpoints = [parse_endpoint(str(plan.data_dir))]
+        self._plan = plan
+        self._open_timeout_s = open_timeout_s
+
+    async def __aenter__(self) -> RemoteClient:
+        if self._tasks is not None:
+            raise RuntimeError("a store can be entered only once; call open_store again")
+        self._attachment = Attachment(self._plan)
+        self._settings = replace(self._settings, before_dial=self._attachment.before_dial)
+        try:
+            file = await self._attachment.join(self._open_timeout_s)
+            client = await super().__aenter__()
+        except BaseException:
+            await self._attachment.leave()
+            raise
+        self._renewals.own = file
+        return client
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        try:
+            await super().__aexit__(kind, error, trace)
+        finally:
+            await self._attachment.leave()

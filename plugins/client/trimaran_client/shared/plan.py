@@ -1,0 +1,74 @@
+"""Everything that a client needs to start a host.
+
+It is fixed when the store is opened, so a later host is the same even if the program has changed its working directory
+or environment, or the configuration file was edited.
+"""
+
+from __future__ import annotations
+
+import os
+import pickle
+import sys
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+import trimaran
+from trimaran_client.shared.terms import Terms
+from trimaran_support.locations import expand_home, path_mistake
+
+_CONFIG_SUFFIXES: Final = (".toml", ".yaml", ".yml")
+
+
+def _working_directory() -> str:
+    with suppress(FileNotFoundError):
+        return os.getcwd()
+    return "/"
+
+
+@dataclass(frozen=True)
+class Plan:
+    data_dir: Path
+    terms: Terms
+    #: The settings that were given, even with their default values.
+    named: Collection[str] = ()
+    #: The keywords of the node, and the `ignored` and `doubtful` ones among them.
+    pickled_settings: bytes = field(default=pickle.dumps(({}, [], ())), repr=False)
+    environment: Mapping[str, str] = field(default_factory=lambda: dict(os.environ), repr=False)
+    working_directory: str = field(default_factory=_working_directory)
+    import_path: Collection[str] = field(default_factory=lambda: [str(each) for each in sys.path])
+
+
+def make_plan(location: str | os.PathLike[str] | None, keywords: Mapping[str, Any]) -> Plan:
+    """Raises ConfigError, or TypeError for wrong arguments."""
+    keywords = _with_location(location, keywords)
+    if keywords.keys() == {"data_dir"}:
+        return Plan(Path(os.path.realpath(expand_home(keywords["data_dir"]))), Terms(trimaran.__version__, {}))
+    # Only now, because they load the interfaces of all plugins.
+    from trimaran_client.shared.settings import comparable, pickled
+    from trimaran_settings.keywords import resolve, without_file
+
+    resolved, given = resolve(keywords), without_file(keywords)
+    settings = pickled((given, resolved.ignored, resolved.doubtful))
+    terms = Terms(trimaran.__version__, comparable(given, resolved.config.plugin_options))
+    return Plan(Path(os.path.realpath(resolved.config.data_dir)), terms, tuple(given), settings)
+
+
+def _with_location(location: str | os.PathLike[str] | None, keywords: Mapping[str, Any]) -> dict[str, Any]:
+    if location is None:
+        if not (keywords.get("data_dir") or keywords.get("config_file")):
+            raise TypeError("the store's location is missing: pass a directory, a configuration file or a URL")
+        return dict(keywords)
+    text = os.fspath(location)
+    if mistake := path_mistake(text):
+        raise trimaran.ConfigError(f"invalid location of the store: {mistake}")
+    if ":" in text.partition("/")[0]:
+        raise trimaran.ConfigError("invalid location of the store: begin a URL with http://, or a directory with ./")
+    path = expand_home(text)
+    is_file = os.path.isfile(path) or (path.endswith(_CONFIG_SUFFIXES) and not os.path.isdir(path))
+    name = "config_file" if is_file else "data_dir"
+    if name in keywords:
+        raise TypeError(f"pass either the location or {name}, not both")
+    return {**keywords, name: text}

@@ -1,0 +1,162 @@
+"""The background process that hosts a shared store, from its launch (trimaran_client/shared/launch.py) to its exit.
+
+It stops in order when its last client has gone, or on SIGTERM; any remaining clients then start another.
+"""
+
+from __future__ import annotations
+
+import gc
+import json
+import logging
+import os
+import pickle
+import signal
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NoReturn
+
+import trio
+
+import trimaran
+from trimaran.failures import StartupError, failures_of
+from trimaran.hooks.loader import Plugins
+from trimaran.node import ConfigError, NodeConfig
+from trimaran_client.embedded.opening import run_node
+from trimaran_client.shared.launch import HOSTED
+from trimaran_client.shared.locks import LockFile
+from trimaran_client.shared.run_directory import RunDirectory
+from trimaran_client.shared.terms import StoreConflictError, series
+from trimaran_host.sharing import POLL_S, RETRY_S, sharing
+from trimaran_settings.keywords import Resolved, resolve
+from trimaran_support.log_output import drain_outputs
+
+#: A longer log is renamed to `host.log.1`.
+_LOG_BYTES_MAX: Final = 4 << 20
+_LOG: Final = logging.getLogger("trimaran")
+
+
+def main(directory: str, *, version: str, lock: int, settings: bytes) -> NoReturn:
+    run = RunDirectory(Path(directory))
+    HOSTED.add(run.data_dir)
+    os.set_inheritable(lock, False)
+    signal.pthread_sigmask(signal.SIG_SETMASK, [])  # the mask of the client's thread is inherited
+    logging.basicConfig(format="%(asctime)s [%(process)d] %(levelname)s %(message)s")
+    _LOG.setLevel(logging.DEBUG)  # `log_level` filters
+    host, code = _Host(run, LockFile(run.host_lock, lock)), 0
+    try:
+        host.rotate_log()
+        trio.run(host.run, _resolved(run.data_dir, version, settings))
+    except BaseException as group:
+        error, code = failures_of(group)[0], 1
+        _LOG.error("host_failed %s", error, exc_info=not isinstance(error, StartupError))
+        _report(_described(error, run))
+    drain_outputs()
+    os._exit(code)  # a plugin's thread must not keep it running
+
+
+def _resolved(data_dir: Path, version: str, settings: bytes) -> Resolved:
+    if series(version) != series(trimaran.__version__):
+        raise StoreConflictError(
+            f"the program runs trimaran {version}, but {trimaran.__version__} is installed now: restart all processes "
+            "that have the store open"
+        )
+    keywords, ignored, doubtful = pickle.loads(settings)  # noqa: S301  # from the process that has started this one
+    resolved = resolve({"log_level": "info", **keywords, "data_dir": data_dir})
+    _check_restartable(resolved.config)
+    return resolved._replace(ignored=ignored, doubtful=doubtful)
+
+
+def _check_restartable(config: NodeConfig) -> None:
+    """Its clients start the next host with the same settings, and do not notice it."""
+    plugins = Plugins()
+    if config.force_new_cluster:
+        raise ConfigError("force_new_cluster is for a single start: use it with `trimaran serve`")
+    if plugins.order(config.order).open_consensus:
+        for plugin in map(plugins.storage, filter(None, (config.storage, config.log_storage))):
+            if not plugin.on_disk:
+                raise ConfigError(
+                    f"a shared store cannot use the storage {plugin.name}, which would lose its data with the host "
+                    "process: use a temporary directory, or open_node_blocking"
+                )
+
+
+def _described(error: BaseException, run: RunDirectory) -> dict[str, str]:
+    if not isinstance(error, StartupError):
+        return {"kind": "StartupError", "text": f"the store's host has failed with {error!r}: see {run.log}"}
+    kind = next(each.__name__ for each in type(error).__mro__ if each.__name__ in dir(trimaran))
+    return {"kind": kind, "text": str(error)}
+
+
+def _report(failure: dict[str, str] | None) -> None:
+    with suppress(OSError):  # the client has stopped waiting
+        os.write(0, json.dumps(failure).encode() + b"\n")
+    with open(os.devnull, "r+b") as null:
+        os.dup2(null.fileno(), 0)
+
+
+class _Host:
+    def __init__(self, run: RunDirectory, lock: LockFile) -> None:
+        self._run = run
+        self._lock = lock
+        #: What a stop cancels: the whole start, which may wait for other members; later only the wait for the stop.
+        self._until_stop = trio.CancelScope()
+
+    async def run(self, resolved: Resolved) -> None:
+        gc.freeze()
+        gc.set_threshold(50_000, 20, 20)  # as in `trimaran serve`
+        gc.enable()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._stop_on_signal)
+            nursery.start_soon(self._stop_when_unused)
+            with self._until_stop:
+                await self._serve(resolved)
+            nursery.cancel_scope.cancel()
+        _LOG.info("stopped")
+
+    async def _serve(self, resolved: Resolved) -> None:
+        async with run_node(None, None, lambda: resolved) as client:
+            self._until_stop = trio.CancelScope()
+            gc.freeze()
+            async with sharing(client.node, self._run, self._lock, is_programs_own=True):
+                _LOG.info("ready version=%s", trimaran.__version__)
+                _report(None)
+                with self._until_stop:
+                    await trio.sleep_forever()
+                async with trio.open_nursery() as draining:
+                    for frontend in client.node.frontends:
+                        draining.start_soon(frontend.drain)
+
+    async def _stop_on_signal(self) -> None:
+        with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
+            async for number in signals:
+                _LOG.info("stopping signal=%s", signal.Signals(number).name)
+                self._until_stop.cancel()
+
+    async def _stop_when_unused(self) -> None:
+        while True:
+            try:
+                if self._is_unused():
+                    break
+            except OSError as error:
+                _LOG.warning("clients_unknown reason=%s", error)
+                await trio.sleep(RETRY_S)
+            self.rotate_log()
+            await trio.sleep(POLL_S)
+        self._until_stop.cancel()
+
+    def _is_unused(self) -> bool:
+        if not self._lock.is_in_place():
+            return True
+        if self._run.has_clients() or (lock := self._run.try_lock(self._run.join_lock)) is None:
+            return False
+        with lock:
+            return not self._run.has_clients()
+
+    def rotate_log(self) -> None:
+        with suppress(OSError):  # the log continues in the same file
+            if os.fstat(2).st_size > _LOG_BYTES_MAX:
+                with suppress(FileNotFoundError):
+                    self._run.log.rename(f"{self._run.log}.1")
+                with self._run.open(self._run.log, os.O_APPEND) as log:
+                    os.dup2(log.fileno(), 1)
+                    os.dup2(log.fileno(), 2)

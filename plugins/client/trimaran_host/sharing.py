@@ -1,0 +1,132 @@
+"""What every host does: it listens in the data directory, and revokes the leases of clients that have died."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+
+import trimaran
+from trimaran.api import messages as pb
+from trimaran.api.errors import ApiError, LeaseNotFound, PermissionDenied
+from trimaran.disk.datadir import is_open_here
+from trimaran.failures import StartupError
+from trimaran.hooks.frontend import FrontendOptions
+from trimaran.hooks.loader import Plugins, make_options
+from trimaran.node import Node
+from trimaran_client.embedded.task_calls import LocalUnaryCall
+from trimaran_client.shared.locks import LockFile
+from trimaran_client.shared.run_directory import RunDirectory, leases_of
+from trimaran_client.shared.settings import comparable
+from trimaran_client.shared.terms import Terms, write_terms
+from trimaran_etcd.frontend import EtcdFrontend
+from trimaran_etcd.listeners import BACKLOG, Listener
+from trimaran_support.sockets import bind_file
+
+POLL_S: Final = 0.05
+#: The pause after a failure, which is logged each time.
+RETRY_S: Final = 5.0
+_SWEEP_S: Final = 0.25
+#: The time limit for the last sweep, and for a server's locks, which clients hold only for a moment.
+_PATIENCE_S: Final = 2.0
+
+
+@asynccontextmanager
+async def sharing(node: Node, run: RunDirectory, lock: LockFile, *, is_programs_own: bool) -> AsyncIterator[None]:
+    """`lock` is the locked `host.lock`. Entering raises OSError, or a StartupError.
+
+    If the node `is_programs_own`, callers without credentials count as its embedding program.
+    """
+    frontend = next((each for each in node.frontends if isinstance(each, EtcdFrontend)), None) or _new_frontend(node)
+    bound = bind_file(str(run.socket), BACKLOG)
+    try:
+        run.give_to_owner(run.socket)
+        frontend.add_listener(Listener(str(run.data_dir), bound, is_for_program=is_programs_own))
+        async with trio.open_nursery() as nursery:
+            if frontend not in node.frontends:
+                node.frontends.append(frontend)
+                nursery.start_soon(frontend.serve)
+            nursery.start_soon(_keep_sweeping, node, run, lock)
+            yield
+            nursery.cancel_scope.cancel()
+        with trio.move_on_after(_PATIENCE_S):
+            await _sweep(node, run, lock)
+    finally:
+        with suppress(OSError):  # the next host removes it
+            if lock.is_in_place():
+                run.socket.unlink()
+
+
+def _new_frontend(node: Node) -> EtcdFrontend:
+    plugin = Plugins().frontend("etcd")
+    options = make_options(plugin, node.config.plugin_options.get("frontend.etcd", {}))
+    frontend = plugin.open(node, FrontendOptions([], node.config.client_tls, options))
+    assert isinstance(frontend, EtcdFrontend)
+    return frontend
+
+
+async def _keep_sweeping(node: Node, run: RunDirectory, lock: LockFile) -> None:
+    while True:
+        has_succeeded = await _sweep(node, run, lock)
+        await trio.sleep(_SWEEP_S if has_succeeded else RETRY_S)
+
+
+async def _sweep(node: Node, run: RunDirectory, lock: LockFile) -> bool:
+    """False if it has failed. The file stays until its leases are gone, if necessary for the next host."""
+    try:
+        dead = await trio.to_thread.run_sync(_dead_clients, run, lock, abandon_on_cancel=True)
+        if any(dead.values()):
+            await trio.sleep(POLL_S)  # so that the frontend first reads what is left on their connections
+        for path, leases in dead.items():
+            for lease_id in leases:
+                await _revoke(node, lease_id)
+            await trio.Path(path).unlink(missing_ok=True)
+    except (OSError, ApiError) as error:
+        node.log.warning("dead_client_not_released", reason=str(error))
+        return False
+    return True
+
+
+def _dead_clients(run: RunDirectory, lock: LockFile) -> dict[Path, list[int]]:
+    """On a thread, because a member with a hung disk must keep running."""
+    return {path: leases_of(path) for path in run.dead_clients()} if lock.is_in_place() else {}
+
+
+async def _revoke(node: Node, lease_id: int) -> None:
+    """Without a client, which a server would have to import."""
+    call = LocalUnaryCall("/etcdserverpb.Lease/LeaseRevoke")
+    node.methods[call.path].start(call, pb.LeaseRevokeRequest(ID=lease_id).SerializeToString())
+    try:
+        with suppress(LeaseNotFound):
+            await call.response()
+    except PermissionDenied as error:
+        node.log.warning("dead_client_not_released", reason=f"{error}: lease {lease_id:x} lasts until its TTL")
+
+
+@asynccontextmanager
+async def sharing_as_server(node: Node, settings: Mapping[str, Any]) -> AsyncIterator[None]:
+    """For `trimaran serve`, which also runs if this fails. It creates no directory that it does not otherwise need."""
+    run = RunDirectory(node.config.data_dir.absolute())
+    async with AsyncExitStack() as stack:
+        try:
+            if is_open_here(run.data_dir) or (node.status().storage is None and run.data_dir.is_dir()):
+                run.create()
+                with await _lock(run, run.join_lock):
+                    lock = stack.enter_context(await _lock(run, run.host_lock))
+                    described = comparable(settings, node.config.plugin_options)
+                    write_terms(run, Terms(trimaran.__version__, described, is_server=True))
+                await stack.enter_async_context(sharing(node, run, lock, is_programs_own=False))
+        except (OSError, StartupError) as error:
+            node.log.warning("directory_not_shared", reason=str(error), next_step="connect to a client URL instead")
+        yield
+
+
+async def _lock(run: RunDirectory, path: Path) -> LockFile:
+    with trio.move_on_after(_PATIENCE_S):
+        while (lock := run.try_lock(path)) is None:  # noqa: ASYNC110  # a wait for flock cannot be cancelled
+            await trio.sleep(POLL_S)
+        return lock
+    raise StartupError(f"another process holds {path}")

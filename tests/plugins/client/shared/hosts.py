@@ -1,0 +1,53 @@
+"""Finds, kills and waits for the processes of a shared store."""
+
+import os
+import re
+import signal
+import subprocess
+import sys
+import time
+from contextlib import contextmanager
+from textwrap import dedent
+
+from tests.plugins.client.embedded.programs import DEADLINE_S
+from tests.servers import child_environment
+from trimaran_client.shared.locks import is_locked
+from trimaran_client.shared.run_directory import RunDirectory
+
+
+def until(condition):
+    deadline = time.monotonic() + DEADLINE_S
+    while not (found := condition()):
+        assert time.monotonic() < deadline, "the condition was not met in time"
+        time.sleep(0.02)
+    return found
+
+
+def hosts(directory):
+    """The process IDs of all hosts that have been ready."""
+    return list(map(int, re.findall(r"\[(\d+)\] INFO ready", RunDirectory(directory).log.read_text())))
+
+
+def has_host(directory):
+    return is_locked(RunDirectory(directory).host_lock)
+
+
+def replace_host(directory, number=signal.SIGKILL):
+    earlier = hosts(directory)
+    os.kill(earlier[-1], number)
+    until(lambda: hosts(directory) != earlier)
+
+
+@contextmanager
+def holding(source, folder, prefix=()):
+    """Run a program to its end, where it stays with everything open. It is killed when the block exits."""
+    program = f"import trimaran\n{dedent(source)}\nprint('ready', flush=True)\ninput()"
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen(
+        [*prefix, sys.executable, "-c", program], cwd=folder, env=child_environment(), **pipes
+    ) as child:
+        try:
+            assert child.stdout.readline() == b"ready\n"
+            yield child
+        finally:
+            child.kill()

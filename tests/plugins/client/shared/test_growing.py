@@ -1,0 +1,106 @@
+"""The same line with a server, a cluster, PostgreSQL and a URL; and the command line on a directory."""
+
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pytest
+
+from tests.plugins.client.embedded.programs import DEADLINE_S
+from tests.plugins.client.shared.hosts import has_host, holding, replace_host
+from tests.plugins.order.server import one_postgres
+from tests.servers import child_environment, free_port, running, trimaran
+from trimaran import StoreConflictError, errors, open_store_blocking
+
+
+def test_line_connects_to_a_server_and_never_replaces_it(tmp_path):
+    data = tmp_path / "data"
+    with (
+        running(trimaran(tmp_path, "--max-txn-ops=5")) as server,
+        open_store_blocking(data, client_options={"dial_timeout_s": 2}) as store,
+    ):
+        open_store_blocking(data, max_txn_ops=5).close()
+        with pytest.raises(StoreConflictError, match="max_txn_ops is 5 there and the default here"):
+            open_store_blocking(data, max_txn_ops=128)
+        with holding("held = trimaran.open_store_blocking('data').lock('jobs', ttl_s=3600).__enter__()", tmp_path):
+            server.stop()
+        with pytest.raises(errors.NotSent, match="`trimaran serve` has stopped"):
+            store.get("k")
+        assert not has_host(data)
+        server.start()
+        with store.lock("jobs", timeout_s=DEADLINE_S), open_store_blocking(server.url) as remote:
+            assert remote.get_prefix("jobs").count == 1
+        store.auth.user_add("root", "secret")
+        store.auth.user_grant_role("root", "root")
+        store.auth.enable()
+        with pytest.raises(errors.UserEmpty):
+            store.get("k")
+
+
+def check_members(folder, names):
+    """Each name stands for a machine."""
+    with ThreadPoolExecutor(len(names)) as pool, ExitStack() as stack:
+        opened = pool.map(lambda name: open_store_blocking("cluster.toml", name=name), names)
+        first, second, *_ = map(stack.enter_context, opened)
+        program = "held = trimaran.open_store_blocking('cluster.toml', name='a').lock('jobs', ttl_s=3600).__enter__()"
+        with holding(program, folder), first.watch("k") as watch:
+            assert len(first.cluster.members()) == len(names)
+            replace_host(folder / "a")
+            assert second.get_prefix("jobs").count == 1
+            second.put("k", b"v")
+            assert watch.next(DEADLINE_S).kv.value == b"v"
+        with second.lock("jobs", timeout_s=DEADLINE_S) as lock:
+            assert first.txn(compare=[lock.held])
+    assert not any(has_host(folder / name) for name in names)
+
+
+@pytest.mark.long
+def test_processes_share_a_member_of_a_cluster(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    members = "".join(f'[members.{name}]\npeer-urls = "http://127.0.0.1:{free_port()}"\n' for name in "abc")
+    (tmp_path / "cluster.toml").write_text('data-dir = "{name}"\n' + members)
+    with pytest.raises(TimeoutError, match="waiting for its cluster"):
+        open_store_blocking("cluster.toml", name="a", open_timeout_s=2)
+    assert not has_host(tmp_path / "a")
+    check_members(tmp_path, "abc")
+
+
+@pytest.mark.long
+def test_processes_share_a_member_over_postgresql(tmp_path, monkeypatch):
+    with one_postgres() as server:
+        monkeypatch.chdir(tmp_path)
+        common = f'data-dir = "{{name}}"\norder = "postgresql"\norder-option = "dsn={server.dsn()}"\n'
+        (tmp_path / "cluster.toml").write_text(common + "[members.a]\n[members.b]")
+        check_members(tmp_path, "ab")
+
+
+@pytest.mark.long
+def test_commands_reach_an_encrypted_store_by_its_directory(tmp_path):
+    name = "my data " * 15 + "dir"
+    options = {"cwd": tmp_path, "env": child_environment() | {"ETCDCTL_ENDPOINTS": f"./{name}"}, "text": True}
+
+    def start(words):
+        command = [sys.executable, "-m", "trimaran", *words.split()]
+        return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, **options)
+
+    def output(words, code=0):
+        with start(words) as process:
+            text = process.communicate(timeout=DEADLINE_S)[0]
+        assert process.returncode == code, text
+        return text
+
+    output("encryption add-key data.key")
+    encryption = {"wrapper.encrypted": {"key_file": tmp_path / "data.key"}}
+    with open_store_blocking(tmp_path / name, wrappers="encrypted", plugin_options=encryption) as store:
+        store.put("k", b"v")
+        assert output("get k") == "k\nv\n"
+        assert "1 member" in output("top --once --interval 100ms")
+        assert "unreachable" not in output("doctor")
+        output("snapshot save saved.db")
+        output("snapshot status saved.db")
+        with start("watch k --rev 1") as watch:
+            lines = [watch.stdout.readline() for _ in range(3)]
+            watch.terminate()
+        assert lines == ["PUT\n", "k\n", "v\n"]
+    assert "no process has this directory open" in output("get k", 1)

@@ -1,0 +1,168 @@
+"""Conflicts, unusable locations, and places where a shared store must still work."""
+
+import errno
+import os
+import subprocess
+from unittest.mock import Mock
+
+import pytest
+
+import trimaran
+from tests.plugins.client.embedded.programs import DEADLINE_S, run
+from tests.plugins.client.shared.hosts import has_host, holding, hosts, replace_host, until
+from trimaran import ConfigError, StorageError, StoreConflictError, open_store_blocking
+
+
+def test_other_settings_or_releases_conflict_until_all_have_closed(tmp_path, monkeypatch):
+    with open_store_blocking(tmp_path, max_txn_ops=5, discovery_password="hunter2"):
+        same = {"max_txn_ops": "5", "discovery_password": "hunter2", "storage": "sqlite"}
+        open_store_blocking(tmp_path, **same).close()
+        with pytest.raises(StoreConflictError, match="max_txn_ops is 5 there and the default here") as raised:
+            open_store_blocking(tmp_path)
+        assert "hunter2" not in str(raised.value) + (tmp_path / "trimaran.run/terms").read_text()
+        with monkeypatch.context() as patch:
+            patch.setattr(trimaran, "__version__", "9.9.0")
+            with pytest.raises(StoreConflictError, match=r"9\.9\.0 here"):
+                open_store_blocking(tmp_path, **same)
+    open_store_blocking(tmp_path).close()
+
+
+def test_next_host_has_the_settings_from_when_the_store_was_opened(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (file := tmp_path / "member.toml").write_text('data-dir = "data"\nmax-txn-ops = 1')
+    with open_store_blocking("member.toml") as store:
+        file.write_text("invalid")
+        monkeypatch.chdir(tmp_path / "data")
+        replace_host(tmp_path / "data")
+        with pytest.raises(trimaran.errors.TooManyOps):
+            store.txn(success=[trimaran.Put("a"), trimaran.Put("b")])
+
+
+@pytest.mark.parametrize(
+    ("location", "settings", "error", "text"),
+    [
+        (None, {}, TypeError, "location is missing"),
+        ("", {}, ConfigError, "it is empty"),
+        ("localhost:2379", {}, ConfigError, "begin a URL with http"),
+        ("postgresql://host/db", {}, ConfigError, "not supported"),
+        ("missing.toml", {}, ConfigError, "missing.toml"),
+        ("data", {"data_dir": "other"}, TypeError, "not both"),
+        ("data", {"storag": "lmdb"}, TypeError, "Did you mean storage"),
+        ("data", {"admission": [lambda _: None]}, ConfigError, "module of its own"),
+        ("unix://node.sock", {"wrappers": "encrypted"}, ConfigError, "cannot apply to a remote cluster"),
+    ],
+)
+def test_wrong_arguments_create_nothing(tmp_path, monkeypatch, location, settings, error, text):
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(error, match=text):
+        open_store_blocking(location, **settings)
+    assert not os.listdir()
+
+
+@pytest.mark.parametrize(("storage", "error"), [("memory", ConfigError), ("missing", trimaran.PluginError)])
+def test_error_of_the_host_is_raised_in_the_program(tmp_path, storage, error):
+    with pytest.raises(error, match=storage):
+        open_store_blocking(tmp_path, storage=storage)
+    assert not has_host(tmp_path)
+
+
+def test_plugin_objects_are_compared_by_their_state_in_any_process(tmp_path, monkeypatch):
+    (tmp_path / "rules.py").write_text(
+        "def deny(keys, request):\n    return 'denied' if keys & {put.key for put in request.puts} else None"
+    )
+    opening = """
+        import functools, rules, trimaran
+        def open_store(keys):
+            return trimaran.open_store_blocking("data", admission=[functools.partial(rules.deny, set(keys.split()))])
+    """
+    program = """
+        for keys in (b"e d c b a", b"a"):
+            try:
+                with open_store(keys) as store:
+                    store.put("a", b"")
+            except Exception as error:
+                print("denied" in str(error), "admission is" in str(error))
+    """
+    with holding(opening + "    store = open_store(b'a b c d e')", tmp_path):
+        assert run(opening + program, tmp_path) == ["True False", "False True"]
+
+
+@pytest.mark.parametrize("start", ["import app", "exec(pathlib.Path('app.py').read_text())"])
+def test_plugin_beside_the_opening_line_is_explained(tmp_path, start):
+    (tmp_path / "app.py").write_text(
+        "import trimaran\ndef check(request): pass\ntrimaran.open_store_blocking('data', admission=[check])"
+    )
+    program = f"""
+        import pathlib, trimaran
+        try:
+            {start}
+        except trimaran.ConfigError as error:
+            print("a module of its own" in str(error))
+    """
+    assert run(program, tmp_path) == ["True"]
+
+
+def test_directory_of_an_unshared_node_is_reported(tmp_path):
+    with holding("node = trimaran.open_node_blocking(data_dir='.')", tmp_path):
+        with pytest.raises(trimaran.StorageLockedError, match="does not share it"):
+            open_store_blocking(tmp_path, open_timeout_s=0.1)
+        assert not has_host(tmp_path)
+
+
+@pytest.mark.parametrize("effect", [None, OSError(errno.ENOLCK, "No locks available")])
+def test_file_system_without_locks_is_refused(tmp_path, monkeypatch, effect):
+    monkeypatch.setattr("fcntl.flock", Mock(side_effect=effect))
+    with pytest.raises(StorageError, match="no reliable locks"):
+        open_store_blocking(tmp_path)
+
+
+def test_mount_with_local_locks_is_refused(tmp_path, monkeypatch):
+    device, mounts = tmp_path.stat().st_dev, tmp_path / "mountinfo"
+    mounts.write_text(f"36 35 {os.major(device)}:{os.minor(device)} / /mnt rw shared:1 - nfs server:/ rw,nolock\n")
+    monkeypatch.setattr("trimaran_client.shared.locks._MOUNTS", mounts)
+    with pytest.raises(StorageError, match="mounted with nolock"):
+        open_store_blocking(tmp_path / "data")
+
+
+@pytest.mark.parametrize("has_proc", [True, False])
+def test_long_path_and_a_symlink_lead_to_one_store(tmp_path, monkeypatch, has_proc):
+    if not has_proc:
+        monkeypatch.delattr(os, "O_PATH", raising=False)
+    directory = tmp_path / ("long " * 40) / "a,b #?%20 ü"
+    (tmp_path / "link").symlink_to(directory)
+    with open_store_blocking(directory) as store, open_store_blocking(tmp_path / "link") as other:
+        store.put("k", b"v")
+        replace_host(directory)
+        assert other.get("k").value == b"v"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
+def test_user_who_can_only_read_the_directory_cannot_connect(tmp_path):
+    program = """
+        import os, socket
+        os.setuid(65534)
+        with socket.socket(socket.AF_UNIX) as other:
+            print("format" in os.listdir(), os.strerror(other.connect_ex("trimaran.run/socket")))
+    """
+    with open_store_blocking(tmp_path):
+        tmp_path.chmod(0o755)
+        assert run(program, tmp_path) == ["True Permission denied"]
+
+
+@pytest.mark.long
+def test_container_with_a_read_only_root_hands_over_when_it_is_killed(tmp_path):
+    """It has its own process IDs and network, and sees the volume at another path."""
+    volume = tmp_path / "volume"
+    for folder in (volume, tmp_path / "mounted"):
+        folder.mkdir()
+    mounts = 'mount --bind volume mounted && mount -o remount,bind,ro / && exec "$@"'
+    container = ["env", "unshare", "-rmnp", "--kill-child", "--mount-proc", "sh", "-c", mounts, "sh"]
+    if subprocess.run([*container, "true"], cwd=tmp_path, capture_output=True, check=False).returncode:
+        pytest.skip("this system does not allow namespaces")
+    program = "store = trimaran.open_store_blocking('mounted'); store.lock('jobs', ttl_s=3600).__enter__()"
+    with holding(program, tmp_path, container) as first, open_store_blocking(volume) as store:
+        store.put("k", b"v")
+        first.kill()
+        until(lambda: len(hosts(volume)) == 2)
+        with store.lock("jobs", timeout_s=DEADLINE_S):
+            assert store.get("k").value == b"v"

@@ -1,0 +1,182 @@
+"""Processes that open one directory, and die."""
+
+import os
+import shutil
+import signal
+from concurrent.futures import ThreadPoolExecutor
+
+import anyio
+import pytest
+
+import trimaran
+from tests.plugins.client.embedded.programs import DEADLINE_S, run
+from tests.plugins.client.shared.hosts import has_host, holding, hosts, replace_host, until
+from trimaran import errors
+
+HOLDER = """
+    store = trimaran.open_store_blocking(".")
+    lock = store.lock("jobs", ttl_s=3600).__enter__()
+"""
+
+
+@pytest.mark.anyio
+async def test_async_and_blocking_clients_share_one_host(tmp_path):
+    async with trimaran.open_store(tmp_path) as store, store.watch("k") as watch:
+        with trimaran.open_store_blocking(tmp_path) as other:
+            other.put("k", b"v")
+        assert (await anext(watch)).kv.value == b"v"
+        await anyio.to_thread.run_sync(replace_host, tmp_path)
+        await store.put("k", b"w")
+        assert (await anext(watch)).kv.value == b"w"
+    assert len(hosts(tmp_path)) == 2
+    assert not has_host(tmp_path)
+
+
+def test_concurrent_openers_start_one_host_and_leave_an_ordinary_directory(tmp_path):
+    with ThreadPoolExecutor(6) as pool:
+        stores = list(pool.map(trimaran.open_store_blocking, [tmp_path / "data"] * 6))
+        assert sorted(pool.map(lambda store: store.increment("n"), stores)) == [1, 2, 3, 4, 5, 6]
+        with pytest.raises(trimaran.StorageLockedError):
+            trimaran.open_node_blocking(data_dir=tmp_path / "data")
+        list(pool.map(lambda store: store.close(), stores))
+    assert len(hosts(tmp_path / "data")) == 1
+    with trimaran.open_node_blocking(data_dir=shutil.copytree(tmp_path / "data", tmp_path / "copy")) as node:
+        assert node.get("n").value == b"6"
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
+def test_calls_locks_and_watches_outlast_the_host(tmp_path, number):
+    with trimaran.open_store_blocking(tmp_path) as store, store.lock("jobs") as lock, store.watch("n") as watch:
+        store.increment("n")
+        os.kill(hosts(tmp_path)[0], number)
+        while len(hosts(tmp_path)) < 2:
+            assert store.get("n").value == b"1"
+        assert store.txn(compare=[lock.held], success=[trimaran.Put("n", b"2")])
+        assert [watch.next(DEADLINE_S).kv.value for _ in range(2)] == [b"1", b"2"]
+
+
+def test_write_in_flight_reports_an_unknown_outcome(tmp_path, monkeypatch):
+    (tmp_path / "fatal.py").write_text("import os\ndef die(request):\n    request.puts and os._exit(1)")
+    program = """
+        import fatal, logging, trimaran
+        logging.disable()
+        with trimaran.open_store_blocking("data", admission=[fatal.die]) as store:
+            for _ in range(2):
+                try:
+                    store.put("k", b"")
+                except trimaran.errors.ConnectionLost as error:
+                    print(error.retry_safe, store.get("k"))
+    """
+    assert run(program, tmp_path) == ["False None"] * 2
+
+
+@pytest.mark.parametrize("with_host", [False, True])
+def test_dead_process_loses_its_locks_but_not_its_lasting_leases(tmp_path, with_host):
+    program = """
+    store = trimaran.open_store_blocking(".")
+    orphan = store.session(ttl_s=3600).__enter__()
+    store.put("k/orphan", b"", lease=orphan.lease_id)
+    for name, options in {"own": {}, "chosen": {"lease_id": 7}, "left": {"revoke": False}}.items():
+        store.put(f"k/{name}", b"", lease=store.lease(3600, **options).__enter__().id)
+    store.put("k/ttl", b"", ttl_s=3600)
+    store.lock("jobs", ttl_s=3600).__enter__()
+    orphan.orphan()
+    """
+    with holding(program, tmp_path) as holder, trimaran.open_store_blocking(tmp_path) as store:
+        if with_host:
+            os.kill(hosts(tmp_path)[0], signal.SIGSTOP)
+        holder.kill()
+        if with_host:
+            replace_host(tmp_path)
+        with store.lock("jobs", timeout_s=DEADLINE_S):
+            assert [kv.name for kv in store.get_prefix("k/")] == ["k/chosen", "k/left", "k/orphan", "k/ttl"]
+
+
+def test_forked_child_does_not_keep_its_dead_parents_lock(tmp_path):
+    program = HOLDER + "    import os; os.fork() or (store.get('k'), os.read(0, 1), os._exit(0))"
+    with trimaran.open_store_blocking(tmp_path) as store, holding(program, tmp_path) as parent:
+        parent.kill()
+        with store.lock("jobs", timeout_s=DEADLINE_S) as lock:
+            assert store.txn(compare=[lock.held])
+    until(lambda: not has_host(tmp_path))
+
+
+def test_host_exits_after_its_last_client_is_killed(tmp_path):
+    with holding(HOLDER, tmp_path):
+        assert has_host(tmp_path)
+    until(lambda: not has_host(tmp_path))
+    assert sorted(os.listdir(tmp_path / "trimaran.run")) == ["host.lock", "host.log", "join.lock", "terms"]
+    with trimaran.open_node_blocking(data_dir=tmp_path) as node:
+        assert node.leases() == ()
+
+
+def test_program_that_never_closes_the_store_leaves_no_host_or_child(tmp_path):
+    program = """
+        import os, warnings, trimaran
+        warnings.simplefilter("ignore", ResourceWarning)
+        store = trimaran.open_store_blocking(".")
+        try:
+            os.wait()
+        except ChildProcessError:
+            print("no child")
+    """
+    assert run(program, tmp_path) == ["no child"]
+    assert not has_host(tmp_path)
+
+
+def test_deleted_store_is_not_replaced_by_an_empty_one(tmp_path):
+    with trimaran.open_store_blocking(tmp_path / "data", client_options={"dial_timeout_s": 1}) as store:
+        (tmp_path / "data").rename(tmp_path / "moved")
+        until(lambda: not has_host(tmp_path / "moved"))
+        with pytest.raises(errors.NotSent, match="deleted, moved or replaced"):
+            store.get("k")
+    assert not (tmp_path / "data").exists()
+
+
+def test_store_recovers_once_a_host_can_start_again(tmp_path):
+    policy = tmp_path / "policy.toml"
+    policy.write_text("[roles.all]\nembedded = true\nadmin = true")
+    settings = {"authorization": "rbac,policy", "policy_file": policy, "client_options": {"dial_timeout_s": 2}}
+    with trimaran.open_store_blocking(tmp_path / "data", **settings) as store:
+        aside = policy.rename(tmp_path / "aside")
+        os.kill(hosts(tmp_path / "data")[0], signal.SIGKILL)
+        until(lambda: "policy.toml" in str(store.passed_over))
+        with pytest.raises(errors.NotSent, match=r"policy\.toml"):
+            store.get("k")
+        aside.rename(policy)
+        until(lambda: not store.passed_over)
+        assert store.get("k") is None
+
+
+def test_program_has_roots_permissions_unless_it_logs_in(tmp_path):
+    with trimaran.open_store_blocking(tmp_path, listen_client_urls=f"unix://{tmp_path}/public") as store:
+        for user in ("root", "reader"):
+            store.auth.user_add(user, "secret")
+        store.auth.user_grant_role("root", "root")
+        store.auth.enable()
+        store.put("k", b"x" * 1_000_000)
+        assert len(store.get("k").value) == 1_000_000
+        reader = trimaran.open_store_blocking(
+            tmp_path,
+            listen_client_urls=f"unix://{tmp_path}/public",
+            client_options={"user": "reader", "password": "secret"},
+        )
+        with reader, pytest.raises(errors.PermissionDenied):
+            reader.get("k")
+        with trimaran.connect_blocking(f"unix://{tmp_path}/public") as other, pytest.raises(errors.UserEmpty):
+            other.get("k")
+
+
+@pytest.mark.long
+def test_store_opens_and_closes_under_asyncio_while_the_time_is_frozen(tmp_path):
+    program = """
+        import asyncio, freezegun, trimaran
+
+        async def main():
+            async with trimaran.open_store("data") as store, store.lock("jobs"):
+                print(await store.increment("n"))
+
+        with freezegun.freeze_time("2024-01-01"):
+            asyncio.run(main())
+    """
+    assert run(program, tmp_path) == ["1"]
