@@ -386,7 +386,8 @@ def _lock(path: Path) -> int:
             ) from error
         who = f"process {holder}" if holder else "another process"
         raise StorageLockedError(
-            f"{path} is in use by {who}: stop it first, or choose another data directory. {_WORKERS_ADVICE}"
+            f"{path} is in use by {who}: stop it first, with any processes that share it, or choose another data "
+            f"directory. {_WORKERS_ADVICE}"
         ) from error
     return fd
 

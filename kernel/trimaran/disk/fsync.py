@@ -45,7 +45,7 @@ def fsync_data(fd: int) -> None:
 def replace_file(path: Path, data: bytes) -> None:
     """Write a small file atomically and durably, with mode 0600."""
     fresh = path.with_name(f"{path.name}.new")
-    with os.fdopen(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600), "wb") as file:
+    with os.fdopen(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, 0o600), "wb") as file:
         file.write(data)
         file.flush()
         fsync_file(file.fileno())

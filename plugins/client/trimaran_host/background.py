@@ -11,6 +11,8 @@ import logging
 import os
 import pickle
 import signal
+import threading
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NoReturn
@@ -26,12 +28,15 @@ from trimaran_client.shared.launch import HOSTED
 from trimaran_client.shared.locks import LockFile
 from trimaran_client.shared.run_directory import RunDirectory
 from trimaran_client.shared.terms import StoreConflictError, series
+from trimaran_host.process import tune_process
 from trimaran_host.sharing import POLL_S, RETRY_S, sharing
 from trimaran_settings.keywords import Resolved, resolve
 from trimaran_support.log_output import drain_outputs
 
 #: A longer log is renamed to `host.log.1`.
 _LOG_BYTES_MAX: Final = 4 << 20
+#: As in deploy/.
+_STOP_S: Final = 30.0
 _LOG: Final = logging.getLogger("trimaran")
 
 
@@ -40,11 +45,12 @@ def main(directory: str, *, version: str, lock: int, settings: bytes) -> NoRetur
     HOSTED.add(run.data_dir)
     os.set_inheritable(lock, False)
     signal.pthread_sigmask(signal.SIG_SETMASK, [])  # the mask of the client's thread is inherited
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
     logging.basicConfig(format="%(asctime)s [%(process)d] %(levelname)s %(message)s")
     _LOG.setLevel(logging.DEBUG)  # `log_level` filters
     host, code = _Host(run, LockFile(run.host_lock, lock)), 0
     try:
-        host.rotate_log()
+        threading.Thread(target=host.watch, name="trimaran-clients", daemon=True).start()
         trio.run(host.run, _resolved(run.data_dir, version, settings))
     except BaseException as group:
         error, code = failures_of(group)[0], 1
@@ -98,16 +104,16 @@ class _Host:
     def __init__(self, run: RunDirectory, lock: LockFile) -> None:
         self._run = run
         self._lock = lock
+        self._is_listening = False
         #: What a stop cancels: the whole start, which may wait for other members; later only the wait for the stop.
         self._until_stop = trio.CancelScope()
 
     async def run(self, resolved: Resolved) -> None:
         gc.freeze()
-        gc.set_threshold(50_000, 20, 20)  # as in `trimaran serve`
+        tune_process()
         gc.enable()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._stop_on_signal)
-            nursery.start_soon(self._stop_when_unused)
             with self._until_stop:
                 await self._serve(resolved)
             nursery.cancel_scope.cancel()
@@ -119,9 +125,11 @@ class _Host:
             gc.freeze()
             async with sharing(client.node, self._run, self._lock, is_programs_own=True):
                 _LOG.info("ready version=%s", trimaran.__version__)
+                self._is_listening = True
                 _report(None)
                 with self._until_stop:
                     await trio.sleep_forever()
+                self._is_listening = False
                 async with trio.open_nursery() as draining:
                     for frontend in client.node.frontends:
                         draining.start_soon(frontend.drain)
@@ -132,17 +140,22 @@ class _Host:
                 _LOG.info("stopping signal=%s", signal.Signals(number).name)
                 self._until_stop.cancel()
 
-    async def _stop_when_unused(self) -> None:
+    def watch(self) -> None:
+        """On its own thread, so that the process ends even if a plugin or the disk blocks the node."""
         while True:
+            self._rotate_log()
             try:
-                if self._is_unused():
+                if self._is_unused() or (self._is_listening and not self._run.socket.exists()):
                     break
             except OSError as error:
                 _LOG.warning("clients_unknown reason=%s", error)
-                await trio.sleep(RETRY_S)
-            self.rotate_log()
-            await trio.sleep(POLL_S)
-        self._until_stop.cancel()
+                time.sleep(RETRY_S)
+            time.sleep(POLL_S)
+        _LOG.info("stopping: there is no client, or the socket is gone")
+        os.kill(os.getpid(), signal.SIGTERM)
+        time.sleep(_STOP_S)
+        _LOG.error("the node has not stopped within %g s", _STOP_S)
+        os._exit(1)
 
     def _is_unused(self) -> bool:
         if not self._lock.is_in_place():
@@ -152,7 +165,7 @@ class _Host:
         with lock:
             return not self._run.has_clients()
 
-    def rotate_log(self) -> None:
+    def _rotate_log(self) -> None:
         with suppress(OSError):  # the log continues in the same file
             if os.fstat(2).st_size > _LOG_BYTES_MAX:
                 with suppress(FileNotFoundError):

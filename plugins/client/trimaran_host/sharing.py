@@ -11,7 +11,8 @@ import trio
 
 import trimaran
 from trimaran.api import messages as pb
-from trimaran.api.errors import ApiError, LeaseNotFound, PermissionDenied
+from trimaran.api.call import Internal
+from trimaran.api.errors import ApiError, LeaseNotFound, NotSupportedForLearner, PermissionDenied
 from trimaran.disk.datadir import is_open_here
 from trimaran.failures import StartupError
 from trimaran.hooks.frontend import FrontendOptions
@@ -95,14 +96,21 @@ def _dead_clients(run: RunDirectory, lock: LockFile) -> dict[Path, list[int]]:
     return {path: leases_of(path) for path in run.dead_clients()} if lock.is_in_place() else {}
 
 
+class _MembersCall(LocalUnaryCall, Internal):
+    """Like an expiry, it is not subject to a policy."""
+
+    __slots__ = ()
+
+
 async def _revoke(node: Node, lease_id: int) -> None:
-    """Without a client, which a server would have to import."""
-    call = LocalUnaryCall("/etcdserverpb.Lease/LeaseRevoke")
+    """Without a client, which a server would have to import. A learner serves only its program's calls."""
+    call = (LocalUnaryCall if node.status().is_learner else _MembersCall)("/etcdserverpb.Lease/LeaseRevoke")
     node.methods[call.path].start(call, pb.LeaseRevokeRequest(ID=lease_id).SerializeToString())
     try:
         with suppress(LeaseNotFound):
             await call.response()
-    except PermissionDenied as error:
+            node.log.info("dead_client_released", lease=f"{lease_id:x}")
+    except (PermissionDenied, NotSupportedForLearner) as error:
         node.log.warning("dead_client_not_released", reason=f"{error}: lease {lease_id:x} lasts until its TTL")
 
 

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import gc
 import os
-import resource
 import signal
 import sys
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from typing import Any, NamedTuple
 
 import click
@@ -24,13 +22,12 @@ from trimaran_cli.memory import keep_freed_memory
 from trimaran_cli.settings import SettingsCommand, doubtful, not_followed, refuse_variables, serve_flags, with_places
 from trimaran_cli.supervisor import Supervisor
 from trimaran_client.embedded.discovery import Discovery
+from trimaran_host.process import tune_process
 from trimaran_host.sharing import sharing_as_server
 from trimaran_settings.build import node_config as node_config
 from trimaran_settings.logs import make_logger
 from trimaran_settings.selection import OptionsReport, check_options
 from trimaran_support.log_output import drain_outputs
-
-_DARWIN_FILES_MAX = 10_240
 
 
 class Launcher(NamedTuple):
@@ -61,10 +58,8 @@ def serve(
     except OSError as error:
         raise click.UsageError(f"--log-outputs cannot be used: {error}") from error
     report.log_to(log)
-    # Calls leave nothing to the garbage collector, so it can run less often.
-    gc.set_threshold(50_000, 20, 20)
     keep_freed_memory()
-    _raise_file_limit()
+    tune_process()
     try:
         trio.run(_serve, config, discovery, log, flags)
     except BaseExceptionGroup as group:
@@ -77,16 +72,6 @@ def serve(
             click.echo(str(leaves[0]), err=True)  # exit code 0: a supervisor must not start a removed member again
         else:
             raise click.ClickException("; ".join(str(error) for error in leaves)) from group
-
-
-def _raise_file_limit() -> None:
-    """As Go programs do. systemd and containerd set a soft limit of 1,024 only for the sake of `select`."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    for limit in (hard, _DARWIN_FILES_MAX):
-        with suppress(OSError, ValueError):  # macOS reports no hard limit, but refuses more than its own
-            if limit == resource.RLIM_INFINITY or limit > soft:
-                resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
-            return
 
 
 def checked_settings(

@@ -42,7 +42,7 @@ from trimaran_etcd.h2.connection import Connection
 from trimaran_etcd.h2.stream import Stream
 from trimaran_etcd.h2.turns import Turns
 from trimaran_etcd.h2web import WebStream
-from trimaran_etcd.program import ProgramAddress, ProgramCall
+from trimaran_etcd.program import CREDENTIAL_FIELDS, ProgramAddress, ProgramCall
 from trimaran_etcd.reads import RANGE_STREAM, is_repeatable
 from trimaran_h2.frames import (
     DATA,
@@ -344,7 +344,7 @@ class GrpcCall(Stream):
 
     def _for_member(self) -> object:
         """Credentials count even on the program's own connections."""
-        if self.is_program and "token" not in self.metadata and "authorization" not in self.metadata:
+        if self.is_program and CREDENTIAL_FIELDS.isdisjoint(self.metadata):
             return ProgramCall(self)
         return self
 

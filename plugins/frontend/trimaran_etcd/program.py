@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from trimaran.api.call import ConnectionAddress, InProcess
 
 if TYPE_CHECKING:
     from trimaran_etcd.call import GrpcCall
+
+#: A call with one of these acts as a user. The client sends the last because it has no token while auth is off.
+CREDENTIAL_FIELDS: Final = frozenset({"token", "authorization", "trimaran-has-user"})
 
 
 class ProgramAddress(ConnectionAddress):

@@ -42,6 +42,8 @@ async def dial(
     except DialFailed as error:
         if is_directory(endpoint.url) and isinstance(error.__cause__, FileNotFoundError | ConnectionRefusedError):
             raise DialFailed("no process has this directory open with open_store or `trimaran serve`") from error
+        if is_directory(endpoint.url) and isinstance(error.__cause__, NotADirectoryError):
+            raise DialFailed("not a directory: for a configuration file, use its data-dir") from error
         raise
     try:
         if context is None:

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from math import inf
@@ -54,7 +55,9 @@ _LOG: Final = logging.getLogger("trimaran.client")
 class Attachment:
     """Call `join`, and `leave` even if that has failed."""
 
-    def __init__(self, plan: Plan) -> None:
+    def __init__(self, plan: Plan, joined: os.stat_result | None = None) -> None:
+        #: The run directory, once this client or its parent process has joined.
+        self._joined = joined
         self._plan = plan
         self._run = RunDirectory(plan.data_dir)
         self._file: ClientFile | None = None
@@ -62,18 +65,24 @@ class Attachment:
         #: Why the last host could not start, and when to try again.
         self._failure, self._retry_at = "", -inf
 
+    def successor(self) -> Attachment:
+        """A new attachment to the same store, as a forked child needs."""
+        return Attachment(self._plan, self._joined)
+
     async def join(self, timeout_s: float | None) -> ClientFile:
         """Wait until the store is served. Raises a StartupError, or TimeoutError."""
         obstacle: StartupError | None = None
         with self._explained(), anyio.move_on_after(timeout_s):
+            if self._joined and not (self._run.path.exists() and os.path.samestat(self._run.path.stat(), self._joined)):
+                raise self._gone()
             self._run.create()
+            self._joined = self._run.path.stat()
             while (file := self._try_to_join()) is None:
                 await _pause()
             self._file = file
             while True:
                 earlier, obstacle = obstacle, None
                 if (obstacle := await self._find_host()) is None:
-                    self._check_terms()  # a server may have started meanwhile
                     return file
                 if is_open_here(self._run.data_dir):
                     raise obstacle
@@ -95,7 +104,7 @@ class Attachment:
                 self._check_terms()
             elif has_host:
                 return None  # it is about to exit
-            else:
+            elif not run.terms.exists() or self._plan.terms.may_replace(read_terms(run)):
                 write_terms(run, self._plan.terms)
             return run.add_client()
 
@@ -130,14 +139,16 @@ class Attachment:
         run, launches = self._run, 0
         while True:
             if self._file is None or not self._file.is_in_place():
-                raise StorageError(f"{run.path} was deleted, moved or replaced while the store was open")
+                raise self._gone()
             if run.is_served():
+                self._check_terms()  # a server may have started meanwhile
                 return None
             if SYSTEM.monotonic() < self._retry_at:
                 return StartupError(self._failure)
             if read_terms(run).is_server:
                 return StartupError(
-                    f"`trimaran serve` has stopped on {run.data_dir}: start it again, or stop all its clients there"
+                    f"`trimaran serve` has stopped on {run.data_dir}: start it again. To continue without it and its "
+                    f"settings, stop all processes that have the store open, and delete {run.terms}"
                 )
             if (lock := run.try_lock(run.host_lock)) is None:
                 await _pause()
@@ -154,20 +165,23 @@ class Attachment:
                     log(_LOG, logging.WARNING, "the store's host has stopped (see %s); starting another", run.log)
                 await launch(self._plan, run, lock)
 
-    async def leave(self) -> None:
+    async def leave(self, timeout_s: float = _EXIT_S) -> None:
         """The last client waits for the host, so that the program can then exit, or copy or delete the directory."""
         if self._file is None:
             return
-        run, ends_at = self._run, SYSTEM.monotonic() + _EXIT_S
+        run, ends_at = self._run, SYSTEM.monotonic() + timeout_s
         try:
             self._file.close()
             while is_locked(run.host_lock) and not run.has_clients() and not read_terms(run).is_server:
                 if SYSTEM.monotonic() > ends_at:
-                    raise TimeoutError(f"it has not exited within {_EXIT_S:g} s")
+                    raise TimeoutError(f"it has not exited within {timeout_s:g} s")
                 with anyio.CancelScope(shield=True):
                     await _pause()
         except (OSError, StoreConflictError) as error:
             log(_LOG, logging.WARNING, "the host of %s may still be running: %s", run.data_dir, error)
+
+    def _gone(self) -> StorageError:
+        return StorageError(f"{self._run.path} was deleted, moved or replaced while the store was open")
 
     @contextmanager
     def _explained(self) -> Iterator[None]:

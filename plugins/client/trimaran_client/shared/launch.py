@@ -47,8 +47,13 @@ async def launch(plan: Plan, run: RunDirectory, lock: LockFile) -> bool:
         try:
             with other:
                 starter = _spawn(plan, run, lock, other)
-        except BaseException:
+        except BaseException as error:
             own.close()
+            if isinstance(error, PermissionError) and (owner := run.other_owner()):
+                raise StartupError(
+                    f"the host must run as user {owner[0]}, who owns {plan.data_dir}, but cannot ({error}): use a Python "
+                    "that this user can run, or give the directory to root with `chown -R`"
+                ) from error
             raise
     try:
         with own:

@@ -16,7 +16,7 @@ from trimaran_client.remote.endpoint import parse_endpoint
 from trimaran_client.shared.attachment import Attachment
 from trimaran_client.shared.launch import HOSTED
 from trimaran_client.shared.plan import Plan, make_plan
-from trimaran_client.timeouts import TIMEOUT_S
+from trimaran_client.timeouts import GRACE_S, TIMEOUT_S
 
 if TYPE_CHECKING:
     from trimaran_settings.model import NodeSettings
@@ -78,21 +78,21 @@ def _check_unused(settings: Mapping[str, Any]) -> None:
 
 class _SharedStore(connect):
     def __init__(self, plan: Plan, open_timeout_s: float | None, options: Mapping[str, Any]) -> None:
-        super().__init__(**{"send_bytes_max": 2**31 - 1, **options})  # the node's own limit applies
-        self._endpoints = [parse_endpoint(str(plan.data_dir))]
-        self._plan = plan
+        super().__init__("/", **{"send_bytes_max": 2**31 - 1, **options})  # the node's own limit applies
+        self._endpoints = [parse_endpoint(str(plan.data_dir))]  # directly, because it may contain a comma
+        self._attachment = Attachment(plan)
         self._open_timeout_s = open_timeout_s
 
     async def __aenter__(self) -> RemoteClient:
         if self._tasks is not None:
             raise RuntimeError("a store can be entered only once; call open_store again")
-        self._attachment = Attachment(self._plan)
+        self._attachment = self._attachment.successor()
         self._settings = replace(self._settings, before_dial=self._attachment.before_dial)
         try:
             file = await self._attachment.join(self._open_timeout_s)
             client = await super().__aenter__()
         except BaseException:
-            await self._attachment.leave()
+            await self._attachment.leave(GRACE_S)
             raise
         self._renewals.own = file
         return client

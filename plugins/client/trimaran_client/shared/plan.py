@@ -6,6 +6,7 @@ or environment, or the configuration file was edited.
 
 from __future__ import annotations
 
+import logging
 import os
 import pickle
 import sys
@@ -16,10 +17,12 @@ from pathlib import Path
 from typing import Any, Final
 
 import trimaran
+from trimaran.disk.datadir import is_used
 from trimaran_client.shared.terms import Terms
 from trimaran_support.locations import expand_home, path_mistake
 
 _CONFIG_SUFFIXES: Final = (".toml", ".yaml", ".yml")
+_LOG: Final = logging.getLogger("trimaran.client")
 
 
 def _working_directory() -> str:
@@ -44,6 +47,8 @@ class Plan:
 def make_plan(location: str | os.PathLike[str] | None, keywords: Mapping[str, Any]) -> Plan:
     """Raises ConfigError, or TypeError for wrong arguments."""
     keywords = _with_location(location, keywords)
+    if "data_dir" in keywords:
+        _check_directory(keywords)
     if keywords.keys() == {"data_dir"}:
         return Plan(Path(os.path.realpath(expand_home(keywords["data_dir"]))), Terms(trimaran.__version__, {}))
     # Only now, because they load the interfaces of all plugins.
@@ -51,6 +56,8 @@ def make_plan(location: str | os.PathLike[str] | None, keywords: Mapping[str, An
     from trimaran_settings.keywords import resolve, without_file
 
     resolved, given = resolve(keywords), without_file(keywords)
+    if "data_dir" not in keywords:
+        _check_relative(Path(expand_home(keywords["config_file"])), resolved.config.data_dir)
     settings = pickled((given, resolved.ignored, resolved.doubtful))
     terms = Terms(trimaran.__version__, comparable(given, resolved.config.plugin_options))
     return Plan(Path(os.path.realpath(resolved.config.data_dir)), terms, tuple(given), settings)
@@ -58,17 +65,35 @@ def make_plan(location: str | os.PathLike[str] | None, keywords: Mapping[str, An
 
 def _with_location(location: str | os.PathLike[str] | None, keywords: Mapping[str, Any]) -> dict[str, Any]:
     if location is None:
-        if not (keywords.get("data_dir") or keywords.get("config_file")):
+        if not keywords.keys() & {"data_dir", "config_file"}:
             raise TypeError("the store's location is missing: pass a directory, a configuration file or a URL")
         return dict(keywords)
-    text = os.fspath(location)
-    if mistake := path_mistake(text):
-        raise trimaran.ConfigError(f"invalid location of the store: {mistake}")
-    if ":" in text.partition("/")[0]:
-        raise trimaran.ConfigError("invalid location of the store: begin a URL with http://, or a directory with ./")
-    path = expand_home(text)
+    path = expand_home(location)
     is_file = os.path.isfile(path) or (path.endswith(_CONFIG_SUFFIXES) and not os.path.isdir(path))
     name = "config_file" if is_file else "data_dir"
     if name in keywords:
         raise TypeError(f"pass either the location or {name}, not both")
-    return {**keywords, name: text}
+    return {**keywords, name: location}
+
+
+def _check_directory(keywords: Mapping[str, Any]) -> None:
+    """Each of these mistakes would silently create an empty store."""
+    text = expand_home(keywords["data_dir"])
+    if mistake := path_mistake(text):
+        raise trimaran.ConfigError(f"invalid directory for the store: {mistake}")
+    if ":" in text.partition("/")[0]:
+        raise trimaran.ConfigError("invalid directory for the store: begin a URL with http://, or a path with ./")
+    file = Path(text, "member.toml")
+    if "config_file" not in keywords and os.path.exists(file) and not is_used(file.parent):
+        raise trimaran.ConfigError(f"{text} has a member's configuration, but no data: open {file} instead")
+    if text.startswith("~/"):
+        _LOG.warning('%s exists in a folder named "~" in the working directory, and is used there: move it', text)
+
+
+def _check_relative(file: Path, data_dir: Path) -> None:
+    """Processes with different working directories would each get a store."""
+    if not (data_dir.is_absolute() or os.path.exists(data_dir) or file.parent.samefile(".")):
+        raise trimaran.ConfigError(
+            f"{file} would create a new store in {data_dir.absolute()}, because its data-dir is relative to the working "
+            f"directory: make it absolute, or run the program in {file.parent}"
+        )

@@ -23,7 +23,7 @@ from pathlib import Path
 from struct import Struct
 from typing import Final
 
-from trimaran.disk.datadir import check_no_etcd, check_no_failed_restore, make_dirs
+from trimaran.disk.datadir import check_no_etcd, check_no_failed_restore, is_used, make_dirs
 from trimaran.hooks.storage import StorageError
 from trimaran_client.log_relay import log
 from trimaran_client.remote.endpoint import DIRECTORY_SOCKET
@@ -56,13 +56,14 @@ class RunDirectory:
             raise self._unreliable(f"it is mounted with {option}")
         with suppress(FileExistsError):
             self.path.mkdir(0o700)
-            if os.geteuid() == 0 and (marker := self.data_dir / "format").exists():
-                os.lchown(self.path, marker.stat().st_uid, marker.stat().st_gid)
+            if os.geteuid() == 0:
+                owner = (self.data_dir / "format" if is_used(self.data_dir) else self.data_dir).stat()
+                os.lchown(self.path, owner.st_uid, owner.st_gid)
         status = self.path.lstat()
         if not stat.S_ISDIR(status.st_mode):
             raise StorageError(f"{self.path} is not a directory: remove it")
         if os.geteuid() not in (0, status.st_uid):
-            raise PermissionError(errno.EACCES, f"it belongs to user {status.st_uid}")
+            raise PermissionError(errno.EACCES, f"{self.path.name} belongs to user {status.st_uid}")
         if status.st_mode & 0o077:
             self.path.chmod(0o700)
 

@@ -15,7 +15,7 @@ from trimaran.hooks.frontend import SECRET_SETTINGS
 from trimaran.node import ConfigError
 from trimaran_settings import syntax
 from trimaran_settings.build import complete
-from trimaran_settings.model import SETTINGS
+from trimaran_settings.model import BACKUP, SETTINGS
 from trimaran_settings.plugin_options import PluginOptions, is_path_option
 from trimaran_settings.targets import Option
 
@@ -39,7 +39,8 @@ def comparable(given: Mapping[str, Any], plugin_options: PluginOptions) -> dict[
     }
     for table, options in plugin_options.items():
         for name, value in options.items():
-            text = os.path.abspath(value) if is_path_option(name, value) else _hashed(value)
+            is_path = is_path_option(name, value) or ((table, name) == (BACKUP, "url") and "://" not in str(value))
+            text = os.path.abspath(os.path.expanduser(value)) if is_path else _hashed(value)
             found[f"{table}.{name.replace('-', '_')}"] = text
     return found
 

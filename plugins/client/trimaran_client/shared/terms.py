@@ -8,10 +8,10 @@ name must match.
 from __future__ import annotations
 
 import json
-import os
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
+from trimaran.disk.fsync import replace_file
 from trimaran.failures import StartupError
 from trimaran_client.shared.run_directory import RunDirectory
 
@@ -35,6 +35,11 @@ class Terms(NamedTuple):
         pairs = {name: [each.settings.get(name, "the default") for each in (running, self)] for name in sorted(names)}
         return [f"{name} is {there} there and {here} here" for name, (there, here) in pairs.items() if there != here]
 
+    def may_replace(self, left: Terms) -> bool:
+        """A server that is only restarting must not be replaced by a host without its policy, backup or peers."""
+        needed = [name for name in left.settings if not name.endswith("_client_urls")] if left.is_server else []
+        return all(self.settings.get(name) == left.settings[name] for name in needed)
+
 
 def series(version: str) -> list[str]:
     """Releases that differ only in their third number can share a store."""
@@ -42,9 +47,8 @@ def series(version: str) -> list[str]:
 
 
 def write_terms(run: RunDirectory, terms: Terms) -> None:
-    with run.open(run.terms.with_suffix(".new"), os.O_TRUNC) as new, open(new.fileno(), "w", closefd=False) as file:
-        json.dump(terms._asdict(), file)
-    new.path.rename(run.terms)
+    replace_file(run.terms, json.dumps(terms._asdict()).encode())
+    run.give_to_owner(run.terms)
 
 
 def read_terms(run: RunDirectory) -> Terms:
@@ -53,5 +57,6 @@ def read_terms(run: RunDirectory) -> Terms:
         return Terms(str(found["version"]), dict(found["settings"]), bool(found["is_server"]))
     except (FileNotFoundError, ValueError, KeyError, TypeError) as error:
         raise StoreConflictError(
-            f"{run.terms} is missing, damaged or from another release: stop all processes that have the store open"
+            f"{run.terms} is missing, damaged or from another release: stop all processes that have the store open, "
+            "and delete it"
         ) from error

@@ -8,10 +8,10 @@ from contextlib import ExitStack
 import pytest
 
 from tests.plugins.client.embedded.programs import DEADLINE_S
-from tests.plugins.client.shared.hosts import has_host, holding, replace_host
+from tests.plugins.client.shared.hosts import has_host, holding, replace_host, until
 from tests.plugins.order.server import one_postgres
 from tests.servers import child_environment, free_port, running, trimaran
-from trimaran import StoreConflictError, errors, open_store_blocking
+from trimaran import StartupError, StoreConflictError, errors, open_store_blocking
 
 
 def test_line_connects_to_a_server_and_never_replaces_it(tmp_path):
@@ -38,6 +38,22 @@ def test_line_connects_to_a_server_and_never_replaces_it(tmp_path):
             store.get("k")
 
 
+def test_settings_are_not_dropped_when_a_server_restarts(tmp_path):
+    data = tmp_path / "data"
+    with running(trimaran(tmp_path, "--max-txn-ops=5")) as server:
+        server.kill()
+        with pytest.raises(StartupError, match="`trimaran serve` has stopped"):
+            open_store_blocking(data, open_timeout_s=0.1)
+        server.start()
+        with open_store_blocking(data, max_txn_ops=5) as store:
+            server.stop()
+            server.command.pop()
+            server.start()
+            until(lambda: "max_txn_ops is the default there" in str(store.passed_over))
+    (data / "trimaran.run/terms").unlink()
+    open_store_blocking(data).close()
+
+
 def check_members(folder, names):
     """Each name stands for a machine."""
     with ThreadPoolExecutor(len(names)) as pool, ExitStack() as stack:
@@ -62,7 +78,7 @@ def test_processes_share_a_member_of_a_cluster(tmp_path, monkeypatch):
     (tmp_path / "cluster.toml").write_text('data-dir = "{name}"\n' + members)
     with pytest.raises(TimeoutError, match="waiting for its cluster"):
         open_store_blocking("cluster.toml", name="a", open_timeout_s=2)
-    assert not has_host(tmp_path / "a")
+    until(lambda: not has_host(tmp_path / "a"))
     check_members(tmp_path, "abc")
 
 

@@ -45,6 +45,7 @@ def test_next_host_has_the_settings_from_when_the_store_was_opened(tmp_path, mon
         ("", {}, ConfigError, "it is empty"),
         ("localhost:2379", {}, ConfigError, "begin a URL with http"),
         ("postgresql://host/db", {}, ConfigError, "not supported"),
+        (None, {"data_dir": "http://host"}, ConfigError, "not supported"),
         ("missing.toml", {}, ConfigError, "missing.toml"),
         ("data", {"data_dir": "other"}, TypeError, "not both"),
         ("data", {"storag": "lmdb"}, TypeError, "Did you mean storage"),
@@ -63,7 +64,7 @@ def test_wrong_arguments_create_nothing(tmp_path, monkeypatch, location, setting
 def test_error_of_the_host_is_raised_in_the_program(tmp_path, storage, error):
     with pytest.raises(error, match=storage):
         open_store_blocking(tmp_path, storage=storage)
-    assert not has_host(tmp_path)
+    until(lambda: not has_host(tmp_path))
 
 
 def test_plugin_objects_are_compared_by_their_state_in_any_process(tmp_path, monkeypatch):
@@ -100,6 +101,32 @@ def test_plugin_beside_the_opening_line_is_explained(tmp_path, start):
             print("a module of its own" in str(error))
     """
     assert run(program, tmp_path) == ["True"]
+
+
+def test_members_folder_or_relative_data_dir_creates_no_second_store(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "m1").mkdir()
+    (tmp_path / "m1/member.toml").write_text('data-dir = "data"')
+    for location, text in {"m1": "open m1/member.toml", "m1/member.toml": "make it absolute"}.items():
+        with pytest.raises(ConfigError, match=text):
+            open_store_blocking(location)
+    assert len(list(tmp_path.rglob("*"))) == 2
+
+
+def test_host_that_hangs_in_an_import_ends_with_its_client(tmp_path):
+    (tmp_path / "slow.py").write_text(
+        "import signal, sys\nif 'trimaran_host' in sys.modules:\n    signal.pause()\ndef check(request): pass"
+    )
+    program = """
+        import logging, slow, trimaran
+        logging.disable()
+        try:
+            trimaran.open_store_blocking("data", admission=[slow.check], open_timeout_s=2)
+        except TimeoutError:
+            print("timed out")
+    """
+    assert run(program, tmp_path) == ["timed out"]
+    until(lambda: not has_host(tmp_path / "data"))
 
 
 def test_directory_of_an_unshared_node_is_reported(tmp_path):

@@ -180,3 +180,51 @@ def test_store_opens_and_closes_under_asyncio_while_the_time_is_frozen(tmp_path)
             asyncio.run(main())
     """
     assert run(program, tmp_path) == ["1"]
+
+
+def test_user_who_connected_before_auth_was_enabled_is_not_the_program(tmp_path):
+    with trimaran.open_store_blocking(tmp_path) as store:
+        early = trimaran.open_store_blocking(tmp_path, client_options={"user": "root", "password": "wrong"})
+        early.get("k")
+        store.auth.user_add("root", "secret")
+        store.auth.user_grant_role("root", "root")
+        store.auth.enable()
+        with early, pytest.raises(errors.AuthFailed):
+            early.get("k")
+
+
+def test_dead_process_loses_its_lock_under_a_policy_without_a_role_for_the_program(tmp_path):
+    policy = tmp_path / "policy.toml"
+    policy.write_text('[roles.all]\nanonymous = true\nallow = [{ prefix = "", access = "readwrite" }]')
+    anonymous = {"metadata": [("trimaran-has-user", "true")]}
+    options = {"authorization": "policy", "policy_file": str(policy), "client_options": anonymous}
+    with trimaran.open_store_blocking(tmp_path, **options) as store:
+        with holding(HOLDER.replace('"."', f'".", **{options}'), tmp_path):
+            assert store.get_prefix("jobs").count == 1
+        until(lambda: store.get_prefix("jobs").count == 0)
+
+
+def test_deleted_socket_comes_back(tmp_path):
+    with trimaran.open_store_blocking(tmp_path) as store:
+        store.put("k", b"v")
+        (tmp_path / "trimaran.run/socket").unlink()
+        with trimaran.open_store_blocking(tmp_path) as other:
+            assert other.get("k").value == b"v"
+
+
+def test_forked_child_does_not_recreate_a_moved_store(tmp_path):
+    program = """
+        import logging, os, warnings, trimaran
+        warnings.simplefilter("ignore", DeprecationWarning)  # fork in a process with threads
+        logging.disable()
+        with trimaran.open_store_blocking("data") as store:
+            os.rename("data", "moved")
+            if not os.fork():
+                try:
+                    store.get("k")
+                except trimaran.StorageError:
+                    print(os.listdir())
+                os._exit(0)
+            os.wait()
+    """
+    assert run(program, tmp_path) == ["['moved']"]
