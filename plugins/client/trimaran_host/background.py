@@ -104,7 +104,6 @@ class _Host:
     def __init__(self, run: RunDirectory, lock: LockFile) -> None:
         self._run = run
         self._lock = lock
-        self._is_listening = False
         #: What a stop cancels: the whole start, which may wait for other members; later only the wait for the stop.
         self._until_stop = trio.CancelScope()
 
@@ -125,11 +124,9 @@ class _Host:
             gc.freeze()
             async with sharing(client.node, self._run, self._lock, is_programs_own=True):
                 _LOG.info("ready version=%s", trimaran.__version__)
-                self._is_listening = True
                 _report(None)
                 with self._until_stop:
                     await trio.sleep_forever()
-                self._is_listening = False
                 async with trio.open_nursery() as draining:
                     for frontend in client.node.frontends:
                         draining.start_soon(frontend.drain)
@@ -145,13 +142,13 @@ class _Host:
         while True:
             self._rotate_log()
             try:
-                if self._is_unused() or (self._is_listening and not self._run.socket.exists()):
+                if self._is_unused():
                     break
             except OSError as error:
                 _LOG.warning("clients_unknown reason=%s", error)
                 time.sleep(RETRY_S)
             time.sleep(POLL_S)
-        _LOG.info("stopping: there is no client, or the socket is gone")
+        _LOG.info("stopping: there is no client")
         os.kill(os.getpid(), signal.SIGTERM)
         time.sleep(_STOP_S)
         _LOG.error("the node has not stopped within %g s", _STOP_S)

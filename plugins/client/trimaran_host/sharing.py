@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
@@ -19,6 +19,7 @@ from trimaran.hooks.frontend import FrontendOptions
 from trimaran.hooks.loader import Plugins, make_options
 from trimaran.node import Node
 from trimaran_client.embedded.task_calls import LocalUnaryCall
+from trimaran_client.remote.endpoint import SOCKET_REQUEST
 from trimaran_client.shared.locks import LockFile
 from trimaran_client.shared.run_directory import RunDirectory, leases_of
 from trimaran_client.shared.settings import comparable
@@ -39,22 +40,28 @@ _PATIENCE_S: Final = 2.0
 async def sharing(node: Node, run: RunDirectory, lock: LockFile, *, is_programs_own: bool) -> AsyncIterator[None]:
     """`lock` is the locked `host.lock`. Entering raises OSError, or a StartupError.
 
-    If the node `is_programs_own`, callers without credentials count as its embedding program.
+    If the node `is_programs_own`, it listens at once, and callers without credentials count as its embedding program.
     """
     frontend = next((each for each in node.frontends if isinstance(each, EtcdFrontend)), None) or _new_frontend(node)
-    bound = bind_file(str(run.socket), BACKLOG)
-    try:
-        run.give_to_owner(run.socket)
+
+    def listen() -> None:
+        bound = bind_file(str(run.socket), BACKLOG)
         frontend.add_listener(Listener(str(run.data_dir), bound, is_for_program=is_programs_own))
+        run.give_to_owner(run.socket)
+
+    try:
+        run.socket.unlink(missing_ok=True)
+        if is_programs_own:
+            listen()
         async with trio.open_nursery() as nursery:
             if frontend not in node.frontends:
                 node.frontends.append(frontend)
                 nursery.start_soon(frontend.serve)
-            nursery.start_soon(_keep_sweeping, node, run, lock)
+            nursery.start_soon(_attend, node, run, lock, listen)
             yield
             nursery.cancel_scope.cancel()
         with trio.move_on_after(_PATIENCE_S):
-            await _sweep(node, run, lock)
+            await _sweep(node, run, lock, lambda: None)
     finally:
         with suppress(OSError):  # the next host removes it
             if lock.is_in_place():
@@ -69,16 +76,18 @@ def _new_frontend(node: Node) -> EtcdFrontend:
     return frontend
 
 
-async def _keep_sweeping(node: Node, run: RunDirectory, lock: LockFile) -> None:
+async def _attend(node: Node, run: RunDirectory, lock: LockFile, listen: Callable[[], None]) -> None:
     while True:
-        has_succeeded = await _sweep(node, run, lock)
+        has_succeeded = await _sweep(node, run, lock, listen)
         await trio.sleep(_SWEEP_S if has_succeeded else RETRY_S)
 
 
-async def _sweep(node: Node, run: RunDirectory, lock: LockFile) -> bool:
-    """False if it has failed. The file stays until its leases are gone, if necessary for the next host."""
+async def _sweep(node: Node, run: RunDirectory, lock: LockFile, listen: Callable[[], None]) -> bool:
+    """False if it has failed. A client's file stays until its leases are gone, if necessary for the next host."""
     try:
-        dead = await trio.to_thread.run_sync(_dead_clients, run, lock, abandon_on_cancel=True)
+        needs_socket, dead = await trio.to_thread.run_sync(_inspect, run, lock, abandon_on_cancel=True)
+        if needs_socket:
+            listen()
         if any(dead.values()):
             await trio.sleep(POLL_S)  # so that the frontend first reads what is left on their connections
         for path, leases in dead.items():
@@ -86,14 +95,18 @@ async def _sweep(node: Node, run: RunDirectory, lock: LockFile) -> bool:
                 await _revoke(node, lease_id)
             await trio.Path(path).unlink(missing_ok=True)
     except (OSError, ApiError) as error:
-        node.log.warning("dead_client_not_released", reason=str(error))
+        node.log.warning("sharing_failed", reason=str(error))
         return False
     return True
 
 
-def _dead_clients(run: RunDirectory, lock: LockFile) -> dict[Path, list[int]]:
-    """On a thread, because a member with a hung disk must keep running."""
-    return {path: leases_of(path) for path in run.dead_clients()} if lock.is_in_place() else {}
+def _inspect(run: RunDirectory, lock: LockFile) -> tuple[bool, dict[Path, list[int]]]:
+    """Whether a missing socket was requested, and the dead clients' leases. On a thread, because the disk may hang."""
+    if not lock.is_in_place():
+        return False, {}
+    if is_requested := (request := run.data_dir / SOCKET_REQUEST).exists():
+        request.unlink()
+    return is_requested and not run.socket.exists(), {path: leases_of(path) for path in run.dead_clients()}
 
 
 class _MembersCall(LocalUnaryCall, Internal):

@@ -194,9 +194,11 @@ class EtcdFrontend:
     # ---- accepting
 
     def add_listener(self, listener: Listener) -> None:
-        """Any time before `drain`. It is not listed in `urls`."""
+        """It is not listed in `urls`. After `drain`, it is only closed."""
         self._listeners.append(listener)
-        if self._accept_loops is not None and self._shared is not None:
+        if self._accepting.cancel_called:
+            listener.close()
+        elif self._accept_loops is not None and self._shared is not None:
             self._accept_loops.start_soon(self._accept_loop, listener, self._shared)
 
     async def _accept_all(self, shared: FrontendState) -> None:

@@ -18,7 +18,7 @@ import anyio
 
 from trimaran.disk.forks import release_in_children
 from trimaran_client.remote.addresses import Address, look_up
-from trimaran_client.remote.endpoint import ServerEndpoint, is_directory
+from trimaran_client.remote.endpoint import ServerEndpoint, is_directory, request_socket
 from trimaran_client.remote.failures import DialFailed, describe_error
 from trimaran_client.system import SYSTEM
 from trimaran_support.keepalive import enable_keepalive
@@ -41,6 +41,7 @@ async def dial(
         sock = await _connect_any(addresses or await look_up(endpoint))
     except DialFailed as error:
         if is_directory(endpoint.url) and isinstance(error.__cause__, FileNotFoundError | ConnectionRefusedError):
+            request_socket(endpoint.url)
             raise DialFailed("no process has this directory open with open_store or `trimaran serve`") from error
         if is_directory(endpoint.url) and isinstance(error.__cause__, NotADirectoryError):
             raise DialFailed("not a directory: for a configuration file, use its data-dir") from error

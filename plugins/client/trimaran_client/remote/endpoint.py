@@ -8,6 +8,7 @@ certificate).
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -18,6 +19,8 @@ from trimaran_support.locations import expand_home, stray_characters
 PORT_DEFAULT: Final = 2379
 #: Where the host of a shared store listens, in its data directory.
 DIRECTORY_SOCKET: Final = "trimaran.run/socket"
+#: `trimaran serve` listens there only once a client has created this file: some tools cannot copy a directory with a socket.
+SOCKET_REQUEST: Final = "trimaran.run/wanted"
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +41,11 @@ class ServerEndpoint:
 def is_directory(text: str) -> bool:
     """A bare name is a host."""
     return text in (".", "..") or text.startswith(("/", "./", "../", "~"))
+
+
+def request_socket(directory: str | Path) -> None:
+    with suppress(OSError):  # it is requested already, or the next dial reports the cause
+        Path(directory, SOCKET_REQUEST).touch(0o600, exist_ok=False)
 
 
 def parse_endpoint(text: str) -> ServerEndpoint:

@@ -4,7 +4,7 @@ What a client does depends only on the files of run_directory.py:
 
     state of the store   how it shows                         a client that needs a connection
     served               the socket accepts                   dials
-    starting, stopping   host.lock is locked                  waits
+    starting, stopping   host.lock is locked                  requests the socket, and waits
     server is down       the terms are a server's             waits while it opens; later, fails as for any server
     taken                another program has the data locked  the same
     without a host       none of these                        locks host.lock, and starts one
@@ -31,7 +31,7 @@ from trimaran.disk.datadir import LOCK, is_open_here
 from trimaran.failures import StartupError
 from trimaran.hooks.storage import StorageError, StorageLockedError
 from trimaran_client.log_relay import log
-from trimaran_client.remote.endpoint import ServerEndpoint
+from trimaran_client.remote.endpoint import ServerEndpoint, request_socket
 from trimaran_client.remote.failures import DialFailed
 from trimaran_client.remote.retrying import Backoff
 from trimaran_client.shared.launch import launch
@@ -145,6 +145,10 @@ class Attachment:
                 return None
             if SYSTEM.monotonic() < self._retry_at:
                 return StartupError(self._failure)
+            if is_locked(run.host_lock):
+                request_socket(run.data_dir)
+                await _pause()
+                continue
             if read_terms(run).is_server:
                 return StartupError(
                     f"`trimaran serve` has stopped on {run.data_dir}: start it again. To continue without it and its "

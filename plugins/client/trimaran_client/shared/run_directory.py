@@ -1,6 +1,7 @@
 """The folder `trimaran.run` in a data directory. Only its owner and root can enter it, and it holds no data.
 
     socket     the host listens here once its node is ready
+    wanted     asks the host to create the socket if it is missing
     host.lock  locked by the host, from before its process starts until its node has closed
     join.lock  locked while a client joins, and while a host decides to exit
     terms      see terms.py; replaced only under join.lock

@@ -11,7 +11,7 @@ from tests.plugins.client.embedded.programs import DEADLINE_S
 from tests.plugins.client.shared.hosts import has_host, holding, replace_host, until
 from tests.plugins.order.server import one_postgres
 from tests.servers import child_environment, free_port, running, trimaran
-from trimaran import StartupError, StoreConflictError, errors, open_store_blocking
+from trimaran import StartupError, StoreConflictError, connect_blocking, errors, open_store_blocking
 
 
 def test_line_connects_to_a_server_and_never_replaces_it(tmp_path):
@@ -41,6 +41,9 @@ def test_line_connects_to_a_server_and_never_replaces_it(tmp_path):
 def test_settings_are_not_dropped_when_a_server_restarts(tmp_path):
     data = tmp_path / "data"
     with running(trimaran(tmp_path, "--max-txn-ops=5")) as server:
+        assert not (data / "trimaran.run/socket").exists(), "nothing has requested it"
+        with connect_blocking(str(data)) as client:
+            assert client.get("k") is None
         server.kill()
         with pytest.raises(StartupError, match="`trimaran serve` has stopped"):
             open_store_blocking(data, open_timeout_s=0.1)
