@@ -144,7 +144,7 @@ class _Host:
             try:
                 if self._is_unused():
                     break
-            except OSError as error:
+            except (OSError, StartupError) as error:
                 _LOG.warning("clients_unknown reason=%s", error)
                 time.sleep(RETRY_S)
             time.sleep(POLL_S)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -57,11 +58,12 @@ async def sharing(node: Node, run: RunDirectory, lock: LockFile, *, is_programs_
             if frontend not in node.frontends:
                 node.frontends.append(frontend)
                 nursery.start_soon(frontend.serve)
-            nursery.start_soon(_attend, node, run, lock, listen)
+            nursery.start_soon(_repeat, node, partial(_listen_on_request, run, lock, listen))
+            nursery.start_soon(_repeat, node, partial(_sweep, node, run, lock))
             yield
             nursery.cancel_scope.cancel()
         with trio.move_on_after(_PATIENCE_S):
-            await _sweep(node, run, lock, lambda: None)
+            await _attempt(node, partial(_sweep, node, run, lock))
     finally:
         with suppress(OSError):  # the next host removes it
             if lock.is_in_place():
@@ -76,37 +78,45 @@ def _new_frontend(node: Node) -> EtcdFrontend:
     return frontend
 
 
-async def _attend(node: Node, run: RunDirectory, lock: LockFile, listen: Callable[[], None]) -> None:
+async def _repeat(node: Node, duty: Callable[[], Awaitable[None]]) -> None:
     while True:
-        has_succeeded = await _sweep(node, run, lock, listen)
+        has_succeeded = await _attempt(node, duty)
         await trio.sleep(_SWEEP_S if has_succeeded else RETRY_S)
 
 
-async def _sweep(node: Node, run: RunDirectory, lock: LockFile, listen: Callable[[], None]) -> bool:
-    """False if it has failed. A client's file stays until its leases are gone, if necessary for the next host."""
+async def _attempt(node: Node, duty: Callable[[], Awaitable[None]]) -> bool:
     try:
-        needs_socket, dead = await trio.to_thread.run_sync(_inspect, run, lock, abandon_on_cancel=True)
-        if needs_socket:
-            listen()
-        if any(dead.values()):
-            await trio.sleep(POLL_S)  # so that the frontend first reads what is left on their connections
-        for path, leases in dead.items():
-            for lease_id in leases:
-                await _revoke(node, lease_id)
-            await trio.Path(path).unlink(missing_ok=True)
+        await duty()
     except (OSError, ApiError) as error:
         node.log.warning("sharing_failed", reason=str(error))
         return False
     return True
 
 
-def _inspect(run: RunDirectory, lock: LockFile) -> tuple[bool, dict[Path, list[int]]]:
-    """Whether a missing socket was requested, and the dead clients' leases. On a thread, because the disk may hang."""
-    if not lock.is_in_place():
-        return False, {}
-    if is_requested := (request := run.data_dir / SOCKET_REQUEST).exists():
+async def _listen_on_request(run: RunDirectory, lock: LockFile, listen: Callable[[], None]) -> None:
+    def take_request() -> bool:
+        if not ((request := run.data_dir / SOCKET_REQUEST).exists() and lock.is_in_place()):
+            return False
         request.unlink()
-    return is_requested and not run.socket.exists(), {path: leases_of(path) for path in run.dead_clients()}
+        return not run.socket.exists()
+
+    if await trio.to_thread.run_sync(take_request, abandon_on_cancel=True):  # on a thread, because the disk may hang
+        listen()
+
+
+async def _sweep(node: Node, run: RunDirectory, lock: LockFile) -> None:
+    """A dead client's file stays until its leases are gone, if necessary for the next host."""
+
+    def find_dead() -> dict[Path, list[int]]:
+        return {path: leases_of(path) for path in run.dead_clients()} if lock.is_in_place() else {}
+
+    dead = await trio.to_thread.run_sync(find_dead, abandon_on_cancel=True)
+    if any(dead.values()):
+        await trio.sleep(POLL_S)  # so that the frontend first reads what is left on their connections
+    for path, leases in dead.items():
+        for lease_id in leases:
+            await _revoke(node, lease_id)
+        await trio.Path(path).unlink(missing_ok=True)
 
 
 class _MembersCall(LocalUnaryCall, Internal):

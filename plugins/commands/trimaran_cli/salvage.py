@@ -20,7 +20,7 @@ from trimaran_cli.ctl.printer_keys import counted, printable
 from trimaran_cli.offline import OfflineCommand
 from trimaran_cli.settings import warn_of_unused_member_settings
 from trimaran_cli.storage_flags import data_flags
-from trimaran_cli.values import Urls, UserPath
+from trimaran_cli.values import Urls, UserFile, UserPath
 from trimaran_tools.salvage.report import Report, SalvageError
 from trimaran_tools.salvage.run import DEFAULT_BUMP, Salvaged
 from trimaran_tools.salvage.run import salvage as run_salvage
@@ -59,7 +59,7 @@ _DIRECTORY: Final = UserPath(file_okay=False, path_type=Path)
 )
 @click.option(
     "--root-password-file",
-    type=click.File("rb"),
+    type=UserFile("rb"),
     help="If users and roles do not verify: remove them, and enable auth for root with the password in this file.",
 )
 @click.option(

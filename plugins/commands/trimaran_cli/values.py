@@ -76,6 +76,11 @@ class UserPath(click.Path):
         return super().convert(expand_home(value), param, ctx)
 
 
+class UserFile(click.File):
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        return super().convert(expand_home(value) if isinstance(value, str) else value, param, ctx)
+
+
 class TimeType(ParamType):
     """Unix seconds, by this machine's clock. With `as_text`, the validated text, to be resolved by a member's clock."""
 

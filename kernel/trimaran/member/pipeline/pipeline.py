@@ -189,7 +189,8 @@ class _Route:
         if pipeline.has_plugins:
             origin = outer.origin if isinstance(outer, OnBehalf) else None
             service_call = origin if isinstance(origin, ServedCall) else None
-            if service_call is not None or not isinstance(outer, Internal):  # plugins do not see health probes
+            # Plugins do not see health probes, but observers see the member revoke a dead client's lease.
+            if service_call is not None or not isinstance(outer, Internal) or self.spec.path == _REVOKE:
                 call.record = CallRecord(pipeline.observers, principal_of(call, service_call), service_call)
                 call.record.request_bytes = len(data)
         return call

@@ -176,7 +176,7 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
         self._credentials = (user, password, token)
         self._options = CallOptions(timeout_s, require_leader)
         self._metadata = tuple(metadata)
-        if user and any(endpoint.path for endpoint in self._endpoints):
+        if user:
             self._metadata += (("trimaran-has-user", "true"),)  # or a shared store would take it for its own program
         self._probe_interval_s = probe_interval_s
         self._auto_sync_interval_s = auto_sync_interval_s

@@ -28,6 +28,9 @@ from trimaran_support.tls_files import TlsPipe
 HANDSHAKE_READ_BYTES: Final = 16 * 1024
 #: RFC 8305 section 8: Connection Attempt Delay.
 ATTEMPT_DELAY_S: Final = 0.25
+#: A server looks for a request for its socket four times a second.
+_SOCKET_CHECKS: Final = 10
+_SOCKET_CHECK_S: Final = 0.05
 
 
 async def dial(
@@ -37,15 +40,9 @@ async def dial(
 
     Without `addresses`, they are looked up. Leaves nothing open if cancelled.
     """
-    try:
-        sock = await _connect_any(addresses or await look_up(endpoint))
-    except DialFailed as error:
-        if is_directory(endpoint.url) and isinstance(error.__cause__, FileNotFoundError | ConnectionRefusedError):
-            request_socket(endpoint.url)
-            raise DialFailed("no process has this directory open with open_store or `trimaran serve`") from error
-        if is_directory(endpoint.url) and isinstance(error.__cause__, NotADirectoryError):
-            raise DialFailed("not a directory: for a configuration file, use its data-dir") from error
-        raise
+    if is_directory(endpoint.url):
+        return await _connect_to_directory(endpoint), None
+    sock = await _connect_any(addresses or await look_up(endpoint))
     try:
         if context is None:
             return sock, None
@@ -58,6 +55,20 @@ async def dial(
         sock.close()
         raise
     return sock, tls
+
+
+async def _connect_to_directory(endpoint: ServerEndpoint) -> socket.socket:
+    try:
+        for _ in range(_SOCKET_CHECKS):
+            with suppress(FileNotFoundError, ConnectionRefusedError):
+                return await _connect(socket.AF_UNIX, endpoint.path)
+            request_socket(endpoint.url)
+            await anyio.sleep(_SOCKET_CHECK_S)
+    except NotADirectoryError as error:
+        raise DialFailed("not a directory: for a configuration file, use its data-dir") from error
+    except OSError as error:
+        raise DialFailed(f"cannot reach or request its socket: {describe_error(error)}") from error
+    raise DialFailed("no process has this directory open with open_store or `trimaran serve`")
 
 
 async def _connect_any(addresses: Sequence[Address]) -> socket.socket:

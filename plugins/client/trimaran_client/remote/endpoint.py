@@ -44,7 +44,8 @@ def is_directory(text: str) -> bool:
 
 
 def request_socket(directory: str | Path) -> None:
-    with suppress(OSError):  # it is requested already, or the next dial reports the cause
+    """Raises OSError."""
+    with suppress(FileExistsError, FileNotFoundError):  # it is requested already, or the directory was never shared
         Path(directory, SOCKET_REQUEST).touch(0o600, exist_ok=False)
 
 

@@ -18,6 +18,7 @@ from typing import Any, Final
 
 import trimaran
 from trimaran.disk.datadir import is_used
+from trimaran_client.shared.run_directory import RunDirectory
 from trimaran_client.shared.terms import Terms
 from trimaran_support.locations import expand_home, path_mistake
 
@@ -92,7 +93,8 @@ def _check_directory(keywords: Mapping[str, Any]) -> None:
 
 def _check_relative(file: Path, data_dir: Path) -> None:
     """Processes with different working directories would each get a store."""
-    if not (data_dir.is_absolute() or os.path.exists(data_dir) or file.parent.samefile(".")):
+    exists = is_used(data_dir) or RunDirectory(data_dir).path.exists()
+    if not (data_dir.is_absolute() or exists or file.parent.samefile(".")):
         raise trimaran.ConfigError(
             f"{file} would create a new store in {data_dir.absolute()}, because its data-dir is relative to the working "
             f"directory: make it absolute, or run the program in {file.parent}"

@@ -113,7 +113,7 @@ class RunDirectory:
                 probe.setblocking(False)
                 with suppress(BlockingIOError):  # its queue of connections is full
                     probe.connect(address)
-        except (ConnectionRefusedError, FileNotFoundError):
+        except (ConnectionRefusedError, FileNotFoundError, PermissionError):  # a new socket may still be root's
             return False
         return True
 

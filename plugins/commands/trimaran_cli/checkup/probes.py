@@ -16,12 +16,12 @@ from typing import Final, NamedTuple
 import h11
 import trio
 
+from trimaran_client.remote.dialling import dial
 from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
-from trimaran_client.remote.failures import describe_error
+from trimaran_client.remote.failures import DialFailed, describe_error
 from trimaran_diagnostics.checkup.facts import Certificate, Clock
 from trimaran_diagnostics.checkup.readings import Metrics
 from trimaran_support.locations import expand_home
-from trimaran_support.socket_paths import socket_address
 
 #: With `--metrics extensive`, etcd sends about 1 MB.
 _BODY_BYTES_MAX: Final = 32 * 1024 * 1024
@@ -112,13 +112,12 @@ async def _connection(
                     yield endpoint, raw
     except trio.TooSlowError:
         raise ProbeFailed(f"no response within {timeout_s:g} s") from None
-    except (OSError, ValueError, trio.BrokenResourceError, h11.ProtocolError) as error:
+    except (OSError, DialFailed, ValueError, trio.BrokenResourceError, h11.ProtocolError) as error:
         cause = error.__cause__ if isinstance(error.__cause__, OSError) else error
         raise ProbeFailed(describe_error(cause) if isinstance(cause, OSError) else str(cause)) from error
 
 
 async def _open(endpoint: ServerEndpoint) -> trio.SocketStream:
     if endpoint.path:
-        with socket_address(endpoint.path) as address:
-            return await trio.open_unix_socket(address)
+        return trio.SocketStream(trio.socket.from_stdlib_socket((await dial(endpoint, None))[0]))
     return await trio.open_tcp_stream(endpoint.host, endpoint.port)

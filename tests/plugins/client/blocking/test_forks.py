@@ -66,6 +66,7 @@ def test_threads_of_a_child_end_up_with_one_client(tmp_path, url):
 
         barrier, portals = threading.Barrier(6), set()
         with trimaran.connect_blocking(sys.argv[1]) as client:
+            client.get("n")
             in_child(race)
     """
     assert run(PRELUDE + program, tmp_path, url) == ["1 b'6'"]

@@ -3,7 +3,7 @@
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 
 import pytest
 
@@ -46,7 +46,8 @@ def test_settings_are_not_dropped_when_a_server_restarts(tmp_path):
             assert client.get("k") is None
         server.kill()
         with pytest.raises(StartupError, match="`trimaran serve` has stopped"):
-            open_store_blocking(data, open_timeout_s=0.1)
+            open_store_blocking(data, listen_peer_urls="http://127.0.0.1:0", open_timeout_s=0.1)
+        open_store_blocking(data, listen_peer_urls="http://127.0.0.1:0", max_txn_ops=5).close()
         server.start()
         with open_store_blocking(data, max_txn_ops=5) as store:
             server.stop()
@@ -99,9 +100,14 @@ def test_commands_reach_an_encrypted_store_by_its_directory(tmp_path):
     name = "my data " * 15 + "dir"
     options = {"cwd": tmp_path, "env": child_environment() | {"ETCDCTL_ENDPOINTS": f"./{name}"}, "text": True}
 
+    @contextmanager
     def start(words):
         command = [sys.executable, "-m", "trimaran", *words.split()]
-        return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, **options)
+        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, **options) as process:
+            try:
+                yield process
+            finally:
+                process.kill()
 
     def output(words, code=0):
         with start(words) as process:
@@ -120,6 +126,5 @@ def test_commands_reach_an_encrypted_store_by_its_directory(tmp_path):
         output("snapshot status saved.db")
         with start("watch k --rev 1") as watch:
             lines = [watch.stdout.readline() for _ in range(3)]
-            watch.terminate()
         assert lines == ["PUT\n", "k\n", "v\n"]
     assert "no process has this directory open" in output("get k", 1)

@@ -1,5 +1,6 @@
 """The module `store.py` of docs/embedding.md, and docs/examples/web_workers.py, in real multi-process programs."""
 
+import json
 import multiprocessing
 import os
 import re
@@ -73,7 +74,7 @@ class Project:
 
     def request(self, path="/", method="GET"):
         """None while the server is not listening, or is restarting."""
-        with suppress(httpx.NetworkError, httpx.RemoteProtocolError):
+        with suppress(httpx.NetworkError, httpx.RemoteProtocolError, json.JSONDecodeError):
             url = f"http://127.0.0.1:{self.port}{path}"
             return (
                 httpx.request(method, url, timeout=DEADLINE_S, trust_env=False, verify=False).raise_for_status().json()

@@ -198,10 +198,12 @@ def test_dead_process_loses_its_lock_under_a_policy_without_a_role_for_the_progr
     policy.write_text('[roles.all]\nanonymous = true\nallow = [{ prefix = "", access = "readwrite" }]')
     anonymous = {"metadata": [("trimaran-has-user", "true")]}
     options = {"authorization": "policy", "policy_file": str(policy), "client_options": anonymous}
+    options["audit_log"] = str(tmp_path / "audit.log")
     with trimaran.open_store_blocking(tmp_path, **options) as store:
         with holding(HOLDER.replace('"."', f'".", **{options}'), tmp_path):
             assert store.get_prefix("jobs").count == 1
         until(lambda: store.get_prefix("jobs").count == 0)
+        until(lambda: "LeaseRevoke" in (tmp_path / "audit.log").read_text())
 
 
 def test_deleted_socket_comes_back(tmp_path):
