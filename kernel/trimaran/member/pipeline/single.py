@@ -16,7 +16,7 @@ from trimaran.api.policy import Outcome, Principal, Request
 from trimaran.member.access.authorization import Query, Ruling
 from trimaran.member.base.steps import Resume, Wait
 from trimaran.member.pipeline.admission import Admission
-from trimaran.member.pipeline.call import CallRecord, ServedCall
+from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.stages import Incoming, Stage
 from trimaran.state.entry import Kind
 from trimaran.state.lease_condition import LeaseCondition
@@ -76,18 +76,19 @@ class SingleRequest(Incoming):
         if record is not None:
             record.decided(ruling.plugin, ruling.reason)
             record.details = details_of(call, is_allowed=True)
+            if call.needs.revokes and ruling.lease_keys:
+                record.revoked = list(ruling.lease_keys[0])
             if call.needs.leases is not None and not isinstance(call.outer, Internal):
-                self._set_condition(record, ruling)
+                self._set_condition(ruling)
 
-    def _set_condition(self, record: CallRecord, ruling: Ruling) -> None:
+    def _set_condition(self, ruling: Ruling) -> None:
         """Apply cannot ask plugins about keys that are attached to the request's leases meanwhile."""
         call = self.call
         version, condition = call.member.machine.version, ruling.condition
         call.wrap = None
         if call.needs.revokes:
-            keys = record.revoked = list(ruling.lease_keys[0])
             if self._asks_plugins and version.allows(Kind.LEASE_REVOKE_IF):
-                call.wrap = partial(_revoke_if, digest(keys))
+                call.wrap = partial(_revoke_if, digest(list(ruling.lease_keys[0])))
         elif condition is not None and version.allows(Kind.IF_LEASE_KEYS):
             call.wrap = partial(_conditional, condition)
 

@@ -59,10 +59,11 @@ async def dial(
 
 async def _connect_to_directory(endpoint: ServerEndpoint) -> socket.socket:
     try:
-        for _ in range(_SOCKET_CHECKS):
+        for checks_left in reversed(range(_SOCKET_CHECKS)):
             with suppress(FileNotFoundError, ConnectionRefusedError):
                 return await _connect(socket.AF_UNIX, endpoint.path)
-            request_socket(endpoint.url)
+            if not (checks_left and request_socket(endpoint.url)):
+                break
             await anyio.sleep(_SOCKET_CHECK_S)
     except NotADirectoryError as error:
         raise DialFailed("not a directory: for a configuration file, use its data-dir") from error

@@ -43,10 +43,14 @@ def is_directory(text: str) -> bool:
     return text in (".", "..") or text.startswith(("/", "./", "../", "~"))
 
 
-def request_socket(directory: str | Path) -> None:
-    """Raises OSError."""
-    with suppress(FileExistsError, FileNotFoundError):  # it is requested already, or the directory was never shared
-        Path(directory, SOCKET_REQUEST).touch(0o600, exist_ok=False)
+def request_socket(directory: str | Path) -> bool:
+    """False if the directory was never shared. Raises OSError."""
+    try:
+        with suppress(FileExistsError):
+            Path(directory, SOCKET_REQUEST).touch(0o600, exist_ok=False)
+    except FileNotFoundError:
+        return False
+    return True
 
 
 def parse_endpoint(text: str) -> ServerEndpoint:

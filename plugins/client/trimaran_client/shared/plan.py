@@ -93,7 +93,10 @@ def _check_directory(keywords: Mapping[str, Any]) -> None:
 
 def _check_relative(file: Path, data_dir: Path) -> None:
     """Processes with different working directories would each get a store."""
-    exists = is_used(data_dir) or RunDirectory(data_dir).path.exists()
+    try:
+        exists = is_used(data_dir) or RunDirectory(data_dir).path.exists()
+    except OSError:
+        return  # opening reports it
     if not (data_dir.is_absolute() or exists or file.parent.samefile(".")):
         raise trimaran.ConfigError(
             f"{file} would create a new store in {data_dir.absolute()}, because its data-dir is relative to the working "

@@ -1,6 +1,7 @@
 """Processes that open one directory, and die."""
 
 import os
+import re
 import shutil
 import signal
 from concurrent.futures import ThreadPoolExecutor
@@ -203,7 +204,7 @@ def test_dead_process_loses_its_lock_under_a_policy_without_a_role_for_the_progr
         with holding(HOLDER.replace('"."', f'".", **{options}'), tmp_path):
             assert store.get_prefix("jobs").count == 1
         until(lambda: store.get_prefix("jobs").count == 0)
-        until(lambda: "LeaseRevoke" in (tmp_path / "audit.log").read_text())
+        until(lambda: re.search("LeaseRevoke.*jobs/", (tmp_path / "audit.log").read_text()))
 
 
 def test_deleted_socket_comes_back(tmp_path):
