@@ -20,7 +20,7 @@ hookimpl = pluggy.HookimplMarker("trimaran")
 
 @dataclass(frozen=True, slots=True)
 class SegmentsOptions:
-    """`segment_bytes`: size of new segment files. May change between runs."""
+    """`segment_bytes`: size of new segment files, after the first few, which are smaller. May change between runs."""
 
     segment_bytes: int = SEGMENT_BYTES
 

@@ -48,6 +48,8 @@ from trimaran_segments.replay import Replay
 from trimaran_segments.tail import BLOCK_BYTES, Tail
 
 SEGMENT_BYTES: Final = 16 << 20
+#: So that a small store stays small. Each file is four times as large as the one before, up to `segment_bytes`.
+_FIRST_BYTES: Final = 256 << 10
 #: Number of files kept for reuse. In steady use, one is taken for each that is released.
 _SPARES_MAX: Final = 2
 #: A record's length has 32 bits. A batch near this size is a bug in the caller.
@@ -299,7 +301,7 @@ class SegmentLog:
             self._put(record, self._offset)
             self._offset += size
             self._sequence += 1
-            if not self._spares and self._prepared is None and self._offset > self._segment_bytes // 2:
+            if not self._spares and self._prepared is None and self._offset > self._segments[-1].header.file_bytes // 2:
                 self._prepared = self._start_aside(self._prepare)
         except OSError as error:
             raise self._final(error, doing) from error
@@ -316,7 +318,7 @@ class SegmentLog:
         if not self._segments:
             self._files.mkdir(self._directory)
         number = self._segments[-1].header.number + 1 if self._segments else 1
-        size = self._segment_bytes
+        size = self._size_of(number)
         if record_size > size - HEADER_BYTES:
             size = -(-(record_size + HEADER_BYTES) // HEADER_BYTES) * HEADER_BYTES
         header = Header(
@@ -349,7 +351,7 @@ class SegmentLog:
     def _spare(self, number: int, size: int) -> tuple[Path, int]:
         """An open file of exactly this size with allocated blocks: a spare one, or a new one."""
         self._await_spare()
-        while self._spares and size == self._segment_bytes:
+        while self._spares and size == self._size_of(number):
             path = self._spares.pop()
             fd = self._files.open(path)
             if self._files.size(fd) == size:
@@ -362,6 +364,9 @@ class SegmentLog:
             self._spares.remove(path)
             self._files.unlink(path)
         return path, self._new_file(path, size)
+
+    def _size_of(self, number: int) -> int:
+        return min(self._segment_bytes, _FIRST_BYTES << 2 * min(number - 1, 16))
 
     def _spare_path(self, number: int) -> Path:
         return self._directory / f"spare-{number:016d}"
@@ -377,9 +382,10 @@ class SegmentLog:
 
     def _prepare(self) -> None:
         """Create the next segment's file in the background; otherwise appends would stall for tens of milliseconds."""
-        path = self._spare_path(self._segments[-1].header.number + 1)
+        number = self._segments[-1].header.number + 1
+        path = self._spare_path(number)
         try:
-            self._files.close(self._new_file(path, self._segment_bytes))
+            self._files.close(self._new_file(path, self._size_of(number)))
         except OSError:
             with suppress(OSError):
                 self._files.unlink(path)

@@ -19,11 +19,13 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-
-from sqlite_utils import Database
+from typing import TYPE_CHECKING
 
 from trimaran.disk.fsync import fsync_data, fsync_dir
 from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError, StorageUnrecognizedError
+
+if TYPE_CHECKING:
+    from sqlite_utils import Database
 
 #: The first version with generated columns, which the table of revisions needs. Debian 11 and RHEL 9 have 3.34, RHEL 8
 #: 3.26.
@@ -446,6 +448,8 @@ def _migrate(connection: sqlite3.Connection, schema: Schema) -> None:
     for number, migration in enumerate(schema.migrations[version:], start=version + 1):
         connection.execute("BEGIN IMMEDIATE")
         try:
+            from sqlite_utils import Database  # only for a new or older file, because it loads click and dateutil
+
             migration(Database(connection))
             connection.execute(f"PRAGMA user_version = {number}")
             connection.execute("COMMIT")

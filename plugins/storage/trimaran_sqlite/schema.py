@@ -18,12 +18,15 @@ without; a batch of one 50 us and 35; `SELECT max(position) ... GROUP BY key` 0.
 
 from __future__ import annotations
 
-from sqlite_utils import Database
+from typing import TYPE_CHECKING
 
 from trimaran_sqlite.database import Schema, run_all
 from trimaran_sqlite.schema_1 import state_1
 from trimaran_sqlite.views import VIEWS
 from trimaran_support.log_seal import UNSEALED_BYTES
+
+if TYPE_CHECKING:
+    from sqlite_utils import Database
 
 #: Bits for `sub` in a record's position: 16,777,216 changes per transaction, 549,755,813,888 revisions in total.
 SUB_BITS = 24

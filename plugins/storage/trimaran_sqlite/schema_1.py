@@ -5,7 +5,10 @@ The current tables and views are defined in schema.py and views.py.
 
 from __future__ import annotations
 
-from sqlite_utils import Database
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from sqlite_utils import Database
 
 _SUB_BITS = 24
 _SUB_MAX = (1 << _SUB_BITS) - 1

@@ -9,6 +9,7 @@ from typing import ClassVar
 import pytest
 
 from trimaran.hooks.storage import STORAGE_API_VERSION, StorageOptions, StoragePlugin
+from trimaran.order import Entry, EntryKind
 from trimaran_memory import MemoryDisk, MemoryOptions
 from trimaran_segments import SegmentsOptions
 from trimaran_testing.storage import StorageContract, Stores, entry
@@ -79,15 +80,17 @@ def test_segments_provide_only_a_log() -> None:
     assert plugin("segments").open_state is None
 
 
-def test_segments_default_to_16_mib(tmp_path: Path) -> None:
+def test_segments_grow_to_16_mib(tmp_path: Path) -> None:
     opener = plugin("segments").open_log
     assert opener is not None
     log = opener(StorageOptions(tmp_path))
     log.load()
-    log.append([entry(1)], None)
+    entries = [Entry(1, index, EntryKind.NORMAL, b"x" * 200_000) for index in range(1, 121)]
+    for each in entries:
+        log.append([each], None)
     log.close()
-    (segment,) = (tmp_path / "log").iterdir()
-    assert segment.stat().st_size == 16 << 20
+    sizes = [segment.stat().st_size >> 10 for segment in sorted((tmp_path / "log").glob("*.seg"))]
+    assert sizes == [256, 1024, 4096, 16384, 16384]
     again = opener(StorageOptions(tmp_path))
-    assert again.load().entries == [entry(1)]
+    assert again.load().entries == entries
     again.close()
