@@ -65,6 +65,7 @@ HOT = (
     "trimaran_h2/frames.py",
     "trimaran_h2/headers.py",
     "trimaran/member/base/activity.py",
+    "trimaran/member/base/request_trace.py",
     "trimaran/member/parts/applier.py",
     "trimaran/member/access/callers.py",
     "trimaran/member/base/fair_queue.py",

@@ -28,19 +28,28 @@ _BODY_OFFSET: Final = HEADER_BYTES + _NONCE_BYTES
 OVERHEAD_BYTES: Final = _BODY_OFFSET + _TAG_BYTES
 
 
-def _function(name: str) -> Any:
+def _function(name: str, result: Any = ctypes.c_int) -> Any:
     """Declaring `argtypes` would cost a microsecond per call, so callers pass bytes, None and c_ulonglong only."""
     import_module("nacl.bindings")  # initializes libsodium
     sodium = import_module("nacl._sodium")
     address = int(sodium.ffi.cast("uintptr_t", sodium.ffi.addressof(sodium.lib, name)))
-    return ctypes.PYFUNCTYPE(ctypes.c_int)(address)
+    return ctypes.PYFUNCTYPE(result)(address)
 
 
 _encrypt: Final = _function("crypto_aead_xchacha20poly1305_ietf_encrypt")
 _decrypt: Final = _function("crypto_aead_xchacha20poly1305_ietf_decrypt")
+#: From the operating system, like `os.urandom`, which releases the GIL.
+_fill_random: Final = _function("randombytes", None)
 _Length: Final[Any] = ctypes.c_ulonglong
 #: Buffer types by the bit length of their size. ctypes is slow to create a type for each new size.
 _BUFFERS: Final[list[Any]] = [ctypes.c_char * (1 << bits) for bits in range(33)]
+
+
+def _random_bytes(size: int) -> bytes:
+    buffer = _BUFFERS[size.bit_length()]()
+    _fill_random(buffer, _Length(size))
+    random: bytes = buffer[:size]
+    return random
 
 
 def id_in(header: bytes) -> str:
@@ -61,10 +70,10 @@ class Key:
         return self.seal_all([context], [plaintext])[0]
 
     def seal_all(self, contexts: Sequence[bytes], plaintexts: Sequence[bytes]) -> list[bytes]:
-        """Seal each plaintext separately. They share one buffer, and one system call for their nonces."""
+        """Seal each plaintext separately. They share one buffer."""
         if not plaintexts:
             return []
-        nonces = os.urandom(_NONCE_BYTES * len(plaintexts))
+        nonces = _random_bytes(_NONCE_BYTES * len(plaintexts))
         output = _BUFFERS[(max(map(len, plaintexts)) + _TAG_BYTES).bit_length()]()
         size, context_size = _Length(), _Length()
         header, secret = self.header, self.secret

@@ -85,26 +85,19 @@ class RequestTraces:
 
     def enter(self, stage: str, entries: Iterable[Entry]) -> None:
         """These entries enter this stage now."""
-        for trace in self._of(entries):
-            trace.enter(stage)
+        for entry in entries if self._proposed else ():
+            if (trace := self._proposed.get(_id(entry))) is not None:
+                trace.enter(stage)
 
     def applied(self, entries: Iterable[Entry]) -> None:
-        for trace in self._of(entries):
-            trace.leave()
-        for entry in entries:
-            self._proposed.pop(_id(entry), None)
+        for entry in entries if self._proposed else ():
+            self.forget(_id(entry))
 
     def forget(self, request_id: int) -> None:
-        """The request has timed out."""
+        """The request was applied, or has timed out."""
         trace = self._proposed.pop(request_id, None)
         if trace is not None:
             trace.leave()
-
-    def _of(self, entries: Iterable[Entry]) -> list[RequestTrace]:
-        if not self._proposed:
-            return []
-        found = (self._proposed.get(_id(entry)) for entry in entries)
-        return [trace for trace in found if trace is not None]
 
 
 def _id(entry: Entry) -> int:
