@@ -14,7 +14,7 @@ from pathlib import Path
 PYPROJECT = Path(__file__).resolve().parent.parent / "pyproject.toml"
 #: The linters and the long tests' clients run at their newest versions only.
 _UNPINNED_EXTRAS = ("dev",)
-_BOUNDED = re.compile(r"(?P<name>[\w.-]+)(\[[\w,-]+\])?>=(?P<version>[\w.]+)(,<[\w.]+)?")
+_BOUNDED = re.compile(r"(?P<name>[\w.-]+)(\[[\w,-]+\])?>=(?P<version>[\w.]+)(,<[\w.]+)?(;.*)?")
 
 
 def constraints(pyproject: str) -> list[str]:

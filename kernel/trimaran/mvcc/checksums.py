@@ -17,8 +17,7 @@ from struct import Struct
 from typing import Final
 from zlib import crc32
 
-import google_crc32c
-
+from trimaran import crc32c
 from trimaran.mvcc.errors import ChecksumError
 from trimaran.mvcc.revision import Revision
 
@@ -33,8 +32,8 @@ _PRIME: Final = 4_294_967_291
 #: Added to each term of a sum, so that the sum also counts them.
 _ONE: Final = 1 << 32
 
-_crc: Final = google_crc32c.value
-_extend: Final = google_crc32c.extend
+_crc: Final = crc32c.value
+_extend: Final = crc32c.extend
 _pack_entry: Final = _ENTRY.pack
 #: They unpack one column of a full block, which is faster than unpacking its entries. A position lacks its upper 32 bits.
 _POSITION_COLUMN: Final = Struct(">" + "4xQ8x" * _BLOCK_ENTRIES)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-import google_crc32c
+from trimaran import crc32c
 
 _POLYNOMIAL: Final = 0x82F63B78
 _ONE: Final = 0x80000000
@@ -17,11 +17,11 @@ _ALL_BITS: Final = 0xFFFFFFFF
 def summary(data: bytes) -> tuple[int, int]:
     """The CRC of the data, and x^(8 * len(data))."""
     # Each zero byte multiplies by x^8. The library inverts what it takes and what it returns.
-    return google_crc32c.value(data), google_crc32c.extend(_ONE ^ _ALL_BITS, bytes(len(data))) ^ _ALL_BITS
+    return crc32c.value(data), crc32c.extend(_ONE ^ _ALL_BITS, bytes(len(data))) ^ _ALL_BITS
 
 
 def extend(value: int, summarized: tuple[int, int]) -> int:
-    """Like `google_crc32c.extend`, with the summary in place of the data."""
+    """Like `crc32c.extend`, with the summary in place of the data."""
     result, factor = summarized
     for power in range(32):
         if value & (_ONE >> power):

@@ -16,8 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-import google_crc32c
-
+from trimaran import crc32c
 from trimaran.mvcc.errors import CompactedRevision, FutureRevision
 from trimaran.mvcc.revision import Revision, revision_key
 from trimaran.mvcc.store import SLICE_RECORDS, KeyValueHash, Store
@@ -25,7 +24,7 @@ from trimaran.mvcc.store import SLICE_RECORDS, KeyValueHash, Store
 #: How many hashes of compactions a store keeps.
 HASHES_MAX: Final = 10
 
-SEED: Final[int] = google_crc32c.value(b"key")
+SEED: Final[int] = crc32c.value(b"key")
 
 
 class RecordHash:
@@ -64,8 +63,8 @@ class RecordHash:
                 done = True
                 break
             self._add(record, seen, unseen)
-        self._seen = google_crc32c.extend(self._seen, b"".join(seen))
-        self._unseen = google_crc32c.extend(self._unseen, b"".join(unseen))
+        self._seen = crc32c.extend(self._seen, b"".join(seen))
+        self._unseen = crc32c.extend(self._unseen, b"".join(unseen))
         if records:
             self._next = (records[-1].main, records[-1].sub + 1)
         return done
@@ -152,5 +151,5 @@ def hash_kv(store: Store, revision: int = 0) -> KeyValueHash:
 def extend_hash(value: int, pairs: Iterable[tuple[bytes, bytes]]) -> int:
     """Continue a hash with pairs of other buckets (the Hash request includes all of a member's state)."""
     for key, stored in pairs:
-        value = google_crc32c.extend(value, key + stored)
+        value = crc32c.extend(value, key + stored)
     return value

@@ -15,8 +15,7 @@ from itertools import chain
 from struct import Struct, error
 from typing import Final, Protocol
 
-import google_crc32c
-
+from trimaran import crc32c
 from trimaran.mvcc.revision import Revision
 from trimaran.state.records import decode_records, encode_record
 
@@ -83,7 +82,7 @@ def _pack(items: Iterator[bytes]) -> Iterator[tuple[bytes, int]]:
 
 
 def _frame(kind: int, payload: bytes) -> bytes:
-    return _FRAME.pack(kind, len(payload), google_crc32c.value(payload)) + payload
+    return _FRAME.pack(kind, len(payload), crc32c.value(payload)) + payload
 
 
 class ByteReader(Protocol):
@@ -154,7 +153,7 @@ def _read_frame(stream: ByteReader, offset: int) -> tuple[int, bytes]:
     payload = stream.read(size)
     if len(payload) < size:
         raise DumpError(f"offset {offset}: a frame of {size} bytes is truncated after {len(payload)}")
-    if google_crc32c.value(payload) != checksum:
+    if crc32c.value(payload) != checksum:
         raise DumpError(f"offset {offset}: checksum of a frame of {size} bytes does not match")
     return kind, payload
 

@@ -13,8 +13,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
-import google_crc32c
-
+from trimaran import crc32c
 from trimaran.api.snapshot import ALIGNMENT_BYTES, HASH_BYTES
 from trimaran.hooks.storage import StorageError
 from trimaran.mvcc.revision import Revision, revision_key
@@ -124,8 +123,8 @@ def _own_status(file: BinaryIO) -> SnapshotStatus:
             bucket, key, value = item
         if bucket != bucket_hashed:
             bucket_hashed = bucket
-            hashed = google_crc32c.extend(hashed, bucket.encode())
-        hashed = google_crc32c.extend(hashed, key + value)
+            hashed = crc32c.extend(hashed, bucket.encode())
+        hashed = crc32c.extend(hashed, key + value)
         total_keys += 1
     return SnapshotStatus(hashed, revision, total_keys, _size(file))
 
@@ -134,9 +133,9 @@ def _etcd_status(database: BoltFile) -> SnapshotStatus:
     hashed: int = 0
     total_keys, last = 0, b""
     for bucket in database.buckets:
-        hashed = google_crc32c.extend(hashed, bucket)
+        hashed = crc32c.extend(hashed, bucket)
         for key, value in database.pairs(bucket):
-            hashed = google_crc32c.extend(hashed, key + value)
+            hashed = crc32c.extend(hashed, key + value)
             total_keys += 1
             if bucket == etcd_database.KEY_BUCKET:
                 last = key

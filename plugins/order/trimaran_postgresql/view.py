@@ -10,8 +10,7 @@ from hashlib import sha256
 from struct import Struct
 from typing import Final
 
-import google_crc32c
-
+from trimaran import crc32c
 from trimaran.hooks.order import Batch, SharedLogError, View
 
 #: Term, leader, trimmed index, and the last index and chain of the newest batch. Together they identify a state of the log.
@@ -25,7 +24,7 @@ _NO_CHECKSUM: Final = -1
 
 
 def checksum_of(mark: int, count: int, data: bytes) -> int:
-    checksum: int = google_crc32c.extend(google_crc32c.value(_MARK_AND_COUNT.pack(mark, count)), data)
+    checksum: int = crc32c.extend(crc32c.value(_MARK_AND_COUNT.pack(mark, count)), data)
     return checksum
 
 

@@ -13,8 +13,7 @@ from collections.abc import Iterable, Iterator
 from struct import Struct, error
 from typing import Final
 
-import google_crc32c
-
+from trimaran import crc32c
 from trimaran.mvcc.revision import Revision
 from trimaran.order import Entry, EntryKind
 
@@ -35,7 +34,7 @@ Row = tuple[bytes, bytes]
 
 
 def sealed(key: bytes, payload: bytes) -> bytes:
-    return _CHECKSUM.pack(google_crc32c.extend(google_crc32c.value(key), payload)) + payload
+    return _CHECKSUM.pack(crc32c.extend(crc32c.value(key), payload)) + payload
 
 
 def unsealed(key: bytes, stored: bytes) -> bytes:

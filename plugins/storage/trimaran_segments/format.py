@@ -26,8 +26,7 @@ from mmap import mmap
 from struct import Struct, error
 from typing import Final, NamedTuple, TypeAlias
 
-import google_crc32c
-
+from trimaran import crc32c
 from trimaran.order import Entry, EntryKind, HardState
 
 MAGIC: Final = b"trimlog\n"
@@ -78,11 +77,11 @@ class Header(NamedTuple):
 
     def encode(self) -> bytes:
         packed = _HEADER.pack(MAGIC, VERSION, 0, *self[:7], *self.hard_state)
-        return (packed + _CRC.pack(google_crc32c.value(packed))).ljust(HEADER_BYTES, b"\0")
+        return (packed + _CRC.pack(crc32c.value(packed))).ljust(HEADER_BYTES, b"\0")
 
     @property
     def seed(self) -> int:
-        return int(google_crc32c.value(self.encode()[: _HEADER.size + _CRC.size]))
+        return crc32c.value(self.encode()[: _HEADER.size + _CRC.size])
 
 
 def decode_header(data: Content) -> Header:
@@ -91,7 +90,7 @@ def decode_header(data: Content) -> Header:
         raise ValueError(f"{len(data)} bytes is too short for a header")
     magic, version, _, *fields = _HEADER.unpack_from(data)
     (crc,) = _CRC.unpack_from(data, _HEADER.size)
-    if magic != MAGIC or crc != google_crc32c.value(data[: _HEADER.size]):
+    if magic != MAGIC or crc != crc32c.value(data[: _HEADER.size]):
         raise ValueError("header checksum mismatch")
     if version != VERSION:
         raise NewerFormatError(f"format version {version}, but this plugin supports {VERSION}")
@@ -182,8 +181,8 @@ def encode_record(seed: int, offset: int, sequence: int, body: bytes) -> bytes:
 
 
 def _checksum(seed: int, offset: int, sequence: int, body: bytes) -> int:
-    covered = google_crc32c.extend(seed, _COVERED.pack(len(body), sequence, offset))
-    return int(google_crc32c.extend(covered, body))
+    covered = crc32c.extend(seed, _COVERED.pack(len(body), sequence, offset))
+    return crc32c.extend(covered, body)
 
 
 def body_at(data: Content, seed: int, offset: int) -> tuple[int, bytes] | None:

@@ -10,8 +10,7 @@ from enum import IntEnum
 from struct import Struct
 from typing import Final, NamedTuple
 
-import google_crc32c
-
+from trimaran import crc32c
 from trimaran.order import Entry, EntryKind
 
 #: Takes a Query. Responds with a Report, and the entries after the query's point.
@@ -110,4 +109,4 @@ def offset_after(data: bytes | bytearray, count: int) -> int:
 
 def fingerprint(entry: Entry) -> int:
     """Never 0. A request has a random ID, so the entries of two histories differ even if their requests are the same."""
-    return google_crc32c.value(encode_entries([entry])) or 1
+    return crc32c.value(encode_entries([entry])) or 1

@@ -18,8 +18,7 @@ from pathlib import Path
 from struct import Struct
 from typing import Final
 
-import google_crc32c
-
+from trimaran import crc32c
 from trimaran.hooks.storage import LogContents
 from trimaran.order import Entry, HardState
 
@@ -34,9 +33,7 @@ _ENTRY: Final = Struct(">QQB")
 
 def entry_checksum(entry: Entry) -> int:
     """The CRC-32C of the entry's index, term, kind and data."""
-    checksum: int = google_crc32c.extend(
-        google_crc32c.value(_ENTRY.pack(entry.index, entry.term, entry.kind)), entry.data
-    )
+    checksum: int = crc32c.extend(crc32c.value(_ENTRY.pack(entry.index, entry.term, entry.kind)), entry.data)
     return checksum
 
 
@@ -128,5 +125,5 @@ class LogSeal:
 
 
 def _with_checksum(data: bytes, also_covered: bytes = b"") -> bytes:
-    checksum: int = google_crc32c.value(data + also_covered)
+    checksum: int = crc32c.value(data + also_covered)
     return data + checksum.to_bytes(4)

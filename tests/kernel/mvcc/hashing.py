@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Container
 
-import google_crc32c
-
 from tests.kernel.mvcc.model import Model, Record
 from tests.kernel.mvcc.stores import apply, delete, new_store, put
+from trimaran import crc32c
 from trimaran.api.wire import encode_kv
 from trimaran.mvcc.compaction import Compaction
 from trimaran.mvcc.revision import revision_key
@@ -70,5 +69,5 @@ def oracle(
         if record.main == compact_revision and record.tombstone:
             continue
         data += revision_key(*position, record.tombstone) + encode_kv(*record.kv)
-    value: int = google_crc32c.value(data)
+    value: int = crc32c.value(data)
     return value

@@ -5,12 +5,12 @@ from __future__ import annotations
 import random
 from collections import deque
 
-import google_crc32c
 import pytest
 
 from tests.kernel.mvcc.hashing import compact, oracle, seven_model, seven_revisions
 from tests.kernel.mvcc.model import FakeView, Model, Op
 from tests.kernel.mvcc.stores import Committer, apply, delete, flush, new_store, put
+from trimaran import crc32c
 from trimaran.mvcc import crc
 from trimaran.mvcc.compaction import Compaction
 from trimaran.mvcc.hash_blocks import BLOCK_RECORDS, CompactionHash
@@ -27,7 +27,7 @@ def test_a_summary_continues_a_crc_as_its_data_does(size: int) -> None:
     rng = random.Random(size)
     data = rng.randbytes(size)
     for before in (b"", b"key", rng.randbytes(100)):
-        assert crc.extend(google_crc32c.value(before), crc.summary(data)) == google_crc32c.value(before + data)
+        assert crc.extend(crc32c.value(before), crc.summary(data)) == crc32c.value(before + data)
         assert crc.join(crc.summary(before), crc.summary(data)) == crc.summary(before + data)
 
 

@@ -2,11 +2,11 @@
 
 import random
 
-import google_crc32c
 import pytest
 
 from tests.kernel.mvcc.hashing import compact
 from tests.kernel.mvcc.stores import Committer, apply, flush, new_store, random_ops
+from trimaran import crc32c
 from trimaran.mvcc.compaction import Compaction, resume
 from trimaran.mvcc.hash import SEED, HashKV
 from trimaran.mvcc.revision import revision_key
@@ -31,7 +31,7 @@ def test_hash_covers_every_remaining_record_at_any_stage_of_a_compaction(seed):
     compact(finished, compacted)
     flush(finished)
     records = [each for each in finished.view.revisions((0, 0), 1000) if each.main <= revision]
-    expected = google_crc32c.extend(SEED, b"".join(revision_key(*e.position, e.tombstone) + e.wire for e in records))
+    expected = crc32c.extend(SEED, b"".join(revision_key(*e.position, e.tombstone) + e.wire for e in records))
     compaction, committer = Compaction(store, compacted), Committer(store)
     while compaction is not None and not compaction.done:
         assert readable_hash(store, revision) == expected

@@ -17,11 +17,10 @@ from pathlib import Path
 from struct import Struct
 from types import FunctionType
 
-import google_crc32c
-
 import trimaran_segments.format
 import trimaran_segments.log
 import trimaran_segments.replay
+from trimaran import crc32c
 from trimaran.api import wire
 from trimaran.hooks.storage import LogContents, StorageCorruptError, StorageForeignError
 from trimaran.mvcc.revision import Revision
@@ -146,7 +145,7 @@ _FRAME = Struct(">BII")
 def framed(payloads: list[bytes]) -> bytes:
     """A snapshot of frames with correct checksums; the first byte of each piece gives the frame's kind."""
     frames = [
-        _FRAME.pack(b"BPREX"[payload[0] % 5], len(payload) - 1, google_crc32c.value(payload[1:])) + payload[1:]
+        _FRAME.pack(b"BPREX"[payload[0] % 5], len(payload) - 1, crc32c.value(payload[1:])) + payload[1:]
         for payload in payloads
         if payload
     ]

@@ -452,12 +452,12 @@ def test_segments_of_two_logs_do_not_mix(tmp_path: Path) -> None:
 
 
 def test_a_newer_format_is_refused(tmp_path: Path) -> None:
-    import google_crc32c
+    from trimaran import crc32c
 
     _, file, _ = damaged_log(tmp_path)
     data = bytearray(file.read_bytes())
     data[8] = 2
-    data[96:100] = google_crc32c.value(bytes(data[:96])).to_bytes(4, "little")
+    data[96:100] = crc32c.value(bytes(data[:96])).to_bytes(4, "little")
     file.write_bytes(data)
     with pytest.raises(StorageForeignError, match="format version 2"):
         reopened(tmp_path)

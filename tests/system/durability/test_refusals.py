@@ -11,13 +11,13 @@ import threading
 from collections.abc import Callable
 from pathlib import Path
 
-import google_crc32c
 import pytest
 import trio
 from click.testing import CliRunner, Result
 
 from tests.system.durability.damage import flip, segment
 from tests.system.durability.nodes import QUIET, digests, filled, read_back, save_snapshot, settings
+from trimaran import crc32c
 from trimaran.disk.datadir import open_data_dir
 from trimaran.runtime.node import open_node
 from trimaran_cli import main
@@ -79,7 +79,7 @@ def newer_segment(data_dir: Path) -> None:
         head = bytearray(file.read(HEADER_BYTES))
         head[8] = 99
         covered = 8 + 4 + 4 + 10 * 8  # magic, version, zero, ten numbers; then the checksum
-        head[covered : covered + 4] = int(google_crc32c.value(bytes(head[:covered]))).to_bytes(4, "little")
+        head[covered : covered + 4] = int(crc32c.value(bytes(head[:covered]))).to_bytes(4, "little")
         file.seek(0)
         file.write(head)
 

@@ -12,8 +12,7 @@ from collections.abc import Iterator
 from struct import Struct
 from typing import Final, NamedTuple
 
-import google_crc32c
-
+from trimaran import crc32c
 from trimaran.mvcc.checksums import Block, fields_checksum, unseal
 from trimaran.mvcc.errors import ChecksumError
 from trimaran.mvcc.revision import Revision
@@ -51,7 +50,7 @@ class Expected(NamedTuple):
 
 
 def wire_checksum(wire: bytes) -> int:
-    return int(google_crc32c.value(wire))
+    return crc32c.value(wire)
 
 
 def term_of(record: Revision) -> int:
