@@ -17,7 +17,7 @@ from typing import Any
 
 import click
 
-from tests.benchmark import cluster_counts
+from tests.benchmark import cluster_counts, thread_counts
 from tests.benchmark.hotpath import HotPath, Lane
 from trimaran.api.messages import (
     Compare,
@@ -157,7 +157,7 @@ WORKS |= {
     for access in ("auth", "policy")
     for name in (f"Put, {_MANY} at a time", f"Range, {_MANY} at a time", "Lease renewal", "New watch")
 }
-NAMES = [*WORKS, *cluster_counts.WORKS]
+NAMES = [*WORKS, *cluster_counts.WORKS, *thread_counts.WORKS]
 
 
 def measure(name: str) -> dict[str, float]:
@@ -165,10 +165,11 @@ def measure(name: str) -> dict[str, float]:
     if name in cluster_counts.WORKS:
         with tempfile.TemporaryDirectory() as folder:
             return cluster_counts.measure(name, Path(folder))
-    return {
-        what: _measured(WORKS[name], name.partition("; ")[2], counter)
-        for what, counter in (("opcodes", count_opcodes), ("c_calls", count_c_calls))
-    }
+    counters = (("opcodes", count_opcodes), ("c_calls", count_c_calls))
+    if name in thread_counts.WORKS:
+        with tempfile.TemporaryDirectory() as folder:
+            return {what: thread_counts.measure(name, folder, counter) for what, counter in counters}
+    return {what: _measured(WORKS[name], name.partition("; ")[2], counter) for what, counter in counters}
 
 
 def _measured(work: Work, access: str, counter: Callable[[Callable[[], object]], int]) -> float:

@@ -524,6 +524,7 @@ class Member(MemberCore):
         """
         if machine.store.revision < self.store.revision:
             self.end_streams(errors.HistoryLost())
+        self.published.clear()
         self.machine.retire()
         machine.count_on(self.metrics)
         machine.pace = self.machine.pace

@@ -72,6 +72,13 @@ class Node(Served, Protocol):
         """Does not wait or contact other members."""
         ...
 
+    def direct_reader(self) -> Callable[[bytes], bytes | None]:
+        """A function with which any thread reads a key as the embedding program, linearizably and without waiting.
+
+        It returns the encoded KeyValue, which is empty for a missing key; or None if an ordinary call is needed.
+        """
+        ...
+
     def arrive(self, work: Callable[[], None]) -> None:
         """Like `with_turn`, for a callback outside any trio task. If `work` raises, the node ends with that error."""
         ...

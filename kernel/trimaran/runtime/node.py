@@ -38,6 +38,7 @@ from trimaran.member.duties.publication import Publication
 from trimaran.member.duties.version_keeper import VersionKeeper
 from trimaran.member.member import Member
 from trimaran.member.parts.lease_expiry import LEASE_TICK_S, checkpoint_leases
+from trimaran.member.pipeline.direct_reads import DirectReads
 from trimaran.member.services import cluster, kv, lease, watch
 from trimaran.metrics.family import Family
 from trimaran.metrics.member import MemberMetrics
@@ -213,6 +214,12 @@ class Node(Failures):
 
     def follow(self) -> RequestTraces:
         return self.member.start_tracing(time.time_ns)
+
+    def direct_reader(self) -> Callable[[bytes], bytes | None]:
+        reads = DirectReads(self.pipeline)
+        self.at_turn_end(reads.publish)
+        reads.publish()
+        return reads.get
 
     # The loop.
 

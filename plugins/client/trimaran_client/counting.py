@@ -10,7 +10,7 @@ if they ran in turn.
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -50,8 +50,7 @@ class Counters:
         self._waiting: dict[Hashable, dict[_Increment, None]] = {}
 
     async def increment(self, key: bytes, by: int) -> int:
-        if not isinstance(by, int):
-            raise TypeError(f"a counter is incremented by an int, not by {type(by).__name__}")
+        _check_step(by)
         await anyio.lowlevel.checkpoint_if_cancelled()
         increment, slot = _Increment(by), (key, running_loop())
         if slot not in self._waiting:
@@ -97,6 +96,22 @@ class Counters:
             waiting.pop(each, None)
             each.end(outcome)
         return True
+
+
+async def try_to_increment(backend: Callable[[], Backend], key: bytes, by: int) -> int | None:
+    """One attempt, which needs no task. None if another call has changed the key first.
+
+    `backend` returns one with the remaining time.
+    """
+    _check_step(by)
+    kv = await backend().get(key)
+    value = _number(kv) + by
+    return value if await backend().txn(replacement(key, kv, b"%d" % value)) else None
+
+
+def _check_step(by: object) -> None:
+    if not isinstance(by, int):
+        raise TypeError(f"a counter is incremented by an int, not by {type(by).__name__}")
 
 
 def _number(kv: KeyValue | None) -> int:

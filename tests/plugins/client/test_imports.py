@@ -41,6 +41,19 @@ def test_remote_client_loads_no_node() -> None:
     assert loaded("import trimaran; trimaran.connect", *names) == "[]"
 
 
+@pytest.mark.parametrize("opening", ["connect_blocking('unix://missing.sock')", "open_store_blocking({!r})"])
+def test_open_client_without_tls_has_loaded_no_server_and_no_cryptography(opening, tmp_path):
+    names = ("cryptography", "nacl", "pluggy", "sqlite3", "trimaran.member", "trimaran.runtime", "trimaran_etcd")
+    assert loaded(f"import trimaran; trimaran.{opening.format(str(tmp_path))}.close()", *names) == "[]"
+
+
+def test_node_without_listeners_loads_no_network_code_and_stays_small(tmp_path):
+    trimaran.open_node_blocking(data_dir=tmp_path).close()
+    names = ("click", "cryptography", "hpack", "sqlite_utils", "trimaran_etcd")
+    assert loaded(f"import trimaran; trimaran.open_node_blocking(data_dir={str(tmp_path)!r}).close()", *names) == "[]"
+    assert sum(path.stat().st_size for path in tmp_path.rglob("*")) < 500_000
+
+
 @pytest.mark.parametrize("name", ["client", "errors", "recipes"])
 @pytest.mark.parametrize("setup", ["pass", "sys.meta_path.pop(0)"], ids=["through the finder", "from the file"])
 def test_documented_module_is_the_same_object_as_its_implementation(name: str, setup: str) -> None:

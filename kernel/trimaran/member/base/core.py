@@ -54,6 +54,8 @@ class MemberCore:
         #: Bytes in use at the last measurement of the state store, plus the cost of its proposals that were applied since.
         self.used_bytes = 0
         self.condition = Condition.SERVING
+        #: Clear it before the keys or the condition change: see pipeline/direct_reads.py.
+        self.published: list[list[dict[bytes, bytes]]] = []
         #: Why the state must not be used, until a repair has taken over.
         self.failure: BaseException | None = None
         self._condition_waits: list[Resume] = []
@@ -83,6 +85,7 @@ class MemberCore:
         """Change the condition as condition.py says."""
         after = TRANSITIONS[self.condition].get(event, self.condition)
         if after is not self.condition:
+            self.published.clear()
             self.condition = after
             waits, self._condition_waits = self._condition_waits, []
             for resume in waits:

@@ -97,6 +97,7 @@ class Applier:
         if not member.allows(Use.STATE):
             self.abandon()
             return
+        member.published.clear()
         slices = self._apply_backlog() if self._paused is None else self._paused
         self._paused = None
         member.machine.pace.begin_slice()

@@ -10,4 +10,5 @@ streams.py      each message of a stream, such as a lease renewal
 watch_guard.py  authorizes open watches again when permissions change
 watches.py      each new watch
 pipeline.py     the entry of each RPC
+direct_reads.py  reads by other threads, when no stage would affect them
 """

@@ -19,11 +19,17 @@ D = TypeVar("D")
 
 
 class Binding(Generic[C]):
-    """`rebind` makes its successor for a forked child."""
+    """`rebind` makes its successor for a forked child.
 
-    __slots__ = ("_rebind", "_successor", "inner", "portal")
+    `here` is the same object for the calling thread, if its backend can block that: its coroutines never wait for a loop.
+    """
 
-    def __init__(self, portal: Portal[Any], inner: C, rebind: Callable[[], Binding[C]] | None = None) -> None:
+    __slots__ = ("_rebind", "_successor", "here", "inner", "portal")
+
+    def __init__(
+        self, portal: Portal[Any], inner: C, rebind: Callable[[], Binding[C]] | None = None, here: C | None = None
+    ) -> None:
+        self.here = here
         self.portal = portal
         self.inner = inner
         self._rebind = rebind
@@ -46,7 +52,12 @@ class Binding(Generic[C]):
             made.portal.close()
         return self._successor[0]
 
-    def view(self, make: Callable[[C], D]) -> Binding[D]:
-        """For an object that owns nothing. `make` must not need the client's thread."""
+    def view(self, make: Callable[[C], D], *, is_direct: bool = False) -> Binding[D]:
+        """For an object that owns nothing. `make` must not need the client's thread.
+
+        It `is_direct` if it only passes calls on, and so works on the calling thread too.
+        """
         current = self.current()
-        return Binding(current.portal, make(current.inner), current._rebind and (lambda: current.view(make)))
+        rebind = None if current._rebind is None else lambda: current.view(make, is_direct=is_direct)
+        here = make(current.here) if is_direct and current.here is not None else None
+        return Binding(current.portal, make(current.inner), rebind, here)

@@ -7,13 +7,20 @@ calls, including pending ones, raise ClientClosed.
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from functools import partial
-from typing import Any, Concatenate, ParamSpec, TypeVar, overload
+from math import inf
+from types import TracebackType
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar, cast, overload
 
 from google.protobuf.message import Message
 
-from trimaran_client.blocking.acquiring import acquiring, releasing
+from trimaran.api.errors import DeadlineExceeded
+from trimaran.clock import monotonic
+from trimaran_client.backend import Backend
+from trimaran_client.blocking.acquiring import acquiring, give_up_acquisitions, releasing
 from trimaran_client.blocking.adapters import Adapter, blocking, deriving, entering
+from trimaran_client.blocking.binding import Binding
 from trimaran_client.blocking.calling import BlockingBackend, BlockingResponses
 from trimaran_client.blocking.holding import Entering
 from trimaran_client.blocking.operating import BlockingAuth, BlockingCluster, BlockingMaintenance
@@ -24,8 +31,11 @@ from trimaran_client.blocking.waiting import call_in, may_be_lost
 from trimaran_client.blocking.watching import BlockingHeldLease, BlockingScan, BlockingWatch
 from trimaran_client.client import Client
 from trimaran_client.codec import Codec
+from trimaran_client.counting import try_to_increment
 from trimaran_client.portal import Portal
-from trimaran_client.requests import Delete, Get, KeyLike, Op, Put, Txn
+from trimaran_client.recipes.namespace import NamespaceBackend
+from trimaran_client.requests import Delete, Get, KeyLike, Op, Put, Txn, encode_key
+from trimaran_client.timeouts import CallTimeout, ending_at
 from trimaran_client.values import DeleteResult, OpResult, PutResult, RangePage, TxnResult
 
 M = TypeVar("M", bound=Message)
@@ -47,21 +57,18 @@ class BlockingClient(Adapter[Client]):
     """
 
     def __init__(self, portal: Portal[Any], inner: Client, here: Client | None = None) -> None:
-        super().__init__(portal, inner)
-        self._here = here
+        self.binding = Binding(portal, inner, here=here)
+        #: The keys of the running increments.
+        self._counting: list[KeyLike] = []
 
     def run(
         self, method: Callable[Concatenate[Client, P], Coroutine[Any, Any, T]], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        makes_several_requests = kwargs.get("ttl_s") is not None or kwargs.get("at") is not None
-        if self._here is None or may_be_lost() or makes_several_requests:
+        here = self.binding.current().here
+        makes_several_requests = kwargs and (kwargs.get("ttl_s") is not None or kwargs.get("at") is not None)
+        if here is None or may_be_lost() or makes_several_requests:
             return super().run(method, *args, **kwargs)
-        try:
-            method(self._here, *args, **kwargs).send(None)
-        except StopIteration as ended:
-            result: T = ended.value
-            return result
-        raise AssertionError(f"{method} waits for a loop")
+        return _complete_here(method(here, *args, **kwargs))
 
     @property
     def backend(self) -> BlockingBackend:
@@ -88,9 +95,7 @@ class BlockingClient(Adapter[Client]):
         return self._view(lambda client: client.namespace(prefix))
 
     def _view(self, make: Callable[[Client], Client]) -> BlockingClient:
-        view = BlockingClient.of(self.binding.view(make))
-        view._here = self._here and make(self._here)
-        return view
+        return BlockingClient.of(self.binding.view(make, is_direct=True))
 
     def typed(self, codec: Codec[V] | type[V]) -> BlockingCodecView[V]:
         """Return a view that converts values: `client.typed(JSON)`, or with a dataclass or a pydantic model."""
@@ -115,7 +120,24 @@ class BlockingClient(Adapter[Client]):
 
     def increment(self, key: KeyLike, by: int = 1) -> int:
         """Same as Client.increment: atomically adds `by` to a counter, and returns its new value."""
-        return call_in(self.portal, self.inner.increment, key, by)  # it waits for a task, so `run` cannot be used
+        try:
+            self._counting.append(key)
+            return self._increment(key, by)
+        finally:
+            with suppress(ValueError):  # it was interrupted before the key was added
+                self._counting.remove(key)
+
+    def _increment(self, key: KeyLike, by: int) -> int:
+        """Without contention, the calling thread tries once. The client's thread combines concurrent calls."""
+        bound = self.binding.current()
+        if bound.here is None or may_be_lost() or self._counting.count(key) > 1:
+            return call_in(bound.portal, bound.inner.increment, key, by)
+        ends_at = monotonic() + (bound.inner.backend.call_timeout_s or inf)
+        try:
+            value = _complete_here(try_to_increment(partial(_until, bound.here.backend, ends_at), encode_key(key), by))
+            return call_in(bound.portal, _increment_until, bound.inner, key, by, ends_at) if value is None else value
+        except DeadlineExceeded as error:
+            raise CallTimeout(f"increment has timed out ({error})") from error
 
     @overload
     def do(self, op: Put) -> PutResult: ...
@@ -170,6 +192,48 @@ class BlockingClient(Adapter[Client]):
     def election(self, name: KeyLike) -> BlockingElection:
         """An election, to campaign or observe: `with client.election("db").campaign(b"me") as leadership:`."""
         return BlockingElection.of(self.binding.view(lambda client: client.election(name)))
+
+
+class OpenClient(BlockingClient):
+    """A client that is open from creation until its `with` block exits, `close()` is called or the program exits."""
+
+    def close(self) -> None:
+        """Revokes the leases that it holds. Threads blocked in a call raise ClientClosed."""
+        portal = self.binding.latest().portal
+        portal.check_may_wait()
+        give_up_acquisitions(portal)
+        portal.close_and_wait()
+        if not portal.is_forked:
+            portal.closed.result()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
+
+
+def _complete_here(call: Coroutine[Any, Any, T]) -> T:
+    try:
+        call.send(None)
+    except StopIteration as ended:
+        result: T = ended.value
+        return result
+    raise AssertionError(f"{call} waits for a loop")
+
+
+def _until(here: Any, ends_at: float) -> Backend:
+    """Not with CALL_DEADLINE, which the calls of a signal handler would inherit."""
+    if ends_at < inf:
+        here = here.over(_until(here.inner, ends_at)) if isinstance(here, NamespaceBackend) else here.until(ends_at)
+    return cast(Backend, here)
+
+
+async def _increment_until(client: Client, key: KeyLike, by: int, ends_at: float) -> int:
+    with ending_at(ends_at):
+        return await client.increment(key, by)
 
 
 async def _do(client: Client, op: Op) -> OpResult:

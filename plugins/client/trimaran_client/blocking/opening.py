@@ -7,40 +7,21 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial, wraps
-from types import TracebackType
-from typing import ParamSpec, Self, cast
+from typing import ParamSpec, cast
 
-from trimaran_client.blocking.acquiring import give_up_acquisitions
 from trimaran_client.blocking.adapters import run_on_thread
 from trimaran_client.blocking.binding import Binding
-from trimaran_client.blocking.client import BlockingClient
+from trimaran_client.blocking.client import OpenClient as OpenClient
+from trimaran_client.blocking.direct import DirectBackend
+from trimaran_client.blocking.pool import Pool
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.client import Client
 from trimaran_client.portal import Portal
+from trimaran_client.remote.backend import RemoteBackend
 from trimaran_client.remote.connecting import RemoteClient, connect
+from trimaran_client.remote.endpoint import parse_endpoint
 
 P = ParamSpec("P")
-
-
-class OpenClient(BlockingClient):
-    """A client that is open from creation until its `with` block exits, `close()` is called or the program exits."""
-
-    def close(self) -> None:
-        """Revokes the leases that it holds. Threads blocked in a call raise ClientClosed."""
-        portal = self.binding.latest().portal
-        portal.check_may_wait()
-        give_up_acquisitions(portal)
-        portal.close_and_wait()
-        if not portal.is_forked:
-            portal.closed.result()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.close()
 
 
 class BlockingRemoteClient(OpenClient):
@@ -78,7 +59,13 @@ def open_in_thread(opening: connect) -> BlockingRemoteClient:
 
 def _bind(opening: connect) -> Binding[Client]:
     portal: Portal[RemoteClient] = Portal(lambda: opening, "client")
-    return Binding(portal, portal.open(), lambda: _bind(opening.for_child()))
+    client, pool = portal.open(), Pool()
+    backend = cast(RemoteBackend, client.backend)
+    portal.post(partial(pool.follow, backend.caller.balancer))
+    portal.closed.on_done(pool.close)
+    is_local = any(parse_endpoint(url).path for url in client.endpoints)
+    here = Client(DirectBackend(portal, backend, pool)) if is_local else None
+    return Binding(portal, client, lambda: _bind(opening.for_child()), here)
 
 
 def _connecting(opening: Callable[P, connect]) -> Callable[P, BlockingRemoteClient]:

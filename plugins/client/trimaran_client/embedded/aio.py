@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, TypeVar, Unpack
 
 import anyio
+import anyio.lowlevel
 
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
@@ -24,14 +25,14 @@ from trimaran_client.detached import finish_detached
 from trimaran_client.embedded.aio_tasks import in_running_loop
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.embedded.deadlines import bounded
-from trimaran_client.embedded.locked import open_when_unlocked
 from trimaran_client.embedded.opening import EmbeddedNode, NodeSettings, open_node
 from trimaran_client.embedded.posted import PostedBackend, PostedCalls
+from trimaran_client.embedded.threaded import open_for_threads
 from trimaran_client.mailbox import Mailbox
 from trimaran_client.opening import Opening, OpeningBlock
 from trimaran_client.portal import Portal, Receiver
 from trimaran_client.requests import WatchFrom
-from trimaran_client.values import LeaseGrant, WatchBatch
+from trimaran_client.values import KeyValue, LeaseGrant, WatchBatch
 from trimaran_settings import syntax
 
 T = TypeVar("T")
@@ -101,6 +102,10 @@ class AsyncioBackend(PostedBackend):
         if _STAGES.get() is not None:
             return await self.in_task(self._inner.call, path, request, endpoint=endpoint)
         return await super().call(path, request, endpoint=endpoint)
+
+    async def get(self, key: bytes) -> KeyValue | None:
+        await anyio.lowlevel.checkpoint_if_cancelled()  # a direct read does not wait
+        return await super().get(key)
 
     async def round_trip(self, path: str, request: bytes) -> bytes:
         loop, arrivals = asyncio.get_running_loop(), self._arrivals
@@ -249,7 +254,7 @@ async def _run_node(
     opening: Callable[..., Opening[EmbeddedNode]], settings: NodeSettings, timeout_s: float | None
 ) -> AsyncIterator[AsyncioNode]:
     name = settings.get("name", "default")
-    portal = Portal(partial(open_when_unlocked, opening, _with_tasks_in_this_loop(settings), timeout_s), name)
+    portal = Portal(partial(open_for_threads, opening, _with_tasks_in_this_loop(settings), timeout_s), name)
     ready = portal.start()
     try:
         opened = asyncio.wrap_future(ready)

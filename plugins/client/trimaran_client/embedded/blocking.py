@@ -8,20 +8,21 @@ from functools import partial
 from typing import Any, NoReturn, TypeVar, Unpack
 
 from trimaran.api import errors
+from trimaran.clock import monotonic
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
 from trimaran_client.backend import CallOptions
-from trimaran_client.blocking.opening import OpenClient
+from trimaran_client.blocking.client import OpenClient
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.client import Client
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.embedded.deadlines import bounded
-from trimaran_client.embedded.locked import open_when_unlocked
 from trimaran_client.embedded.opening import EmbeddedNode, NodeSettings, open_node
 from trimaran_client.embedded.posted import PostedBackend, PostedCalls
+from trimaran_client.embedded.threaded import open_for_threads
 from trimaran_client.portal import Portal
 from trimaran_client.requests import WatchFrom
-from trimaran_client.values import LeaseGrant
+from trimaran_client.values import KeyValue, LeaseGrant
 
 T = TypeVar("T")
 
@@ -39,8 +40,15 @@ class ThreadBackend(PostedBackend):
     def using(self, options: CallOptions) -> ThreadBackend:
         return ThreadBackend(self._portal, self._inner.with_options(options), self._posted, options.timeout_s)
 
+    def until(self, ends_at: float) -> ThreadBackend:
+        return ThreadBackend(self._portal, self._inner, self._posted, max(ends_at - monotonic(), 0.0))
+
     async def in_task(self, call: Callable[..., Coroutine[Any, Any, T]], *args: Any, **kwargs: Any) -> T:
         return call_in(self._portal, call, *args, **kwargs)
+
+    async def get(self, key: bytes) -> KeyValue | None:
+        self._portal.check_may_wait()  # also for a direct read, or the mistake would show only now and then
+        return await super().get(key)
 
     async def round_trip(self, path: str, request: bytes) -> bytes:
         self._portal.check_may_wait()
@@ -90,6 +98,6 @@ def open_node_blocking(
     timeout, it also waits for another process to release the directory, before it raises StorageLockedError.
     If a store fails, calls raise ClientClosed, and closing the node raises NodeError.
     """
-    opening = partial(open_when_unlocked, partial(open_node, plugins=plugins, log=log), settings, open_timeout_s)
+    opening = partial(open_for_threads, partial(open_node, plugins=plugins, log=log), settings, open_timeout_s)
     portal = Portal(opening, settings.get("name", "default"))
     return BlockingNode(portal, portal.open(open_timeout_s))

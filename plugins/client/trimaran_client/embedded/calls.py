@@ -46,6 +46,8 @@ class EmbeddedCalls:
         self.renewals = EmbeddedRenewals(self)
         self.detached_calls = DetachedCalls()
         self.reads = 0
+        #: Set only for the embedding program's own client, if it is used from other threads.
+        self.read_directly: Callable[[bytes], bytes | None] | None = None
         self._methods = node.methods
         self._adapt = adapt
         self._takes_turns = takes_turns

@@ -12,6 +12,7 @@ from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
 from typing import Any, TypeVar
 
+from trimaran.api import messages as pb
 from trimaran.api.call import Method
 from trimaran_client import wire
 from trimaran_client.backend import LEASE_KEEP_ALIVE, Backend
@@ -84,6 +85,12 @@ class PostedCalls:
             self._mailbox.empty()
         return call
 
+    def read_directly(self, key: bytes) -> bytes | None:
+        """See `Node.direct_reader`. Raises as `start` does."""
+        self._check_open()
+        read = self._calls.read_directly
+        return read(key) if read is not None and self._calls.closed is None and isinstance(key, bytes) else None
+
     def cancel(self, call: PostedCall) -> None:
         """The caller has stopped waiting. If the member has not begun it yet, it has no effect."""
         call.done = None
@@ -145,6 +152,8 @@ class PostedBackend(Backend):
         return await self.round_trip(path, request)
 
     async def get(self, key: bytes) -> KeyValue | None:
+        if (found := self._posted.read_directly(key)) is not None:
+            return wire.key_value(pb.KeyValue.FromString(found)) if found else None
         return wire.first_key_value(await self.call(wire.RANGE, wire.get_request(key)))
 
     async def do(self, op: Op, *, endpoint: str | None = None) -> OpResult:

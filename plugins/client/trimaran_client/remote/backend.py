@@ -23,7 +23,7 @@ class RemoteBackend(Backend):
         self.caller = caller
         self._watches = watches
         self._renewals = renewals
-        self._options = options
+        self.options = options
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -35,7 +35,7 @@ class RemoteBackend(Backend):
 
     @property
     def call_timeout_s(self) -> float | None:
-        return self._options.timeout_s
+        return self.options.timeout_s
 
     @property
     def detached_calls(self) -> DetachedCalls:
@@ -46,8 +46,8 @@ class RemoteBackend(Backend):
 
     async def call(self, path: str, request: bytes, *, endpoint: str | None = None) -> bytes:
         if path == LEASE_KEEP_ALIVE:
-            return await renew_once(self.caller, request, self._options, endpoint)
-        return await self.caller.unary(path, request, self._options, endpoint=endpoint)
+            return await renew_once(self.caller, request, self.options, endpoint)
+        return await self.caller.unary(path, request, self.options, endpoint=endpoint)
 
     async def stream(self, path: str, request: bytes, *, endpoint: str | None = None) -> ResponseStream:
         """Retried until the first response arrives. After that, the caller has received part of the stream."""
@@ -62,17 +62,17 @@ class RemoteBackend(Backend):
                 stream.close()
                 raise
 
-        return await self.caller.attempt(path, begin, self._options, endpoint=endpoint)
+        return await self.caller.attempt(path, begin, self.options, endpoint=endpoint)
 
     async def get(self, key: bytes) -> KeyValue | None:
-        response = await self.caller.unary(wire.RANGE, wire.get_request(key), self._options)
+        response = await self.caller.unary(wire.RANGE, wire.get_request(key), self.options)
         return wire.first_key_value(response)
 
     async def do(self, op: Op, *, endpoint: str | None = None) -> OpResult:
         path, body = wire.encode(op)
         bytes_max = op.response_bytes_max if isinstance(op, Get) else 0
         response = await self.caller.unary(
-            path, body, self._options, read_only=reads_only(op), endpoint=endpoint, response_bytes_max=bytes_max
+            path, body, self.options, read_only=reads_only(op), endpoint=endpoint, response_bytes_max=bytes_max
         )
         return wire.decode(op, response)
 

@@ -27,22 +27,20 @@ def lost_error(url: str, ending: Ending) -> ApiError:
     return ConnectionLost(url, ending.text)
 
 
-class UnaryCall(ClientStream):
+class UnaryResponse(ClientStream):
     """One request, one response. When `done`, either `error` or `message` is set."""
 
-    __slots__ = ("_bytes_max", "_inbox", "done", "encoding", "error", "event", "link", "message", "url")
+    __slots__ = ("_bytes_max", "_inbox", "done", "encoding", "error", "message", "url")
 
     whole_request: ClassVar[bool] = True
 
-    def __init__(self, link: ServerLink, url: str, bytes_max: int) -> None:
+    def __init__(self, url: str, bytes_max: int) -> None:
         super().__init__()
-        self.link = link
         self.url = url
         self._bytes_max = bytes_max
         self._inbox: MessageDecoder | None = None
         self.encoding = ""
         self.done = False
-        self.event: anyio.Event | None = None
         self.error: ApiError | None = None
         self.message: bytes | None = None
 
@@ -97,13 +95,6 @@ class UnaryCall(ClientStream):
     def on_lost(self, ending: Ending) -> None:
         self._finish(lost_error(self.url, ending))
 
-    def expire(self) -> None:
-        """The deadline has passed: notify the server and the waiting task."""
-        if not self.done:
-            self.link.cancel(self)
-            self._finish(errors.DeadlineExceeded(f"{self.url} did not respond in time"))
-            self.link.wake()
-
     def _stop(self, error: ApiError) -> None:
         """Ignore the rest of this response."""
         if self.connection is not None:
@@ -113,6 +104,27 @@ class UnaryCall(ClientStream):
     def _finish(self, error: ApiError | None) -> None:
         self.error = error
         self.done = True
+
+
+class UnaryCall(UnaryResponse):
+    """One for which a task waits."""
+
+    __slots__ = ("event", "link")
+
+    def __init__(self, link: ServerLink, url: str, bytes_max: int) -> None:
+        super().__init__(url, bytes_max)
+        self.link = link
+        self.event: anyio.Event | None = None
+
+    def expire(self) -> None:
+        """The deadline has passed: notify the server and the waiting task."""
+        if not self.done:
+            self.link.cancel(self)
+            self._finish(errors.DeadlineExceeded(f"{self.url} did not respond in time"))
+            self.link.wake()
+
+    def _finish(self, error: ApiError | None) -> None:
+        super()._finish(error)
         if self.event is not None:
             self.link.woken += 1
             self.event.set()

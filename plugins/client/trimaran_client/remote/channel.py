@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from math import inf
+from pathlib import Path
 
 import anyio
 import anyio.lowlevel
@@ -103,9 +105,12 @@ class Channel:
     def __init__(
         self, endpoint: ServerEndpoint, settings: ChannelSettings, tasks: Starter, addresses: Addresses | None = None
     ) -> None:
+        if endpoint.path:
+            with suppress(FileNotFoundError):  # the working directory was deleted
+                endpoint = replace(endpoint, path=str(Path(endpoint.path).absolute()))  # the program may change it
         self.endpoint = endpoint
         self._dial_error: NotSent | None = None
-        self._settings = settings
+        self.settings = settings
         self._tasks = tasks
         self._addresses = addresses or Addresses(endpoint, tasks)
         self._dialled_at = -inf
@@ -160,7 +165,7 @@ class Channel:
         `timeout_s` includes connecting, and is sent to the server; raises DeadlineExceeded. If cancelled, the server is
         notified. `response_bytes_max` lowers `receive_bytes_max` for this call, unless it is 0.
         """
-        settings = self._settings
+        settings = self.settings
         compresses = self._compresses and len(request) >= GZIP_BYTES_MIN
         body = framed(request, settings.send_bytes_max, gzip=compresses)
         link, check = self._link, None
@@ -205,13 +210,13 @@ class Channel:
         link = self._link
         if link is None or not link.connection.accepting or link.is_silent:
             link, timeout_s = await self._usable_link(timeout_s)
-        call = StreamCall(link, self.endpoint.url, self._settings.receive_bytes_max)
+        call = StreamCall(link, self.endpoint.url, self.settings.receive_bytes_max)
         link.connection.open(call, path, metadata, timeout_s, b"", end=False)
         link.flush()
         link.resume()
         if call.ended and call.error is not None:
             raise call.error
-        return ChannelStream(call, self._settings)
+        return ChannelStream(call, self.settings)
 
     # ---- connecting
 
@@ -274,7 +279,7 @@ class Channel:
         self.reconnect(0)
         async with anyio.create_task_group() as racing:
             racing.start_soon(wait_gone)
-            if await link.responds(self._settings.keepalive_timeout_s) and link.accepting and self._dialling:
+            if await link.responds(self.settings.keepalive_timeout_s) and link.accepting and self._dialling:
                 self._dialling.scope.cancel()
             racing.cancel_scope.cancel()
 
@@ -290,7 +295,7 @@ class Channel:
     def spare(self) -> Channel:
         """Another channel to the endpoint, which the caller must close."""
         self._addresses.rotate()
-        return Channel(self.endpoint, self._settings, self._tasks, self._addresses)
+        return Channel(self.endpoint, self.settings, self._tasks, self._addresses)
 
     def _start_dialling(self) -> _Dialling:
         self._dialling, self._dialled_at = _Dialling(), SYSTEM.monotonic()
@@ -298,11 +303,11 @@ class Channel:
         return self._dialling
 
     async def _dial(self, dialling: _Dialling) -> None:
-        timeout_s = self._settings.dial_timeout_s
+        timeout_s = self.settings.dial_timeout_s
         try:
             with dialling.scope:
-                if self._settings.before_dial is not None:
-                    await self._settings.before_dial(self.endpoint)
+                if self.settings.before_dial is not None:
+                    await self.settings.before_dial(self.endpoint)
                 dialling.scope.deadline = anyio.current_time() + timeout_s
                 dialling.reason = f"looking up {self.endpoint.host!r} took longer than {timeout_s:g} s"
                 addresses = await self._addresses.get()
@@ -334,7 +339,7 @@ class Channel:
         if not self.endpoint.secure:
             return None
         try:
-            context = self._settings.tls or self._settings.certificates.context()
+            context = self.settings.tls or self.settings.certificates.context()
         except ValueError as error:
             raise DialFailed(str(error)) from error
         context.set_alpn_protocols(["h2"])
@@ -345,7 +350,7 @@ class Channel:
         if self._link is not None and _TOO_MANY_PINGS in self._link.connection.goaway_text:
             self._keepalive_interval_s *= 2
         sock, tls = await dial(self.endpoint, self._tls_context(), addresses)
-        link = ServerLink(sock, tls, self._connection, self._keepalive_interval_s, self._settings.keepalive_timeout_s)
+        link = ServerLink(sock, tls, self.new_connection, self._keepalive_interval_s, self.settings.keepalive_timeout_s)
         self._tasks.start_soon(self._run, link)
         self._links[link] = None
         try:
@@ -363,7 +368,7 @@ class Channel:
         finally:
             del self._links[link]
 
-    def _connection(self, on_output: Callable[[], None], now: float) -> ClientConnection[Head]:
+    def new_connection(self, on_output: Callable[[], None], now: float) -> ClientConnection[Head]:
         scheme = "https" if self.endpoint.secure else "http"
         encoder = RequestEncoder(scheme, self.endpoint.authority, self._fields)
         return ClientConnection(ClientLimits(), encoder, parse_head, on_output, now)

@@ -128,7 +128,7 @@ def job(client, _session):
 
     def work(timeout_s=None):
         with queue.take(timeout_s=timeout_s) as taken:
-            attempts.append(taken.inner.attempt)
+            attempts.append(taken.binding.inner.attempt)  # no property, which could be interrupted
 
     yield work
     while queue.count():
@@ -179,10 +179,12 @@ def transaction(client, _session):
 SCENARIOS = (plain_calls, acquire, release, lock_block, nested_blocks, dequeue, job, hold, grant, events, transaction)
 
 
-@pytest.fixture(params=["embedded", "trimaran"])
+@pytest.fixture(params=["embedded", "trimaran", "shared"])
 def client(request, tmp_path):
     if request.param == "embedded":
         opened = trimaran.open_node_blocking(data_dir=tmp_path, storage="memory")
+    elif request.param == "shared":
+        opened = trimaran.open_store_blocking(tmp_path)
     else:
         opened = trimaran.connect_blocking(request.getfixturevalue("trimaran_url"))
     with opened:

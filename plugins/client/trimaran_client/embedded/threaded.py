@@ -1,4 +1,4 @@
-"""Waits for a data directory that another process still holds, such as the worker that this one replaces."""
+"""Opens a node on a thread of its own."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import trio
 
 from trimaran.disk.datadir import is_open_here
 from trimaran.hooks.storage import StorageLockedError
+from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.embedded.opening import EmbeddedNode, NodeSettings, make_config
 from trimaran_client.opening import Opening
 
@@ -19,10 +20,10 @@ _WAIT_SHARE: Final = 0.9
 
 
 @asynccontextmanager
-async def open_when_unlocked(
+async def open_for_threads(
     open_node: Callable[..., Opening[EmbeddedNode]], settings: NodeSettings, timeout_s: float | None
 ) -> AsyncIterator[EmbeddedNode]:
-    """Without a timeout, it tries once."""
+    """With a timeout, it waits for a directory that another process holds, such as the worker that this one replaces."""
     last_attempt_at = trio.current_time() + (timeout_s or 0) * _WAIT_SHARE - _RETRY_S
     async with AsyncExitStack() as stack:
         while True:
@@ -33,4 +34,6 @@ async def open_when_unlocked(
                 if trio.current_time() > last_attempt_at or is_open_here(make_config(settings).data_dir):
                     raise
             await trio.sleep(_RETRY_S)
+        assert isinstance(node.backend, EmbeddedBackend)
+        node.backend.calls.read_directly = node.node.direct_reader()
         yield node

@@ -1,0 +1,16 @@
+"""The comparison of local stores runs every load."""
+
+import pytest
+
+from tests.benchmark.local import one_round
+from tests.benchmark.local_stores import STORES
+from tests.servers import require_tool
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", STORES)
+def test_round_measures_each_call(name, tmp_path):
+    if name == "Redis":
+        require_tool("redis-server")
+    found = one_round(name, tmp_path, 0.2)
+    assert all(found[f"{call}, CPU µs"] > 0 for call in ("get", "get from asyncio", "put", "increment"))
