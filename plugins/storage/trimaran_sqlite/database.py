@@ -15,6 +15,7 @@ from __future__ import annotations
 import os
 import sqlite3
 import struct
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -27,6 +28,9 @@ from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageFor
 if TYPE_CHECKING:
     from sqlite_utils import Database
 
+#: Without the GIL, a cached statement is freed only when the thread that prepared it runs again. Until then, it would keep a
+#: connection open that another thread has closed, with its files and its read-only index of the WAL.
+_CACHED_STATEMENTS = 0 if "t" in sys.abiflags else 128
 #: The first version with generated columns, which the table of revisions needs. Debian 11 and RHEL 9 have 3.34, RHEL 8
 #: 3.26.
 SQLITE_OLDEST = (3, 31)
@@ -190,7 +194,9 @@ def _wal(path: Path) -> Path:
 
 
 def _connect(name: str) -> sqlite3.Connection:
-    return sqlite3.connect(name, uri=True, isolation_level=None, check_same_thread=False)
+    return sqlite3.connect(
+        name, uri=True, isolation_level=None, check_same_thread=False, cached_statements=_CACHED_STATEMENTS
+    )
 
 
 def rewrite_wal(path: Path) -> None:
@@ -236,7 +242,9 @@ class Writer:
             check_file(path, schema)
             if not path.exists():
                 _create(path, schema)
-            self.connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
+            self.connection = sqlite3.connect(
+                path, isolation_level=None, check_same_thread=False, cached_statements=_CACHED_STATEMENTS
+            )
             try:
                 self._set_up(schema, synchronous)
             except BaseException:
@@ -385,7 +393,7 @@ def _create(path: Path, schema: Schema) -> None:
     fresh.unlink(missing_ok=True)
     # SQLite gives its additional files the same mode as the database file.
     os.close(os.open(fresh, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
-    connection = sqlite3.connect(fresh, isolation_level=None)
+    connection = sqlite3.connect(fresh, isolation_level=None, cached_statements=_CACHED_STATEMENTS)
     try:
         connection.execute(f"PRAGMA page_size = {schema.page_bytes}")
         connection.execute(_SHRINKABLE)

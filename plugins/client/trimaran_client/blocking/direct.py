@@ -17,7 +17,7 @@ from trimaran_client.backend import CALL_METADATA, LEASE_KEEP_ALIVE, CallOptions
 from trimaran_client.blocking.pool import Pool
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.closed import ClientClosed
-from trimaran_client.portal import Portal
+from trimaran_client.portal import ForkedClient, Portal
 from trimaran_client.remote.backend import RemoteBackend
 from trimaran_client.remote.retrying import READ_ONLY, RetryVerdict, adjust_retry_safe, classify_error
 from trimaran_client.requests import Get, Op, reads_only
@@ -61,7 +61,12 @@ class DirectBackend(View):
         ends_at = min(began + (options.timeout_s or inf), self._ends_at)
         if began < ends_at and not (caller.tokens.missing or portal.is_closing):
             metadata = (*caller.metadata(require_leader=options.require_leader), *CALL_METADATA.get())
-            outcome = self._pool.call(path, request, metadata, ends_at)
+            try:
+                outcome = self._pool.call(path, request, metadata, ends_at)
+            except OSError as error:
+                if portal.is_forked:  # by a signal handler, during the call
+                    raise ForkedClient from error
+                raise
             if isinstance(outcome, bytes):
                 return outcome
             if outcome is not None:

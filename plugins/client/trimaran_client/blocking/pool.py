@@ -167,7 +167,9 @@ class Pool:
             channel, old, self.route = balancer.sole_channel, self.route, None
             if old is not None:
                 old.idle.clear()
-            if channel is not None and channel.endpoint.path and not channel.endpoint.secure:
+            if not balancer.endpoints:  # the client is closing, and may wait for a host that waits for its connections
+                self.close()
+            elif channel is not None and channel.endpoint.path and not channel.endpoint.secure:
                 with suppress(OSError):  # the file was deleted
                     self.route = _Route(channel, [], os.stat(channel.endpoint.path))
 
@@ -207,9 +209,10 @@ class Pool:
             connection = _Connection(route.channel)
             self._sockets.add(weakref.ref(connection.socket, self._sockets.discard))
             is_usable = os.path.samestat(os.stat(route.channel.endpoint.path), route.file) and not self.is_closed
-            if is_usable and connection.shake_hands(min(ends_at, monotonic() + _CONNECT_S)):
-                return connection
         except OSError as error:
             _raise_if_from_handler(error)
+        else:
+            if is_usable and connection.shake_hands(min(ends_at, monotonic() + _CONNECT_S)):
+                return connection
         self._may_connect_at = monotonic() + _CONNECT_S
         return None

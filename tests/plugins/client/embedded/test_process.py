@@ -298,3 +298,16 @@ def test_open_timeout_also_waits_for_a_locked_directory(tmp_path, monkeypatch):
             node = trimaran.open_node_blocking(data_dir=tmp_path, open_timeout_s=6000)
     with node, pytest.raises(trimaran.StorageLockedError, match="already open in this process"):
         trimaran.open_node_blocking(data_dir=tmp_path, open_timeout_s=6000)
+
+
+def test_node_saves_its_state_after_its_program_has_crashed(tmp_path):
+    """The state is then loaded on one thread, from a WAL, and written on another."""
+    program = """
+        import os, sys, trimaran
+        with trimaran.open_node_blocking(data_dir="data") as node:
+            print(node.increment("runs"))
+            node.compact(node.put("k", b"").revision, physical=True)
+            if sys.argv[1] == "crash":
+                os._exit(0)
+    """
+    assert [run(program, tmp_path, end) for end in ("crash", "close", "close")] == [["1"], ["2"], ["3"]]
