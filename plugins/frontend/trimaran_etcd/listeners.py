@@ -13,10 +13,9 @@ import socket
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum
+from importlib import import_module
 from typing import Final
 from urllib.parse import urlsplit
-
-import structlog
 
 from trimaran.disk.forks import close_listener, release_in_children
 from trimaran.failures import reason_of
@@ -88,7 +87,7 @@ def open_listeners(
     opened: list[Listener] = []
     try:
         rules = rules or TlsRules(client_crl_file=crl_file)
-        client_tls = _client_tls(urls, tls or TlsFiles(), rules, serves.protocols, log or structlog.get_logger())
+        client_tls = _client_tls(urls, tls or TlsFiles(), rules, serves.protocols, log)
         both = {url for url in urls if url.startswith("http:") and f"https:{url[5:]}" in urls}
         for url in urls:
             if url not in both:
@@ -106,7 +105,7 @@ def open_listeners(
 
 
 def _client_tls(
-    urls: Sequence[str], files: TlsFiles, rules: TlsRules, protocols: list[str], log: Logger
+    urls: Sequence[str], files: TlsFiles, rules: TlsRules, protocols: list[str], log: Logger | None
 ) -> ClientTls | None:
     secure = [url for url in urls if url.startswith(("https:", "unixs:"))]
     if not secure:
@@ -114,7 +113,8 @@ def _client_tls(
     if not (files.cert_file and files.key_file):
         raise FrontendError(f"{secure[0]}: needs a certificate and a key (--cert-file, --key-file)")
     try:
-        return ClientTls(files, rules, protocols, log)
+        # Not imported at the top, because it would load rich before `trimaran serve` can prevent that.
+        return ClientTls(files, rules, protocols, log or import_module("structlog").get_logger())
     except TlsFileError as error:
         raise FrontendError(f"{secure[0]}: {error}") from error
 

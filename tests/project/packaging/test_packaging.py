@@ -33,6 +33,7 @@ def test_every_package_is_an_entry_point_or_a_library() -> None:
         *(f"trimaran_{part}" for part in parts.split()),
         "trimaran_client",
         "trimaran_h2",
+        "trimaran_host",
         "trimaran_settings",
         "trimaran_snapshot",
         "trimaran_testing",
