@@ -18,6 +18,7 @@ from typing import Generic, TypeVar
 import trio
 
 from trimaran_client.mailbox import Mailbox
+from trimaran_client.system import NO_SIGNAL
 
 T = TypeVar("T")
 
@@ -156,13 +157,9 @@ class Inbox:
     def _ring(self, _empty: object) -> None:
         if (bell := self._bell) is not None:
             try:  # as in `_release`
-                bell.send(b"\0", _NO_SIGNAL)
+                bell.send(b"\0", NO_SIGNAL)
             except (BlockingIOError, BrokenPipeError):
                 pass  # it has rung often enough, or the thread is ending
-
-
-#: A program may have restored the default action for SIGPIPE.
-_NO_SIGNAL = getattr(socket, "MSG_NOSIGNAL", 0)
 
 
 def _run_all(functions: list[Callable[[], object]]) -> None:

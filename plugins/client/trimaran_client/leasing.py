@@ -178,6 +178,7 @@ class HeldLease:
         return self._grant
 
     def _held(self) -> LeaseHold:
+        self._lifetime.check_owner()
         if self._hold is None:
             raise self._lifetime.not_open()
         return self._hold

@@ -15,6 +15,7 @@ from typing import Any, Generic, NoReturn, TypeVar
 import anyio
 
 from trimaran_client.client import Client
+from trimaran_client.loop_clock import keep_loop_running
 from trimaran_client.tasks import spawn
 
 C = TypeVar("C", bound=Client)
@@ -46,6 +47,7 @@ class OpeningBlock(Opening[C]):
         self._block = block
 
     async def __aenter__(self) -> C:
+        keep_loop_running()
         return await self._block.__aenter__()
 
     async def __aexit__(
@@ -56,7 +58,7 @@ class OpeningBlock(Opening[C]):
 
 async def _open(opening: Opening[C]) -> C:
     """Raises the error that entering the block raises."""
-    kept = _Keeper(opening)
+    kept = Keeper(opening)
     spawn(kept.run, kept.left.set, copy_context())
     cancelled = anyio.get_cancelled_exc_class()
     try:
@@ -71,12 +73,13 @@ async def _open(opening: Opening[C]) -> C:
     return client
 
 
-class _Keeper(Generic[C]):
+class Keeper(Generic[C]):
     """The task that keeps the client's block open."""
 
     client: C
 
-    def __init__(self, opening: Opening[C]) -> None:
+    def __init__(self, opening: Opening[C], *, must_be_closed: bool = True) -> None:
+        self._must_be_closed = must_be_closed
         self._opening = opening
         self.entered = anyio.Event()
         self.leave = anyio.Event()
@@ -94,7 +97,7 @@ class _Keeper(Generic[C]):
         except Exception as error:
             self.error = error  # raised by `_open` or `close`
         finally:
-            if not self.leave.is_set() and self.error is None:
+            if self._must_be_closed and not self.leave.is_set() and self.error is None:
                 warnings.warn("a trimaran client was not closed: await client.aclose()", ResourceWarning, stacklevel=1)
             self.entered.set()
 

@@ -22,7 +22,8 @@ from trimaran_client.monkeypatching import check_not_patched
 # isort: split
 # These import trio: after monkeypatching, which explains why that would fail.
 from trimaran_client.crossing import wait_any
-from trimaran_client.runner import RUNNING, ForkedClient, Runner
+from trimaran_client.forking import ForkedClient
+from trimaran_client.runner import RUNNING, Runner
 
 C = TypeVar("C")
 T = TypeVar("T")

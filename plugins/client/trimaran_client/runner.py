@@ -25,6 +25,7 @@ from trimaran.clock import monotonic
 from trimaran_client.closed import ClientClosed
 from trimaran_client.crossing import Inbox, Outcome, PortalCall
 from trimaran_client.detached import Abandoned
+from trimaran_client.forking import ForkedClient
 from trimaran_client.lifetime import NotOpen
 from trimaran_client.log_relay import LogRelay, log
 from trimaran_client.timeouts import CLEAN_UP_S
@@ -35,16 +36,6 @@ T = TypeVar("T")
 _LOG: Final = logging.getLogger("trimaran.client")
 #: The runners in this process, which are closed at exit.
 RUNNING: Final[set[Runner[Any]]] = set()
-
-
-class ForkedClient(RuntimeError):
-    """A forked child has used what belongs to its parent: an embedded node, a lock, a lease or a watch."""
-
-    def __init__(self) -> None:
-        super().__init__("this node, lock, lease or watch belongs to the parent process: open a new one after the fork")
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return type(self), ()
 
 
 class _RealClock(trio.abc.Clock):

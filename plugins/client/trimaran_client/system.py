@@ -20,6 +20,8 @@ from trimaran import clock
 
 #: `time.monotonic` stops during a suspension on Linux and macOS; these do not (clock_gettime in their manuals).
 _BOOT_CLOCK: Final = getattr(time, "CLOCK_MONOTONIC" if sys.platform == "darwin" else "CLOCK_BOOTTIME", None)
+#: A flag for `send`: a program may have restored the default action for SIGPIPE.
+NO_SIGNAL: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 
 
 # These look their function up at each call, because libraries such as freezegun and gevent replace it.

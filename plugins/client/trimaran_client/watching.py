@@ -63,6 +63,7 @@ class Watch:
         return self
 
     async def __anext__(self) -> Event:
+        self._lifetime.check_owner()
         while not self._left:
             batch = await self._entered().receive()
             self._left = list(reversed(batch.events))

@@ -31,6 +31,7 @@ from trimaran_client.shared.terms import StoreConflictError, series
 from trimaran_host.process import tune_process
 from trimaran_host.sharing import POLL_S, RETRY_S, sharing
 from trimaran_settings.keywords import Resolved, resolve
+from trimaran_support.draining import drain_all
 from trimaran_support.log_output import drain_outputs
 
 #: A longer log is renamed to `host.log.1`.
@@ -127,9 +128,7 @@ class _Host:
                 _report(None)
                 with self._until_stop:
                     await trio.sleep_forever()
-                async with trio.open_nursery() as draining:
-                    for frontend in client.node.frontends:
-                        draining.start_soon(frontend.drain)
+                await drain_all(client.node.frontends)
 
     async def _stop_on_signal(self) -> None:
         with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:

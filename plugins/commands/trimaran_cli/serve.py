@@ -27,6 +27,7 @@ from trimaran_host.sharing import sharing_as_server
 from trimaran_settings.build import node_config as node_config
 from trimaran_settings.logs import make_logger
 from trimaran_settings.selection import OptionsReport, check_options
+from trimaran_support.draining import drain_all
 from trimaran_support.log_output import drain_outputs
 
 
@@ -124,9 +125,7 @@ async def _serve(config: NodeConfig, discovery: Discovery, log: Logger, flags: M
                     if launcher is not None:
                         launcher.ready(status)
                     await stopping.wait()
-                    async with trio.open_nursery() as draining:
-                        for frontend in node.frontends:
-                            draining.start_soon(frontend.drain)
+                    await drain_all(node.frontends)
             nursery.cancel_scope.cancel()
         log.info("stopped")
 

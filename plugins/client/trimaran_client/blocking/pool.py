@@ -22,6 +22,7 @@ from trimaran_client.remote.balancer import Balancer
 from trimaran_client.remote.calls import UnaryResponse
 from trimaran_client.remote.channel import Channel, Metadata
 from trimaran_client.remote.grpc import framed
+from trimaran_client.system import NO_SIGNAL
 from trimaran_support.socket_paths import socket_address
 
 #: Further concurrent calls share the connection of the client's thread.
@@ -31,7 +32,6 @@ _CONNECT_S: Final = 1.0
 _READ_BYTES: Final = 64 * 1024
 #: Enough for what the buffer of a socket holds.
 _LATE_READS_MAX: Final = 8
-_NO_SIGNAL: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 _POLL_S_MAX: Final = 3600.0
 
 
@@ -105,7 +105,7 @@ class _Connection:
         http2, was_blocked = self.http2, bool(self._unsent)
         while data := self._unsent or http2.take_output():
             try:
-                size = self.socket.send(data, _NO_SIGNAL)
+                size = self.socket.send(data, NO_SIGNAL)
             except BlockingIOError:
                 size = 0
             except ConnectionError as error:

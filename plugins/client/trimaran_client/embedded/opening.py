@@ -31,6 +31,7 @@ from trimaran_settings.keywords import Resolved, resolve, unitless_retention
 from trimaran_settings.model import LOG_LEVELS
 from trimaran_settings.model import NodeSettings as NodeSettings
 from trimaran_settings.selection import check_options
+from trimaran_support.draining import drain_all
 
 
 class EmbeddedNode(Client):
@@ -134,9 +135,7 @@ async def run_node(
             # No write may be acknowledged after the backup's last upload. A cancelled node makes no such upload.
             if "backup" in config.tasks and _is_running():
                 with trio.CancelScope(shield=True):
-                    async with trio.open_nursery() as draining:
-                        for frontend in node.frontends:
-                            draining.start_soon(frontend.drain)
+                    await drain_all(node.frontends)
 
 
 def _is_running() -> bool:

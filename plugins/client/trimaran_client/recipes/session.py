@@ -59,7 +59,7 @@ class Session:
     """
 
     def __init__(self, client: Client, *, ttl_s: int = TTL_S, lease_id: int = 0) -> None:
-        self.client = client
+        self._client = client
         self.orphaned = False
         self._lease = HeldLease(client.backend, ttl_s, lease_id, revoke=True, existing=lease_id != 0)
         self._loss = Loss(SessionLost, self.expired)
@@ -86,6 +86,16 @@ class Session:
             await self._tasks.close()
         finally:
             await self._lease.__aexit__(kind, error, trace)
+
+    @property
+    def client(self) -> Client:
+        """Raises ForkedClient in a forked child, which keeps it from changing its parent's locks and jobs."""
+        self._lifetime.check_owner()
+        return self._client
+
+    @client.setter
+    def client(self, client: Client) -> None:
+        self._client = client
 
     @property
     def lease_id(self) -> int:

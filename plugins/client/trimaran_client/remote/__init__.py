@@ -11,6 +11,7 @@ channel.py     one endpoint: calls and streams over a link, which is opened when
 balancer.py    chooses the endpoint: round-robin, without those that fail or lag
 retrying.py    decides which failed calls may be retried (pure)
 tokens.py      a user's token: requested, stored, renewed
+reopening.py   the connections of a forked child
 backend.py     implements trimaran_client.backend.Backend with these
 watches.py     all watches over one stream, resumed after a reconnect
 renewals.py    the streams that carry the renewals of leases

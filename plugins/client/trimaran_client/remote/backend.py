@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from typing import cast
+
 import anyio
 
 from trimaran_client import wire
 from trimaran_client.backend import LEASE_KEEP_ALIVE, Backend, CallOptions, ResponseStream
 from trimaran_client.detached import DetachedCalls
+from trimaran_client.forking import Process
 from trimaran_client.remote.caller import RemoteCaller
 from trimaran_client.remote.channel import Channel, ChannelStream, Metadata
 from trimaran_client.remote.renewals import renew_once
+from trimaran_client.remote.reopening import Reopening
 from trimaran_client.remote.watches import RemoteWatch, Watches
 from trimaran_client.renewals import Renewals, RenewedLease
 from trimaran_client.requests import Get, Op, WatchFrom, reads_only
@@ -19,7 +23,16 @@ from trimaran_client.values import KeyValue, LeaseGrant, OpResult
 class RemoteBackend(Backend):
     """One view of a client's connections. `options` apply to all calls made through it."""
 
-    def __init__(self, caller: RemoteCaller, watches: Watches, renewals: Renewals, options: CallOptions) -> None:
+    def __init__(
+        self,
+        caller: RemoteCaller,
+        watches: Watches,
+        renewals: Renewals,
+        options: CallOptions,
+        reopening: Reopening | None = None,
+    ) -> None:
+        self.reopening = reopening
+        self._owner = reopening.owner if reopening else Process()
         self.caller = caller
         self._watches = watches
         self._renewals = renewals
@@ -27,7 +40,7 @@ class RemoteBackend(Backend):
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        return self.caller.balancer.endpoints
+        return (self.reopening and self.reopening.endpoints) or self.caller.balancer.endpoints
 
     @property
     def passed_over(self) -> dict[str, str]:
@@ -42,15 +55,23 @@ class RemoteBackend(Backend):
         return self.caller.detached_calls
 
     def using(self, options: CallOptions) -> RemoteBackend:
-        return RemoteBackend(self.caller, self._watches, self._renewals, options)
+        return RemoteBackend(self.caller, self._watches, self._renewals, options, self.reopening)
+
+    async def _in_child(self) -> RemoteBackend:
+        assert self.reopening is not None
+        return cast(RemoteBackend, (await self.reopening.client()).backend).using(self.options)
 
     async def call(self, path: str, request: bytes, *, endpoint: str | None = None) -> bytes:
+        if self._owner.is_ancestor:
+            return await (await self._in_child()).call(path, request, endpoint=endpoint)
         if path == LEASE_KEEP_ALIVE:
             return await renew_once(self.caller, request, self.options, endpoint)
         return await self.caller.unary(path, request, self.options, endpoint=endpoint)
 
     async def stream(self, path: str, request: bytes, *, endpoint: str | None = None) -> ResponseStream:
         """Retried until the first response arrives. After that, the caller has received part of the stream."""
+        if self._owner.is_ancestor:
+            return await (await self._in_child()).stream(path, request, endpoint=endpoint)
 
         async def begin(channel: Channel, metadata: Metadata, timeout_s: float | None) -> RemoteResponses:
             stream = await channel.open(path, metadata, timeout_s)
@@ -65,10 +86,14 @@ class RemoteBackend(Backend):
         return await self.caller.attempt(path, begin, self.options, endpoint=endpoint)
 
     async def get(self, key: bytes) -> KeyValue | None:
+        if self._owner.is_ancestor:
+            return await (await self._in_child()).get(key)
         response = await self.caller.unary(wire.RANGE, wire.get_request(key), self.options)
         return wire.first_key_value(response)
 
     async def do(self, op: Op, *, endpoint: str | None = None) -> OpResult:
+        if self._owner.is_ancestor:
+            return await (await self._in_child()).do(op, endpoint=endpoint)
         path, body = wire.encode(op)
         bytes_max = op.response_bytes_max if isinstance(op, Get) else 0
         response = await self.caller.unary(
@@ -77,10 +102,14 @@ class RemoteBackend(Backend):
         return wire.decode(op, response)
 
     async def watch(self, request: WatchFrom) -> RemoteWatch:
+        if self._owner.is_ancestor:
+            return await (await self._in_child()).watch(request)
         return await self._watches.begin(request)
 
     async def lease_hold(self, grant: LeaseGrant) -> RenewedLease:
         """Not a checkpoint, so that a newly granted lease is always kept alive, even if the task is cancelled."""
+        if self._owner.is_ancestor:
+            return await (await self._in_child()).lease_hold(grant)
         return self._renewals.hold(grant)
 
 

@@ -15,6 +15,7 @@ from trimaran.api.errors import ApiError
 from trimaran_client.backend import CallOptions
 from trimaran_client.client import Client
 from trimaran_client.closed import ClientClosed
+from trimaran_client.loop_clock import keep_loop_running
 from trimaran_client.opening import Opening
 from trimaran_client.remote.backend import RemoteBackend
 from trimaran_client.remote.caller import RemoteCaller
@@ -22,6 +23,7 @@ from trimaran_client.remote.certificates import CertificateFiles, FilePath
 from trimaran_client.remote.channel import ChannelSettings
 from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
 from trimaran_client.remote.renewals import RemoteRenewals
+from trimaran_client.remote.reopening import Reopening
 from trimaran_client.remote.tokens import ClientToken
 from trimaran_client.remote.watches import Watches
 from trimaran_client.system import SYSTEM
@@ -46,11 +48,20 @@ class RemoteClient(Client):
     def __init__(self, caller: RemoteCaller, backend: RemoteBackend) -> None:
         super().__init__(backend)
         self._caller = caller
+        self._reopening = backend.reopening
+
+    async def aclose(self) -> None:
+        """Close a client that was opened with `await`. In a forked child, close only the child's own connections."""
+        if self._reopening and self._reopening.owner.is_ancestor:
+            await self._caller.detached_calls.finish(wait=True)
+            await self._reopening.close()
+        else:
+            await super().aclose()
 
     @property
     def endpoints(self) -> tuple[str, ...]:
         """The URLs that calls are sent to, round-robin."""
-        return self._caller.balancer.endpoints
+        return self.backend.endpoints
 
     @property
     def passed_over(self) -> Mapping[str, str]:
@@ -59,7 +70,11 @@ class RemoteClient(Client):
 
     def set_endpoints(self, endpoints: str | Iterable[str]) -> None:
         """Use these endpoints from now on. Running calls finish; watches and leases move. Raises ValueError."""
-        self._caller.balancer.set_endpoints(parse_endpoints(endpoints))
+        parsed = parse_endpoints(endpoints)
+        if self._reopening and self._reopening.owner.is_ancestor:
+            self._reopening.endpoints = tuple(dict.fromkeys(endpoint.url for endpoint in parsed))
+        else:
+            self._caller.balancer.set_endpoints(parsed)
 
     async def sync(self) -> tuple[str, ...]:
         """Use the cluster's current voting members as endpoints; returns their client URLs.
@@ -192,7 +207,8 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
     async def __aenter__(self) -> RemoteClient:
         if self._tasks is not None:
             raise RuntimeError("a client can be entered only once; call connect again")
-        self._tasks = Tasks()
+        keep_loop_running()
+        self._tasks, self._reopening = Tasks(), Reopening(self.for_child)
         self._caller = RemoteCaller(
             self._endpoints,
             self._settings,
@@ -206,7 +222,7 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
         )
         self._watches = Watches(self._caller)
         self._renewals = RemoteRenewals(self._caller)
-        backend = RemoteBackend(self._caller, self._watches, self._renewals, self._options)
+        backend = RemoteBackend(self._caller, self._watches, self._renewals, self._options, self._reopening)
         client = RemoteClient(self._caller, backend)
         try:
             if self._reject_old_cluster:
@@ -223,6 +239,9 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
     ) -> None:
         """An exception of the body is raised unchanged, not in a group, because no task in here ever raises."""
         assert self._tasks is not None
+        self._reopening.is_closed = True
+        if self._reopening.owner.is_ancestor:
+            return
         try:
             await self._caller.detached_calls.finish(wait=True)
         finally:

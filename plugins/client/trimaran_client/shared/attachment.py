@@ -15,17 +15,14 @@ Invariant: no client joins a background host that has no other client. Such a ho
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from math import inf
-from threading import Event
 from typing import Final
 
 import anyio
-import anyio.to_thread
 
 from trimaran.disk.datadir import LOCK, is_open_here
 from trimaran.failures import StartupError
@@ -77,8 +74,8 @@ class Attachment:
                 raise self._gone()
             self._run.create()
             self._joined = self._run.path.stat()
-            while (file := self._try_to_join()) is None:
-                await _pause()
+            while (file := self._try_to_join()) is None:  # noqa: ASYNC110  # a wait for flock cannot be cancelled
+                await anyio.sleep(_POLL_S)
             self._file = file
             while True:
                 earlier, obstacle = obstacle, None
@@ -88,7 +85,7 @@ class Attachment:
                     raise obstacle
                 if earlier is None:
                     log(_LOG, logging.WARNING, "waiting for the store: %s", obstacle)
-                await _pause()
+                await anyio.sleep(_POLL_S)
         raise obstacle or TimeoutError(
             f"{self._run.data_dir} was not ready within {timeout_s:g} s (open_timeout_s): its host may be loading, "
             f"waiting for its cluster, paused, or on another machine; see {self._run.log}"
@@ -147,7 +144,7 @@ class Attachment:
                 return StartupError(self._failure)
             if is_locked(run.host_lock):
                 request_socket(run.data_dir)
-                await _pause()
+                await anyio.sleep(_POLL_S)
                 continue
             if read_terms(run).is_server:
                 return StartupError(
@@ -155,7 +152,7 @@ class Attachment:
                     f"settings, stop all processes that have the store open, and delete {run.terms}"
                 )
             if (lock := run.try_lock(run.host_lock)) is None:
-                await _pause()
+                await anyio.sleep(_POLL_S)
                 continue
             with lock:
                 if is_locked(run.data_dir / LOCK):
@@ -180,7 +177,7 @@ class Attachment:
                 if SYSTEM.monotonic() > ends_at:
                     raise TimeoutError(f"it has not exited within {timeout_s:g} s")
                 with anyio.CancelScope(shield=True):
-                    await _pause()
+                    await anyio.sleep(_POLL_S)
         except (OSError, StoreConflictError) as error:
             log(_LOG, logging.WARNING, "the host of %s may still be running: %s", run.data_dir, error)
 
@@ -194,10 +191,3 @@ class Attachment:
         except OSError as error:
             advice = "; all processes must run as the user who owns it" if isinstance(error, PermissionError) else ""
             raise StorageError(f"data directory {self._run.data_dir} cannot be used: {error}{advice}") from error
-
-
-async def _pause() -> None:
-    if asyncio._get_running_loop() is None:
-        await anyio.sleep(_POLL_S)
-    else:  # a test may have frozen the loop's clock
-        await anyio.to_thread.run_sync(Event().wait, _POLL_S, limiter=anyio.CapacityLimiter(1))

@@ -25,6 +25,7 @@ from trimaran.failures import StartupError
 from trimaran_client.shared.locks import NO_FORK, LockFile
 from trimaran_client.shared.plan import Plan
 from trimaran_client.shared.run_directory import RunDirectory
+from trimaran_client.system import NO_SIGNAL
 
 _BOOTSTRAP: Final = (
     "import os; os.fork() and os._exit(0); import gc, pickle, sys; gc.disable(); "
@@ -35,8 +36,8 @@ _BOOTSTRAP: Final = (
 HOSTED: Final[set[Path]] = set()
 
 
-async def launch(plan: Plan, run: RunDirectory, lock: LockFile) -> bool:
-    """Wait until a new host is ready. False if it has ended without a report. Raises its StartupError, or OSError.
+async def launch(plan: Plan, run: RunDirectory, lock: LockFile) -> None:
+    """Wait until a new host is ready, or has died. Raises its StartupError, or OSError.
 
     Closes `lock`. If this is cancelled, the host continues for the other clients.
     """
@@ -61,12 +62,9 @@ async def launch(plan: Plan, run: RunDirectory, lock: LockFile) -> bool:
     finally:
         starter.kill()  # it has exited long ago, unless this was cancelled immediately
         starter.wait()
-    if not report.endswith(b"\n"):
-        return False
-    if failure := json.loads(report):
+    if report.endswith(b"\n") and (failure := json.loads(report)):
         kind = getattr(trimaran, failure["kind"], None)
         raise (kind if isinstance(kind, type) and issubclass(kind, StartupError) else StartupError)(failure["text"])
-    return True
 
 
 def _spawn(plan: Plan, run: RunDirectory, lock: LockFile, stdin: socket.socket) -> subprocess.Popen[bytes]:
@@ -104,7 +102,7 @@ async def _exchange(channel: socket.socket, request: bytes) -> bytes:
     with suppress(ConnectionError):  # the host has died
         while request:
             await anyio.wait_writable(channel)
-            request = request[channel.send(request, getattr(socket, "MSG_NOSIGNAL", 0)) :]
+            request = request[channel.send(request, NO_SIGNAL) :]
         while not report.endswith(b"\n"):
             await anyio.wait_readable(channel)
             if not (data := channel.recv(65536)):

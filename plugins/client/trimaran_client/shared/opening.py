@@ -11,6 +11,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Unpack
 
 import trimaran
+from trimaran_client.loop_clock import keep_loop_running
 from trimaran_client.remote.connecting import RemoteClient, connect
 from trimaran_client.remote.endpoint import parse_endpoint
 from trimaran_client.shared.attachment import Attachment
@@ -86,6 +87,7 @@ class _SharedStore(connect):
     async def __aenter__(self) -> RemoteClient:
         if self._tasks is not None:
             raise RuntimeError("a store can be entered only once; call open_store again")
+        keep_loop_running()
         self._attachment = self._attachment.successor()
         self._settings = replace(self._settings, before_dial=self._attachment.before_dial)
         try:
@@ -103,4 +105,5 @@ class _SharedStore(connect):
         try:
             await super().__aexit__(kind, error, trace)
         finally:
-            await self._attachment.leave()
+            if not self._reopening.owner.is_ancestor:
+                await self._attachment.leave()

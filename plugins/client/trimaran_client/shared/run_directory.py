@@ -69,7 +69,7 @@ class RunDirectory:
             self.path.chmod(0o700)
 
     def other_owner(self) -> tuple[int, int] | None:
-        """For root: the user and group of somebody else's store, who must stay able to use all its files."""
+        """If root opens another user's store: that user and group, who must keep access to all its files."""
         status = self.path.lstat()
         return (status.st_uid, status.st_gid) if os.geteuid() == 0 != status.st_uid else None
 
@@ -87,7 +87,7 @@ class RunDirectory:
             os.lchown(path, *owner)
 
     def try_lock(self, path: Path) -> LockFile | None:
-        """None if it is locked already. Raises StorageError if the lock would exclude nobody."""
+        """None if it is locked already. Raises StorageError if the file system does not enforce the lock."""
         file = self.open(path)
         try:
             if file.try_lock():

@@ -29,7 +29,7 @@ _NOT_COMPARED: Final = frozenset(
 
 
 def comparable(given: Mapping[str, Any], plugin_options: PluginOptions) -> dict[str, str]:
-    """The settings that differ from their defaults, as text. Whatever may contain a secret is hashed."""
+    """The settings that differ from their defaults, as text. Values that may contain a secret are hashed."""
     defaults = complete({"listen_client_urls": ()})
     values = {**given, **complete({"listen_client_urls": (), **given})}
     found = {

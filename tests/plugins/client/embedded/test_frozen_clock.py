@@ -36,22 +36,58 @@ def test_timers_of_a_node_and_a_client_run_during_and_after_a_freeze(tmp_path, o
 
 
 @pytest.mark.parametrize(
-    ("start", "opener", "option"),
+    ("library", "opener", "opened", "option"),
     [
-        ("trio.run(main)", "open_node", "ignore=['trio']"),
-        ("asyncio.run(main())", "open_node_asyncio", "real_asyncio=True"),
+        ("trio", "open_node", "before", ""),
+        ("trio", "open_node", "during", ""),
+        ("trio", "open_node", "before", "auto_tick_seconds=60"),
+        ("trio", "open_node", "during", "ignore=['trio']"),
+        ("asyncio", "open_node_asyncio", "before", ""),
+        ("asyncio", "open_node_asyncio", "during", "real_asyncio=True"),
     ],
 )
-def test_programs_own_loop_can_be_exempted_from_a_freeze(tmp_path, start, opener, option):
+def test_timers_in_the_programs_own_loop_run_during_and_after_a_freeze(tmp_path, library, opener, opened, option):
     program = f"""
-        import asyncio, freezegun, trimaran, trio
+        import anyio, freezegun, sys, trimaran
+
+        async def check(client):
+            async with client.watch("k", puts=False) as watch:
+                await client.put("k", b"", ttl_s=3)
+                print((await anext(watch)).kind.name)
 
         async def main():
-            async with trimaran.{opener}(storage="memory") as node, node.watch("k", puts=False) as watch:
-                with freezegun.freeze_time("2024-01-01", {option}):
-                    await node.put("k", b"", ttl_s=1)
-                    print((await anext(watch)).kind.name)
+            freeze = freezegun.freeze_time("2024-01-01", {option})
+            if sys.argv[1] == "during":
+                freeze.start()
+            async with (
+                trimaran.{opener}(storage="memory", listen_client_urls="unix://node.sock") as node,
+                trimaran.connect("unix://node.sock") as client,
+                client.lock("jobs", ttl_s=5) as lock,
+            ):
+                if sys.argv[1] == "before":
+                    freeze.start()
+                await check(client)
+                freeze.stop()
+                await check(client)
+                print((await node.txn(compare=[lock.held])).succeeded)
 
-        {start}
+        anyio.run(main, backend="{library}")
     """
-    assert run(program, tmp_path) == ["DELETE"]
+    assert run(program, tmp_path, opened) == ["DELETE", "DELETE", "True"]
+
+
+@pytest.mark.parametrize("library", ["trio", "asyncio"])
+def test_advancing_a_frozen_clock_still_fires_the_programs_timers(tmp_path, library):
+    program = f"""
+        import anyio, freezegun, trimaran
+
+        async def main():
+            async with trimaran.open_store("data") as store:
+                with freezegun.freeze_time("2024-01-01") as frozen, anyio.move_on_after(3600):
+                    frozen.tick(3601)
+                    await anyio.sleep_forever()
+                print(await store.increment("n"))
+
+        anyio.run(main, backend="{library}")
+    """
+    assert run(program, tmp_path) == ["1"]

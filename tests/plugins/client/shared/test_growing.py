@@ -128,3 +128,23 @@ def test_commands_reach_an_encrypted_store_by_its_directory(tmp_path):
             lines = [watch.stdout.readline() for _ in range(3)]
         assert lines == ["PUT\n", "k\n", "v\n"]
     assert "no process has this directory open" in output("get k", 1)
+
+
+@pytest.mark.long
+def test_processes_share_a_learner_that_has_to_catch_up(tmp_path):
+    first_url, url = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
+    first = {"name": "a", "listen_peer_urls": first_url, "initial_advertise_peer_urls": first_url}
+    settings = {"name": "b", "listen_peer_urls": url, "initial_advertise_peer_urls": url}
+    settings |= {"initial_cluster": f"a={first_url},b={url}", "initial_cluster_state": "existing"}
+    with open_store_blocking(tmp_path / "a", snapshot_count=10, snapshot_catchup_entries=5, **first) as voter:
+        voter.cluster.add([url], learner=True)
+        for total in (100, 200):
+            for _ in range(100):
+                voter.increment("n")
+            with open_store_blocking(tmp_path / "b", **settings) as learner:
+                assert int(learner.get("n").value) == total
+                program = f"held = trimaran.open_store_blocking('b', **{settings}).lock('jobs', ttl_s=3600).__enter__()"
+                with holding(program, tmp_path):
+                    assert voter.get_prefix("jobs").count == 1
+                with learner.lock("jobs", timeout_s=DEADLINE_S) as lock:
+                    assert voter.txn(compare=[lock.held])

@@ -2,9 +2,11 @@
 
 import os
 import re
+import resource
 import shutil
 import signal
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import anyio
 import pytest
@@ -169,18 +171,24 @@ def test_program_has_roots_permissions_unless_it_logs_in(tmp_path):
 
 
 @pytest.mark.long
-def test_store_opens_and_closes_under_asyncio_while_the_time_is_frozen(tmp_path):
+def test_store_opens_and_replaces_its_host_under_asyncio_while_the_time_is_frozen(tmp_path):
     program = """
-        import asyncio, freezegun, trimaran
+        import asyncio, freezegun, logging, os, pathlib, re, trimaran
+        logging.disable()
 
         async def main():
             async with trimaran.open_store("data") as store, store.lock("jobs"):
+                await store.increment("n")
+                log = pathlib.Path("data/trimaran.run/host.log")
+                os.kill(int(re.search("([0-9]+). INFO ready", log.read_text())[1]), 9)
+                while log.read_text().count("INFO ready") < 2:
+                    await store.get("n")
                 print(await store.increment("n"))
 
         with freezegun.freeze_time("2024-01-01"):
             asyncio.run(main())
     """
-    assert run(program, tmp_path) == ["1"]
+    assert run(program, tmp_path) == ["2"]
 
 
 def test_user_who_connected_before_auth_was_enabled_is_not_the_program(tmp_path):
@@ -231,3 +239,27 @@ def test_forked_child_does_not_recreate_a_moved_store(tmp_path):
             os.wait()
     """
     assert run(program, tmp_path) == ["['moved']"]
+
+
+@pytest.mark.long
+def test_host_that_cannot_write_is_replaced_without_losing_a_write(tmp_path):
+    written = set()
+    with trimaran.open_store_blocking(tmp_path) as store, store.lock("jobs") as lock:
+        resource.prlimit(hosts(tmp_path)[0], resource.RLIMIT_FSIZE, (1 << 20, 1 << 20))
+        for number in range(100):
+            with suppress(errors.ApiError):  # the one in flight when the host stops
+                store.put(f"k/{number}", b"x" * 50_000)
+                written.add(f"k/{number}")
+        assert len(hosts(tmp_path)) == 2
+        assert "k/99" in written
+        assert {kv.name for kv in store.get_prefix("k/")} >= written
+        assert store.txn(compare=[lock.held], success=[trimaran.Put("after")])
+
+
+def test_long_log_is_rotated(tmp_path):
+    log = tmp_path / "trimaran.run/host.log"
+    with trimaran.open_store_blocking(tmp_path):
+        os.truncate(log, 5 << 20)
+        until(log.with_name("host.log.1").exists)
+    assert "INFO stopped" in log.read_text()
+    assert "INFO ready" not in log.read_text()

@@ -1,0 +1,75 @@
+"""Keeps the program's event loop running while its tests freeze the time.
+
+freezegun replaces the clocks that trio and asyncio read with a date. No timer fires meanwhile, and those that are set
+meanwhile are decades ahead afterwards: leases would neither be renewed nor expire. The timers of an async client, a node
+and their plugins all belong to the loop, so its clock is replaced. That happens only if freezegun is installed, and never
+to a clock that the program has chosen.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from functools import cache
+from importlib.util import find_spec
+from types import BuiltinFunctionType
+
+from trimaran.clock import monotonic
+
+
+class _RunningClock:
+    """Real time, plus the steps by which a test advances a frozen clock in order to fire its own timers.
+
+    `read` is the loop's former clock, and `offset` its distance from the real one. Implements `trio.abc.Clock`.
+    """
+
+    def __init__(self, read: Callable[[], float], offset: float) -> None:
+        self._read = read
+        self._real_offset = offset
+        self._offset = read() - monotonic() if _is_patched() else offset
+        self._frozen_at: float | None = None
+
+    def current_time(self) -> float:
+        if not _is_patched():
+            self._frozen_at = None
+        # freezegun returns the real time to some callers, and a clock that advances by itself is not a step.
+        elif (seen := self._read()) == self._read() and abs(seen - self._real_offset - monotonic()) > 1:
+            if self._frozen_at is not None:
+                self._offset += max(seen - self._frozen_at, 0)
+            self._frozen_at = seen
+        return monotonic() + self._offset
+
+    def deadline_to_sleep_time(self, deadline: float) -> float:
+        return deadline - self.current_time()
+
+    def start_clock(self) -> None:
+        pass
+
+
+def keep_loop_running() -> None:
+    """For the running loop, until it ends. Can be repeated."""
+    if not _has_freezegun():
+        return
+    if (loop := asyncio._get_running_loop()) is None:
+        _keep_trio_running()
+    elif getattr(loop.time, "__module__", None) in ("asyncio.base_events", "freezegun.api"):
+        loop.time = _RunningClock(lambda: type(loop).time(loop), 0).current_time  # type: ignore[method-assign]
+
+
+def _keep_trio_running() -> None:
+    import trio
+
+    clock = trio.lowlevel.current_clock()
+    if type(clock).__name__ == "SystemClock":  # trio has no public way to change the clock of a run
+        running = _RunningClock(clock.current_time, clock.offset)  # type: ignore[attr-defined]
+        trio.lowlevel.current_task()._runner.clock = running  # type: ignore[assignment]
+
+
+def _is_patched() -> bool:
+    return not isinstance(time.monotonic, BuiltinFunctionType)
+
+
+@cache
+def _has_freezegun() -> bool:
+    return find_spec("freezegun") is not None

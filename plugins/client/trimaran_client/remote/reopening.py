@@ -1,0 +1,62 @@
+"""The clients that take the place of an inherited async client in a forked child.
+
+Each of the child's event loops opens one with its first call, and closes it when it ends. Objects that own something,
+such as sessions and watches, never get here: their `Lifetime` raises ForkedClient.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable
+from contextvars import Context
+from typing import TYPE_CHECKING
+
+from trimaran_client.closed import ClientClosed, running_loop
+from trimaran_client.forking import Process
+from trimaran_client.opening import Keeper, Opening
+from trimaran_client.tasks import spawn
+
+if TYPE_CHECKING:
+    from trimaran_client.remote.connecting import RemoteClient
+
+
+class Reopening:
+    def __init__(self, reopen: Callable[[], Opening[RemoteClient]]) -> None:
+        self.owner = Process.current
+        self.is_closed = False
+        #: Those that a child has set.
+        self.endpoints: tuple[str, ...] = ()
+        self._reopen = reopen
+        self._owners_loop = running_loop()
+        self._kept: dict[Hashable, Keeper[RemoteClient]] = {}
+
+    async def client(self) -> RemoteClient:
+        """Raises the error of opening, in which case the next call tries again."""
+        if self.is_closed:
+            raise ClientClosed
+        if running_loop() == self._owners_loop:
+            raise RuntimeError("a forked child cannot use its parent's event loop: start a new one")
+        kept = self._kept.get(_slot()) or self._start()
+        if not kept.entered.is_set():  # otherwise not a checkpoint, for `lease_hold`
+            await kept.entered.wait()
+        if kept.error is not None:
+            raise kept.error
+        if kept.left.is_set() or self.is_closed:
+            raise ClientClosed
+        if self.endpoints and self.endpoints != kept.client.endpoints:
+            kept.client.set_endpoints(self.endpoints)
+        return kept.client
+
+    async def close(self) -> None:
+        self.is_closed = True
+        if kept := self._kept.get(_slot()):
+            await kept.cancel()
+
+    def _start(self) -> Keeper[RemoteClient]:
+        slot = _slot()
+        kept = self._kept[slot] = Keeper(self._reopen(), must_be_closed=False)
+        spawn(kept.run, lambda: self._kept.pop(slot).left.set(), Context())
+        return kept
+
+
+def _slot() -> Hashable:
+    return Process.current, running_loop()
