@@ -77,6 +77,7 @@ class Live(Generic[V]):
 
     async def __anext__(self) -> V:
         """Ends when the block exits. Cancelling a wait loses nothing."""
+        self._lifetime.check_owner()
         while self._lifetime.is_open and not self._is_unread:
             if isinstance(self.error, ApiError):
                 raise self.error

@@ -9,11 +9,13 @@ to a clock that the program has chosen.
 from __future__ import annotations
 
 import asyncio
+import sys
 import time
 from collections.abc import Callable
 from functools import cache
 from importlib.util import find_spec
 from types import BuiltinFunctionType
+from typing import Any
 
 from trimaran.clock import monotonic
 
@@ -28,17 +30,26 @@ class _RunningClock:
         self._read = read
         self._real_offset = offset
         self._offset = read() - monotonic() if _is_patched() else offset
-        self._frozen_at: float | None = None
+        #: The innermost freeze at the last reading, and its date.
+        self._last: tuple[object, Any] = (None, None)
 
     def current_time(self) -> float:
-        if not _is_patched():
-            self._frozen_at = None
-        # freezegun returns the real time to some callers, and a clock that advances by itself is not a step.
-        elif (seen := self._read()) == self._read() and abs(seen - self._real_offset - monotonic()) > 1:
-            if self._frozen_at is not None:
-                self._offset += max(seen - self._frozen_at, 0)
-            self._frozen_at = seen
+        if _is_patched():
+            self._follow_step()
         return monotonic() + self._offset
+
+    def _follow_step(self) -> None:
+        freeze = next(reversed(getattr(sys.modules.get("freezegun.api"), "freeze_factories", ())), None)
+        if freeze is None or hasattr(freeze, "step_width"):  # with `auto_tick_seconds`, every reading is a step
+            return
+        (last_freeze, last_date), date = self._last, freeze.time_to_freeze
+        self._last = (freeze, date)
+        if freeze is last_freeze and date > last_date and not self._is_exempt():
+            self._offset += (date - last_date).total_seconds()
+
+    def _is_exempt(self) -> bool:
+        """As with `real_asyncio=True`."""
+        return abs(self._read() - self._real_offset - monotonic()) < 1
 
     def deadline_to_sleep_time(self, deadline: float) -> float:
         return deadline - self.current_time()

@@ -89,7 +89,7 @@ class Session:
 
     @property
     def client(self) -> Client:
-        """Raises ForkedClient in a forked child, which keeps it from changing its parent's locks and jobs."""
+        """The session's client. Raises ForkedClient in a forked child, so that the child cannot release its parent's locks."""
         self._lifetime.check_owner()
         return self._client
 

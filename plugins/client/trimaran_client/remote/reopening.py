@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable
 from contextvars import Context
+from threading import get_ident
 from typing import TYPE_CHECKING
 
 from trimaran_client.closed import ClientClosed, running_loop
@@ -33,8 +34,10 @@ class Reopening:
         """Raises the error of opening, in which case the next call tries again."""
         if self.is_closed:
             raise ClientClosed
-        if running_loop() == self._owners_loop:
-            raise RuntimeError("a forked child cannot use its parent's event loop: start a new one")
+        if self._owners_loop in (running_loop(), get_ident()):  # trio's loop stays with the thread that has forked
+            raise RuntimeError(
+                "a forked child cannot use its parent's event loop: start a new one; under trio, fork in a worker thread"
+            )
         kept = self._kept.get(_slot()) or self._start()
         if not kept.entered.is_set():  # otherwise not a checkpoint, for `lease_hold`
             await kept.entered.wait()

@@ -83,10 +83,12 @@ def test_advancing_a_frozen_clock_still_fires_the_programs_timers(tmp_path, libr
 
         async def main():
             async with trimaran.open_store("data") as store:
-                with freezegun.freeze_time("2024-01-01") as frozen, anyio.move_on_after(3600):
-                    frozen.tick(3601)
-                    await anyio.sleep_forever()
-                print(await store.increment("n"))
+                with anyio.fail_after(86400):  # another freeze is not a step
+                    for date, tick in (("2024-01-01", False), ("2025-01-01", False), ("2026-01-01", True)):
+                        with freezegun.freeze_time(date, tick=tick) as frozen, anyio.move_on_after(3600):
+                            frozen.tick(3601)
+                            await anyio.sleep_forever()
+                    print(await store.increment("n"))
 
         anyio.run(main, backend="{library}")
     """

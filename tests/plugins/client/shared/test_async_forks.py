@@ -67,7 +67,7 @@ def test_child_cannot_use_or_release_what_its_parent_holds(output):
             async def misuse():
                 await store.get("k")
                 exits = [lambda each=each: each.__aexit__(None, None, None) for each in (own, session, lease, watch)]
-                for call in (lock.release, job.ack, job.release, lease.orphan, watch.__anext__, read, *exits):
+                for call in (lock.release, job.ack, job.release, lease.orphan, watch.__anext__, live.__anext__, read, *exits):
                     try:
                         print("not refused:", call, await call())
                     except ForkedClient:
@@ -85,9 +85,11 @@ def test_child_cannot_use_or_release_what_its_parent_holds(output):
                     session.lock("jobs") as lock,
                     store.lease(60) as lease,
                     store.watch("k") as watch,
+                    store.typed(trimaran.client.JSON).live("n", default=0) as live,
                     Cache(store, "k") as cache,
                     WorkQueue(store, "q").take() as job,
                 ):
+                    await anext(live)
                     await in_child(misuse)
                     put = trimaran.Put("k", b"v", lease.id)
                     assert await store.txn(compare=[own.held, lock.held, job.held], success=[put])
