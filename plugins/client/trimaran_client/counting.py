@@ -19,7 +19,7 @@ import anyio.lowlevel
 
 from trimaran_client.backend import Backend
 from trimaran_client.closed import ClientClosed, running_loop
-from trimaran_client.requests import replacement
+from trimaran_client.requests import Key, Put, Txn, replacement
 from trimaran_client.system import SYSTEM
 from trimaran_client.tasks import Tasks
 from trimaran_client.values import KeyValue
@@ -27,6 +27,8 @@ from trimaran_client.values import KeyValue
 _BACKOFF_S_MAX: Final = 2.0
 #: Each lost race multiplies the longest wait by this. It starts from the duration of the attempt.
 _BACKOFF_FACTOR: Final = 2
+#: How many counters a client remembers.
+_KEYS_MAX: Final = 1024
 
 
 @dataclass(eq=False, slots=True)
@@ -98,15 +100,32 @@ class Counters:
         return True
 
 
-async def try_to_increment(backend: Callable[[], Backend], key: bytes, by: int) -> int | None:
-    """One attempt, which needs no task. None if another call has changed the key first.
+class UncontendedCounters:
+    """Increments that need no task. Any thread may use it.
 
-    `backend` returns one with the remaining time.
+    Once a counter was unchanged between two increments, the next skips its read, until another writer appears.
     """
-    _check_step(by)
-    kv = await backend().get(key)
-    value = _number(kv) + by
-    return value if await backend().txn(replacement(key, kv, b"%d" % value)) else None
+
+    def __init__(self) -> None:
+        #: What the last increment has written, and whether it found what the one before had.
+        self._last: dict[bytes, tuple[KeyValue, bool]] = {}
+
+    async def try_to_increment(self, backend: Callable[[], Backend], key: bytes, by: int) -> int | None:
+        """One attempt. None if another call has changed the key first. `backend` returns one with the remaining time."""
+        _check_step(by)
+        last, is_only_writer = self._last.pop(key, (None, False))
+        kv = last if is_only_writer else await backend().get(key)
+        value = _number(kv) + by
+        # By value, because a remembered revision can have another value after a restore.
+        unchanged = Key(key).missing if kv is None else Key(key).value == kv.value
+        request = Txn((unchanged,), (Put(key, b"%d" % value, keep_lease=kv is not None),))
+        if not (result := await backend().txn(request)):
+            return None
+        if len(self._last) >= _KEYS_MAX:
+            self._last.clear()
+        is_only_writer = kv is not None and last is not None and kv.mod_revision == last.mod_revision
+        self._last[key] = (KeyValue(key, b"%d" % value, mod_revision=result.revision), is_only_writer)
+        return value
 
 
 def _check_step(by: object) -> None:

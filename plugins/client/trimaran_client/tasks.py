@@ -35,7 +35,7 @@ def spawn(task: Callable[[], Coroutine[Any, Any, None]], ended: Callable[[], obj
     if "trio" in sys.modules:
         import trio
 
-        if trio.lowlevel.in_trio_run() and not _in_asyncio_task():
+        if trio.lowlevel.in_trio_run() and not in_asyncio_task():
             from trimaran_client.system_tasks import spawn_system_task
 
             spawn_system_task(task, ended, context)
@@ -47,7 +47,7 @@ def spawn(task: Callable[[], Coroutine[Any, Any, None]], ended: Callable[[], obj
     spawned.add_done_callback(lambda _: ended())
 
 
-def _in_asyncio_task() -> bool:
+def in_asyncio_task() -> bool:
     """In trio's guest mode, one thread runs both libraries."""
     return asyncio._get_running_loop() is not None and asyncio.current_task() is not None
 

@@ -31,7 +31,7 @@ from trimaran_client.blocking.waiting import call_in, may_be_lost
 from trimaran_client.blocking.watching import BlockingHeldLease, BlockingScan, BlockingWatch
 from trimaran_client.client import Client
 from trimaran_client.codec import Codec
-from trimaran_client.counting import try_to_increment
+from trimaran_client.counting import UncontendedCounters
 from trimaran_client.portal import Portal
 from trimaran_client.recipes.namespace import NamespaceBackend
 from trimaran_client.requests import Delete, Get, KeyLike, Op, Put, Txn, encode_key
@@ -60,6 +60,7 @@ class BlockingClient(Adapter[Client]):
         self.binding = Binding(portal, inner, here=here)
         #: The keys of the running increments.
         self._counting: list[KeyLike] = []
+        self._uncontended = UncontendedCounters()
 
     def run(
         self, method: Callable[Concatenate[Client, P], Coroutine[Any, Any, T]], *args: P.args, **kwargs: P.kwargs
@@ -134,7 +135,8 @@ class BlockingClient(Adapter[Client]):
             return call_in(bound.portal, bound.inner.increment, key, by)
         ends_at = monotonic() + (bound.inner.backend.call_timeout_s or inf)
         try:
-            value = _complete_here(try_to_increment(partial(_until, bound.here.backend, ends_at), encode_key(key), by))
+            backend = partial(_until, bound.here.backend, ends_at)
+            value = _complete_here(self._uncontended.try_to_increment(backend, encode_key(key), by))
             return call_in(bound.portal, _increment_until, bound.inner, key, by, ends_at) if value is None else value
         except DeadlineExceeded as error:
             raise CallTimeout(f"increment has timed out ({error})") from error

@@ -29,12 +29,12 @@ import anyio.lowlevel
 from trimaran_client.remote.deadlines import Deadlines
 from trimaran_client.remote.failures import describe_error
 from trimaran_client.remote.grpc import Head
+from trimaran_client.remote.receiving import reader_of
 from trimaran_client.system import SYSTEM
 from trimaran_h2.client import ClientConnection
 from trimaran_h2.client_stream import ClientStream, Ending
 from trimaran_support.tls_files import TlsPipe
 
-READ_BYTES: Final = 64 * 1024
 #: The maximum number of writes in one flush; the writer task sends the rest.
 FLUSH_ROUNDS_MAX: Final = 4
 #: How long a PING acknowledgement may wait to be sent with other output, and a parked reader for the next caller.
@@ -69,6 +69,7 @@ class ServerLink:
         "_keepalive_interval_s",
         "_keepalive_timeout_s",
         "_parked",
+        "_reader",
         "_received_at",
         "_reply",
         "_scope",
@@ -97,6 +98,7 @@ class ServerLink:
         keepalive_timeout_s: float,
     ) -> None:
         self._socket = sock
+        self._reader = reader_of(sock)
         self._tls = tls
         self._unsent: memoryview | None = None
         self._gathering = False
@@ -177,7 +179,7 @@ class ServerLink:
 
     def _close_socket(self) -> None:
         if self.closed.is_set() and not self._borrowed:
-            self._socket.close()
+            self._reader.close()
 
     # ---- reading
 
@@ -188,7 +190,7 @@ class ServerLink:
             return reason
         connection = self.connection
         while True:
-            await anyio.wait_readable(self._socket)
+            await self._reader.wait()
             reason = self._read_chunk()
             if self.woken > 1:
                 self._gathering = True
@@ -221,10 +223,7 @@ class ServerLink:
         self._borrowed = True
         try:
             while not call.done and len(self.connection.streams) < 2:
-                try:
-                    await anyio.wait_readable(self._socket)
-                except anyio.ClosedResourceError:
-                    continue  # no data arrived: `wake` was called
+                await self._reader.wait()
                 if self.lost:
                     break
                 if reason := self._read_chunk() or self._after_chunk():
@@ -246,12 +245,10 @@ class ServerLink:
     def _read_chunk(self) -> str:
         """Process the received data. Returns the reason if the connection has ended, else ""."""
         self.woken = 0
-        try:
-            data = self._socket.recv(READ_BYTES)
-        except BlockingIOError:
+        if (data := self._reader.take()) is None:
             return ""
-        except OSError as error:
-            return f"the connection was lost: {describe_error(error)}"
+        if isinstance(data, OSError):
+            return f"the connection was lost: {describe_error(data)}"
         if not data:
             return "the server closed the connection"
         self._received_at = SYSTEM.boot_time()
@@ -393,12 +390,9 @@ class ServerLink:
     # ---- keepalive
 
     def wake(self) -> None:
-        """Make a caller that reads check whether its call is done.
-
-        `notify_closing` does this; the socket stays open.
-        """
+        """Make a caller that reads check whether its call is done."""
         if self._borrowed:
-            anyio.notify_closing(self._socket)
+            self._reader.interrupt()
 
     @property
     def is_silent(self) -> bool:

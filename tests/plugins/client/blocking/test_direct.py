@@ -139,3 +139,21 @@ def test_response_that_arrives_during_a_slow_signal_handler_counts(directory, mo
         [connection] = pool_of(client).route.idle
         real, connection._poll = connection._poll, SimpleNamespace(poll=poll_with_handler)
         assert client.put("k", b"").revision
+
+
+def test_only_writer_of_a_counter_skips_its_read_and_notices_other_writes():
+    def count():
+        return [node.increment("n") for _ in range(4)]
+
+    with trimaran.open_node_blocking(storage="memory", admission=[lambda _: None]) as node:  # no direct reads
+        assert count() == [1, 2, 3, 4]
+        before = node.inner.node.metrics.ranges
+        assert count() == [5, 6, 7, 8]
+        assert node.inner.node.metrics.ranges == before
+        node.put("n", b"20", lease=(lease := node.lease_grant(60).id))
+        assert (count(), node.get("n").lease) == ([21, 22, 23, 24], lease)
+        node.delete("n")
+        assert count() == [1, 2, 3, 4]
+        node.put("n", b"text")
+        with pytest.raises(ValueError, match="not a counter"):
+            count()

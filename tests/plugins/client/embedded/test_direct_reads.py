@@ -7,10 +7,14 @@ from bisect import bisect_left
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from click.testing import CliRunner
 
 import trimaran
 from tests.plugins.client.blocking.ends import until
+from tests.plugins.client.embedded.programs import run
+from tests.plugins.order.server import one_postgres
 from trimaran import Delete, Get, Put, errors
+from trimaran_cli.encryption import add_key
 
 KEYS = [f"k/{number:02}" for number in range(40)]
 
@@ -123,3 +127,40 @@ def test_evicted_value_is_read_from_the_disk(tmp_path):
         node.put("k", b"v" * 1000)
         until(lambda: not is_direct(node))
         assert node.get("k").value == b"v" * 1000
+
+
+def test_reopened_encrypted_store_returns_plain_values(tmp_path):
+    assert CliRunner().invoke(add_key, [str(tmp_path / "key")]).exit_code == 0
+    settings = {"wrappers": "encrypted", "plugin_options": {"wrapper.encrypted": {"key_file": tmp_path / "key"}}}
+    with trimaran.open_node_blocking(data_dir=tmp_path / "data", **settings) as node:
+        node.put("k", b"secret")
+    with trimaran.open_node_blocking(data_dir=tmp_path / "data", **settings) as node:
+        until(lambda: node.get("k") and is_direct(node))
+        assert node.get("k").value == b"secret"
+
+
+@pytest.mark.long
+def test_member_over_postgresql_never_reads_directly(tmp_path):
+    """Another member can appear and write at any time."""
+    with one_postgres() as server:
+        options = {"order.postgresql": {"dsn": server.dsn()}}
+        with trimaran.open_node_blocking(data_dir=tmp_path, order="postgresql", plugin_options=options) as node:
+            node.put("k", b"v")
+            assert not is_direct(node)
+
+
+@pytest.mark.long
+def test_write_that_the_disk_refuses_is_never_read(tmp_path):
+    program = """
+        import contextlib, logging, resource, trimaran
+        logging.disable()
+        with contextlib.suppress(trimaran.NodeError), trimaran.open_node_blocking(data_dir="data") as node:
+            node.put("k", b"old")
+            resource.setrlimit(resource.RLIMIT_FSIZE, (1, 1))
+            for call in (lambda: node.put("k", b"new"), lambda: node.get("k")):
+                try:
+                    print(call())
+                except trimaran.errors.ApiError:
+                    print("failed")
+    """
+    assert run(program, tmp_path) == ["failed", "failed"]

@@ -1,0 +1,99 @@
+"""Waits for the data of a non-blocking socket, for one task at a time. Cancelling a wait loses nothing.
+
+Under asyncio, registering a socket with the loop and removing it again is a large part of a call's cost. So it stays
+registered until data arrives for which no task waits.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from typing import Final
+
+import anyio
+import anyio.lowlevel
+
+from trimaran_client.tasks import in_asyncio_task
+
+READ_BYTES: Final = 64 * 1024
+
+
+class SocketReader:
+    """For any async library. After `wait`, call `take`."""
+
+    def __init__(self, sock: socket.socket) -> None:
+        self._socket = sock
+
+    async def wait(self) -> None:
+        try:  # `suppress` costs more
+            await anyio.wait_readable(self._socket)
+        except anyio.ClosedResourceError:
+            pass  # `interrupt` was called
+
+    def take(self) -> bytes | OSError | None:
+        """None if nothing has arrived; empty at the end of the stream."""
+        return _receive(self._socket)
+
+    def interrupt(self) -> None:
+        """End the current wait. A task that waits to write may get ClosedResourceError, although the socket stays open."""
+        anyio.notify_closing(self._socket)
+
+    def close(self) -> None:
+        """Also closes the socket."""
+        self._socket.close()
+
+
+class _AsyncioReader(SocketReader):
+    def __init__(self, sock: socket.socket) -> None:
+        super().__init__(sock)
+        self._loop = asyncio.get_running_loop()
+        self._is_registered = False
+        self._waiter: asyncio.Future[None] | None = None
+        self._received: bytes | OSError | None = None
+
+    async def wait(self) -> None:
+        if self._received is not None:  # for a task that was cancelled
+            await anyio.lowlevel.checkpoint()
+            return
+        if not self._is_registered:
+            self._loop.add_reader(self._socket.fileno(), self._on_readable)
+            self._is_registered = True
+        self._waiter = self._loop.create_future()
+        await self._waiter
+
+    def take(self) -> bytes | OSError | None:
+        received, self._received = self._received, None
+        return received
+
+    def interrupt(self) -> None:
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
+
+    def close(self) -> None:
+        self._unregister()
+        super().close()
+
+    def _on_readable(self) -> None:
+        if self._waiter is None or self._waiter.done():
+            self._unregister()
+        else:
+            self._received = _receive(self._socket)  # now, or the loop would report the socket again
+            self._waiter.set_result(None)
+
+    def _unregister(self) -> None:
+        if self._is_registered:
+            self._is_registered = False
+            self._loop.remove_reader(self._socket.fileno())
+
+
+def reader_of(sock: socket.socket) -> SocketReader:
+    return _AsyncioReader(sock) if in_asyncio_task() else SocketReader(sock)
+
+
+def _receive(sock: socket.socket) -> bytes | OSError | None:
+    try:
+        return sock.recv(READ_BYTES)
+    except BlockingIOError:
+        return None
+    except OSError as error:
+        return error
