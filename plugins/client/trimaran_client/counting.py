@@ -103,11 +103,11 @@ class Counters:
 class UncontendedCounters:
     """Increments that need no task. Any thread may use it.
 
-    Once a counter was unchanged between two increments, the next skips its read, until another writer appears.
+    If no one else wrote a counter between two increments, later ones skip the read until a comparison fails.
     """
 
     def __init__(self) -> None:
-        #: What the last increment has written, and whether it found what the one before had.
+        #: What the last increment has written, and whether no other write came before it.
         self._last: dict[bytes, tuple[KeyValue, bool]] = {}
 
     async def try_to_increment(self, backend: Callable[[], Backend], key: bytes, by: int) -> int | None:

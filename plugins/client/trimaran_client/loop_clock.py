@@ -16,6 +16,7 @@ from functools import cache
 from importlib.util import find_spec
 from types import BuiltinFunctionType
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from trimaran.clock import monotonic
 
@@ -30,8 +31,8 @@ class _RunningClock:
         self._read = read
         self._real_offset = offset
         self._offset = read() - monotonic() if _is_patched() else offset
-        #: The innermost freeze at the last reading, and its date.
-        self._last: tuple[object, Any] = (None, None)
+        #: The date of each freeze at the last reading.
+        self._dates: WeakKeyDictionary[object, Any] = WeakKeyDictionary()
 
     def current_time(self) -> float:
         if _is_patched():
@@ -42,9 +43,9 @@ class _RunningClock:
         freeze = next(reversed(getattr(sys.modules.get("freezegun.api"), "freeze_factories", ())), None)
         if freeze is None or hasattr(freeze, "step_width"):  # with `auto_tick_seconds`, every reading is a step
             return
-        (last_freeze, last_date), date = self._last, freeze.time_to_freeze
-        self._last = (freeze, date)
-        if freeze is last_freeze and date > last_date and not self._is_exempt():
+        date = freeze.time_to_freeze
+        last_date, self._dates[freeze] = self._dates.get(freeze, date), date
+        if date > last_date and not self._is_exempt():
             self._offset += (date - last_date).total_seconds()
 
     def _is_exempt(self) -> bool:

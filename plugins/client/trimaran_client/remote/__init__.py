@@ -3,7 +3,7 @@
 endpoint.py    parses an endpoint's URL
 addresses.py   looks up its host, and remembers the result
 dialling.py    connects a socket to an endpoint, with TLS if required
-receiving.py   waits for the data of a socket
+receiving.py   waits for data on a socket
 link.py        one open connection: reading, sending, keepalive
 grpc.py        encodes and decodes gRPC messages and response headers (pure)
 calls.py       running calls on a link, and their errors; failures.py has two of these

@@ -1,4 +1,4 @@
-"""Waits for the data of a non-blocking socket, for one task at a time. Cancelling a wait loses nothing.
+"""Waits for data on a non-blocking socket, for one task at a time. Cancelling a wait loses nothing.
 
 Under asyncio, registering a socket with the loop and removing it again is a large part of a call's cost. So it stays
 registered until data arrives for which no task waits.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from contextvars import Context
 from typing import Final
 
 import anyio
@@ -55,8 +56,9 @@ class _AsyncioReader(SocketReader):
         if self._received is not None:  # for a task that was cancelled
             await anyio.lowlevel.checkpoint()
             return
+        await anyio.lowlevel.checkpoint_if_cancelled()  # anyio skips a task whose future is done in every turn
         if not self._is_registered:
-            self._loop.add_reader(self._socket.fileno(), self._on_readable)
+            Context().run(self._loop.add_reader, self._socket.fileno(), self._on_readable)  # it outlives this call
             self._is_registered = True
         self._waiter = self._loop.create_future()
         await self._waiter
@@ -87,7 +89,9 @@ class _AsyncioReader(SocketReader):
 
 
 def reader_of(sock: socket.socket) -> SocketReader:
-    return _AsyncioReader(sock) if in_asyncio_task() else SocketReader(sock)
+    """Uvloop drops a registration when the socket has an error, even if data precedes that."""
+    is_standard = in_asyncio_task() and isinstance(asyncio.get_running_loop(), asyncio.SelectorEventLoop)
+    return _AsyncioReader(sock) if is_standard else SocketReader(sock)
 
 
 def _receive(sock: socket.socket) -> bytes | OSError | None:

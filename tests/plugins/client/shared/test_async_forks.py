@@ -96,3 +96,22 @@ def test_child_cannot_use_or_release_what_its_parent_holds(output):
                     print((await anext(watch)).kv.value)
     """
     assert output(program) == ["refused", "b'v'"]
+
+
+def test_child_of_a_trio_task_gets_a_clear_error(tmp_path):
+    program = """
+        import asyncio, os, trimaran, trio
+
+        async def main():
+            async with trimaran.open_store(".") as store:
+                if not os.fork():
+                    try:
+                        asyncio.run(store.get("k"))
+                    except RuntimeError as error:
+                        print(error, flush=True)
+                    os._exit(0)
+                os.wait()
+
+        trio.run(main)
+    """
+    assert "fork in a worker thread" in run(program, tmp_path)[0]
