@@ -10,6 +10,7 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+import stat
 from pathlib import Path
 
 _UNKNOWN_HERE = (errno.ENOTSUP, errno.EINVAL, errno.ENOTTY)
@@ -42,15 +43,35 @@ def fsync_data(fd: int) -> None:
         fsync_file(fd)
 
 
-def replace_file(path: Path, data: bytes) -> None:
-    """Write a small file atomically and durably, with mode 0600."""
-    fresh = path.with_name(f"{path.name}.new")
-    with os.fdopen(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, 0o600), "wb") as file:
-        file.write(data)
-        file.flush()
-        fsync_file(file.fileno())
-    fresh.rename(path)
+def replace_file(
+    path: Path, data: bytes, *, like: Path | None = None, is_new: bool = False, suffix: str = ".new"
+) -> None:
+    """Write a small file atomically and durably, with mode 0600, or with the owner and mode of `like`.
+
+    If it `is_new`, an existing file raises FileExistsError. It is prepared under its name plus `suffix`.
+    """
+    fresh = path.with_name(path.name + suffix)
+    fresh.unlink(missing_ok=True)
+    try:
+        with os.fdopen(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+            if model := like and like.stat():
+                os.fchown(file.fileno(), model.st_uid, model.st_gid)
+                os.fchmod(file.fileno(), stat.S_IMODE(model.st_mode))
+            file.write(data)
+            file.flush()
+            fsync_file(file.fileno())
+        (_rename_new if is_new else os.rename)(fresh, path)
+    finally:
+        fresh.unlink(missing_ok=True)
     fsync_dir(path.parent)
+
+
+def _rename_new(fresh: Path, path: Path) -> None:
+    try:
+        os.link(fresh, path)
+    except OSError:  # it exists, or the file system has no hard links
+        path.touch(0o600, exist_ok=False)
+        os.rename(fresh, path)
 
 
 def fsync_dir(path: Path) -> None:

@@ -10,10 +10,10 @@ import io
 import os
 from collections.abc import Callable
 from pathlib import Path
-from tempfile import TemporaryFile
 from typing import TYPE_CHECKING, BinaryIO, Final
 
 from trimaran.disk.fsync import fsync_data
+from trimaran.disk.scratch import scratch_file
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
@@ -27,7 +27,7 @@ def paced_temporary_file(directory: Path | None, check: Callable[[int], None] = 
 
     `check` is called after each step with the size of the next, and may raise to refuse it.
     """
-    with TemporaryFile(dir=directory, buffering=0) as file:
+    with scratch_file(directory) as file:
         return io.BufferedRandom(_PacedFile(os.dup(file.fileno()), check))
 
 

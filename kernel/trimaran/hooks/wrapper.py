@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, BinaryIO
 
 from trimaran.hooks.log import Logger
@@ -53,10 +54,14 @@ class Wrapper:
 
 @dataclass(frozen=True, slots=True)
 class WrapperOptions:
-    """The kernel's settings for a wrapper. `options` is the plugin's own table, as an `options_type` object."""
+    """The kernel's settings for a wrapper. `options` is the plugin's own table, as an `options_type` object.
+
+    `state_cache_dir` is where a wrapper of a shared log may keep unnamed temporary files, if the member has one.
+    """
 
     log: Logger
     options: Any = None
+    state_cache_dir: Path | None = None
 
 
 @dataclass(frozen=True, slots=True)

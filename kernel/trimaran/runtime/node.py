@@ -484,7 +484,7 @@ async def _running(
             has_old_data = engine.stores_data and member.machine.applied_index > 0
             node = Node(parts, resources, engine, member, services, policies, auth, make_tasks)
             services.attach(member, node.frontends, node.figures)
-            parts.duties(member, node.corruption, node.versions)
+            parts.duties(member, node.corruption, node.versions, resources.stores)
             node.progress.start()
             node.reclaimer.start()
             node.disk.start()

@@ -85,7 +85,7 @@ class Parts(Generic[N]):
     shared_log: Callable[[], Engine]
     auto_join: Callable[[], Engine]
     # Upkeep.
-    duties: Callable[[Member, Duty, VersionKeeper], None]
+    duties: Callable[[Member, Duty, VersionKeeper, Stores], None]
     reclaimer: Callable[[Member, Stores, StoreWork, Callable[[Callable[[], None]], None]], Duty]
     corruption_check: Callable[[Member, Logger, bool], CorruptionCheck]
     recovery: Callable[[N, Resources, Persistence, Spool], Recovery]

@@ -18,6 +18,7 @@ from trimaran.hooks.log import Logger
 from trimaran_jwt.ed25519 import Ed25519
 from trimaran_jwt.options import JwtOptions
 from trimaran_jwt.signing import BadKeyError, KeyKind, Private, Public, Sign, Verify
+from trimaran_support.key_files import exposure
 from trimaran_support.locations import expand_home
 from trimaran_support.text import is_utf16
 
@@ -89,13 +90,8 @@ def _private(kind: KeyKind, options: JwtOptions, log: Logger) -> Private | None:
     if not options.priv_key:
         return None
     content, mode = _content("priv_key", options.priv_key)
-    if mode & 0o077:
-        log.warning(
-            "auth_key_open_to_others",
-            path=options.priv_key,
-            mode=f"{mode:04o}",
-            advice="anyone who reads it can act as any user: chmod 600, and replace the key if it may have leaked",
-        )
+    if advice := exposure(expand_home(options.priv_key)):
+        log.warning("auth_key_open_to_others", path=options.priv_key, mode=f"{mode:04o}", advice=advice)
     try:
         return kind.private(content)
     except BadKeyError as error:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
@@ -11,6 +10,7 @@ from typing import Any
 from trimaran.hooks.loader import Plugins, make_options
 from trimaran.node import ConfigError, NodeConfig
 from trimaran_settings.plugin_options import merged
+from trimaran_support.temporary import temporary_folder
 from trimaran_tools.fill_log import fill_log, open_new_log
 
 
@@ -29,8 +29,8 @@ def target_directory(flags: Mapping[str, Any]) -> Iterator[Path | None]:
     if flags["data_dir"]:
         raise ConfigError(f"--order {flags['order']} does not use a data directory: remove --data-dir")
     options = merged(flags["plugin_options"] or {}, f"order.{flags['order']}", dict(flags["order_option"]))
-    with tempfile.TemporaryDirectory(prefix="trimaran-") as folder:
-        made = Path(folder) / "data"
+    with temporary_folder() as folder:
+        made = folder / "data"
         config = NodeConfig(
             data_dir=made,
             storage=flags["storage"],

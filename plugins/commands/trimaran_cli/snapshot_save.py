@@ -9,11 +9,11 @@ import os
 import sys
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 import click
 import trio
 
+from trimaran.hooks.storage import StorageError
 from trimaran_cli.ctl.exits import Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.member_keys import is_encrypted
@@ -31,10 +31,10 @@ from trimaran_client.recipes.snapshot import (
 from trimaran_client.remote.connecting import RemoteClient
 from trimaran_encrypted import Keyring
 from trimaran_encrypted.files import StreamEncoder
-from trimaran_encrypted.key_file import KeyFileError
 from trimaran_support.locations import expand_home, path_mistake
 from trimaran_support.s3 import S3Store
 from trimaran_support.s3_url import SCHEME, S3Error, S3Url
+from trimaran_support.temporary import temporary_folder
 
 #: The interval between updates of the progress display.
 _UPDATE_S = 0.1
@@ -88,7 +88,7 @@ def save(settings: Settings, words: tuple[str, ...], encryption_key_file: Path |
             else:
                 saved = _save_to_file(settings, Path(expand_home(words[0])), encoder)
                 _report(saved.path, saved)
-    except (KeyFileError, SnapshotIncomplete, OSError) as error:
+    except (StorageError, SnapshotIncomplete, OSError) as error:
         raise Failed(f"{'the snapshot' if words[0] == '-' else words[0]} was not saved: {error}") from error
     except S3Error as error:
         raise Failed(str(error)) from error
@@ -127,7 +127,7 @@ def _write_all(descriptor: int, data: bytes) -> None:
 
 def _save_to_s3(settings: Settings, url: S3Url, encoder: StreamEncoder | None, keep: int | None) -> None:
     store = S3Store(counting)
-    with TemporaryDirectory(prefix="trimaran-") as folder:
+    with temporary_folder() as folder:
         saved = _save_to_file(settings, Path(folder, "snapshot.db"), encoder)
         backup = store.save(saved.path, url)
     _report(backup, saved)

@@ -8,7 +8,6 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Any
 
 import click
@@ -19,6 +18,7 @@ from trimaran_cli.values import UserPath
 from trimaran_support.locations import path_mistake
 from trimaran_support.s3 import S3Store
 from trimaran_support.s3_url import SCHEME, S3Error, S3Url
+from trimaran_support.temporary import temporary_folder
 from trimaran_tools.snapshot_file import RestoreError
 
 STDIN = Path("-")
@@ -50,7 +50,7 @@ def local_file(source: Path | S3Url) -> Iterator[Path]:
     if isinstance(source, Path) and source != STDIN and source.is_file():
         yield source
         return
-    with TemporaryDirectory(prefix="trimaran-") as folder:
+    with temporary_folder() as folder:
         file = Path(folder, "snapshot.db")
         name = _copy_stream(source, file) if isinstance(source, Path) else _download(source, file)
         try:

@@ -39,6 +39,7 @@ from trimaran_etcd.poll import HANDSHAKES_ROUND_S, Poll
 from trimaran_etcd.program import ProgramAddress
 from trimaran_etcd.tracing import Tracing
 from trimaran_etcd.wire import ClientWire, FrontendState
+from trimaran_support.keepalive import enable_keepalive
 
 #: Connections accepted in one turn of an accept loop.
 ACCEPTS_PER_TURN: Final = 64
@@ -233,7 +234,7 @@ class EtcdFrontend:
             accepted.setblocking(False)
             if accepted.family != socket.AF_UNIX:
                 accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                accepted.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+                enable_keepalive(accepted)
         except OSError:
             accepted.close()
             return

@@ -96,10 +96,11 @@ class Journal:
             yield later(member, 0.0)  # at the next tick
         report: Report = yield from self._report(call, query)
         parts, block = self._recent.after(after.index, READ_BYTES) if report.link is Link.CONTINUES else ([], None)
-        if block is not None and (block.last.index < report.reached.index or query.is_local):
+        if block is not None and (block.last_index < report.reached.index or query.is_local):
             # Later entries may exist, so the time is not the present.
-            second = min(report.reached.second, max(after.second, block.made, _second_of(block.last)))
-            end = Point(block.last.index, block.revision, second, fingerprint(block.last), block.made)
+            last = block.entry(block.last_index)
+            second = min(report.reached.second, max(after.second, block.made, _second_of(last)))
+            end = Point(block.last_index, block.revision, second, fingerprint(last), block.made)
             report = report._replace(reached=end)
         parts.insert(0, report.encode())
         call.reply(b"".join([b"\x0a", varint(sum(map(len, parts))), *parts]))  # a BytesValue, with one copy

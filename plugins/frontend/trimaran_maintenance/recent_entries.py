@@ -19,13 +19,18 @@ _BLOCK_BYTES: Final = 256 * 1024
 
 @dataclass(slots=True)
 class Block:
-    """Encoded entries, from `first_index` up to `last`. `revision` and `made` are those of a Point after them."""
+    """Encoded entries, from `first_index` up to `last_index`. `revision` and `made` are those of a Point after them."""
 
     first_index: int
     data: bytearray
-    last: Entry
+    last_index: int
     revision: int
     made: int
+
+    def entry(self, index: int) -> Entry:
+        """Decoded each time: keeping even the last one would double the memory of large entries."""
+        start = offset_after(self.data, index - self.first_index)
+        return next(decode_entries(bytes(self.data[start:]), index))
 
 
 class RecentEntries:
@@ -43,24 +48,21 @@ class RecentEntries:
         if blocks and len(blocks[-1].data) < _BLOCK_BYTES:
             block = blocks[-1]
             block.data += data
-            block.last, block.revision, block.made = last, revision, made
+            block.last_index, block.revision, block.made = last.index, revision, made
         else:
-            blocks.append(Block(entries[0].index, bytearray(data), last, revision, made))
+            blocks.append(Block(entries[0].index, bytearray(data), last.index, revision, made))
         self.last_index = last.index
         self._size += len(data)
         while self._size > BYTES_MAX and len(blocks) > 1:
             self._size -= len(blocks.popleft().data)
 
     def entry(self, index: int) -> Entry | None:
-        block = next((each for each in self._blocks if each.first_index <= index <= each.last.index), None)
-        if block is None or block.last.index == index:
-            return None if block is None else block.last
-        start = offset_after(block.data, index - block.first_index)
-        return next(decode_entries(bytes(block.data[start:]), index))
+        block = next((each for each in self._blocks if each.first_index <= index <= each.last_index), None)
+        return None if block is None else block.entry(index)
 
     def size_after(self, index: int) -> int:
         """Approximate bytes of the entries after `index`."""
-        return sum(len(block.data) for block in self._blocks if block.last.index > index)
+        return sum(len(block.data) for block in self._blocks if block.last_index > index)
 
     def after(self, index: int, size_bytes: int) -> tuple[list[bytes | bytearray], Block | None]:
         """Parts with the entries after `index`, until they have `size_bytes`, and their last block.
@@ -70,7 +72,7 @@ class RecentEntries:
         parts: list[bytes | bytearray] = []
         last = None
         for block in self._blocks:
-            if block.last.index > index and size_bytes > 0:
+            if block.last_index > index and size_bytes > 0:
                 start = offset_after(block.data, max(0, index + 1 - block.first_index))
                 parts.append(block.data[start:] if start else block.data)
                 size_bytes -= len(parts[-1])

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
-from tempfile import gettempdir
 from typing import BinaryIO, Final, NamedTuple
 
+from trimaran.disk.scratch import scratch_directory
 from trimaran.failures import reason_of
 from trimaran.hooks.order import Position, SharedLog
 from trimaran.hooks.storage import StateSnapshot, StorageError
@@ -42,9 +42,7 @@ def load_snapshot(
     try:
         return _load_into(wrappers.temporary_file(directory), log)
     except OSError as error:  # a log reports its own as AwayError
-        place = str(directory or gettempdir())
-        if directory is not None and wrappers.formats:  # `encrypted` has its own temporary file
-            place += f" or {gettempdir()}"
+        place = scratch_directory(directory) or "memory"
         raise StorageError(f"the log's snapshot cannot be written to {place}: {reason_of(error)}") from error
 
 

@@ -29,7 +29,8 @@ class EncryptedOptions:
 
 
 class Encryption(Wrapper):
-    def __init__(self, keys: Keyring) -> None:
+    def __init__(self, keys: Keyring, state_cache_dir: Path | None = None) -> None:
+        self._state_cache_dir = state_cache_dir
         self._keys = keys
         self._log: EncryptedLog | None = None
         self._state: EncryptedState | None = None
@@ -44,7 +45,7 @@ class Encryption(Wrapper):
         return self._state
 
     def wrap_shared_log(self, log: SharedLog) -> SharedLog:
-        self._shared = EncryptedSharedLog(log, self._keys)
+        self._shared = EncryptedSharedLog(log, self._keys, self._state_cache_dir)
         return self._shared
 
     def wrap_temporary_file(self, file: BinaryIO) -> BinaryIO:
@@ -73,7 +74,7 @@ class Encryption(Wrapper):
 
 
 def _open(options: WrapperOptions) -> Wrapper:
-    return Encryption(Keyring(Path(options.options.key_file), options.log))
+    return Encryption(Keyring(Path(options.options.key_file), options.log), options.state_cache_dir)
 
 
 @hookimpl

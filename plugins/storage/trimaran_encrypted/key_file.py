@@ -6,15 +6,12 @@ The active key encrypts; all keys decrypt. The ID is derived from the secret, so
 from __future__ import annotations
 
 import base64
-import os
-import stat
 from pathlib import Path
-from tempfile import mkstemp
 from typing import NamedTuple
 
-from trimaran.disk.fsync import fsync_dir, fsync_file
 from trimaran.hooks.storage import StorageError
 from trimaran_encrypted.cipher import Key
+from trimaran_support.key_files import write_private
 from trimaran_support.text import is_utf16
 
 ACTIVE, STANDBY = "active", "standby"
@@ -88,19 +85,6 @@ def write_key_file(path: Path, contents: KeyFile, like: Path | None = None) -> N
     lines = [f"{contents.role(key)} {key.id} {base64.b64encode(key.secret).decode()}\n" for key in contents.keys]
     path = path.resolve()
     try:
-        descriptor, name = mkstemp(prefix=f".{path.name}.", dir=path.parent)
-        try:
-            with os.fdopen(descriptor, "w", encoding="ascii") as file:
-                if model := path if path.exists() else like:
-                    old = model.stat()
-                    os.fchown(descriptor, old.st_uid, old.st_gid)
-                    os.fchmod(descriptor, stat.S_IMODE(old.st_mode))
-                file.writelines(lines)
-                file.flush()
-                fsync_file(descriptor)
-            os.replace(name, path)
-        finally:
-            Path(name).unlink(missing_ok=True)
-        fsync_dir(path.parent)
+        write_private(path, "".join(lines).encode(), like=path if path.exists() else like)
     except OSError as error:
         raise KeyFileError(f"cannot write the key file {path}: {error.strerror or error}") from error

@@ -16,6 +16,7 @@ from trimaran.hooks.log import Logger, QuietLog
 from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError, StorageUnrecognizedError
 from trimaran_encrypted.cipher import HEADER_BYTES, Key, key_id_of
 from trimaran_encrypted.key_file import KeyFile, KeyFileError, read_key_file, retired_path
+from trimaran_support.key_files import exposure
 
 
 class Keyring:
@@ -28,6 +29,8 @@ class Keyring:
         self._lock = threading.Lock()
         self._version = self._file_version()
         contents = read_key_file(self.path)
+        if reason := exposure(self.path):
+            self.log.warning("key_open_to_others", reason=reason)
         self._active = contents.active
         self._by_header = {key.header: key for key in contents.keys}
         self._ever_active = {contents.active.header}

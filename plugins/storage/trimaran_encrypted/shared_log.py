@@ -7,10 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from pathlib import Path
 from struct import Struct
-from tempfile import TemporaryFile
 from typing import Final
 
+from trimaran.disk.scratch import scratch_file
 from trimaran.hooks.order import AskableLog, Batch, PendingCall, Position, SharedLog, SharedLogError, View
 from trimaran.hooks.storage import StorageError
 from trimaran.hooks.wrapper import ForwardingSharedLog
@@ -25,8 +26,9 @@ _SNAPSHOT: Final = Struct(">cQQQQ")
 
 
 class EncryptedSharedLog(ForwardingSharedLog):
-    def __init__(self, inner: SharedLog, keys: Keyring) -> None:
+    def __init__(self, inner: SharedLog, keys: Keyring, directory: Path | None = None) -> None:
         super().__init__(inner)
+        self._directory = directory
         self._keys = keys
         self._askable = inner if isinstance(inner, AskableLog) else None
         self._verified = False
@@ -100,7 +102,7 @@ class EncryptedSharedLog(ForwardingSharedLog):
 
     def load(self, write: Callable[[bytes], object]) -> Position | None:
         # The snapshot is bound to its position, which is known only at the end, so the ciphertext is spooled first.
-        with TemporaryFile() as spool:
+        with scratch_file(self._directory) as spool:
             position = self.inner.load(spool.write)
             if position is None:
                 return None

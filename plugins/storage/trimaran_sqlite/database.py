@@ -17,7 +17,7 @@ import sqlite3
 import struct
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -184,6 +184,9 @@ _WAL_HEADER = struct.Struct(">I20xII")
 _WAL_MAGIC = 0x377F0682
 #: On macOS, makes syncs flush the disk's cache too, as in disk/fsync.py; no effect elsewhere.
 _FULL_FSYNC = "PRAGMA fullfsync = ON"
+#: SQLite's directory for them is the whole process's, and may be missing or full. They hold a statement's journal, one
+#: step of a defragmentation, or the sorted keys of an index, all of which are smaller than the member's own index.
+_NO_TEMPORARY_FILES = "PRAGMA temp_store = MEMORY"
 _SYNC_ERRORS = (sqlite3.SQLITE_IOERR_FSYNC, sqlite3.SQLITE_IOERR_DIR_FSYNC)
 #: Allows `PRAGMA incremental_vacuum`. It takes effect only before the first table is created, or with a VACUUM.
 _SHRINKABLE = "PRAGMA auto_vacuum = INCREMENTAL"
@@ -194,9 +197,15 @@ def _wal(path: Path) -> Path:
 
 
 def _connect(name: str) -> sqlite3.Connection:
-    return sqlite3.connect(
+    connection = sqlite3.connect(
         name, uri=True, isolation_level=None, check_same_thread=False, cached_statements=_CACHED_STATEMENTS
     )
+    connection.execute(_NO_TEMPORARY_FILES)
+    return connection
+
+
+def _vacuumed(path: Path) -> Path:
+    return path.with_name(f"{path.name}.vacuum")
 
 
 def rewrite_wal(path: Path) -> None:
@@ -253,6 +262,7 @@ class Writer:
 
     def _set_up(self, schema: Schema, synchronous: str) -> None:
         connection = self.connection
+        connection.execute(_NO_TEMPORARY_FILES)
         _check_version(self.path, schema, connection.execute("PRAGMA user_version").fetchone()[0])
         mode = connection.execute("PRAGMA journal_mode = WAL").fetchone()[0]
         if mode != "wal":
@@ -270,6 +280,7 @@ class Writer:
         self.page_bytes: int = connection.execute("PRAGMA page_size").fetchone()[0]
         # Any read creates the -wal file; then its name must be durable too.
         connection.execute("SELECT count(*) FROM sqlite_master").fetchone()
+        _vacuumed(self.path).unlink(missing_ok=True)
         self._wal_fd = os.open(_wal(self.path), os.O_RDONLY | os.O_CLOEXEC)
         fsync_dir(self.path.parent)
 
@@ -309,14 +320,16 @@ class Writer:
 
     def rearrange(self, doing: str, script: str, wal_bytes: int) -> None:
         """Run statements that leave the content unchanged, in one transaction. Only a failed sync is final."""
-        self._run_script(doing, f"BEGIN IMMEDIATE; {script}; COMMIT")
+        with self._rearranging(doing):
+            self.connection.executescript(f"BEGIN IMMEDIATE; {script}; COMMIT")
         self._wrote(wal_bytes)
 
-    def _run_script(self, doing: str, script: str) -> None:
+    @contextmanager
+    def _rearranging(self, doing: str) -> Iterator[None]:
         self.check()
         with storage_errors(self.path, doing):
             try:
-                self.connection.executescript(script)
+                yield
             except sqlite3.Error as error:
                 if getattr(error, "sqlite_errorcode", None) in _SYNC_ERRORS:
                     self.fail(StorageError(f"{self.path}: {error} while {doing}"))
@@ -377,8 +390,18 @@ class Writer:
         """Rewrite the file without its free pages, and so that it can shrink in steps from now on.
 
         A failure (such as a full disk) leaves it unchanged. Only a failed sync is final.
+        These are the two steps of a plain VACUUM, but with the copy beside the file.
         """
-        self._run_script("defragmenting", f"{_SHRINKABLE}; VACUUM")
+        copy = _vacuumed(self.path).absolute()
+        with self._rearranging("defragmenting"):
+            try:
+                copy.touch(0o600)
+                self.connection.execute(_SHRINKABLE)
+                self.connection.execute("VACUUM INTO CAST(? AS TEXT)", (bytes(copy),))
+                with closing(connect_reader(copy)) as source:
+                    source.backup(self.connection)
+            finally:
+                copy.unlink(missing_ok=True)
         self.checkpoint("TRUNCATE")
 
     def close(self) -> None:
@@ -397,6 +420,7 @@ def _create(path: Path, schema: Schema) -> None:
     try:
         connection.execute(f"PRAGMA page_size = {schema.page_bytes}")
         connection.execute(_SHRINKABLE)
+        connection.execute(_NO_TEMPORARY_FILES)
         connection.execute("PRAGMA journal_mode = MEMORY")
         connection.execute("PRAGMA synchronous = FULL")
         connection.execute(_FULL_FSYNC)

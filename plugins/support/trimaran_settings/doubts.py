@@ -8,6 +8,7 @@ from typing import Any, Final
 from trimaran_settings.config_file import ConfigFile
 from trimaran_settings.model import SETTINGS
 from trimaran_settings.syntax import DIRECTORY, DURATION, LONG_DURATION
+from trimaran_support.key_files import exposure
 from trimaran_support.locations import path_mistake
 
 #: etcd's files have durations in nanoseconds. Less than a millisecond was probably meant in another unit.
@@ -25,6 +26,8 @@ def doubts(values: Mapping[str, Any], file: ConfigFile | None, keywords: Mapping
                 if not in_ns or file.values[setting.key] < _PLAUSIBLE_NS:
                     place = f"{file.place(setting.key)}: {setting.key}"
                     yield _unit_advice(place, number, "nanoseconds" if in_ns else "seconds")
+        if name in ("key_file", "peer_key_file") and values.get(name) and (reason := exposure(values[name])):
+            yield reason
         is_created = setting.syntax is DIRECTORY or name == "audit_log"
         if is_created and values.get(name) and path_mistake(str(values[name])):
             yield f"{setting.key} is used as a local path, but looks like a URL, or has quotes or spaces around it"

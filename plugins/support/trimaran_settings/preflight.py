@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Any, Final
 
 from trimaran.hooks.frontend import FrontendOptions
@@ -22,6 +20,7 @@ from trimaran.runtime.storage.stores import storage_plugins
 from trimaran.runtime.storage.wrappers import open_wrappers
 from trimaran_frontend_host.selection import Selected, selected_frontends
 from trimaran_parts import PARTS
+from trimaran_support.temporary import temporary_folder
 
 _KINDS: Final = {kind.name: kind for kind in KINDS}
 #: A member may start without these defaults if they cannot be opened.
@@ -84,8 +83,8 @@ async def check_plugins(config: NodeConfig, plugins: Plugins, log: Logger) -> No
         initial = [KnownPeer(0, url) for urls in config.initial_peer_urls().values() for url in urls]
         Peers(config, plugins, log, initial if config.clustered else (), listen=False).close()
     if selected_frontends(config) and config.auto_tls:
-        with TemporaryDirectory() as folder:  # the TLS options can be checked only with a certificate
-            _check_frontends(PARTS.self_signed(replace(config, data_dir=Path(folder))), plugins)
+        with temporary_folder() as folder:  # the TLS options can be checked only with a certificate
+            _check_frontends(PARTS.self_signed(replace(config, data_dir=folder)), plugins)
     elif selected_frontends(config):
         _check_frontends(config, plugins)
 

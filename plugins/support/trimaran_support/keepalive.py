@@ -6,14 +6,18 @@ Source: Go's net.Dialer, whose defaults these are; tcp(7).
 from __future__ import annotations
 
 import socket
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    import trio
 
 _IDLE_S: Final = 15
 #: macOS has another name for the first. A system without one uses its own default.
 _OPTIONS: Final = {"TCP_KEEPIDLE": _IDLE_S, "TCP_KEEPALIVE": _IDLE_S, "TCP_KEEPINTVL": _IDLE_S, "TCP_KEEPCNT": 9}
 
 
-def enable_keepalive(sock: socket.socket) -> None:
+def enable_keepalive(sock: socket.socket | trio.socket.SocketType) -> None:
+    """A connection whose other end has vanished then fails after 150 s."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for name, value in _OPTIONS.items():
         if hasattr(socket, name):

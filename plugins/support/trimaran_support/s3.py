@@ -38,7 +38,9 @@ def new_client(silence_s: float | None = None) -> Any:
         # boto3 itself reads only AWS_DEFAULT_REGION. As in the AWS CLI, AWS_REGION overrides that.
         session = boto3.Session(region_name=os.environ.get("AWS_REGION") or None)
         silence_s = silence_s or _SILENCE_S
-        return session.client("s3", config=Config(connect_timeout=silence_s, read_timeout=silence_s))
+        return session.client(
+            "s3", config=Config(connect_timeout=silence_s, read_timeout=silence_s, tcp_keepalive=True)
+        )
 
 
 class S3Store:

@@ -1,14 +1,13 @@
 """Self-signed certificates that a member generates: etcd's --auto-tls and --peer-auto-tls.
 
 They encrypt but do not authenticate: no CA has signed them. They are stored where etcd has them, in `fixtures` in the
-data directory, so `--cacert DATA-DIR/fixtures/client/cert.pem` makes a client trust this member's. An expired one is
-replaced at the next start.
+data directory, so `--cacert DATA-DIR/fixtures/client/cert.pem` makes a client trust this member's. One that is
+expired or damaged is replaced at the next start.
 Source: etcd server/embed/config.go, client/pkg/transport/listener.go (behaviour).
 """
 
 from __future__ import annotations
 
-import os
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -18,6 +17,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from trimaran.disk.datadir import make_dirs
+from trimaran.disk.fsync import replace_file
 from trimaran.hooks.frontend import TlsFiles
 from trimaran.hooks.storage import StorageError
 from trimaran.hooks.transport import PeerTlsFiles
@@ -47,20 +47,26 @@ def _files(data_dir: Path, side: str, urls: Sequence[str], years: int) -> tuple[
     folder = data_dir.absolute() / "fixtures" / side
     cert, key = folder / "cert.pem", folder / "key.pem"
     try:
-        if not (cert.exists() and key.exists() and _is_valid(cert.read_bytes())):
+        if not (cert.exists() and key.exists() and _is_valid(cert.read_bytes(), key.read_bytes())):
             make_dirs(folder)
             cert_pem, key_pem = make_certificate([urlsplit(url).hostname or "localhost" for url in urls], years)
-            _write(key, key_pem)
-            _write(cert, cert_pem)
+            replace_file(key, key_pem)
+            replace_file(cert, cert_pem)
     except (OSError, ValueError) as error:
         raise StorageError(f"the self-signed certificate cannot be written to {folder}: {error}") from error
     return str(cert), str(key)
 
 
-def _is_valid(pem: bytes) -> bool:
+def _is_valid(cert_pem: bytes, key_pem: bytes) -> bool:
+    """A power failure may have left the files of an earlier release empty, or a new key beside the old certificate."""
     from cryptography import x509
+    from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-    return x509.load_pem_x509_certificate(pem).not_valid_after_utc > datetime.now(UTC)
+    try:
+        certificate, key = x509.load_pem_x509_certificate(cert_pem), load_pem_private_key(key_pem, None)
+    except ValueError:
+        return False
+    return certificate.not_valid_after_utc > datetime.now(UTC) and certificate.public_key() == key.public_key()
 
 
 def make_certificate(hosts: Sequence[str], years: int) -> tuple[bytes, bytes]:
@@ -101,8 +107,3 @@ def _general_name(host: str) -> x509.GeneralName:
         return x509.IPAddress(ip_address(host))
     except ValueError:
         return x509.DNSName(host)
-
-
-def _write(path: Path, content: bytes) -> None:
-    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600), "wb") as file:
-        file.write(content)

@@ -25,8 +25,12 @@ from trimaran.failures import reason_of as reason_of
 from trimaran.hooks.log import Logger
 from trimaran.hooks.transport import UNIX as UNIX
 from trimaran.hooks.transport import Link, LinkError, TransportError, TransportOptions, scheme_of
+from trimaran_support.connecting import connect_any
+from trimaran_support.dial_errors import DialFailed
 from trimaran_support.framing import HttpRequestServed
+from trimaran_support.keepalive import enable_keepalive
 from trimaran_support.locations import expand_home
+from trimaran_support.resolver import Resolver
 from trimaran_support.socket_paths import socket_address
 
 #: Errors for an address whose family the system does not support: in most hosts files, localhost is also ::1.
@@ -88,6 +92,7 @@ class SocketTransport:
         self, options: TransportOptions, scheme: str, *, dialed: Dialed, accepted: Accepted, before_host: str = ""
     ) -> None:
         self._options = options
+        self._resolver = Resolver(options.handshake_s)
         self._dialed = dialed
         self._accepted = accepted
         self._half_open: dict[trio.CancelScope, None] = {}
@@ -208,19 +213,17 @@ class SocketTransport:
         with trio.move_on_after(self._options.handshake_s):
             try:
                 return await self._connect(place, url, greeting)
+            except DialFailed as error:
+                raise LinkError(f"{url} cannot be reached: {error}") from error
             except (OSError, ValueError) as error:
-                # ValueError: the host is not a valid name, because of its length or characters.
                 raise LinkError(f"{url} cannot be reached: {reason_of(error)}") from error
             except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
                 raise LinkError(f"{url}: the handshake failed: {reason_of(error)}") from error
         raise LinkError(f"{url} did not respond within {self._options.handshake_s:g} s")
 
     async def _connect(self, place: str | tuple[str, int], url: str, greeting: bytes) -> Link:
-        if isinstance(place, str):
-            stream = await trio.open_unix_socket(place)
-        else:
-            stream = await trio.open_tcp_stream(*place)
-        release_in_children(stream.socket)
+        connected = await connect_any(await self._resolver.addresses_of(place))
+        stream = trio.SocketStream(trio.socket.from_stdlib_socket(connected))
         try:
             _prepare(stream.socket)
             return await self._dialed(stream, url, greeting)
@@ -337,7 +340,7 @@ def _prepare(sock: trio.socket.SocketType) -> None:
     if sock.family == socket.AF_UNIX:
         return
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    enable_keepalive(sock)
     if hasattr(socket, "TCP_USER_TIMEOUT"):
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _USER_TIMEOUT_MS)
 

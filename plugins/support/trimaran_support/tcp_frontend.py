@@ -19,6 +19,7 @@ import trio
 from trimaran.disk.forks import close_listener, release_in_children
 from trimaran.failures import reason_of
 from trimaran.hooks.frontend import FrontendError, FrontendOptions, FrontendPlugin, Served
+from trimaran_support.keepalive import enable_keepalive
 from trimaran_support.sockets import address_of
 
 #: Further connections are closed immediately.
@@ -192,7 +193,7 @@ class _Frontend:
     async def _serve_connection(self, accepted: trio.socket.SocketType, connection: _ServedConnection) -> None:
         log = self._served.log
         try:
-            accepted.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            enable_keepalive(accepted)
             await connection.serve(self._handle)
         except* ConnectionEndedError:
             log.debug("connection_ended", frontend=self._name, peer=connection.peer)

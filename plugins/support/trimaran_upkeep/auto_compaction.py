@@ -16,6 +16,8 @@ from trimaran.api.errors import Compacted
 from trimaran.api.messages import CompactionRequest
 from trimaran.member.base.config import AutoCompactionMode
 from trimaran.state.entry import Kind
+from trimaran_upkeep.history_age import STEPS, Sample, revision_older_than
+from trimaran_upkeep.schedule import Schedule, once_led
 
 if TYPE_CHECKING:
     from trimaran.member.member import Member
@@ -26,28 +28,28 @@ _HOUR_S = 3600.0
 _REVISION_INTERVAL_S = 300.0
 
 
-def start(member: Member) -> None:
+def start(member: Member, schedule: Schedule | None = None) -> None:
     """Start the timer if the configuration asks for auto-compaction. It runs as long as the member."""
     config = member.config
     if config.auto_compaction_retention <= 0:
         return
     if config.auto_compaction_mode is AutoCompactionMode.REVISION:
-        ByRevision(member, int(config.auto_compaction_retention)).schedule()
+        once_led(member, ByRevision(member, int(config.auto_compaction_retention)).check)
     else:
-        Periodic(member, config.auto_compaction_retention).schedule()
+        once_led(member, Periodic(member, config.auto_compaction_retention, schedule).begin)
 
 
 class ByRevision:
-    """Every five minutes, keep the newest `retention` revisions."""
+    """At the start and every five minutes, keep the newest `retention` revisions."""
 
     def __init__(self, member: Member, retention: int) -> None:
         self._member = member
         self._retention = retention
 
     def schedule(self) -> None:
-        self._member.timers.call_after(_REVISION_INTERVAL_S, self._look)
+        self._member.timers.call_after(_REVISION_INTERVAL_S, self.check)
 
-    def _look(self) -> None:
+    def check(self) -> None:
         revision = self._member.store.revision - self._retention
         if revision > max(0, self._member.store.compact_revision) and self._member.is_leader:
             _compact(self._member, revision, lambda _: None)
@@ -55,32 +57,51 @@ class ByRevision:
 
 
 class Periodic:
-    """Keep `retention_s` of history: compact at the revision of that time ago, at most once an hour."""
+    """Keep `retention_s` of history: compact at the revision of that time ago, at most once an hour.
 
-    def __init__(self, member: Member, retention_s: float) -> None:
+    Once the member has run for that long, it knows this revision by its monotonic clock. Until then, it uses stored times.
+    """
+
+    def __init__(self, member: Member, retention_s: float, schedule: Schedule | None = None) -> None:
+        self._retention_s = retention_s
+        self._schedule = schedule or Schedule(member)
         self._member = member
         self._period_s = min(retention_s, _HOUR_S)
         self._look_s = self._period_s / 10
         self._revisions: deque[int] = deque(maxlen=round(retention_s / self._look_s) + 1)
-        self._next_at = member.timers.now + retention_s
-        self._last = 0
+        self._next_at = member.timers.now
+
+    def begin(self) -> None:
+        now = self._now()
+        starts = [each for each in self._schedule.starts if each.second <= now.second and each.revision <= now.revision]
+        if not starts or now.second - starts[-1].second > self._retention_s / STEPS:
+            self._schedule.starts = [*starts[-2 * STEPS :], now]
+            self._schedule.save()
+        self._look()
+
+    def _now(self) -> Sample:
+        return Sample(self._member.host.unix_time_s(), self._member.store.revision)
+
+    def _expired_revision(self) -> int:
+        if len(self._revisions) >= round(self._retention_s / self._look_s):
+            return self._revisions[0]
+        return revision_older_than(self._retention_s, self._now(), self._member.machine.times, self._schedule.starts)
 
     def schedule(self) -> None:
         self._revisions.append(self._member.store.revision)
         self._member.timers.call_after(self._look_s, self._look)
 
     def _look(self) -> None:
-        now, revision = self._member.timers.now, self._revisions[0]
+        now, revision = self._member.timers.now, self._expired_revision()
         # Half an interval of tolerance: timers fire on ticks, so the tenth check may come one tick early.
         due = now >= self._next_at - self._look_s / 2
-        if due and revision > self._last and revision > 1 and self._member.is_leader:
-            _compact(self._member, revision, partial(self._done, revision, now))
+        if due and revision > max(1, self._member.store.compact_revision) and self._member.is_leader:
+            _compact(self._member, revision, partial(self._done, now))
         self.schedule()
 
-    def _done(self, revision: int, asked_at: float, outcome: ApplyResult) -> None:
+    def _done(self, asked_at: float, outcome: ApplyResult) -> None:
         """After a failure, the next check tries again."""
         if outcome.error is None or isinstance(outcome.error, Compacted):
-            self._last = revision
             self._next_at = asked_at + self._period_s
 
 

@@ -31,6 +31,7 @@ from trimaran.mvcc.store import SLICE_RECORDS, KeyValueHash
 from trimaran.runtime.storage.repair_files import OUTVOTED
 from trimaran.state.entry import Kind
 from trimaran.state.mark import Mark
+from trimaran_upkeep.schedule import Schedule, once_led
 from trimaran_upkeep.verdict import READABLE_SINCE, Fingerprint, conclude, decode_fingerprint, scope
 from trimaran_upkeep.verdict import Comparison as Comparison
 
@@ -127,15 +128,22 @@ class CorruptionCheck:
 
     # When rounds run.
 
-    def start(self) -> None:
+    def start(self, schedule: Schedule | None = None) -> None:
         """Start the timer: compare every `corrupt_check_s` while this member leads. Runs as long as the member."""
-        if self._member.config.corrupt_check_s > 0:
-            self._member.timers.call_after(self._member.config.corrupt_check_s, self._due)
+        member = self._member
+        if member.config.corrupt_check_s > 0:
+            schedule = schedule or Schedule(member)
+            due_s = schedule.comparison_due_s(member.config.corrupt_check_s)
+            member.timers.call_after(due_s, partial(once_led, member, partial(self._due, schedule)))
 
-    def _due(self) -> None:
+    def _due(self, schedule: Schedule) -> None:
+        run(self._periodic_check(schedule))
+        self._member.timers.call_after(self._member.config.corrupt_check_s, partial(self._due, schedule))
+
+    def _periodic_check(self, schedule: Schedule) -> Steps:
         if self._member.is_leader:
-            run(self._check())
-        self.start()
+            yield from self._check()
+        schedule.note_comparison()  # afterwards, so that the next run repeats an interrupted round
 
     @property
     def is_blamed(self) -> bool:

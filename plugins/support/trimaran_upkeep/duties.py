@@ -9,21 +9,25 @@ from trimaran.member.duties.version_keeper import VersionKeeper
 from trimaran.member.member import Member
 from trimaran.runtime.failure import SPLIT_ADVICE
 from trimaran.runtime.parts import Duty
+from trimaran.runtime.storage.stores import Stores
 from trimaran_upkeep import auto_compaction, reach, space_alarm
 from trimaran_upkeep.corruption import CorruptionCheck
 from trimaran_upkeep.promotion import Promoter
+from trimaran_upkeep.schedule import Schedule
 from trimaran_upkeep.verdict import Comparison
 
 _OUTVOTED_ADVICE = "these members repair themselves; if a CORRUPT alarm names them, see docs/disaster-recovery.md"
 
 
-def begin_duties(member: Member, corruption: Duty, versions: VersionKeeper) -> None:
+def begin_duties(member: Member, corruption: Duty, versions: VersionKeeper, stores: Stores | None = None) -> None:
     """Start the member's periodic tasks."""
-    auto_compaction.start(member)
+    assert isinstance(corruption, CorruptionCheck)
+    schedule = Schedule(member, stores)
+    auto_compaction.start(member, schedule)
     space_alarm.start(member)
     reach.start(member)
     Promoter(member).start()
-    corruption.start()
+    corruption.start(schedule)
     versions.start()
 
 

@@ -15,9 +15,9 @@ from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from hashlib import sha256
 from itertools import islice
-from tempfile import TemporaryFile
 from typing import Any, BinaryIO, Final
 
+from trimaran.disk.scratch import scratch_file
 from trimaran.hooks.storage import StorageError
 from trimaran_backup.destination import Destination, Download, Upload
 from trimaran_backup.errors import ArchiveError, UnusableError
@@ -172,7 +172,7 @@ def _seekable(stored: BinaryIO, stack: ExitStack) -> BinaryIO:
         return io.BytesIO(first)
     if stored.seekable():
         return stored
-    copy = stack.enter_context(TemporaryFile())  # noqa: SIM115 - the stack closes it
+    copy = stack.enter_context(scratch_file())
     copy.write(first)
     shutil.copyfileobj(stored, copy)
     return copy

@@ -11,7 +11,6 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 import trio
@@ -26,6 +25,7 @@ from trimaran_backup.ranges import Target as Target
 from trimaran_backup.replay import Rebuilt, rebuilt
 from trimaran_backup.urls import open_destination
 from trimaran_encrypted import Encryption, Keyring
+from trimaran_support.temporary import temporary_folder
 from trimaran_tools import Pairs, ReadState, Restored, StateSource, StoredKeys, restore_state
 
 
@@ -76,9 +76,9 @@ def _parts(snapshot: StateSnapshot) -> tuple[Pairs, Iterator[Revision]]:
 
 @contextmanager
 def _scratch_state(keys: Keyring | None, parent: Path | None) -> Iterator[StateStore]:
-    with TemporaryDirectory(prefix="trimaran-", dir=parent) as folder:
+    with temporary_folder(parent) as folder:
         open_state = Plugins().storage("sqlite").open_state
         assert open_state is not None
-        plain = open_state(StorageOptions(Path(folder)))
+        plain = open_state(StorageOptions(folder))
         with closing(plain if keys is None else Encryption(keys).wrap_state(plain)) as state:
             yield state

@@ -42,6 +42,7 @@ class Reviews:
         self._snapshot_failures = Failures(run, "snapshot")
         #: After a failure. A snapshot may have filled the destination, which also causes reviews.
         self._no_snapshot_until = trio.current_time()
+        self._began = trio.current_time()
         #: The overlapping files that agree with the others.
         self._compared: set[ArchiveFile] = set()
 
@@ -84,6 +85,8 @@ class Reviews:
         else:
             due_in_s = options.snapshot_interval_s - self._snapshot_age_s(catalog, position)
         longest_s = min(options.snapshot_interval_s, _REVIEW_INTERVALS * options.interval_s, _REVIEW_S)
+        # A review records the ages. They are frequent at first, so that at least half of even a short run counts.
+        longest_s = min(longest_s, trio.current_time() - self._began)
         return max(min(options.interval_s, 1.0), due_in_s if 0 < due_in_s < longest_s else longest_s)
 
     async def _expire(self, catalog: Catalog) -> bool:

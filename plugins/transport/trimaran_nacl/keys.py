@@ -9,18 +9,16 @@ is overwritten.
 
 from __future__ import annotations
 
-import contextlib
-import os
 import re
-import stat
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
-from trimaran.disk.fsync import fsync_dir, fsync_file
+from trimaran.disk.datadir import make_dirs
 from trimaran.hooks.transport import KnownPeer, TransportError
 from trimaran_nacl.noise import KeyPair, fresh_key_pair, key_pair
+from trimaran_support.key_files import exposure, write_private
 from trimaran_support.sockets import host_and_port
 
 SCHEME: Final = "nacl"
@@ -77,19 +75,8 @@ def make_key(path: Path) -> str:
     """Write a new secret key to a new file; returns the public key. Raises TransportError."""
     pair = fresh_key_pair()
     try:
-        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
-        try:
-            os.write(descriptor, f"{_PREFIX}{pair.secret.hex()}\n".encode())
-            fsync_file(descriptor)
-        except BaseException:
-            # An incomplete key file is useless, and would prevent the next attempt.
-            with contextlib.suppress(OSError):
-                path.unlink()
-            raise
-        finally:
-            os.close(descriptor)
-        fsync_dir(path.parent)
+        make_dirs(path.parent)
+        write_private(path, f"{_PREFIX}{pair.secret.hex()}\n".encode(), is_new=True)
     except FileExistsError as error:
         raise TransportError(
             f"{path} exists, and a key is never overwritten: `trimaran key show {path}` prints its public key; "
@@ -108,7 +95,6 @@ def read_key(path: Path) -> KeyPair:
     """Raises TransportError for a file that is missing, has no valid key, or is readable by other users."""
     try:
         with open(path, "rb") as file:
-            mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
             text = file.read(1024).decode("ascii", "replace").strip()
     except FileNotFoundError as error:
         raise TransportError(
@@ -117,11 +103,8 @@ def read_key(path: Path) -> KeyPair:
         ) from error
     except OSError as error:
         raise TransportError(f"the secret key in {path} cannot be read: {error.strerror or error}") from error
-    if mode & 0o077:
-        raise TransportError(
-            f"{path} has mode {mode:04o}, so other users can read the secret key: `chmod 600 {path}`, "
-            "and replace the key if it may have leaked"
-        )
+    if reason := exposure(path):
+        raise TransportError(reason)
     secret = text.removeprefix(_PREFIX)
     if secret == text or not _KEY.fullmatch(secret):
         raise TransportError(

@@ -7,7 +7,6 @@ Source: etcd's documentation of transport security (behaviour); the SAN rule is 
 
 from __future__ import annotations
 
-import socket
 import ssl
 from functools import partial
 
@@ -16,7 +15,9 @@ import trio
 
 from trimaran.hooks.transport import Link, LinkError, Transport, TransportOptions, TransportPlugin
 from trimaran_support.certificate_names import Names, address_in, names_of
+from trimaran_support.dial_errors import DialFailed
 from trimaran_support.framing import StreamLink
+from trimaran_support.resolver import Resolver
 from trimaran_support.sockets import SocketTransport, host_and_port
 from trimaran_support.tls import describe_verification
 from trimaran_tcp.certificates import Certificates
@@ -55,7 +56,7 @@ def open_tls(options: TransportOptions) -> Transport:
         options,
         "tls",
         dialed=partial(_dialed, options, certificates),
-        accepted=partial(_accepted, options, certificates),
+        accepted=partial(_accepted, options, certificates, Resolver(options.handshake_s)),
     )
 
 
@@ -83,7 +84,7 @@ async def _dialed(
 
 
 async def _accepted(
-    options: TransportOptions, certificates: Certificates, stream: trio.SocketStream, remote: str
+    options: TransportOptions, certificates: Certificates, resolver: Resolver, stream: trio.SocketStream, remote: str
 ) -> Link:
     secure = TlsStream(stream, certificates.serving())
     try:
@@ -95,7 +96,7 @@ async def _accepted(
         names = _checked(certificates, secure, remote)
         proved = names.members(options.known())
         if not proved and not certificates.files.skip_client_san_verification:
-            await _check_address(names, remote)
+            await _check_address(names, remote, resolver)
     link = StreamLink(secure, remote, options.message_bytes_max, proved=proved)
     await link.welcome(options.page)
     return link
@@ -108,7 +109,7 @@ def _checked(certificates: Certificates, stream: TlsStream, remote: str) -> Name
     return names_of(stream.certificate)
 
 
-async def _check_address(names: Names, remote: str) -> None:
+async def _check_address(names: Names, remote: str, resolver: Resolver) -> None:
     """Check that the names lead to the connection's source address. A certificate without names may come from anywhere.
 
     If a name belongs to a known member, that is sufficient, and this is not called: behind NAT no address would match.
@@ -118,21 +119,25 @@ async def _check_address(names: Names, remote: str) -> None:
     address = address_in(host_and_port(f"tls://{remote}")[0])
     if address in names.addresses:
         return
-    for host in sorted(names.hosts):
-        if not host.startswith("*") and address in await _addresses_of(host):
-            return
+    failures: list[str] = []
+
+    async def check(host: str) -> None:
+        try:
+            if address in {address_in(found[0]) for _, found in await resolver.addresses_of((host, 0))}:
+                lookups.cancel_scope.cancel()
+        except DialFailed as error:
+            failures.append(f"; {error}")
+
+    async with trio.open_nursery() as lookups:
+        for host in sorted(names.hosts):
+            if not host.startswith("*"):
+                lookups.start_soon(check, host)
+    if lookups.cancel_scope.cancel_called:
+        return
     raise LinkError(
         f"{remote}: its certificate is for {names}; none of these is the host of a known member's peer URL or "
-        "matches that address: issue one for the host in its --initial-advertise-peer-urls"
+        f"matches that address: issue one for the host in its --initial-advertise-peer-urls{''.join(sorted(failures))}"
     )
-
-
-async def _addresses_of(host: str) -> set[object]:
-    try:
-        found = await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):
-        return set()
-    return {address_in(str(address[0])) for *_, address in found}
 
 
 def _describe_error(error: ssl.SSLError, certificates: Certificates, host: str) -> str:

@@ -24,8 +24,7 @@ SLACK = Usage(memory_mib=96, open_files=6, unnamed_files=0, disk_mib=48)
 
 
 def unnamed(files):
-    """Except the one that SQLite keeps, once it has used a temporary table."""
-    return [each for each in files if each.endswith("(deleted)") and "/etilqs_" not in each]
+    return [each for each in files if each.endswith("(deleted)")]
 
 
 def open_files(member):
@@ -50,8 +49,8 @@ def highest_usage(cluster):
 
 
 def with_full_backup_buffer(usage):
-    """The large entries that trim a shared log fill the buffer of recent entries. The factor is a measured allowance."""
-    return usage._replace(memory_mib=usage.memory_mib + 2 * recent_entries.BYTES_MAX // MIB)
+    """The large entries that trim a shared log fill the buffer of recent entries."""
+    return usage._replace(memory_mib=usage.memory_mib + recent_entries.BYTES_MAX // MIB)
 
 
 def wait_for_baseline(cluster, baseline, names=Usage._fields, within_s=30):

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from trimaran.disk.datadir import LOCK
-from trimaran.disk.fsync import fsync_dir, fsync_file
+from trimaran.disk.fsync import replace_file
 from trimaran.hooks.log import Logger
 from trimaran.hooks.storage import StorageCorruptError, StorageForeignError
 from trimaran.member.base.core import MemberRandomness
@@ -29,7 +29,6 @@ _NO_DATA = (
     "`trimaran snapshot restore`"
 )
 REPLACED = f"was replaced, but {_NO_DATA}. To keep the data, put the old file back, or delete this one for instructions"
-_NEW = "member.new"
 _REMOVED = "removed yes"
 #: Until the first start of a restored directory.
 _RESTORED = "restored yes"
@@ -117,18 +116,8 @@ def write_identity(
     data_dir: Path, identity: Identity, incarnation: int = 0, *, removed: bool = False, restored: bool = False
 ) -> None:
     """Durable on return. Raises OSError."""
-    fresh = data_dir / _NEW
-    with os.fdopen(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600), "w") as file:
-        file.write(f"member {identity.member:x}\ncluster {identity.cluster:x}\n")
-        if incarnation:
-            file.write(f"incarnation {incarnation:x}\n")
-        if removed:
-            file.write(f"{_REMOVED}\n")
-        if restored:
-            file.write(f"{_RESTORED}\n")
-        file.flush()
-        fsync_file(file.fileno())
-    fresh.rename(data_dir / _FILE)
+    lines = [f"member {identity.member:x}", f"cluster {identity.cluster:x}"]
+    lines += [f"incarnation {incarnation:x}"] * bool(incarnation) + [_REMOVED] * removed + [_RESTORED] * restored
+    replace_file(data_dir / _FILE, "".join(f"{line}\n" for line in lines).encode())
     with suppress(FileNotFoundError):
         os.utime(data_dir / LOCK)  # tells `warn_if_replaced` that the member wrote it
-    fsync_dir(data_dir)

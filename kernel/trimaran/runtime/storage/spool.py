@@ -10,10 +10,10 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from tempfile import gettempdir
 from typing import IO, BinaryIO, Final
 
 from trimaran.disk.paced import paced_temporary_file
+from trimaran.disk.scratch import scratch_directory
 from trimaran.disk.space import RESERVE_BYTES, NoSpaceError, check_space
 from trimaran.hooks.storage import StateSnapshot, StorageError
 from trimaran.runtime.base.jobs import StoreJobs
@@ -41,8 +41,8 @@ class Spool:
 
     def check(self, size: int = 0, reserve: int = RESERVE_BYTES) -> None:
         """Raises NoSpaceError unless there is space for `size` more bytes; OSError."""
-        directory = self.directory or Path(gettempdir())
-        check_space(directory, self._system.free_bytes(directory), size + reserve, "a snapshot")
+        if (directory := scratch_directory(self.directory)) is not None:
+            check_space(directory, self._system.free_bytes(directory), size + reserve, "a snapshot")
 
     def give_way(self) -> None:
         """End the outgoing snapshots if the stores have used up half of the reserve. Raises OSError."""

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from tempfile import TemporaryFile
 from typing import BinaryIO, TypeVar
 
+from trimaran.disk.scratch import scratch_file
 from trimaran.hooks.loader import PluginError, Plugins, make_options
 from trimaran.hooks.log import Logger, QuietLog
 from trimaran.hooks.order import SharedLog
@@ -42,7 +42,7 @@ class Wrappers:
 
     def temporary_file(self, directory: Path | None = None) -> BinaryIO:
         """A file without a name, so a crash leaves nothing behind."""
-        return self.wrap_file(TemporaryFile(dir=directory))
+        return self.wrap_file(scratch_file(directory))
 
     def wrap_file(self, file: BinaryIO) -> BinaryIO:
         """Apply the wrappers to an empty temporary file."""
@@ -83,7 +83,7 @@ def open_wrappers(config: NodeConfig, plugins: Plugins, log: Logger | None = Non
         if any(plugin.name == other.name for other, _ in opened):
             raise PluginError(f"--wrappers names {plugin.name} twice")
         options = make_options(plugin, config.plugin_options.get(f"wrapper.{plugin.name}", {}))
-        opened.append((plugin, plugin.open(WrapperOptions(log or QuietLog(), options))))
+        opened.append((plugin, plugin.open(WrapperOptions(log or QuietLog(), options, config.state_cache_dir))))
     for table in config.plugin_options:
         if table.startswith("wrapper.") and not any(table == f"wrapper.{plugin.name}" for plugin, _ in opened):
             raise PluginError(f"the options of {table} have no effect: that plugin is not selected by --wrappers")

@@ -1,7 +1,6 @@
 """The client's side of the network: connections, the choice of an endpoint, retries, and streams that reconnect.
 
 endpoint.py    parses an endpoint's URL
-addresses.py   looks up its host, and remembers the result
 dialling.py    connects a socket to an endpoint, with TLS if required
 receiving.py   waits for data on a socket
 link.py        one open connection: reading, sending, keepalive

@@ -18,7 +18,6 @@ import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, StatusCode
 from trimaran_client.detached import check_not_abandoned
-from trimaran_client.remote.addresses import Address, Addresses
 from trimaran_client.remote.calls import StreamCall, UnaryCall
 from trimaran_client.remote.certificates import CertificateFiles
 from trimaran_client.remote.dialling import dial
@@ -32,6 +31,7 @@ from trimaran_h2.client import ClientConnection, ClientLimits
 from trimaran_h2.connection import MIB
 from trimaran_h2.headers import Fields
 from trimaran_h2.requests import Metadata, RequestEncoder
+from trimaran_support.addresses import Address, Addresses
 
 __all__ = ["Channel", "ChannelSettings", "ChannelStream", "Metadata"]
 
@@ -112,7 +112,7 @@ class Channel:
         self._dial_error: NotSent | None = None
         self.settings = settings
         self._tasks = tasks
-        self._addresses = addresses or Addresses(endpoint, tasks)
+        self._addresses = addresses or Addresses(endpoint.place, tasks.start_soon)
         self._dialled_at = -inf
         self._fields = _request_fields(settings)
         self._link: ServerLink | None = None

@@ -2,32 +2,26 @@
 
 Knows nothing of HTTP/2. It is a plain socket and not a stream of the async library, so that each task can send its
 output itself, and unread data stays in the operating system.
-Source: RFC 8305 (several addresses are tried in turn, a quarter of a second apart; the first that connects is used).
 """
 
 from __future__ import annotations
 
-import os
 import socket
 import ssl
 from collections.abc import Sequence
-from contextlib import nullcontext, suppress
-from typing import Any, Final
+from contextlib import suppress
+from typing import Final
 
 import anyio
 
-from trimaran.disk.forks import release_in_children
-from trimaran_client.remote.addresses import Address, look_up
 from trimaran_client.remote.endpoint import ServerEndpoint, is_directory, request_socket
 from trimaran_client.remote.failures import DialFailed, describe_error
 from trimaran_client.system import SYSTEM
-from trimaran_support.keepalive import enable_keepalive
-from trimaran_support.socket_paths import socket_address
+from trimaran_support.addresses import Address, look_up
+from trimaran_support.connecting import connect, connect_any
 from trimaran_support.tls_files import TlsPipe
 
 HANDSHAKE_READ_BYTES: Final = 16 * 1024
-#: RFC 8305 section 8: Connection Attempt Delay.
-ATTEMPT_DELAY_S: Final = 0.25
 #: A server looks for a request for its socket four times a second.
 _SOCKET_CHECKS: Final = 10
 _SOCKET_CHECK_S: Final = 0.05
@@ -42,7 +36,7 @@ async def dial(
     """
     if is_directory(endpoint.url):
         return await _connect_to_directory(endpoint), None
-    sock = await _connect_any(addresses or await look_up(endpoint))
+    sock = await connect_any(addresses or await look_up(endpoint.place), SYSTEM.open_socket)
     try:
         if context is None:
             return sock, None
@@ -61,7 +55,7 @@ async def _connect_to_directory(endpoint: ServerEndpoint) -> socket.socket:
     try:
         for checks_left in reversed(range(_SOCKET_CHECKS)):
             with suppress(FileNotFoundError, ConnectionRefusedError):
-                return await _connect(socket.AF_UNIX, endpoint.path)
+                return await connect(socket.AF_UNIX, endpoint.path, SYSTEM.open_socket)
             if not (checks_left and request_socket(endpoint.url)):
                 break
             await anyio.sleep(_SOCKET_CHECK_S)
@@ -70,74 +64,6 @@ async def _connect_to_directory(endpoint: ServerEndpoint) -> socket.socket:
     except OSError as error:
         raise DialFailed(f"cannot reach or request its socket: {describe_error(error)}") from error
     raise DialFailed("no process has this directory open with open_store or `trimaran serve`")
-
-
-async def _connect_any(addresses: Sequence[Address]) -> socket.socket:
-    if len(addresses) == 1:
-        try:
-            return await _connect(*addresses[0])
-        except OSError as error:
-            raise DialFailed(describe_error(error)) from error
-    return await _Race(addresses).run()
-
-
-class _Race:
-    """Tries several addresses. Each attempt starts when the one before has failed, or after a delay."""
-
-    def __init__(self, addresses: Sequence[Address]) -> None:
-        self._addresses = addresses
-        self._winner: socket.socket | None = None
-        self._reasons: list[str] = []
-
-    async def run(self) -> socket.socket:
-        try:
-            async with anyio.create_task_group() as group:
-                for address in self._addresses:
-                    failed = anyio.Event()
-                    group.start_soon(self._attempt, address, failed, group.cancel_scope)
-                    with anyio.move_on_after(ATTEMPT_DELAY_S):
-                        await failed.wait()
-        except BaseException:
-            if self._winner is not None:
-                self._winner.close()
-            raise
-        if self._winner is None:
-            raise DialFailed("; ".join(dict.fromkeys(self._reasons)))
-        return self._winner
-
-    async def _attempt(self, address: Address, failed: anyio.Event, scope: anyio.CancelScope) -> None:
-        try:
-            sock = await _connect(*address)
-        except OSError as error:
-            self._reasons.append(describe_error(error))
-            failed.set()
-            return
-        if self._winner is None:
-            self._winner = sock
-            scope.cancel()
-        else:
-            sock.close()
-
-
-async def _connect(family: int, address: Any) -> socket.socket:
-    sock = SYSTEM.open_socket(family)
-    release_in_children(sock)
-    try:
-        sock.setblocking(False)
-        if family != socket.AF_UNIX:
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            enable_keepalive(sock)
-        try:
-            with socket_address(address) if family == socket.AF_UNIX else nullcontext(address) as reachable:
-                sock.connect(reachable)
-        except BlockingIOError:
-            await anyio.wait_writable(sock)
-            if code := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
-                raise OSError(code, os.strerror(code)) from None
-    except BaseException:
-        sock.close()
-        raise
-    return sock
 
 
 async def _handshake(sock: socket.socket, tls: TlsPipe) -> None:

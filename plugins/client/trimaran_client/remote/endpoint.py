@@ -37,6 +37,10 @@ class ServerEndpoint:
     path: str
     authority: str
 
+    @property
+    def place(self) -> str | tuple[str, int]:
+        return self.path or (self.host, self.port)
+
 
 def is_directory(text: str) -> bool:
     """A bare name is a host."""

@@ -5,9 +5,9 @@ Both have the code UNAVAILABLE; `retry_safe` tells them apart.
 
 from __future__ import annotations
 
-import ssl
-
 from trimaran.api.errors import ApiError, StatusCode
+from trimaran_support.dial_errors import DialFailed as DialFailed
+from trimaran_support.dial_errors import describe_error as describe_error
 
 
 class _Unanswered(ApiError):
@@ -30,18 +30,3 @@ class NotSent(_Unanswered):
 
 class ConnectionLost(_Unanswered):
     """The connection was lost during the call: the request may have been applied."""
-
-
-class DialFailed(Exception):
-    """Connecting failed. The message gives the reason, without the URL."""
-
-
-def describe_error(error: OSError) -> str:
-    """The system's error text without the number, or the TLS problem."""
-    if isinstance(error, ssl.SSLCertVerificationError):
-        return f"TLS: cannot verify the server's certificate: {error.verify_message}"
-    if isinstance(error, ssl.SSLError):
-        if error.reason in ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "PACKET_LENGTH_TOO_LONG"):
-            return f"TLS: {error.reason}: the URL says https, but the server may not be using TLS"
-        return f"TLS: {(error.reason or str(error)).replace('_', ' ').lower()}"
-    return (error.strerror or str(error) or type(error).__name__).lower()

@@ -15,8 +15,9 @@ from typing import Final
 import click
 
 from trimaran.disk.datadir import make_dirs
-from trimaran.disk.fsync import fsync_dir, fsync_file
+from trimaran.disk.fsync import fsync_dir
 from trimaran_cli.deployment.plan import CA_FOLDER, CONFIG_FILE, HOSTS_FOLDER
+from trimaran_support.key_files import write_private
 
 #: Exists until all other files are on disk.
 _INCOMPLETE: Final = "init-incomplete"
@@ -74,8 +75,4 @@ def _require_complete(directory: Path) -> None:
 
 def _create(path: Path, text: str) -> None:
     make_dirs(path.parent)
-    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-        file.write(text.encode(errors="surrogateescape"))
-        file.flush()
-        fsync_file(file.fileno())
-    fsync_dir(path.parent)
+    write_private(path, text.encode(errors="surrogateescape"), is_new=True)

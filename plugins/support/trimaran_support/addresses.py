@@ -1,4 +1,4 @@
-"""The socket addresses of an endpoint.
+"""The socket addresses of a host, for members and clients.
 
 A lookup can take longer than a dial may, for example while one name server is down. So it continues when the dial gives
 up, and the next dial gets its result. Meanwhile, the addresses of the last lookup are used.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from ipaddress import ip_address
 from math import inf
@@ -17,22 +17,24 @@ from typing import Any, Final
 import anyio
 import anyio.to_thread
 
-from trimaran_client.remote.endpoint import ServerEndpoint
-from trimaran_client.remote.failures import DialFailed, describe_error
-from trimaran_client.tasks import Starter
+from trimaran_support.dial_errors import DialFailed, describe_error
 
 #: (family, address): what `socket.connect` needs.
 Address = tuple[int, Any]
+#: The path of a Unix socket, or a host and a port.
+Place = str | tuple[str, int]
 
 #: How long a dial waits for a lookup if it knows earlier addresses. A working name server responds sooner.
 _REFRESH_S: Final = 1.0
 
 
 class Addresses:
-    def __init__(self, endpoint: ServerEndpoint, tasks: Starter) -> None:
-        self._endpoint = endpoint
-        self._tasks = tasks
-        self._known = _literal(endpoint)
+    """`start_soon` runs an async function with its arguments in the background."""
+
+    def __init__(self, place: Place, start_soon: Callable[..., object]) -> None:
+        self._place = place
+        self._start_soon = start_soon
+        self._known = _literal(place)
         self._is_literal = bool(self._known)
         self._failure = ""
         #: The lookup that is running, or whose result no dial has seen.
@@ -43,27 +45,27 @@ class Addresses:
         """Begin with another address from now on."""
         self._first += 1
 
-    async def get(self) -> list[Address]:
+    async def get(self, refresh_s: float = _REFRESH_S) -> list[Address]:
         """In the order in which to try them. Raises DialFailed. Cancelling it does not end the lookup."""
         if not self._is_literal:
-            await self._refresh()
+            await self._refresh(refresh_s)
         if not self._known:
             raise DialFailed(self._failure)
         first = self._first % len(self._known)
         return self._known[first:] + self._known[:first]
 
-    async def _refresh(self) -> None:
+    async def _refresh(self, refresh_s: float) -> None:
         if (lookup := self._lookup) is None:
             lookup = self._lookup = anyio.Event()
-            self._tasks.start_soon(self._look_up, lookup)
-        with anyio.move_on_after(_REFRESH_S if self._known else inf):
+            self._start_soon(self._look_up, lookup)
+        with anyio.move_on_after(refresh_s if self._known else inf):
             await lookup.wait()
         if lookup.is_set() and lookup is self._lookup:
             self._lookup = None
 
     async def _look_up(self, done: anyio.Event) -> None:
         try:
-            self._known = await look_up(self._endpoint)
+            self._known = await look_up(self._place)
         except DialFailed as error:
             self._failure = str(error)
             if getattr(error.__cause__, "errno", None) != socket.EAI_AGAIN:  # which says nothing about the name
@@ -72,14 +74,17 @@ class Addresses:
             done.set()
 
 
-async def look_up(endpoint: ServerEndpoint) -> list[Address]:
+async def look_up(place: Place) -> list[Address]:
     """Raises DialFailed."""
-    if literal := _literal(endpoint):
+    if literal := _literal(place):
         return literal
+    assert not isinstance(place, str)
     try:
-        found = await _getaddrinfo(endpoint.host, endpoint.port)
+        found = await _getaddrinfo(*place)
+    except ValueError as error:
+        raise DialFailed(f"{place[0]!r} is not a valid host name: {error}") from error
     except OSError as error:
-        raise DialFailed(f"cannot resolve {endpoint.host!r}: {describe_error(error)}") from error
+        raise DialFailed(f"cannot resolve {place[0]!r}: {describe_error(error)}") from error
     return _alternating([(family, address) for family, _, _, _, address in found])
 
 
@@ -91,15 +96,15 @@ async def _getaddrinfo(host: str, port: int) -> Sequence[tuple[int, Any, Any, An
     return await anyio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=anyio.CapacityLimiter(1))
 
 
-def _literal(endpoint: ServerEndpoint) -> list[Address]:
+def _literal(place: Place) -> list[Address]:
     """Empty for a host name."""
-    if endpoint.path:
-        return [(socket.AF_UNIX, endpoint.path)]
+    if isinstance(place, str):
+        return [(socket.AF_UNIX, place)]
     try:
-        version = ip_address(endpoint.host).version
+        version = ip_address(place[0]).version
     except ValueError:
         return []
-    return [(socket.AF_INET if version == 4 else socket.AF_INET6, (endpoint.host, endpoint.port))]
+    return [(socket.AF_INET if version == 4 else socket.AF_INET6, place)]
 
 
 def _alternating(addresses: list[Address]) -> list[Address]:

@@ -1,0 +1,38 @@
+"""Periodic work of members that never run for as long as its interval."""
+
+import pytest
+
+from trimaran_testing.sim.script import scripted
+
+
+def restart_all(cluster, jump_s=0):
+    for host in cluster.hosts:
+        cluster.crash(host)
+        host.wall_offset_s += jump_s
+    for host in cluster.hosts:
+        cluster.start(host)
+    cluster.leader()
+    cluster.run(seconds=4)
+
+
+@pytest.mark.parametrize("members", [1, 3])
+def test_history_is_compacted_across_restarts_but_not_by_a_clock_jump(members):
+    with scripted(members=members, auto_compaction_retention=30.0) as cluster:
+        for value in (b"1", b"2", b"3"):
+            cluster.put(b"k", value)
+        restart_all(cluster, jump_s=10**7)
+        restart_all(cluster)
+        assert cluster.leader().member.store.compact_revision < 2
+        for _ in range(10):
+            restart_all(cluster)
+        assert cluster.leader().member.store.compact_revision == 4
+
+
+@pytest.mark.parametrize("members", [1, 3])
+def test_comparison_is_due_across_restarts(members):
+    with scripted(members=members, corrupt_check_time_s=20.0, initial_corrupt_check=False) as cluster:
+        compared = []
+        for _ in range(12):
+            restart_all(cluster)
+            compared.append(cluster.leader().node.corruption.last is not None)
+        assert 2 <= sum(compared) <= 6
