@@ -396,7 +396,7 @@ class Writer:
         with self._rearranging("defragmenting"):
             try:
                 copy.touch(0o600)
-                self.connection.execute(_SHRINKABLE)
+                self.connection.executescript(_SHRINKABLE)
                 self.connection.execute("VACUUM INTO CAST(? AS TEXT)", (bytes(copy),))
                 with closing(connect_reader(copy)) as source:
                     source.backup(self.connection)

@@ -26,7 +26,11 @@ def doubts(values: Mapping[str, Any], file: ConfigFile | None, keywords: Mapping
                 if not in_ns or file.values[setting.key] < _PLAUSIBLE_NS:
                     place = f"{file.place(setting.key)}: {setting.key}"
                     yield _unit_advice(place, number, "nanoseconds" if in_ns else "seconds")
-        if name in ("key_file", "peer_key_file") and values.get(name) and (reason := exposure(values[name])):
+        if (
+            name in ("key_file", "peer_key_file", "peer_client_key_file")
+            and values.get(name)
+            and (reason := exposure(values[name]))
+        ):
             yield reason
         is_created = setting.syntax is DIRECTORY or name == "audit_log"
         if is_created and values.get(name) and path_mistake(str(values[name])):

@@ -49,7 +49,7 @@ def _files(data_dir: Path, side: str, urls: Sequence[str], years: int) -> tuple[
     try:
         if not (cert.exists() and key.exists() and _is_valid(cert.read_bytes(), key.read_bytes())):
             make_dirs(folder)
-            cert_pem, key_pem = make_certificate([urlsplit(url).hostname or "localhost" for url in urls], years)
+            cert_pem, key_pem = make_certificate([urlsplit(url).hostname or "localhost" for url in urls or [""]], years)
             replace_file(key, key_pem)
             replace_file(cert, cert_pem)
     except (OSError, ValueError) as error:

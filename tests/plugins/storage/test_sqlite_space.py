@@ -127,6 +127,19 @@ def test_file_of_an_earlier_release_shrinks_in_steps_after_one_defragmentation(p
     store.close()
 
 
+def test_vacuum_keeps_an_open_snapshot_and_leaves_no_copy(path):
+    filled(path, 10, 500_000).close()
+    (copy := path.with_name(f"{path.name}.vacuum")).write_bytes(b"left by a crash")
+    with closing(SqliteState(path)) as store, closing(store.snapshot()) as snapshot:
+        drop(store, range(2, 11))
+        store._writer.vacuum()
+        assert not copy.exists()
+        assert len(list(snapshot.revisions())) == 10
+        store.commit(batch_of([record(20)]))
+    with closing(SqliteState(path)) as store:
+        assert [each.main for each in store.revisions((0, 0), 10)] == [11, 20]
+
+
 class FailingScripts:
     """A connection whose scripts fail with an error code of SQLite."""
 

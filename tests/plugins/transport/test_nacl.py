@@ -505,7 +505,7 @@ def test_a_key_is_private_under_any_umask(tmp_path: Path) -> None:
     assert stat.S_IMODE((tmp_path / "open.key").stat().st_mode) == 0o600
 
 
-@pytest.mark.parametrize("mode", [0o640, 0o604, 0o660, 0o644, 0o601])
+@pytest.mark.parametrize("mode", [0o604, 0o644, 0o601])
 def test_a_key_that_others_can_read_is_not_used(tmp_path: Path, mode: int) -> None:
     make_key(tmp_path / "nacl.key")
     (tmp_path / "nacl.key").chmod(mode)

@@ -60,7 +60,7 @@ def test_both_ends_of_client_and_peer_connections_send_keepalives(tmp_path):
         url = f"tcp://127.0.0.1:{(port := free_port())}"
         transport = open_tcp(TransportOptions([url], tmp_path, QuietLog(), list))
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(transport.serve, lambda _: trio.sleep_forever())
+            nursery.start_soon(transport.serve, lambda _: trio.Event().wait())
             link = await transport.dial(url, b"hello")
             assert list(idle_times(port)) == [15, 15]
             await link.aclose()

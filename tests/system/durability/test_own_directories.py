@@ -12,6 +12,7 @@ import trimaran
 from tests import servers
 from tests.plugins.order.server import one_postgres
 from trimaran.disk import scratch
+from trimaran_client.blocking.recipes import save_snapshot_blocking
 from trimaran_encrypted.cipher import new_key
 from trimaran_encrypted.key_file import KeyFile, write_key_file
 
@@ -30,7 +31,7 @@ def load(client, snapshot):
         result = client.txn(success=[trimaran.Put(f"k/{batch % 20}/{n}", os.urandom(1000)) for n in range(100)])
     client.compact(result.revision, physical=True)
     client.maintenance.defragment()
-    client.maintenance.save_snapshot(snapshot)
+    save_snapshot_blocking(client, snapshot)
     assert client.get_prefix("k/", count_only=True).count == 2000
 
 

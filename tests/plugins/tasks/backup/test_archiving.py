@@ -27,6 +27,8 @@ from trimaran.hooks.tasks import TaskPlugin
 from trimaran_backup import directory
 from trimaran_backup.changes import Changes
 from trimaran_backup.errors import ArchiveError
+from trimaran_backup.files import read_note
+from trimaran_backup.names import AGES
 from trimaran_backup.run import request
 from trimaran_client import Permission, open_node_blocking
 from trimaran_maintenance import journal, recent_entries
@@ -246,6 +248,15 @@ def test_cluster_with_the_same_id_and_another_history_gets_its_own_folder(tmp_pa
     assert "several histories" in cli("snapshot", "restore", url, "--data-dir", tmp_path / "no", exit_code=1).output
     folders = sorted(url.iterdir())
     assert [restored(each, tmp_path / each.name) for each in folders] == [first, second]
+
+
+def test_short_run_counts_towards_the_retention(tmp_path, url):
+    def recorded_s():
+        return max(age_s for age_s, _ in json.loads(read_note(catalog.folder, AGES) or '{"": [0, ""]}').values())
+
+    with archiving(tmp_path / "data", url, backup_interval="10s"):
+        catalog = wait_for("an archive", lambda: newest_catalog(url))
+        wait_for("a recorded age", lambda: recorded_s() > 1.5)
 
 
 def test_retention_deletes_old_files_and_keeps_the_rest_restorable(tmp_path, url):

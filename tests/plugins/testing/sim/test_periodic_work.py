@@ -9,8 +9,7 @@ def restart_all(cluster, jump_s=0):
     for host in cluster.hosts:
         cluster.crash(host)
         host.wall_offset_s += jump_s
-    for host in cluster.hosts:
-        cluster.start(host)
+    cluster.start(*cluster.hosts)
     cluster.leader()
     cluster.run(seconds=4)
 
