@@ -2,6 +2,7 @@
 
 Uses fork, and a pipe for the results. The child is a copy of the test's process with all its open files, so it must
 open the files for its work itself. It never returns into the test; its exceptions are sent back as lines.
+The contract suites use spawned.py, which forks the test only if its state cannot be pickled.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import os
 import resource
 import select
 import signal
+import sys
 import time
 import traceback
 import warnings
@@ -27,8 +29,8 @@ _RAISED = "raised "
 class Forked:
     """The child process, as seen by the test. `lines` has everything read from it so far."""
 
-    def __init__(self, pid: int, pipe: int) -> None:
-        self._pid, self._pipe = pid, pipe
+    def __init__(self, pid: int, pipe: int, waitpid: Callable[[int, int], tuple[int, int]] = os.waitpid) -> None:
+        self._pid, self._pipe, self._waitpid = pid, pipe, waitpid
         self._unread = b""
         self._reaped = False
         self.lines: list[str] = []
@@ -65,7 +67,7 @@ class Forked:
         """The exit code, or the negative number of the signal that ended it."""
         if not self._reaped:
             deadline = time.monotonic() + _DEADLINE_S
-            while (found := os.waitpid(self._pid, os.WNOHANG))[0] == 0:
+            while (found := self._waitpid(self._pid, os.WNOHANG))[0] == 0:
                 if time.monotonic() > deadline:
                     os.kill(self._pid, signal.SIGKILL)
                 select.select([], [], [], 0.002)
@@ -89,7 +91,7 @@ def forked(work: Callable[[Callable[[str], None]], None]) -> Iterator[Forked]:
         pid = os.fork()
     if pid == 0:
         os.close(reading)
-        _run(work, writing)
+        run_child(work, writing)
     os.close(writing)
     child = Forked(pid, reading)
     try:
@@ -98,7 +100,7 @@ def forked(work: Callable[[Callable[[str], None]], None]) -> Iterator[Forked]:
         child.close()
 
 
-def _run(work: Callable[[Callable[[str], None]], None], pipe: int) -> None:
+def run_child(work: Callable[[Callable[[str], None]], None], pipe: int) -> None:
     code = 1
     try:
         work(lambda line: _write(pipe, line))
@@ -120,4 +122,5 @@ def refuse_growth(size: int) -> None:
 
     Python ignores SIGXFSZ, so one write is short, and the next one fails with EFBIG.
     """
+    sys.dont_write_bytecode = True  # a later import would leave a truncated file
     resource.setrlimit(resource.RLIMIT_FSIZE, (size, resource.RLIM_INFINITY))

@@ -33,9 +33,9 @@ from trimaran_client.requests import Delete, Get, Key, Put
 from trimaran_client.values import EventKind, KeyValue
 from trimaran_settings.keywords import resolve
 from trimaran_testing.cluster import QuietLog, open_cluster
-from trimaran_testing.forked import forked
 from trimaran_testing.promises import equal, fail
 from trimaran_testing.renamed import RenamedTests
+from trimaran_testing.spawned import spawned
 from trimaran_tools.check import check_data_dir
 
 #: A test that takes longer than this has hung.
@@ -211,7 +211,7 @@ class KernelContract(RenamedTests):
         path = tmp_path / "data"
         acknowledged = 0
         for _ in range(_KILLS):
-            with forked(lambda emit: self._put_for_ever(path, emit)) as child:
+            with spawned(self, partial(self._put_for_ever, path)) as child:
                 for _ in range(_KILLED_AFTER):
                     child.read_line()
                 child.kill()

@@ -46,12 +46,12 @@ from trimaran.hooks.order import (
     chain_of,
 )
 from trimaran.order import interface as consensus_seam
-from trimaran_testing.forked import forked
 from trimaran_testing.power import PowerCut
 from trimaran_testing.promises import equal, fail, promised, short
 from trimaran_testing.renamed import RenamedTests
 from trimaran_testing.sim.plan_types import RunSettings
 from trimaran_testing.sim.run import run
+from trimaran_testing.spawned import spawned
 
 #: The timeout for anything that the contract says happens "soon". Only a broken plugin reaches it.
 _SOON_S = 30.0
@@ -189,7 +189,7 @@ class SharedLogContract(RenamedTests):
         """`kill -9` at a random moment, which must not block the other members either."""
         chance = random.Random(3)  # noqa: S311 -- replayable
         for kill in range(self.kills):
-            with forked(partial(self._append_for_ever, tmp_path, kill)) as child:
+            with spawned(self, partial(self._append_for_ever, tmp_path, kill)) as child:
                 for _ in range(chance.randint(2, 40)):
                     child.read_line()
                 child.kill()

@@ -33,8 +33,9 @@ from trimaran.hooks.storage import LogStore, StateStore, StorageError, StorageLo
 from trimaran.hooks.wrapper import Wrapper
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.order import Entry, HardState
-from trimaran_testing.forked import Forked, forked, refuse_growth
+from trimaran_testing.forked import Forked, refuse_growth
 from trimaran_testing.promises import equal, fail, promised
+from trimaran_testing.spawned import spawned
 from trimaran_testing.storage_log import LogStoreTests, entry, run_of
 from trimaran_testing.storage_state import StateStoreTests, batch_of, content_of, record, tombstone
 
@@ -98,12 +99,12 @@ class _Crashes:
 class _LogCrashTests(_Crashes, LogStoreTests):
     """Kills and full disks, for a log."""
 
-    def _outlives_its_process(self, path: Path) -> bool:
-        def write(_emit: Callable[[str], None]) -> None:
-            with closing(self._loaded(path)[0]) as log:
-                log.append([entry(1)], None)
+    def _write_entry(self, path: Path, _emit: Callable[[str], None]) -> None:
+        with closing(self._loaded(path)[0]) as log:
+            log.append([entry(1)], None)
 
-        with forked(write) as child:
+    def _outlives_its_process(self, path: Path) -> bool:
+        with spawned(self, partial(self._write_entry, path)) as child:
             child.rest()
         log, contents = self._loaded(path)
         log.close()
@@ -116,7 +117,7 @@ class _LogCrashTests(_Crashes, LogStoreTests):
         chance = random.Random(1)  # noqa: S311 -- replayable
         last = start = 0
         for _ in range(self.kills):
-            with forked(lambda emit: self._append_forever(tmp_path, emit)) as child:
+            with spawned(self, partial(self._append_forever, tmp_path)) as child:
                 appended, cut = self._until_killed(child, chance)
             log, contents = self._loaded(tmp_path)
             log.close()
@@ -150,7 +151,7 @@ class _LogCrashTests(_Crashes, LogStoreTests):
         chance = random.Random(3)  # noqa: S311 -- replayable
         kept: list[Entry] = []
         for term in range(1, 2 * self.kills, 2):
-            with forked(partial(self._append_long, tmp_path, term)) as child:
+            with spawned(self, partial(self._append_long, tmp_path, term)) as child:
                 child.read_line()
                 select.select([], [], [], chance.random() * _LONG_S)
                 child.kill()
@@ -177,7 +178,7 @@ class _LogCrashTests(_Crashes, LogStoreTests):
     @promised(seam, "A method that cannot do its work raises `StorageError`")
     def test_log_on_a_full_disk_raises_and_keeps_acknowledged_entries(self, tmp_path: Path) -> None:
         self._check_on_disk(tmp_path)
-        with forked(lambda emit: self._append_until_refused(tmp_path, emit)) as child:
+        with spawned(self, partial(self._append_until_refused, tmp_path)) as child:
             reported = [line.split() for line in child.rest()]
         log, contents = self._loaded(tmp_path)
         found = len(contents.entries)
@@ -204,13 +205,13 @@ class _LogCrashTests(_Crashes, LogStoreTests):
 class _StateCrashTests(_Crashes, StateStoreTests):
     """Kills and full disks, for a state store."""
 
-    def _outlives_its_process(self, path: Path) -> bool:
-        def write(_emit: Callable[[str], None]) -> None:
-            with closing(self._open_state(path)) as state:
-                state.commit(_batch(1))
-                state.sync()
+    def _write_batch(self, path: Path, _emit: Callable[[str], None]) -> None:
+        with closing(self._open_state(path)) as state:
+            state.commit(_batch(1))
+            state.sync()
 
-        with forked(write) as child:
+    def _outlives_its_process(self, path: Path) -> bool:
+        with spawned(self, partial(self._write_batch, path)) as child:
             child.rest()
         with closing(self._open_state(path)) as state:
             return state.get("meta", b"applied") is not None
@@ -220,7 +221,7 @@ class _StateCrashTests(_Crashes, StateStoreTests):
         self._check_on_disk(tmp_path)
         chance = random.Random(2)  # noqa: S311 -- replayable
         for _ in range(self.kills):
-            with forked(lambda emit: self._commit_forever(tmp_path, emit)) as child:
+            with spawned(self, partial(self._commit_forever, tmp_path)) as child:
                 committed, synced = self._until_killed(child, chance)
             state = self._open_state(tmp_path)
             found = int(state.get("meta", b"applied") or b"0")
@@ -245,7 +246,7 @@ class _StateCrashTests(_Crashes, StateStoreTests):
     @promised(seam, "A method that cannot do its work raises `StorageError`")
     def test_state_store_on_a_full_disk_raises_and_stays_consistent(self, tmp_path: Path) -> None:
         self._check_on_disk(tmp_path)
-        with forked(lambda emit: self._commit_until_refused(tmp_path, emit)) as child:
+        with spawned(self, partial(self._commit_until_refused, tmp_path)) as child:
             reported = [line.split() for line in child.rest()]
         state = self._open_state(tmp_path)
         found = int(state.get("meta", b"applied") or b"0")
@@ -375,7 +376,7 @@ class StorageContract(_LogCrashTests, _StateCrashTests):
         if any(path.is_file() for path in tmp_path.rglob("*")):
             stores.close()
             raise SkipTest("the store has its files in the data directory")
-        with forked(partial(self._open_second, tmp_path)) as child:
+        with spawned(self, partial(self._open_second, tmp_path)) as child:
             reported = child.rest()
         stores.close()
         equal(reported, ["locked"], "the result in a second process while the first has the stores open")
@@ -415,7 +416,7 @@ class StorageContract(_LogCrashTests, _StateCrashTests):
         self._expect(tmp_path, [entry(n, data=bytes(3000)) for n in range(1, 40)], hard_state=HardState(1, 2, 38))
 
     def _expect_no_crash(self, path: Path, damage: str) -> None:
-        with forked(lambda emit: self._read_all(path, emit)) as child:
+        with spawned(self, partial(self._read_all, path)) as child:
             reported = child.rest()
             code = child.wait()
         if not reported or code:

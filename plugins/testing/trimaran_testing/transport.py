@@ -21,6 +21,7 @@ from __future__ import annotations
 import random
 import tempfile
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -35,12 +36,12 @@ from trimaran.hooks.transport import (
     TransportOptions,
     TransportPlugin,
 )
-from trimaran_testing.forked import forked
 from trimaran_testing.loop import LongestTurn, check_turns
 from trimaran_testing.promises import equal, fail, promised
+from trimaran_testing.spawned import spawned
 from trimaran_testing.transport_bench import Bench, BenchWire
 from trimaran_testing.transport_dialing import DialingTests
-from trimaran_testing.transport_members import Members as Members
+from trimaran_testing.transport_members import Members
 from trimaran_testing.transport_tests import ends_in_link_error
 
 _MIB = 1 << 20
@@ -363,21 +364,8 @@ class PeerTransportContract(DialingTests):
 
     @promised(TransportPlugin, "also where a killed process has left its address behind")
     def test_killed_member_can_rebind_its_address(self, tmp_path: Path) -> None:
-        def listen(emit: Callable[[str], None]) -> None:
-            async def main() -> None:
-                transport = members.plugin.open(members.first)
-                for url in transport.urls:
-                    emit(url)
-                emit("")
-                await transport.serve(keep)
-
-            async def keep(_: Link) -> None:
-                await trio.sleep_forever()
-
-            trio.run(main)
-
         members = self.open(tmp_path)
-        with forked(listen) as child:
+        with spawned(self, partial(_listen, members)) as child:
             urls = []
             while url := child.read_line():
                 urls.append(url)
@@ -508,3 +496,17 @@ async def _stuff(link: Link, messages: Sequence[bytes], nursery: trio.Nursery) -
 
 #: The old name, from before there were other transports.
 TransportContract = PeerTransportContract
+
+
+def _listen(members: Members, emit: Callable[[str], None]) -> None:
+    async def main() -> None:
+        transport = members.plugin.open(members.first)
+        for url in transport.urls:
+            emit(url)
+        emit("")
+        await transport.serve(keep)
+
+    async def keep(_: Link) -> None:
+        await trio.sleep_forever()
+
+    trio.run(main)

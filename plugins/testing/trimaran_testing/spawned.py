@@ -1,0 +1,156 @@
+"""Runs a part of a test in a process that has none of the test's threads, locks or open files.
+
+A suite needs dozens of processes, and an interpreter takes longer to start than most of them run. So one launcher is
+spawned, and each child is a copy of it, as with multiprocessing's "forkserver".
+Invariant: the launcher has one thread, and never imports a test module or the plugin of a third party.
+"""
+
+from __future__ import annotations
+
+import atexit
+import gc
+import os
+import pickle
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import cache, partial
+from importlib import import_module
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from trimaran_testing.forked import Forked, forked, run_child
+from trimaran_testing.handover import NotTransferableError, pack, unpack
+
+_Work = Callable[[Callable[[str], None]], None]
+_READY = "ready"
+#: Slow to import, and known to start no thread. The launcher imports those that the test's process has.
+_PRELOADED = (
+    "pytest",
+    "sqlite_utils",
+    "trimaran_encrypted",
+    "trimaran_lmdb",
+    "trimaran_memory",
+    "trimaran_postgresql",
+    "trimaran_raft",
+    "trimaran_segments",
+    "trimaran_sqlite",
+    "trimaran_testing.kernel",
+    "trimaran_testing.order",
+    "trimaran_testing.storage",
+    "trimaran_testing.transport",
+)
+
+
+@contextmanager
+def spawned(suite: object, work: _Work) -> Iterator[Forked]:
+    """Run `work(emit)` in a child, which is killed at the end of the block. `emit` sends one line.
+
+    If the suite's state cannot be pickled, the test's process is forked, unless `suite.start_method` is "spawn".
+    """
+    method = getattr(suite, "start_method", None)
+    if method not in (None, "spawn", "fork"):
+        raise ValueError(f'start_method is {method!r}, but must be "spawn", "fork" or None')
+    reason = 'start_method is "fork"'
+    with ExitStack() as stack:
+        child = None
+        try:
+            child = None if method == "fork" else _spawn(suite, work, stack)
+        except NotTransferableError as error:
+            if method == "spawn":
+                raise
+            reason = str(error)
+        try:
+            yield child or stack.enter_context(forked(work))
+        except Exception as error:
+            error.add_note(
+                'The child was spawned. If it needs more of the test\'s state, set start_method = "fork" in the suite.'
+                if child
+                else f"The child was forked, so a library with threads may hang in it. To spawn it, fix this: {reason}"
+            )
+            raise
+
+
+def _spawn(suite: object, work: _Work, stack: ExitStack) -> Forked:
+    try:
+        data = pack(suite, work)
+    except Exception as error:
+        raise NotTransferableError(repr(error)) from error
+    launcher = _launcher(os.getpid())
+    with TemporaryDirectory() as folder, ExitStack() as undo:
+        os.mkfifo(path := os.path.join(folder, "lines"))
+        pipe = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+        undo.callback(os.close, pipe)
+        pid = launcher.call(_start, [name for name in _PRELOADED if name in sys.modules], path, data)
+        undo.pop_all()
+    child = stack.enter_context(closing(Forked(pid, pipe, partial(launcher.call, os.waitpid))))
+    if (line := child.read_line()) != _READY:
+        raise NotTransferableError(line or f"importing the test ended the process with code {child.wait()}")
+    child.lines.clear()
+    return child
+
+
+class _Launcher:
+    def __init__(self) -> None:
+        code = f"import sys; sys.path[:] = sys.argv[1:]; from {__name__} import _serve; _serve()"
+        command = [sys.executable, "-c", code, *sys.path]
+        self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)  # noqa: S603
+        self._lock = threading.Lock()
+        atexit.register(self._close)
+
+    def call(self, function: Callable[..., Any], *arguments: object) -> Any:
+        assert self._process.stdin is not None
+        assert self._process.stdout is not None
+        with self._lock:
+            try:
+                pickle.dump((function, arguments), self._process.stdin)
+                self._process.stdin.flush()
+                return pickle.load(self._process.stdout)  # noqa: S301 -- from our own process
+            except BaseException:
+                _launcher.cache_clear()  # the next test must not read this call's response
+                self._close()
+                raise
+
+    def _close(self) -> None:
+        with suppress(BrokenPipeError), self._process:
+            self._process.kill()
+
+
+@cache
+def _launcher(_owner_pid: int) -> _Launcher:
+    return _Launcher()
+
+
+def _serve() -> None:
+    """The launcher's main function. It ends with the test's process."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    with suppress(EOFError):
+        while True:
+            function, arguments = pickle.load(sys.stdin.buffer)  # noqa: S301 -- from the test's process
+            os.write(1, pickle.dumps(function(*arguments)))
+
+
+def _start(modules: list[str], path: str, data: bytes) -> int:
+    for name in modules:
+        import_module(name)
+    gc.freeze()  # a collection in the child would copy every page
+    pipe = os.open(path, os.O_WRONLY)
+    if (pid := os.fork()) == 0:
+        os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+        os.dup2(2, 1)
+        run_child(partial(_unpack_and_run, data), pipe)
+    os.close(pipe)
+    return pid
+
+
+def _unpack_and_run(data: bytes, emit: Callable[[str], None]) -> None:
+    try:
+        work = unpack(data)
+    except BaseException as error:  # pytest.skip does not raise an Exception
+        emit(repr(error))
+    else:
+        emit(_READY)
+        work(emit)

@@ -1,0 +1,131 @@
+"""The suites' child processes have the test's state, but not its threads."""
+
+import os
+import signal
+import socket
+import subprocess
+import sys
+from functools import partial
+
+import pytest
+
+from tests.build import python_path
+from trimaran_testing.handover import NotTransferableError
+from trimaran_testing.spawned import spawned
+
+LIBRARY = """
+from concurrent.futures import ThreadPoolExecutor
+POOL = ThreadPoolExecutor(1)
+patched = mocked = None
+"""
+SUITE = """
+import os, threading, pytest, library
+from unittest import mock
+from trimaran.hooks.wrapper import Wrapper
+from trimaran_testing import StorageContract, open_wrapped
+
+KEY = os.urandom(8).hex()
+make_wrapper = lambda: Wrapper()
+
+class TestStorage(StorageContract):
+    start_method = "spawn"
+    kills = 1
+
+    @pytest.fixture(autouse=True)
+    def prepare(self, monkeypatch):
+        self.key = type(self).shared = KEY
+        self.lock = threading.Lock()
+        monkeypatch.setenv("KEY", KEY)
+        monkeypatch.setattr(library, "patched", KEY)
+        library.POOL.submit(int).result()
+        with mock.patch("library.mocked", KEY):
+            yield
+
+    def open(self, path):
+        assert KEY == self.key == self.shared == os.environ["KEY"] == library.patched == library.mocked
+        with self.lock:
+            return library.POOL.submit(open_wrapped, make_wrapper(), path).result()
+"""
+
+
+@pytest.mark.parametrize(
+    ("mode", "is_package"),
+    [
+        ("importlib", False),
+        pytest.param("importlib", True, marks=pytest.mark.long),
+        pytest.param("prepend", False, marks=pytest.mark.long),
+        pytest.param("append", True, marks=pytest.mark.long),
+    ],
+)
+def test_suite_with_fixtures_and_threads_passes_in_any_import_mode(mode, is_package, tmp_path):
+    folder = tmp_path / "my-plugin" / "checks"
+    folder.mkdir(parents=True)
+    if is_package:
+        (folder / "__init__.py").touch()
+    (folder / "test_suite.py").write_text(SUITE)
+    (tmp_path / "library.py").write_text(LIBRARY)
+    command = [
+        sys.executable,
+        "-m",
+        "pytest",
+        "-Werror",
+        f"--import-mode={mode}",
+        "--basetemp=scratch",
+        "-kkill_leaves",
+    ]
+    environment = os.environ | {"PYTHONPATH": python_path(), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    subprocess.run(command, cwd=tmp_path, env=environment, check=True)
+
+
+class Suite:
+    def report_parent(self, emit):
+        emit(str(os.getppid()))
+
+    def is_forked(self):
+        with spawned(self, self.report_parent) as child:
+            return child.rest() == [str(os.getpid())]
+
+
+@pytest.mark.parametrize("method", [None, "spawn", "fork"])
+def test_child_is_spawned_unless_the_suite_asks_for_a_fork(method):
+    suite = Suite()
+    suite.start_method = method
+    assert suite.is_forked() == (method == "fork")
+
+
+def test_suite_that_cannot_be_pickled_is_forked_unless_it_forbids_that():
+    suite = Suite()
+    with socket.socket() as suite.connection:
+        assert suite.is_forked()
+        with pytest.raises(AssertionError, match=r"forked.*socket"), spawned(suite, partial(len, suite)) as child:
+            child.rest()
+        suite.start_method = "spawn"
+        with pytest.raises(NotTransferableError, match="socket"):
+            suite.is_forked()
+
+
+def test_class_attribute_that_an_import_does_not_recreate_causes_a_fork():
+    Suite.names = (str(number) for number in range(3))
+    try:
+        assert Suite().is_forked()
+    finally:
+        del Suite.names
+
+
+def test_nested_functions_are_handed_over_with_their_variables():
+    def repeat(count=2, *, end="!"):
+        return word + repeat(count - 1) if count else end
+
+    word, suite = "a", Suite()
+    suite.start_method = "spawn"
+    with spawned(suite, lambda emit: emit(repeat())) as child:
+        assert child.rest() == ["aa!"]
+
+
+def crash(_emit):
+    signal.raise_signal(signal.SIGKILL)
+
+
+def test_signal_that_ended_the_child_is_reported():
+    with spawned(Suite(), crash) as child:
+        assert (child.rest(), child.wait()) == ([], -signal.SIGKILL)
