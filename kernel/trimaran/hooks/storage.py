@@ -134,7 +134,11 @@ def check_append(entries: Sequence[Entry], start: int, last: int) -> int:
 
 
 class StoreSize(NamedTuple):
-    """Sizes of a state store in bytes: all its files, and the part with live data, which falls when records are dropped."""
+    """Sizes of a state store in bytes: all its files, and the part with live data.
+
+    Both may be estimates. The quota limits `in_use`, so it must grow with commits. Dropped records may count until the
+    next `defragment`, as in an LSM tree. The member reclaims space automatically only if `total` exceeds `in_use`.
+    """
 
     total: int
     in_use: int

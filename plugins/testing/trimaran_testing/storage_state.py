@@ -46,6 +46,10 @@ def record(main: int, sub: int = 0, key: bytes | None = None, *, size: int = 40,
     return Revision(main, sub, key, main, 1, lease, False, b"wire of %d.%d " % (main, sub) + b"." * size)
 
 
+def _incompressible(main: int, size: int) -> Revision:
+    return Revision(main, 0, b"key", main, 1, 0, False, random.Random(main).randbytes(size))  # noqa: S311 -- replayable
+
+
 def tombstone(main: int, sub: int = 0, key: bytes = b"key") -> Revision:
     return Revision(main, sub, key, 0, 0, 0, True, b"gone %d.%d" % (main, sub))
 
@@ -380,35 +384,35 @@ class StateStoreTests(RenamedTests, ABC):
     @promised(StateStore.defragment, "Return unused space to the file system. The content does not change")
     def test_defragmentation_keeps_the_content_and_frees_space(self, tmp_path: Path) -> None:
         store = self._open_state(tmp_path)
-        store.commit(batch_of([record(main, size=2000) for main in range(2, 1000)], {"b": {b"k": b"v"}}))
+        # Several MiB, because a store may count its space in blocks of 1 MiB.
+        store.commit(batch_of([_incompressible(main, 5000) for main in range(2, 1000)], {"b": {b"k": b"v"}}))
         full = store.size()
         store.commit(batch_of(dropped=[(main, 0) for main in range(2, 950)]))
         before = content_of(store.snapshot())
-        emptied = store.size()
         store.defragment()
         after = store.size()
         equal(content_of(store.snapshot()), before, "content after defragmentation")
-        if not after.total < full.total // 2:
-            fail(f"defragment left {after} of {full}, although 95 % of the records were dropped")
-        if not emptied.in_use < full.in_use // 2:
-            fail(f"dropping 95 % of the records changed the bytes in use from {full.in_use} to only {emptied.in_use}")
         store.commit(batch_of([record(1000)]))
         store.close()
         store = self._open_state(tmp_path)
         equal(content_of(store.snapshot()), (before[0], [*before[1], record(1000)]), "content after reopening")
         store.close()
+        if not after.total < full.total // 2:
+            fail(f"defragment left {after} of {full}, although 95 % of the records were dropped")
+        if not after.in_use < full.in_use // 2:
+            fail(f"defragment left {after.in_use} of {full.in_use} bytes in use, so a member would stay over its quota")
 
     @promised(StoreSize, "all its files, and the part with live data")
     def test_sizes_reflect_the_stored_data(self, tmp_path: Path) -> None:
         store = self._open_state(tmp_path)
         empty = store.size()
-        store.commit(batch_of([record(main, size=1000) for main in range(2, 1002)]))
+        store.commit(batch_of([_incompressible(main, 1000) for main in range(2, 1002)]))
         full = store.size()
         store.close()
         for size in (empty, full):
             if not 0 <= size.in_use <= size.total:
                 fail(f"{size} has more bytes in use than in total")
-        if not 1_000_000 <= full.in_use - empty.in_use <= 8_000_000:
+        if not 500_000 <= full.in_use - empty.in_use <= 8_000_000:
             fail(f"1,000 records of 1,000 bytes changed the bytes in use by {full.in_use - empty.in_use}")
 
     @promised(seam, "They must see the result of some number of whole batches, never part of a batch.")

@@ -7,7 +7,7 @@ import pytest
 
 import trimaran_memory
 import trimaran_sqlite
-from trimaran.hooks.storage import StorageError, StorageOptions
+from trimaran.hooks.storage import StorageError, StorageOptions, StoreSize
 from trimaran_testing import LogStoreContract, StateStoreContract
 from trimaran_testing.storage import batch_of
 
@@ -97,3 +97,28 @@ def test_store_in_memory_is_skipped_without_on_disk(test, tmp_path):
 
     with pytest.raises(SkipTest, match="ends with its process"):
         getattr(suite_for(test, trimaran_memory.trimaran_storage(), options=options), test)(tmp_path)
+
+
+class NeverCountsLess(Correct):
+    in_use = 0
+
+    def size(self):
+        size = self.inner.size()
+        self.in_use = max(self.in_use, size.in_use)
+        return StoreSize(size.total, self.in_use)
+
+
+class CountsLessAfterDefragmentation(NeverCountsLess):
+    def defragment(self):
+        self.inner.defragment()
+        self.in_use = 0
+
+
+def test_dropped_records_may_count_until_a_defragmentation(tmp_path_factory):
+    def run(wrap):
+        suite = suite_for(KILL, trimaran_sqlite.trimaran_storage(), wrap)
+        suite.test_defragmentation_keeps_the_content_and_frees_space(tmp_path_factory.mktemp("sizes"))
+
+    run(CountsLessAfterDefragmentation)
+    with pytest.raises(AssertionError, match="over its quota"):
+        run(NeverCountsLess)
