@@ -55,6 +55,11 @@ def stub_of(wire: bytes) -> bytes:
     return b"".join([_STUB_TAG, wire[1:at], wire[end:]])
 
 
+def without_value(wire: bytes) -> bytes:
+    """A KeyValue with all other fields of this KeyValue or stub."""
+    return b"\x0a" + (wire if is_stub(wire) else stub_of(wire))[1:]
+
+
 def key_of(wire: bytes) -> bytes:
     size, at = read_varint(wire, 1)
     return wire[at : at + size]

@@ -16,13 +16,13 @@ from trimaran.api.errors import Compacted, FutureRev, InvalidSortOption, KeyNotF
 from trimaran.api.long_message import LongMessage, kv_head
 from trimaran.api.put import PutFields
 from trimaran.api.range import RangeFields, has_revision_filters, is_default_order
-from trimaran.api.wire import decode_kv, encode_kv, lease_of, lineage, varint
+from trimaran.api.wire import decode_kv, lease_of, lineage, varint
 from trimaran.metrics.member import MemberMetrics
 from trimaran.mvcc.errors import CompactedRevision, FutureRevision
 from trimaran.mvcc.pace import Pace, to_end
 from trimaran.mvcc.store import RangeResult, Store
 from trimaran.mvcc.txn import WriteTxn
-from trimaran.mvcc.values import is_stub, key_of, numbers_end
+from trimaran.mvcc.values import key_of, without_value
 from trimaran.state.leases import Lessor
 
 _NONE: Final = int(pb.RangeRequest.NONE)
@@ -190,20 +190,11 @@ def sort_key(request: RangeFields) -> Callable[[bytes], Any]:
 
 
 def projected(request: RangeFields, wires: list[bytes]) -> list[bytes]:
-    """The KeyValues without their values, if the request asks for keys only. Unless it sorts by value, they may be stubs."""
-    if not request.keys_only:
-        return wires
-    # When sorting by value, etcd reads the records, which include the lease. Otherwise it responds from its index,
-    # without it.
-    if request.sort_target != _VALUE:
-        return list(map(_without_value_and_lease, wires))
-    kvs = map(decode_kv, wires)
-    return [encode_kv(kv.key, kv.create_revision, kv.mod_revision, kv.version, b"", kv.lease) for kv in kvs]
+    """The KeyValues without their values, if the request asks for keys only. They may be stubs.
 
-
-def _without_value_and_lease(wire: bytes) -> bytes:
-    end = numbers_end(wire)
-    return b"\x0a" + wire[1:end] if is_stub(wire) else wire[:end]
+    They keep their leases, as in etcd up to 3.6: Vitess recognizes its locks by them.
+    """
+    return list(map(without_value, wires)) if request.keys_only else wires
 
 
 def _kv_field(wire: bytes) -> bytes:

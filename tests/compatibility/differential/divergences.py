@@ -29,15 +29,12 @@ class Divergence:
     recorded: bool = True
 
 
-_KEYS_ONLY = "a keys-only Range returns no lease IDs (3.7)"
 _SORT_ORDERS = "unknown sort orders and targets are rejected (3.5); 3.4 panics on some"
 _STREAMED = "RangeStream exists (3.7)"
 _ALARM_HEADER = "an Alarm response has a header (3.5); 3.4 panics on an unknown alarm type"
 _DOWNGRADE = "Downgrade exists (3.5)"
 
 DIVERGENCES: tuple[Divergence, ...] = (
-    Divergence("range: keys only", _KEYS_ONLY),
-    Divergence("range: limit with keys only", _KEYS_ONLY),
     Divergence("range: an unknown sort order", _SORT_ORDERS),
     Divergence("range: a negative sort order", _SORT_ORDERS),
     # Not recorded, only because it is so large.

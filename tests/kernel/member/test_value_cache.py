@@ -306,3 +306,21 @@ def test_member_starts_without_reading_values_and_its_metrics_follow_the_cache(t
         _, size_bytes, misses, hits = metrics()
         assert VALUE_BYTES < size_bytes < 2 * VALUE_BYTES
         assert (misses, hits) == (1, 2)
+
+
+def test_keys_only_reads_return_the_leases_of_evicted_values_and_old_revisions():
+    plain = Cached()
+    plain.call("/etcdserverpb.Lease/LeaseGrant", pb.LeaseGrantRequest(ID=7, TTL=60))
+    revision = plain.call(KV + "Put", pb.PutRequest(key=b"lock", value=value(0), lease=7)).header.revision
+    for number in range(KEYS):
+        plain.put(b"k%03d" % number, value(number))
+    assert not plain.is_cached(b"lock")
+    request = pb.RangeRequest(key=b"l", range_end=b"m", keys_only=True)
+    [kv] = plain.call(KV + "Range", request).kvs
+    assert (kv.value, kv.lease) == (b"", 7)
+    txn = pb.TxnRequest(success=[pb.RequestOp(request_range=request)])
+    assert plain.read("Txn", txn)[0].responses[0].response_range.kvs == [kv]
+    assert plain.read("RangeStream", request)[0].range_response.kvs == [kv]
+    plain.put(b"lock", b"without a lease")
+    request.revision = revision
+    assert plain.read("Range", request)[0].kvs == [kv]

@@ -153,7 +153,7 @@ class Model:
         more = len(kvs) > limit
         kvs = kvs[:limit]
         if request.keys_only:
-            kvs = [replace(kv, value=b"", lease=kv.lease if target == R.VALUE else 0) for kv in kvs]
+            kvs = [replace(kv, value=b"") for kv in kvs]
         return pb.RangeResponse(kvs=[kv.message() for kv in kvs], more=more, count=count)
 
     def check_put(self, request: pb.PutRequest) -> None:

@@ -59,16 +59,16 @@ def test_revision_filters_leave_count_alone(world: World) -> None:
     assert (keys(response.kvs), response.more, response.count) == ([b"c", b"d"], True, 5)
 
 
-def test_keys_only_leaves_value_and_lease_out(world: World) -> None:
-    """etcd answers from its index, which has no leases; but to sort by value it reads the records, with leases."""
+def test_keys_only_omits_the_value_and_keeps_the_lease(world: World) -> None:
+    """As in etcd up to 3.6."""
     world.grant(7)
     world.put(b"z", b"value", lease=7)
     [plain] = read(world, key=b"z", keys_only=True).kvs
-    assert (plain.value, plain.lease, plain.version, plain.mod_revision) == (b"", 0, 1, world.revision)
+    assert (plain.value, plain.lease, plain.version, plain.mod_revision) == (b"", 7, 1, world.revision)
     [by_value] = read(world, key=b"z", keys_only=True, sort_target=R.VALUE).kvs
     assert (by_value.value, by_value.lease) == (b"", 7)
     [alone] = read(world, key=b"z", range_end=b"", keys_only=True).kvs
-    assert (alone.value, alone.lease) == (b"", 0)
+    assert (alone.value, alone.lease) == (b"", 7)
 
 
 def test_negative_revision_reads_the_newest(world: World) -> None:

@@ -91,7 +91,7 @@ def test_response_has_the_shape_etcd_sends(world: World) -> None:
     outcome = world.send(request)
     before, main = 4, 5
     assert outcome.revision == world.revision == main
-    a = pb.KeyValue(key=b"a", create_revision=2, mod_revision=2, version=1)
+    a = pb.KeyValue(key=b"a", create_revision=2, mod_revision=2, version=1, lease=7)
     n = pb.KeyValue(key=b"n", value=b"v", create_revision=main, mod_revision=main, version=1)
     header = pb.ResponseHeader(revision=main)
     old = pb.ResponseHeader(revision=before)
