@@ -22,6 +22,7 @@ from nacl.signing import SigningKey, VerifyKey
 
 from trimaran_jwt.compact import decode
 from trimaran_jwt.signing import BadKeyError, Private, Public
+from trimaran_support.text import without_bom
 
 _KEY_BYTES: Final = 32
 _PKCS8_V2: Final = bytes.fromhex("3051020101300506032b657004220420")
@@ -69,8 +70,8 @@ def _public(key: VerifyKey) -> Public:
 
 
 def _raw(content: bytes) -> bytes | None:
-    if _HEX.match(content):
-        return bytes.fromhex(content.decode("ascii"))
+    if _HEX.match(text := without_bom(content)):
+        return bytes.fromhex(text.decode("ascii"))
     return content if len(content) == _KEY_BYTES else None
 
 

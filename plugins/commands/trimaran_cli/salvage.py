@@ -21,6 +21,7 @@ from trimaran_cli.offline import OfflineCommand
 from trimaran_cli.settings import warn_of_unused_member_settings
 from trimaran_cli.storage_flags import data_flags
 from trimaran_cli.values import Urls, UserFile, UserPath
+from trimaran_support.text import is_utf16, without_bom
 from trimaran_tools.salvage.report import Report, SalvageError
 from trimaran_tools.salvage.run import DEFAULT_BUMP, Salvaged
 from trimaran_tools.salvage.run import salvage as run_salvage
@@ -112,7 +113,8 @@ def _config(target: Path, flags: dict[str, Any]) -> NodeConfig:
 def _password(file: BinaryIO | None) -> bytes | None:
     if file is None:
         return None
-    password = file.readline().rstrip(b"\r\n")
+    line = file.readline()
+    password = without_bom(line + file.read() if is_utf16(line) else line).partition(b"\n")[0].rstrip(b"\r")
     if not password:
         raise click.UsageError("the first line of --root-password-file is empty")
     return password

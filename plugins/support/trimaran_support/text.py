@@ -22,6 +22,11 @@ def is_utf16(content: bytes) -> bool:
     return content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
 
 
+def without_bom(content: bytes) -> bytes:
+    """As UTF-8 if it begins with a byte-order mark; otherwise unchanged, because it need not be text."""
+    return content.decode("utf-16", "replace").encode() if is_utf16(content) else content.removeprefix(codecs.BOM_UTF8)
+
+
 def text_of(content: bytes) -> str:
     """Raises NotTextError."""
     encoding = "utf-16" if is_utf16(content) else "utf-8-sig"
