@@ -41,7 +41,7 @@ def status(url: str, write_out: str, verify: bool, encryption_key_file: Path | N
     """Show the revisions and times that the archive at URL can restore. URL is the cluster's --backup-url.
 
     Needs no running cluster. Fails if the latest point of the newest or the last updated history lacks a file; with
-    --verify, also if any file is damaged.
+    --verify, also if any file is damaged, or if a restore of that point would refuse the key file.
     """
     try:
         listed = catalogs(open_destination(url), time.time)
@@ -56,7 +56,12 @@ def status(url: str, write_out: str, verify: bool, encryption_key_file: Path | N
         now = time.time()
         last_updated = min(reversed(found), key=lambda each: abs(now - each.tip.second) if each.tip else now)
         for catalog in dict.fromkeys((found[-1], last_updated)):
-            catalog.plan(Target())
+            plan = catalog.plan(Target())
+            if verify and encryption_key_file and not all(file.key_id for file in (plan.snapshot, *plan.changes)):
+                raise ArchiveError(
+                    f"the latest point in {catalog.folder} is not encrypted, so a restore with this key file would "
+                    "refuse it: give the members --backup-key-file, or omit --encryption-key-file when you restore"
+                )
     except (ArchiveError, StorageError) as error:
         raise click.ClickException(str(error)) from error
 
@@ -110,6 +115,8 @@ def _verified(found: list[Catalog], keys: Keyring | None) -> tuple[list[Catalog]
             except MixedHistoriesError as error:
                 verified.append(catalog.with_findings(dict.fromkeys(catalog.files, Finding(str(error)))))
     problems = list(dict.fromkeys(problem for each in verified for problem in each.problems.values()))
+    if keys is not None and (plain := sum(not file.key_id for catalog in found for file in catalog.files)):
+        click.echo(f"warning: {plain} files are not encrypted, and restore only without the key file", err=True)
     if not problems:
         click.echo(f"verified {sum(len(catalog.files) for catalog in found)} files", err=True)
     return verified, problems

@@ -417,3 +417,15 @@ def test_path_that_is_not_an_archive_is_refused(tmp_path):
     assert "has no continuous backup" in cli(*restore, tmp_path, exit_code=1).output
     assert "is a single snapshot" in cli(*restore, file, "--to", "10m", exit_code=1).output
     assert "cannot be combined" in cli(*restore, tmp_path, "--to", "1m", "--to-rev", 1, exit_code=2).output
+
+
+def test_verify_with_a_key_fails_if_the_latest_point_is_not_encrypted(tmp_path, url):
+    key_id = cli("encryption", "add-key", tmp_path / "key").stdout.strip()
+    verify = ("backup", "status", url, "--verify", "--encryption-key-file", tmp_path / "key")
+    with archiving(tmp_path / "data", url):
+        archived(url)
+    assert "would refuse it" in cli(*verify, exit_code=1).stderr
+    with archiving(tmp_path / "data", url, backup_key_file=str(tmp_path / "key")):
+        wait_for("a new snapshot", lambda: snapshots(newest_catalog(url))[-1].key_id == key_id)
+        archived(url)
+    assert "files are not encrypted" in cli(*verify).stderr
