@@ -31,7 +31,7 @@ from trimaran_client.recipes.snapshot import (
 from trimaran_client.remote.connecting import RemoteClient
 from trimaran_encrypted import Keyring
 from trimaran_encrypted.files import StreamEncoder
-from trimaran_support.locations import expand_home, path_mistake
+from trimaran_support.locations import expand_home, has_variable, path_mistake
 from trimaran_support.s3 import S3Store
 from trimaran_support.s3_url import SCHEME, S3Error, S3Url
 from trimaran_support.temporary import temporary_folder
@@ -76,6 +76,8 @@ def save(settings: Settings, words: tuple[str, ...], encryption_key_file: Path |
         bad_args(str(error))
     if url is None and (mistake := path_mistake(words[0])):
         bad_args(f"FILE must be a path or an s3:// URL, but {mistake}")
+    if has_variable(words[0]):
+        click.echo("warning: FILE has a variable that was not expanded, and is used as written", err=True)
     if keep is not None and (url is None or not url.is_prefix):
         bad_args("--keep requires a URL that ends in a slash: s3://BUCKET/PREFIX/")
     try:

@@ -11,7 +11,7 @@ from trimaran_settings import syntax
 from trimaran_settings.syntax import Syntax
 from trimaran_settings.syntax import parse_duration as parse_duration
 from trimaran_settings.syntax import parse_retention as parse_retention
-from trimaran_support.locations import expand_home
+from trimaran_support.locations import expand_home, unexpanded_variable
 from trimaran_support.times import parse_time
 
 if TYPE_CHECKING:
@@ -73,6 +73,8 @@ class UserPath(click.Path):
     """Expands `~`, which a shell leaves alone in `--flag=~/path`."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if mistake := unexpanded_variable(str(value)):
+            self.fail(f"{str(value)!r}: {mistake}", param, ctx)
         return super().convert(expand_home(value), param, ctx)
 
 

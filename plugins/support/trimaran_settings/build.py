@@ -19,8 +19,9 @@ from trimaran_settings.plugin_options import (
     with_option,
     with_option_flags,
 )
-from trimaran_settings.syntax import MILLISECONDS, parse_retention
+from trimaran_settings.syntax import DIRECTORY, MILLISECONDS, parse_retention
 from trimaran_settings.targets import DEFAULTS, Field, Option
+from trimaran_support.locations import unexpanded_variable
 
 #: The settings from which the field `learner_policy` is computed.
 LEARNER_SETTINGS: Final = ("learner_mode", "learner_promote_lag", "learner_promote_wait")
@@ -49,6 +50,7 @@ def node_config(
     The member listens on `default_peer_urls` if the settings name no peer URLs for it.
     """
     values = complete(flags)
+    _check_paths(values)
     arguments = _fields(values | _computed(values, default_peer_urls))
     arguments["learner_policy"] = _learner_policy(*(values[name] for name in LEARNER_SETTINGS))
     arguments["plugin_options"] = _all_plugin_options(checked_tables(plugin_options), values)
@@ -90,6 +92,15 @@ def _computed(values: Mapping[str, Any], default_peer_urls: tuple[str, ...]) -> 
         "observers": observers,
         "tasks": tasks,
     }
+
+
+def _check_paths(values: Mapping[str, Any]) -> None:
+    """Those that the member creates. A file that it only reads is reported when it is missing."""
+    for name, setting in SETTINGS.items():
+        if values[name] and (setting.syntax is DIRECTORY or name in ("audit_log", "backup_url")):
+            path = str(values[name])
+            if "://" not in path and (mistake := unexpanded_variable(path)):
+                raise ConfigError(f"--{setting.key} is {path!r}, but {mistake}")
 
 
 def _check_backup(values: Mapping[str, Any], config: NodeConfig) -> None:

@@ -10,6 +10,7 @@ import re
 import tomllib
 from collections.abc import Container, Iterator
 from dataclasses import dataclass, field
+from difflib import get_close_matches
 from pathlib import Path
 from typing import Any
 
@@ -199,14 +200,55 @@ def _without_tabs(text: str) -> str:
 
 
 def _take_all(found: ConfigFile, root: Any, yaml: Any) -> None:
-    constructor = yaml.SafeLoader("")
-    for key, node in root.value:
+    constructor, aliased = yaml.SafeLoader(""), _aliased(root)
+    for key, node in _pairs(found.path, root):
         if key.value in SECURITY_BLOCKS and isinstance(node, yaml.MappingNode):
-            for inner, value in node.value:
+            for inner, value in _pairs(found.path, node):
                 name = SECURITY_KEYS[key.value].get(inner.value, SECURITY_BLOCKS[key.value] + inner.value)
                 _take(found, name, constructor.construct_object(value, deep=True), inner.start_mark.line + 1)
-        elif key.value not in SECURITY_BLOCKS:
+        elif key.value not in SECURITY_BLOCKS and not _holds_anchor(key.value, node, aliased):
             _take(found, key.value, constructor.construct_object(node, deep=True), key.start_mark.line + 1)
+
+
+def _pairs(path: Path, mapping: Any, within: tuple[Any, ...] = ()) -> list[tuple[Any, Any]]:
+    """With merge keys (`<<: *name`) resolved: the mapping's own keys win, then those of earlier mappings in a list."""
+    own: list[tuple[Any, Any]] = []
+    merged: dict[str, tuple[Any, Any]] = {}
+    for key, node in mapping.value:
+        place = f"{path}:{key.start_mark.line + 1}"
+        if key.id != "scalar":
+            raise ConfigFileError(f"{place}: expected the name of a setting")
+        if key.tag != "tag:yaml.org,2002:merge":
+            own.append((key, node))
+            continue
+        for source in reversed(node.value) if node.id == "sequence" else [node]:
+            if source.id != "mapping" or source in within:
+                raise ConfigFileError(f"{place}: << must name another mapping, or a list of them")
+            merged |= {pair[0].value: pair for pair in _pairs(path, source, (*within, mapping))}
+    for key, _ in own:
+        merged.pop(key.value, None)
+    return [*merged.values(), *own]
+
+
+def _aliased(root: Any) -> list[Any]:
+    """The nodes that occur more than once."""
+    seen, repeated, left = set(), [], [root]
+    while left:
+        node = left.pop()
+        if node in seen:
+            repeated.append(node)
+        elif node.id != "scalar":
+            left += node.value if node.id == "sequence" else [value for _, value in node.value]
+        seen.add(node)
+    return repeated
+
+
+def _holds_anchor(key: str, node: Any, aliased: list[Any]) -> bool:
+    """Whether the key is not a setting, and exists only for its anchor. A misspelt setting must still be reported."""
+    if key.startswith(("x-", ".")):
+        return True
+    known = [*SECURITY_BLOCKS, *UNSUPPORTED, *(setting.key for setting in SETTINGS.values())]
+    return node in aliased and not get_close_matches(own_name(key.lower()).replace("_", "-"), known, 1, 0.8)
 
 
 def _take(found: ConfigFile, key: str, value: Any, line: int) -> None:

@@ -7,12 +7,15 @@ from typing import Any, Final
 
 from trimaran_settings.config_file import ConfigFile
 from trimaran_settings.model import SETTINGS
-from trimaran_settings.syntax import DIRECTORY, DURATION, LONG_DURATION
+from trimaran_settings.plugin_options import is_path_option, overlaid
+from trimaran_settings.syntax import DIRECTORY, DURATION, FILE, LONG_DURATION, URLS
 from trimaran_support.key_files import exposure
-from trimaran_support.locations import path_mistake
+from trimaran_support.locations import has_variable, path_mistake
 
 #: etcd's files have durations in nanoseconds. Less than a millisecond was probably meant in another unit.
 _PLAUSIBLE_NS: Final = 1_000_000
+_OTHER_LOCATIONS: Final = ("backup_url", "initial_cluster", "log_outputs", "name")
+_LITERAL: Final = "has a variable that was not expanded, and is used as written"
 
 
 def doubts(values: Mapping[str, Any], file: ConfigFile | None, keywords: Mapping[str, Any]) -> Iterator[str]:
@@ -33,10 +36,25 @@ def doubts(values: Mapping[str, Any], file: ConfigFile | None, keywords: Mapping
         ):
             yield reason
         is_created = setting.syntax is DIRECTORY or name == "audit_log"
-        if is_created and values.get(name) and path_mistake(str(values[name])):
+        is_location = setting.syntax in (DIRECTORY, FILE, URLS) or name in _OTHER_LOCATIONS
+        if is_location and has_variable(str(values.get(name))):
+            yield f"{setting.key} {_LITERAL}"
+        elif is_created and values.get(name) and path_mistake(str(values[name])):
             yield f"{setting.key} is used as a local path, but looks like a URL, or has quotes or spaces around it"
         if is_created and str(values.get(name)).startswith("~/"):
             yield f'{setting.key} exists in a folder named "~" in the working directory, and is used there: move it'
+    for name, value in _plugin_options(values, file, keywords):
+        if (is_path_option(name.rpartition(".")[2], value) or name.endswith("url")) and has_variable(str(value)):
+            yield f"{name} {_LITERAL}"
+
+
+def _plugin_options(
+    values: Mapping[str, Any], file: ConfigFile | None, keywords: Mapping[str, Any]
+) -> Iterator[tuple[str, Any]]:
+    tables = overlaid(file.plugin_options if file else {}, keywords.get("plugin_options") or {})
+    for table, options in tables.items():
+        yield from ((f"{table}.{name}", value) for name, value in options.items())
+    yield from values.get("plugin_option") or ()
 
 
 def _lacks_unit(value: object) -> bool:

@@ -13,6 +13,23 @@ _QUOTES: Final = "\"'`\u2018\u2019\u201c\u201d\u201e\u00ab\u00bb"
 _SCHEME: Final = re.compile(r"([a-z][a-z0-9+.-]*)://", re.IGNORECASE)
 #: Such as s3:/bucket, s3//bucket, s3;//bucket, url=s3://bucket and user@host:/path.
 _LIKE_A_URL: Final = re.compile(r"[^/]*:[/\\]|s3:|arn:aws|(s3|https?);?//", re.IGNORECASE)
+#: ${NAME}, Kubernetes' $(NAME), a template's {{ name }}, $NAME and %NAME%, but not a URL's escapes such as %C3%A9.
+_VARIABLE: Final = re.compile(
+    r"\$\{[^}]+\}|\$\(\w[^)]*\)|\{\{[^}]+\}\}|(?<![^\W_])\$[A-Za-z_]\w+|%(?![0-9A-F]{2}%)[A-Z_][A-Z0-9_]+%"
+)
+
+
+def has_variable(text: str) -> bool:
+    """Whether it has something like ${NAME}, which a shell or a template should have replaced."""
+    return _VARIABLE.search(text) is not None
+
+
+def unexpanded_variable(path: str) -> str | None:
+    """What is wrong with a path that has a variable, unless the file or directory with that name exists."""
+    for found in _VARIABLE.finditer(path):
+        if not os.path.lexists(expand_home(path[: found.end()] + path[found.end() :].partition("/")[0])):
+            return "it has a variable that was not expanded: write its value, or create the path if that is its name"
+    return None
 
 
 def stray_characters(text: str) -> str | None:
@@ -32,7 +49,7 @@ def path_mistake(text: str) -> str | None:
     if scheme := _SCHEME.match(text):
         return f"the scheme {scheme[1]!r} is not supported here"
     like_a_url = "it looks like a mistyped URL; begin it with ./ if it is a local path"
-    return stray_characters(text) or (like_a_url if _LIKE_A_URL.match(text) else None)
+    return stray_characters(text) or (like_a_url if _LIKE_A_URL.match(text) else unexpanded_variable(text))
 
 
 def expand_home(path: str | os.PathLike[str]) -> str:

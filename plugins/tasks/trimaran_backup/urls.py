@@ -16,7 +16,7 @@ S3_DEADLINE_S = 300.0
 
 
 def open_destination(url: str) -> Destination:
-    """Only checks the URL, without any I/O. Raises ArchiveError."""
+    """Only checks the URL, without opening it. Raises ArchiveError."""
     if url.startswith(SCHEME):
         from trimaran_backup.s3 import S3Prefix
 
