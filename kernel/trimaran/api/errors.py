@@ -511,6 +511,14 @@ class Repairing(ApiError):
     text = "etcdserver: the member is repairing its state"
 
 
+class TokenPending(ApiError):
+    """The token may be valid, but the member has to fetch its identity provider's keys first."""
+
+    code = StatusCode.UNAVAILABLE
+    text = "etcdserver: the member cannot verify the auth token yet; try again"
+    retry_safe = True
+
+
 class HistoryLost(ApiError):
     """The shared log was restored from a backup, or failed over to a copy that lagged behind."""
 

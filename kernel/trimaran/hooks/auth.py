@@ -158,6 +158,15 @@ class TokenGroups(Protocol):
         ...
 
 
+@runtime_checkable
+class PendingTokens(Protocol):
+    """An optional method of `Tokens` that fetch keys or verdicts in the background."""
+
+    def is_pending(self, token: str) -> bool:
+        """Whether the token that `resolve` has just refused may yet prove valid. Its client is then asked to retry."""
+        ...
+
+
 class CertificateName(str):
     """The common name of a verified client certificate, with its subject's O and OU attributes."""
 

@@ -68,6 +68,7 @@ from trimaran.api.errors import TimeoutDueToConnectionLost as TimeoutDueToConnec
 from trimaran.api.errors import TimeoutDueToLeaderFail as TimeoutDueToLeaderFail
 from trimaran.api.errors import TimeoutLeaderTransfer as TimeoutLeaderTransfer
 from trimaran.api.errors import TimeoutWaitAppliedIndex as TimeoutWaitAppliedIndex
+from trimaran.api.errors import TokenPending as TokenPending
 from trimaran.api.errors import TooManyLearners as TooManyLearners
 from trimaran.api.errors import TooManyOps as TooManyOps
 from trimaran.api.errors import Unhealthy as Unhealthy

@@ -22,6 +22,7 @@ from trimaran.api.errors import (
     Compacted,
     StatusCode,
     StatusError,
+    TokenPending,
     from_status,
     is_valid_status,
 )
@@ -181,7 +182,16 @@ class HandlerCall:
         return self.served.access.callers.principal_or_anonymous(self.served.outer)
 
     def authorize(self, action: Action, principal: Principal | None = None) -> Waiting[Explanation]:
-        return self._tracked("authorize", self._authorize(action, principal or self.principal))
+        return self._tracked("authorize", self._authorize(action, principal or self._caller()))
+
+    def _caller(self) -> Principal:
+        """Like `principal`, but a caller whose token may yet prove valid is asked to retry, not treated as anonymous."""
+        try:
+            return self.served.access.callers.principal(self.served.outer)
+        except ApiError as error:
+            if isinstance(error, TokenPending) and self.served.is_identified:
+                raise
+            return Principal(address=self.served.peer)
 
     def _authorize(self, action: Action, principal: Principal) -> Waiting[Explanation]:
         if not isinstance(action, Action) or not isinstance(principal, Principal):

@@ -40,6 +40,7 @@ class Issuer:
         self.changed: dict[str, Any] = {}
         self.asked: list[str] = []
         self.status = 200
+        self.credentials: list[str | None] = []
         self.keys_type = "application/json"
 
     def document(self, path: str) -> Any:
@@ -69,6 +70,7 @@ def issuer(tls: ssl.SSLContext | None = None) -> Iterator[Issuer]:
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             made.asked.append(self.path)
+            made.credentials.append(self.headers["Authorization"])
             body = json.dumps(made.document(self.path)).encode()
             acceptable = self.path != "/keys" or made.keys_type in self.headers["Accept"]
             self.send_response(made.status if acceptable else 406)

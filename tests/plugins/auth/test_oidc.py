@@ -66,6 +66,9 @@ def until_keys_came(tokens: OidcTokens) -> None:
         ({}, {"tokenType": "access-token"}, "alice"),
         ({}, {"nbf": NOW_S + LEEWAY_S}, "alice"),
         ({"user_claim": "preferred_username"}, {"preferred_username": "Alice B"}, "Alice B"),
+        ({"user_claim": "oid"}, {"oid": "0f1e"}, "0f1e"),
+        ({"user_claim": "kubernetes.io.pod.name"}, {"more": {"kubernetes.io": {"pod": {"name": "web"}}}}, "web"),
+        ({"user_claim": "email"}, {"email": "a@example.org", "xms_edov": True}, "a@example.org"),
         ({"user_claim": "email"}, {"email": "a@example.org", "email_verified": True}, "a@example.org"),
         ({"user_claim": "email"}, {"email": "a@example.org", "email_verified": "true"}, "a@example.org"),
     ],
@@ -98,6 +101,9 @@ def test_a_provider_token_identifies_its_user(options: dict[str, str], said: dic
         ({"sign_method": "PS256"}, {}, "its algorithm is 'RS256', but sign_method is PS256"),
         ({"user_claim": "preferred_username"}, {}, "it has no preferred_username: have the client request .* profile"),
         ({"user_claim": "email"}, {"email": "a@example.org"}, "has not verified its email"),
+        ({"user_claim": "email"}, {"email": "a@example.org", "xms_edov": False}, "has not verified its email"),
+        ({"user_claim": "email"}, {"email": "a@b", "email_verified": False, "xms_edov": True}, "has not verified"),
+        ({"user_claim": "roles"}, {"roles": ["root"]}, "its claim roles is not a string"),
         ({"user_claim": "email"}, {"email": "a@example.org", "email_verified": False}, "has not verified its email"),
     ],
 )
@@ -260,6 +266,29 @@ def test_an_invalid_provider_response_is_reported() -> None:
         keys_of(provider)
 
 
+@pytest.mark.parametrize(("status", "advice"), [(401, "anonymous"), (403, "token_file"), (503, "asked again")])
+def test_a_refusal_is_reported_with_its_status_and_advice(status, advice) -> None:
+    with issuer() as provider:
+        provider.status = status
+        with pytest.raises(ProviderError, match=f"returned {status} .*{advice}"):
+            keys_of(provider)
+
+
+def test_the_token_file_is_read_for_each_fetch_and_not_sent_to_other_hosts(tmp_path: Path) -> None:
+    file = tmp_path / "token"
+    with issuer() as provider, issuer() as other:
+        source = Provider(OidcOptions(provider.url, "trimaran", token_file=str(file)))
+        file.write_text("first\n")
+        source.keys()
+        file.write_text("second")
+        provider.changed = {"jwks_uri": f"{other.url}/keys"}
+        source.keys()
+        assert (provider.credentials, other.credentials) == (["Bearer first"] * 2 + ["Bearer second"], [None])
+        file.write_text("two\nlines")
+        with pytest.raises(ProviderError, match="must contain one token"):
+            source.keys()
+
+
 def test_a_key_set_that_has_only_its_own_media_type_is_fetched() -> None:
     with issuer() as provider:
         provider.keys_type = "application/jwk-set+json"
@@ -330,7 +359,7 @@ def test_only_https_is_trusted_except_on_localhost(url: str, trusted: bool) -> N
         ({"issuer": "https://id.example?x"}, "issuer must be"),
         ({"audience": ""}, "audience is missing"),
         ({"audience": 5}, "audience must be text"),
-        ({"user_claim": "name"}, "user_claim is 'name'"),
+        ({"user_claim": ""}, "user_claim is empty"),
         ({"sign_method": "HS256"}, "sign_method is 'HS256'"),
         ({"stale_after": "0s"}, "stale_after is '0s'"),
         ({"stale_after": "soon"}, "stale_after is 'soon'"),

@@ -2,7 +2,7 @@
 
 What only the stored roles have allowed is logged with its user, and checked again when it is applied. Anything else is
 logged as the member's own request, so apply never needs a plugin.
-A member that lags behind may not know a new user or permission yet. So it checks a denial again once it has caught up.
+A member that lags behind may not know a new user, token or permission. So it checks a denial again once it has caught up.
 """
 
 from __future__ import annotations
@@ -174,7 +174,7 @@ def _by_chain(
     try:
         principal = known or access.callers.principal(query.call)
     except ApiError as error:
-        return Ruling(error.with_traceback(None))
+        return Ruling(error.with_traceback(None), may_be_stale=access.member.has_leader)
     access.personalize(needs, principal.name)
 
     actions = needs.actions

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from trimaran.api.errors import ApiError
+from trimaran.api.errors import ApiError, TokenPending
 from trimaran.api.needs import Needs
 from trimaran.api.policy import Outcome, Request
-from trimaran.member.access.authorization import Ruling
+from trimaran.member.access.authorization import Query, Ruling
 from trimaran.member.base.quota import FairQuota
-from trimaran.member.base.steps import Wait, start
+from trimaran.member.base.steps import Resume, Wait, start
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.stages import Incoming, Stage, Stages
 from trimaran.member.pipeline.streams import Messages
@@ -56,7 +56,20 @@ class _NewWatch(Incoming):
     def describe(self) -> Needs:
         return self._needs
 
+    def query(self, needs: Needs) -> Query:
+        """The stream waits only if its caller is unknown, because the token may be newer than the member's state."""
+        may_wait = self._asked.principal.method == "none" and self.call.member.has_leader
+        return Query(self.call.outer, needs, catch_up=self._catch_up if may_wait else None)
+
+    def _catch_up(self, resume: Resume) -> None:
+        self.call.member.read(lambda _error: resume(None))
+
     def authorized(self, _ruling: Ruling) -> None:
+        call = self.call
+        if self._asked.principal.method == "none" and call.access.identifies:  # its token may have arrived meanwhile
+            principal = call.access.callers.principal_or_anonymous(call.outer)
+            self._asked = Request(principal, call.path, self._needs.actions)
+            self._is_stored = call.member.machine.auth.user(principal.name) is not None
         self._stream.guard.caller_verified(self._asked.principal)
 
     def to_admit(self) -> Request | None:
@@ -74,5 +87,8 @@ class _NewWatch(Incoming):
     def refuse(self, stage: Stage, error: ApiError, plugin: str = "", reason: str = "") -> None:
         if stage is not Stage.REQUIRE_OBSERVERS:
             observe_watch(self.call, self._asked, _OUTCOMES.get(stage, Outcome.FAILED), error.text, plugin, reason)
+        if isinstance(error, TokenPending):  # clients reopen a stream, but give up a refused watch
+            self.call.abort(error)
+            return
         self._stream.watches.refuse(error.text if stage is Stage.VALIDATE else error.go_text)  # as etcd words them
         self._stream.processed()

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 import trio
 
 from trimaran.api.call import Call
-from trimaran.api.errors import ApiError, StatusCode, StatusError
+from trimaran.api.errors import ApiError, StatusCode, StatusError, TokenPending
 from trimaran.hooks.auth import (
     AuthError,
     AuthOptions,
@@ -79,6 +79,7 @@ class CombinedTokens:
         self._foreign = foreign
         self._issued = issued
         self._foreign_groups = getattr(foreign, "groups_of_token", None)
+        self.is_pending = getattr(foreign, "is_pending", None)
 
     def issue(self, user: str, auth_revision: int) -> str:
         return self._issued.issue(user, auth_revision)
@@ -113,6 +114,7 @@ class AuthProviders:
         self.passwords_elsewhere = opened.elsewhere is not None
         self._tokens, self._callers = opened.tokens, opened.callers
         self._token_groups = getattr(opened.tokens, "groups_of_token", None)
+        self._is_pending = getattr(opened.tokens, "is_pending", None)
         self._log = log
         threads = self._passwords = make_threads(opened, turns, log, self._failed)
         self.hash, self.verify, self.close = threads.hash, threads.verify, threads.close
@@ -143,9 +145,12 @@ class AuthProviders:
 
     def resolve(self, token: str) -> tuple[str, int] | None:
         try:
-            return self._tokens.resolve(token)
+            bearer = self._tokens.resolve(token)
+            if bearer is not None or self._is_pending is None or not self._is_pending(token):
+                return bearer
         except Exception as error:
             raise self._failed(error) from error
+        raise TokenPending
 
     def identify(self, call: Call) -> str | None:
         return self._identified(call)[0]

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 from trimaran.hooks.auth import Bearer
 from trimaran_jwt.claims import Claims, is_for, is_name, valid
 from trimaran_jwt.compact import read_object
-from trimaran_jwt.oidc.groups import GroupsError, groups_in
+from trimaran_jwt.oidc.groups import GroupsError, find_claim, groups_in
 from trimaran_jwt.oidc.options import OidcOptions
 
 #: ID tokens, and access tokens. Not `logout+jwt`, which providers sign with the same keys for the same audience.
@@ -60,7 +60,9 @@ def read(payload: bytes, options: OidcOptions, no_groups: Callable[[str], None] 
             f"its audience is {_short(claims.get('aud'))}, not {options.audience!r}: have the provider add it for "
             "this client, or set audience",
         )
-    user = claims.get(options.user_claim)
+    user = find_claim(claims, options.user_claim)
+    if user and not isinstance(user, str):
+        return Refused(options.user_claim, f"its claim {options.user_claim} is not a string: check user_claim")
     if not is_name(user):
         return Refused(
             options.user_claim,
@@ -107,12 +109,12 @@ def check_header(header: Mapping[str, Any], method: str) -> Refused | None:
 
 
 def _is_verified(claims: Mapping[str, Any]) -> bool:
-    """Some providers send the string "true" instead of a boolean."""
-    return claims.get("email_verified") in (True, "true")
+    """Some providers send the string "true" instead of a boolean. Entra ID has `xms_edov`, for a verified domain."""
+    return claims.get("email_verified", claims.get("xms_edov")) in (True, "true")
 
 
 def _scope(claim: str) -> str:
-    return {"email": "email", "preferred_username": "profile"}.get(claim, "openid")
+    return {"email": "email", "preferred_username": "profile", "oid": "profile"}.get(claim, "openid")
 
 
 def _short(value: object) -> str:

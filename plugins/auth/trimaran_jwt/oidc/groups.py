@@ -17,7 +17,7 @@ def groups_in(claims: Mapping[str, Any], claim: str, prefix: str) -> frozenset[s
     """Empty if the claim is missing. Raises GroupsError."""
     if not claim:
         return frozenset()
-    value = _find(claims, claim)
+    value = find_claim(claims, claim)
     if value is None:
         if _has_overage(claims, claim):
             raise GroupsError(
@@ -31,7 +31,7 @@ def groups_in(claims: Mapping[str, Any], claim: str, prefix: str) -> frozenset[s
     return _shared(frozenset(prefix + name for name in names if name))
 
 
-def _find(value: object, path: str) -> object:
+def find_claim(value: object, path: str) -> object:
     """A name may itself contain dots, as Auth0's URLs and Keycloak's client IDs do. The longest name wins."""
     if not isinstance(value, dict):
         return None
@@ -39,7 +39,7 @@ def _find(value: object, path: str) -> object:
         return value[path]
     for name in sorted(value, key=len, reverse=True):
         if path.startswith(f"{name}."):
-            return _find(value[name], path[len(name) + 1 :])
+            return find_claim(value[name], path[len(name) + 1 :])
     return None
 
 

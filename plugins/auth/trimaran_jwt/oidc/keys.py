@@ -30,7 +30,10 @@ class _Fetched(NamedTuple):
 
 
 class ProviderKeys:
-    """`fetch` runs on the thread; it may block, and raises ProviderError. `unix_time` is called on any thread."""
+    """`fetch` runs on the thread; it may block, and raises ProviderError. `unix_time` is called on any thread.
+
+    Fetches are numbered from 1. `started` is the last that has begun, and `succeeded` the last that has given keys.
+    """
 
     def __init__(
         self,
@@ -48,6 +51,7 @@ class ProviderKeys:
         self._refresh_s = min(REFRESH_S, max(stale_after_s / _FETCHES_BEFORE_STALE, _REFRESH_MIN_S))
         self._pause_s = min(pause_s, self._refresh_s)
         self._fetched: _Fetched | None = None
+        self.started = self.succeeded = 0
         self._failure = ""
         self._asked = Event()
         self._closed = Event()
@@ -81,6 +85,7 @@ class ProviderKeys:
             self._asked.wait(0 if self._failure else self._refresh_s - self._pause_s)
 
     def _fetch_once(self) -> None:
+        self.started += 1
         at_s = self._unix_time()
         try:
             keys = self._fetch()
@@ -93,6 +98,7 @@ class ProviderKeys:
         if self._fetched is None or self._failure:
             self._log.info("oidc_keys_fetched", keys=len(keys.every))
         self._fetched, self._failure = _Fetched(keys, at_s), ""
+        self.succeeded = self.started
 
     def _log_failure(self, failure: str) -> None:
         if failure != self._failure:

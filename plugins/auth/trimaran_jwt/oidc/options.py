@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 
 from trimaran_jwt.options import METHODS, seconds
 
+#: The standard claims that name a user. Any other can be configured too.
 USER_CLAIMS: Final = ("sub", "preferred_username", "email")
 #: Not HS...: its secret is the client's, and anyone who has it can forge tokens.
 _METHODS: Final = tuple(method for method in METHODS if not method.startswith("HS"))
@@ -25,14 +26,16 @@ class OidcOptions:
     Attributes:
         issuer: the provider's URL, exactly as in the `iss` claim. It must be https, except for localhost.
         audience: the value that `aud` must contain; for ID tokens, the client ID.
-        user_claim: the claim with the user name, such as `"preferred_username"`, or `"email"`, which the provider must
-            have verified.
+        user_claim: the claim with the user name: any string, such as `"oid"`, with dots for a nested one. `"email"`
+            counts only if the provider has verified it.
         sign_method: the only accepted signature algorithm: `EdDSA`, or `RS`, `PS` or `ES` with `256`, `384` or `512`.
         stale_after: how long tokens are still accepted while the provider's keys cannot be fetched.
         ca_file: CA certificates to trust for the provider, instead of the system's.
         groups_claim: the claim with the user's groups, a string or a list. Use dots for a nested claim, as in
             `"realm_access.roles"`, and `""` for no groups.
         groups_prefix: prepended to each group, to distinguish them from the groups of certificates.
+        token_file: a file with a bearer token, for a provider that refuses anonymous requests for its keys. It is read
+            for each fetch, and sent to another host than the issuer's only if `ca_file` is set.
     """
 
     issuer: str = ""
@@ -43,9 +46,10 @@ class OidcOptions:
     ca_file: str = ""
     groups_claim: str = "groups"
     groups_prefix: str = ""
+    token_file: str = ""
 
     def __post_init__(self) -> None:
-        for option in ("issuer", "audience", "ca_file", "groups_claim", "groups_prefix"):
+        for option in ("issuer", "audience", "ca_file", "groups_claim", "groups_prefix", "user_claim", "token_file"):
             if not isinstance(getattr(self, option), str):
                 raise TypeError(f"{option} is {getattr(self, option)!r}; expected a string")
         if not is_trusted_url(self.issuer) or "?" in self.issuer or "#" in self.issuer:
@@ -53,8 +57,8 @@ class OidcOptions:
             raise ValueError("issuer must be the provider's URL, with https:// unless it is localhost, and no ? or #")
         if not self.audience:
             raise ValueError("audience is missing: set it to the provider's `aud` claim, such as the client ID")
-        if self.user_claim not in USER_CLAIMS:
-            raise ValueError(f"user_claim is {self.user_claim!r}; expected one of {', '.join(USER_CLAIMS)}")
+        if not self.user_claim:
+            raise ValueError(f"user_claim is empty: name a claim, such as {', '.join(USER_CLAIMS)}")
         if self.sign_method not in _METHODS:
             raise ValueError(f"sign_method is {self.sign_method!r}; expected one of {', '.join(_METHODS)}")
         if not self.stale_after_s > 0:

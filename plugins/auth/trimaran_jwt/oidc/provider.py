@@ -6,11 +6,14 @@ Source: OpenID Connect Discovery 1.0, 4; RFC 7517 (key sets).
 
 from __future__ import annotations
 
+import re
 import ssl
 from collections.abc import Mapping
 from http.client import HTTPException
+from pathlib import Path
 from typing import Any, Final
 from urllib.error import HTTPError
+from urllib.parse import urlsplit
 from urllib.request import HTTPRedirectHandler, HTTPSHandler, ProxyHandler, Request, build_opener
 
 from trimaran.hooks.auth import AuthError
@@ -18,6 +21,8 @@ from trimaran_jwt.compact import read_object
 from trimaran_jwt.keyring import Keyring, key_kind_for
 from trimaran_jwt.oidc.options import OidcOptions, is_local, is_trusted_url
 from trimaran_jwt.signing import BadKeyError, Public, Verify
+from trimaran_support.locations import expand_home
+from trimaran_support.text import text_of
 
 DISCOVERY: Final = "/.well-known/openid-configuration"
 #: Kubernetes serves its key set only as the second type (RFC 7517, 8.5). Any response is parsed as JSON.
@@ -104,15 +109,42 @@ class Provider:
         proxies = [ProxyHandler({})] if is_local(url) else []
         opener = build_opener(_NoRedirects, HTTPSHandler(context=self._tls), *proxies)
         request = Request(url, headers={"Accept": _ACCEPT, "User-Agent": "trimaran"})  # noqa: S310 - checked
+        if token := self._token_for(url):
+            request.add_header("Authorization", f"Bearer {token}")
         try:
             with opener.open(request, timeout=_WITHIN_S) as response:
                 body = response.read(_RESPONSE_BYTES_MAX + 1)
         except HTTPError as error:
             error.close()
-            raise ProviderError(f"{url} returned {error.code} {error.reason}: check the issuer URL") from error
+            advice = self._advice(error.code, sent_token=bool(token))
+            raise ProviderError(f"{url} returned {error.code} {error.reason}: {advice}") from error
         except (OSError, HTTPException, ValueError) as error:
             raise ProviderError(f"{url} is unreachable: {getattr(error, 'reason', None) or error}") from error
         found = read_object(body) if len(body) <= _RESPONSE_BYTES_MAX else None
         if found is None:
             raise ProviderError(f"{url} did not return a JSON object: check the issuer URL")
         return found
+
+    def _token_for(self, url: str) -> str:
+        """Kubernetes publishes its keys under the API server's IP address, for which only its own CA can vouch."""
+        options = self._options
+        if not options.token_file or not (options.ca_file or urlsplit(url)[:2] == urlsplit(options.issuer)[:2]):
+            return ""
+        try:
+            token = text_of(Path(expand_home(options.token_file)).read_bytes()).strip()
+        except (OSError, ValueError) as error:
+            raise ProviderError(f"token_file {options.token_file} cannot be read: {error}") from error
+        if not re.fullmatch("[!-~]+", token):  # http.client would quote it in its error
+            raise ProviderError(f"token_file {options.token_file} must contain one token and nothing else")
+        return token
+
+    def _advice(self, status: int, *, sent_token: bool) -> str:
+        if status in (401, 403):
+            if sent_token:
+                return "the provider does not accept the credential in token_file"
+            if self._options.token_file:
+                return "the credential in token_file is sent to this host only if ca_file is set"
+            return "allow anonymous access at the provider, or set token_file to a credential for it"
+        if status == 429 or status >= 500:
+            return "the provider is failing or overloaded, and will be asked again"
+        return "redirects are not followed, so check the issuer URL" if status < 400 else "check the issuer URL"

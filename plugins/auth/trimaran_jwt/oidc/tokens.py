@@ -2,12 +2,14 @@
 
 The kernel and the provider have separate users: a token names a user and its groups, and authorizers decide the rest.
 Tokens therefore outlive permission changes, and only the provider can revoke them; they are short-lived.
+A token whose key may be new is pending until a fetch that began after its first use has succeeded. Then it is valid or not.
 Plugins are not notified when the member stops. The thread ends when the tokens object is garbage collected.
 """
 
 from __future__ import annotations
 
 import weakref
+from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final
 
@@ -29,6 +31,8 @@ LEEWAY_S: Final = 30.0
 TOKEN_CHARACTERS_MAX: Final = 32 * 1024
 #: Each kind of problem is logged at most this often: clients retry, and anyone can send a token.
 LOG_INTERVAL_S: Final = 60.0
+#: Tokens with unknown keys that are remembered. A forgotten one is pending again.
+UNKNOWN_TOKENS_MAX: Final = 4096
 
 _NOT_A_JWT: Final = Refused(
     "format", "it is not a signed JWT: it may be an opaque access token, or an expired token from a password sign-in"
@@ -60,17 +64,23 @@ class OidcTokens:
         #: The token that was accepted last, so that `groups_of_token` need not hash it again.
         self._last_token = ""
         self._last_groups: frozenset[str] = frozenset()
+        #: `_keys` is from this fetch or a later one.
+        self._fetch = 0
+        #: The last fetch that had begun at a token's first use, by its hash. Not by key ID, which a forger could predict.
+        self._unknown: OrderedDict[int, int] = OrderedDict()
+        #: Those of the previous keys: a key that was just withdrawn is not a new one.
+        self._former_kids: frozenset[str] = frozenset()
+        self._pending: str | None = None
         weakref.finalize(self, keys.close)
 
     def issue(self, user: str, auth_revision: int) -> str:  # noqa: ARG002 - part of the interface
         raise AuthError(f"this plugin's tokens are issued only by {self._options.issuer}")
 
     def resolve(self, token: str) -> Bearer | None:
+        self._pending, self._fetch = None, self._source.succeeded
         keys = self._source.current()
-        if keys is None:
-            self._log_refusal(Refused("keys", "the provider's keys have not been fetched yet, or are stale"))
-            return None
         if keys is not self._keys:
+            self._former_kids = frozenset(self._keys.named if self._keys else ())
             self._keys = keys
             self._verified.clear()  # a withdrawn key may have signed some of them
         found = self._verified.claims_of(token)
@@ -82,6 +92,9 @@ class OidcTokens:
         elif not token.isascii():
             self._log_refusal(_NOT_A_JWT)
         return None
+
+    def is_pending(self, token: str) -> bool:
+        return token == self._pending
 
     def groups_of_token(self, token: str) -> frozenset[str]:
         if token == self._last_token:
@@ -104,21 +117,32 @@ class OidcTokens:
         return None
 
     def _read(self, token: str) -> Claims | Refused:
-        assert self._keys is not None
         parts = compact.split_token(token, TOKEN_CHARACTERS_MAX)
         if parts is None:
             return _NOT_A_JWT
         refused = claims.check_header(parts.header, self._options.sign_method)
         if refused is not None:
             return refused
-        keys = self._keys.for_token(parts.header.get("kid"))
-        if not keys:
-            self._source.ask()
-            return Refused("kid", "its key ID is unknown: the key is new, or the token is from another provider")
+        if self._keys is None:
+            self._pending = token
+            return Refused("keys", "the provider's keys have not been fetched yet, or are stale")
+        kid = parts.header.get("kid")
+        keys = self._keys.for_token(kid)
         if not any(verify(parts.signed, parts.signature) for verify in keys):
-            return Refused("signature", "its signature is invalid")
+            if kid not in self._keys.named and kid not in self._former_kids:
+                self._note_unknown(token)
+            self._source.ask()
+            if keys:
+                return Refused("signature", "its signature is invalid")
+            return Refused("kid", "its key ID is unknown: the key is new, or the token is from another provider")
         payload = compact.decode(parts.payload)
         return _NOT_A_JWT if payload is None else claims.read(payload, self._options, self._log_no_groups)
+
+    def _note_unknown(self, token: str) -> None:
+        if self._fetch <= self._unknown.setdefault(hash(token), self._source.started):
+            self._pending = token
+        if len(self._unknown) > UNKNOWN_TOKENS_MAX:
+            self._unknown.popitem(last=False)
 
     def _log_untimely(self, found: Claims) -> None:
         now = self._unix_time()

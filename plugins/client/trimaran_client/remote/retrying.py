@@ -32,6 +32,7 @@ _TRANSIENT = (
     errors.NotRecording,
     errors.NotSupportedForLearner,
     errors.RequestTooManyRequests,
+    errors.TokenPending,
 )
 #: RPCs that an etcd follower or etcd's grpc-proxy forwards, and resends if the response is lost. The value is the error
 #: of the resent request if the first one was applied.
@@ -54,6 +55,7 @@ _MEMBER_AT_FAULT = (
     errors.TimeoutDueToConnectionLost,
     errors.TimeoutDueToLeaderFail,
     errors.TimeoutWaitAppliedIndex,
+    errors.TokenPending,
 )
 
 

@@ -352,6 +352,21 @@ def test_write_whose_token_arrives_while_the_member_catches_up_is_observed_with_
     assert found == [(Outcome.CANCELLED, "", False), (Outcome.OK, "root", True)]
 
 
+@pytest.mark.parametrize("arrives", [True, False])
+def test_member_with_a_chain_catches_up_before_it_refuses_a_token(cluster, arrives):
+    follower = cluster.followers[0]
+    port = install(follower, under(b"k"))
+    stream, handler = follower.stream("/etcdserverpb.Watch/Watch", {"token": "new"})
+    handler.on_message(pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"k")).SerializeToString())
+    write = follower.start(PUT, pb.PutRequest(key=b"k"), {"token": "new"})
+    if arrives:
+        follower.pipeline.callers.port.given["new"] = ("alice", 1)
+    cluster.finish([write])
+    assert write.status == (OK if arrives else (16, errors.InvalidAuthToken.text))
+    assert stream.messages[0].canceled is not arrives
+    assert [event.request.principal.name for event in port.events] == ["alice" if arrives else ""] * 2
+
+
 def test_members_log_once_that_their_plugins_differ(cluster):
     logged = []
     odd, leader = cluster.followers[0], cluster.leader
