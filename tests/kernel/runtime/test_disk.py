@@ -233,7 +233,7 @@ def test_member_in_memory_needs_no_temporary_directory(tmp_path, monkeypatch):
         async with open_node(settings(tmp_path, storage="memory"), log=QUIET) as node:
             assert await put(node, b"k")
 
-    monkeypatch.setattr("trimaran.runtime.storage.spool.gettempdir", partial(os.stat, tmp_path / "missing"))
+    monkeypatch.setattr("trimaran.disk.scratch.gettempdir", partial(os.stat, tmp_path / "missing"))
     trio.run(main)
 
 

@@ -74,7 +74,7 @@ def test_a_failed_dial_reports_the_system_error(tmp_path: Path) -> None:
             url = f"tcp://127.0.0.1:{free.getsockname()[1]}"
             reported = await refused(open_tcp(configured(tmp_path).options), url)
             assert reported.startswith(f"{url} cannot be reached: ")
-            assert reported.endswith("Connection refused")
+            assert reported.endswith("connection refused")
 
     run(test)
 
