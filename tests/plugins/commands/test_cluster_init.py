@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from trimaran_cli import main
-from trimaran_cli.deployment import commands, directory
+from trimaran_cli.deployment import commands
 
 
 def cluster(*words):
@@ -79,7 +79,7 @@ def test_interrupted_init_is_neither_run_nor_overwritten(tmp_path, monkeypatch):
         if (tmp_path / "hosts/m2").exists():
             raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr(directory, "fsync_file", sync)
+    monkeypatch.setattr("trimaran.disk.fsync.fsync_file", sync)
     assert "No space left" in init(tmp_path).output
     before = files(tmp_path)
     assert "has not finished" in init(tmp_path).output

@@ -505,6 +505,13 @@ def test_a_key_is_private_under_any_umask(tmp_path: Path) -> None:
     assert stat.S_IMODE((tmp_path / "open.key").stat().st_mode) == 0o600
 
 
+def test_key_from_a_windows_editor_on_a_kubernetes_volume_is_used(tmp_path: Path) -> None:
+    public = make_key(path := tmp_path / "nacl.key")
+    path.write_text(path.read_text(), encoding="utf-8-sig", newline="\r\n")
+    path.chmod(0o660)
+    assert read_key(path).public.hex() == public
+
+
 @pytest.mark.parametrize("mode", [0o604, 0o644, 0o601])
 def test_a_key_that_others_can_read_is_not_used(tmp_path: Path, mode: int) -> None:
     make_key(tmp_path / "nacl.key")
