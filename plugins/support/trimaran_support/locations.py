@@ -13,9 +13,11 @@ _QUOTES: Final = "\"'`\u2018\u2019\u201c\u201d\u201e\u00ab\u00bb"
 _SCHEME: Final = re.compile(r"([a-z][a-z0-9+.-]*)://", re.IGNORECASE)
 #: Such as s3:/bucket, s3//bucket, s3;//bucket, url=s3://bucket and user@host:/path.
 _LIKE_A_URL: Final = re.compile(r"[^/]*:[/\\]|s3:|arn:aws|(s3|https?);?//", re.IGNORECASE)
-#: ${NAME}, Kubernetes' $(NAME), a template's {{ name }}, $NAME and %NAME%, but not a URL's escapes such as %C3%A9.
 _VARIABLE: Final = re.compile(
-    r"\$\{[^}]+\}|\$\(\w[^)]*\)|\{\{[^}]+\}\}|(?<![^\W_])\$[A-Za-z_]\w+|%(?![0-9A-F]{2}%)[A-Z_][A-Z0-9_]+%"
+    r"\$\{[^}]+\}|\$\(\w[^)]*\)|\{\{[^}]+\}\}"  # ${NAME}, Kubernetes' $(NAME) and a template's {{ name }}
+    r"|(?<![^/])\$[A-Za-z_]\w+(?![^/])"  # $name as a whole component
+    r"|(?<![^\W_])(?<! )\$[A-Z_][A-Z0-9_]+\b"  # etcd-$NAME, but not Outer$INNER or "in $USD"
+    r"|%(?![0-9A-F]{2}%)[A-Z_][A-Z0-9_]+%"  # %NAME%, but not a URL's escapes such as %C3%A9
 )
 
 

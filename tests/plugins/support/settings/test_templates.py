@@ -45,7 +45,7 @@ def test_invalid_merges_and_misspelt_keys_are_reported(tmp_path, text, message):
 
 
 @pytest.mark.parametrize("name", ["data_dir", "wal_dir", "backup_url", "audit_log"])
-@pytest.mark.parametrize("variable", ["${ROOT}", "$ROOT", "etcd-$(POD_NAME)", "%APPDATA%", "{{ root }}"])
+@pytest.mark.parametrize("variable", ["${ROOT}", "$root", "etcd-$HOST", "etcd-$(POD_NAME)", "%APPDATA%", "{{ root }}"])
 def test_a_path_with_a_variable_is_used_only_if_it_exists(tmp_path, name, variable):
     keywords = {name: str(tmp_path / variable / "below")}
     with pytest.raises(ConfigError, match="not expanded"):
@@ -68,6 +68,9 @@ def test_a_variable_in_a_url_or_an_option_gives_a_warning(keywords):
     assert "not expanded" in resolve(keywords).doubtful[0]
 
 
-@pytest.mark.parametrize("path", ["/mnt/c$/data", "caf%C3%A9", "100%", "Outer$Inner", "{a}"])
+@pytest.mark.parametrize(
+    "path",
+    ["/mnt/c$/data", "caf%C3%A9", "100%", "Outer$Inner", "{a}", "an $odd name", "in $USD", "$Recycle.Bin", "a-$bc"],
+)
 def test_other_special_characters_are_not_variables(path):
     assert path_mistake(path) is None
