@@ -289,6 +289,16 @@ def test_the_token_file_is_read_for_each_fetch_and_not_sent_to_other_hosts(tmp_p
             source.keys()
 
 
+def test_a_ca_file_does_not_vouch_for_a_host_without_tls(tmp_path: Path) -> None:
+    file, ca_file = tmp_path / "token", str(tmp_path / "ca.crt")
+    file.write_text("secret")
+    trustme.CA().cert_pem.write_to_path(ca_file)
+    with issuer() as provider, issuer() as other:
+        provider.changed = {"jwks_uri": f"{other.url}/keys"}
+        Provider(OidcOptions(provider.url, "trimaran", token_file=str(file), ca_file=ca_file)).keys()
+        assert (provider.credentials, other.credentials) == (["Bearer secret"], [None])
+
+
 def test_a_key_set_that_has_only_its_own_media_type_is_fetched() -> None:
     with issuer() as provider:
         provider.keys_type = "application/jwk-set+json"

@@ -63,6 +63,14 @@ def test_the_next_successful_fetch_decides_on_an_unknown_key(provider, kid, publ
     assert check(token) == verdict
 
 
+@pytest.mark.parametrize("claims", [{"exp": 1}, {"exp": 10**400}, {"iss": "other"}, {"aud": [{}]}, {"sub": None}])
+def test_a_token_that_no_key_could_make_valid_is_never_pending(provider, claims):
+    check, token = Checker(provider), provider.token(kid="two", number=1, **claims)
+    assert check(token) == "invalid"
+    check.fetch()
+    assert check(token) == "invalid"
+
+
 def test_a_fetch_that_began_before_the_first_use_does_not_decide(provider):
     check, token = Checker(provider), provider.token(kid="two", number=1)
     check.fetch()

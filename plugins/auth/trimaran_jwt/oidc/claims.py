@@ -1,6 +1,6 @@
 """Validates the claims of a provider's token, and finds its user.
 
-Pure. Reads the payload after its signature was verified.
+Pure. The caller verifies the signature.
 Invariant: any payload gives claims, or one of a few reasons, which are for the log.
 Source: OpenID Connect Core 1.0, 2, 3.1.3.7 and 5.1; RFC 9068 (access tokens); RFC 8725, 3.11 (other kinds of token
 are recognised by `typ`); OpenID Connect Back-Channel Logout 1.0, 2.4 (`events`).

@@ -127,8 +127,9 @@ class Provider:
 
     def _token_for(self, url: str) -> str:
         """Kubernetes publishes its keys under the API server's IP address, for which only its own CA can vouch."""
-        options = self._options
-        if not options.token_file or not (options.ca_file or urlsplit(url)[:2] == urlsplit(options.issuer)[:2]):
+        options, parts = self._options, urlsplit(url)
+        is_vouched_for = bool(options.ca_file) and parts.scheme == "https"
+        if not options.token_file or not (is_vouched_for or parts[:2] == urlsplit(options.issuer)[:2]):
             return ""
         try:
             token = text_of(Path(expand_home(options.token_file)).read_bytes()).strip()
@@ -143,7 +144,7 @@ class Provider:
             if sent_token:
                 return "the provider does not accept the credential in token_file"
             if self._options.token_file:
-                return "the credential in token_file is sent to this host only if ca_file is set"
+                return "the credential in token_file is sent to this host only over https, and if ca_file is set"
             return "allow anonymous access at the provider, or set token_file to a credential for it"
         if status == 429 or status >= 500:
             return "the provider is failing or overloaded, and will be asked again"

@@ -11,6 +11,7 @@ from __future__ import annotations
 import weakref
 from collections import OrderedDict
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
 from trimaran.hooks.auth import AuthError, AuthOptions, Bearer, Tokens
@@ -52,6 +53,8 @@ class OidcTokens:
 
     def __init__(self, options: OidcOptions, keys: ProviderKeys, unix_time: Callable[[], float], log: Logger) -> None:
         self._options = options
+        #: For unverified claims, which must not fill the cache of groups.
+        self._without_groups = replace(options, groups_claim="")
         self._source = keys
         self._keys: Keyring | None = None
         self._unix_time = unix_time
@@ -124,12 +127,12 @@ class OidcTokens:
         if refused is not None:
             return refused
         if self._keys is None:
-            self._pending = token
+            self._pending = token if self._lacks_only_key(parts.payload) else None
             return Refused("keys", "the provider's keys have not been fetched yet, or are stale")
         kid = parts.header.get("kid")
         keys = self._keys.for_token(kid)
         if not any(verify(parts.signed, parts.signature) for verify in keys):
-            if kid not in self._keys.named and kid not in self._former_kids:
+            if kid not in self._keys.named and kid not in self._former_kids and self._lacks_only_key(parts.payload):
                 self._note_unknown(token)
             self._source.ask()
             if keys:
@@ -137,6 +140,11 @@ class OidcTokens:
             return Refused("kid", "its key ID is unknown: the key is new, or the token is from another provider")
         payload = compact.decode(parts.payload)
         return _NOT_A_JWT if payload is None else claims.read(payload, self._options, self._log_no_groups)
+
+    def _lacks_only_key(self, payload: str) -> bool:
+        """The claims are not verified, so they only choose the error: a retry cannot help an expired or foreign token."""
+        found = claims.read(compact.decode(payload) or b"", self._without_groups)
+        return isinstance(found, Claims) and found.valid_at(self._unix_time(), LEEWAY_S)
 
     def _note_unknown(self, token: str) -> None:
         if self._fetch <= self._unknown.setdefault(hash(token), self._source.started):
