@@ -141,7 +141,7 @@ class OidcTokens:
         payload = compact.decode(parts.payload)
         return _NOT_A_JWT if payload is None else claims.read(payload, self._options, self._log_no_groups)
 
-    def _lacks_only_key(self, payload: str) -> bool:
+    def _lacks_only_key(self, payload: bytes) -> bool:
         """The claims are not verified, so they only choose the error: a retry cannot help an expired or foreign token."""
         found = claims.read(compact.decode(payload) or b"", self._without_groups)
         return isinstance(found, Claims) and found.valid_at(self._unix_time(), LEEWAY_S)
