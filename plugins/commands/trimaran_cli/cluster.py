@@ -7,7 +7,6 @@ import sys
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 import click
 import trio
@@ -22,6 +21,7 @@ from trimaran.hooks.transport import TransportError
 from trimaran.node import Node, NodeConfig
 from trimaran.order import Role
 from trimaran_cli.deployment.commands import init, run
+from trimaran_cli.temporary import command_folder
 from trimaran_cli.values import Duration
 from trimaran_testing.cluster import LocalCluster, QuietLog
 from trimaran_testing.local import LocalNet
@@ -65,8 +65,8 @@ def demo(members: int, port: int, storage: str, stop_leader_every: float | None,
     """
     if stop_leader_every is not None and storage == "memory":
         raise click.UsageError("--stop-leader-every requires storage that survives a restart: add --storage sqlite")
-    with TemporaryDirectory(prefix="trimaran-demo-") as folder:
-        demonstration = Demo(members, port, storage, Path(folder), stop_leader_every, duration_s)
+    with command_folder() as folder:
+        demonstration = Demo(members, port, storage, folder, stop_leader_every, duration_s)
         try:
             trio.run(demonstration.run)
         except BaseExceptionGroup as group:

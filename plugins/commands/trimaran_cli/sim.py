@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import gc
 import multiprocessing
-import shutil
 import sys
-import tempfile
 import time
 from collections.abc import Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
-from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
@@ -18,6 +15,7 @@ import click
 
 from trimaran.hooks.loader import PluginError, Plugins
 from trimaran_cli.storage_flags import plugin_option_flags
+from trimaran_cli.temporary import command_folder
 from trimaran_cli.values import Parsed, UserPath
 from trimaran_settings.plugin_options import PluginOptions
 from trimaran_settings.syntax import PLUGINS
@@ -226,7 +224,7 @@ def _run_one(seed: int, settings: RunSettings, digest: bool) -> Result:
 def _run(seed: int, settings: RunSettings, kept: Kept | None = None, *, trace: bool = False) -> RunReport:
     if not settings.storage:
         return run(seed, settings, kept=kept, trace=trace)
-    with _folder() as folder:
+    with command_folder() as folder:
         plugins = Plugins()
 
         def make_disk(slot: int) -> PluginDisk:
@@ -241,15 +239,6 @@ def _storage_options(settings: RunSettings) -> PluginOptions:
         for table, options in (settings.plugin_options or {}).items()
         if table.startswith("storage.")
     }
-
-
-@contextmanager
-def _folder() -> Iterator[Path]:
-    folder = Path(tempfile.mkdtemp(prefix="trimaran-sim-"))
-    try:
-        yield folder
-    finally:
-        shutil.rmtree(folder, ignore_errors=True)
 
 
 # One run.

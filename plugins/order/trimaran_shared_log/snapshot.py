@@ -39,10 +39,11 @@ def load_snapshot(
     log: SharedLog, wrappers: Wrappers = NO_WRAPPERS, directory: Path | None = None
 ) -> LoadedSnapshot | None:
     """Into a file in `directory`, by default the system's. Blocks. Raises StorageError, and what `SharedLog.load` does."""
+    directory = scratch_directory(directory)
     try:
         return _load_into(wrappers.temporary_file(directory), log)
     except OSError as error:  # a log reports its own as AwayError
-        place = scratch_directory(directory) or "memory"
+        place = directory or "memory"
         raise StorageError(f"the log's snapshot cannot be written to {place}: {reason_of(error)}") from error
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from struct import Struct
 from typing import Final
 
-from trimaran.disk.scratch import scratch_file
+from trimaran.disk.scratch import scratch_directory, scratch_file
 from trimaran.hooks.order import AskableLog, Batch, PendingCall, Position, SharedLog, SharedLogError, View
 from trimaran.hooks.storage import StorageError
 from trimaran.hooks.wrapper import ForwardingSharedLog
@@ -102,7 +102,7 @@ class EncryptedSharedLog(ForwardingSharedLog):
 
     def load(self, write: Callable[[bytes], object]) -> Position | None:
         # The snapshot is bound to its position, which is known only at the end, so the ciphertext is spooled first.
-        with scratch_file(self._directory) as spool:
+        with scratch_file(scratch_directory(self._directory)) as spool:
             position = self.inner.load(spool.write)
             if position is None:
                 return None

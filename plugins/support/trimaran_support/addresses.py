@@ -81,8 +81,8 @@ async def look_up(place: Place) -> list[Address]:
     assert not isinstance(place, str)
     try:
         found = await _getaddrinfo(*place)
-    except ValueError as error:
-        raise DialFailed(f"{place[0]!r} is not a valid host name: {error}") from error
+    except (ValueError, RuntimeError) as error:  # the name is invalid, or no thread can start
+        raise DialFailed(f"cannot resolve {place[0]!r}: {error}") from error
     except OSError as error:
         raise DialFailed(f"cannot resolve {place[0]!r}: {describe_error(error)}") from error
     return _alternating([(family, address) for family, _, _, _, address in found])
@@ -90,7 +90,9 @@ async def look_up(place: Place) -> list[Address]:
 
 async def _getaddrinfo(host: str, port: int) -> Sequence[tuple[int, Any, Any, Any, Any]]:
     if asyncio._get_running_loop() is None:
-        return await anyio.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        import trio  # anyio's function drops the interface of an IPv6 address
+
+        return await trio.socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     # Not in asyncio's executor, for which the program would wait when it exits.
     call = partial(socket.getaddrinfo, host.encode(), port, type=socket.SOCK_STREAM)
     return await anyio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=anyio.CapacityLimiter(1))
@@ -103,6 +105,8 @@ def _literal(place: Place) -> list[Address]:
     try:
         version = ip_address(place[0]).version
     except ValueError:
+        return []
+    if "%" in place[0]:  # only a lookup finds the number of its interface
         return []
     return [(socket.AF_INET if version == 4 else socket.AF_INET6, place)]
 

@@ -16,7 +16,7 @@ from trimaran.api.errors import Compacted
 from trimaran.api.messages import CompactionRequest
 from trimaran.member.base.config import AutoCompactionMode
 from trimaran.state.entry import Kind
-from trimaran_upkeep.history_age import STEPS, Sample, revision_older_than
+from trimaran_upkeep.history_age import Sample, revision_older_than, with_start
 from trimaran_upkeep.schedule import Schedule, once_led
 
 if TYPE_CHECKING:
@@ -72,11 +72,8 @@ class Periodic:
         self._next_at = member.timers.now
 
     def begin(self) -> None:
-        now = self._now()
-        starts = [each for each in self._schedule.starts if each.second <= now.second and each.revision <= now.revision]
-        if not starts or now.second - starts[-1].second > self._retention_s / STEPS:
-            self._schedule.starts = [*starts[-2 * STEPS :], now]
-            self._schedule.save()
+        self._schedule.starts = with_start(self._schedule.starts, self._now(), self._retention_s)
+        self._schedule.save()
         self._look()
 
     def _now(self) -> Sample:

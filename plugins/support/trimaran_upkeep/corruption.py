@@ -109,6 +109,7 @@ class CorruptionCheck:
     def __init__(self, member: Member, *, repairs: bool = False) -> None:
         self._member = member
         self._repairs = repairs
+        self._record = Schedule(member)
         self.last: Comparison | None = None
         self.on_round: Callable[[Comparison], None] = lambda _: None
         self.incomplete_since: float | None = None
@@ -132,18 +133,17 @@ class CorruptionCheck:
         """Start the timer: compare every `corrupt_check_s` while this member leads. Runs as long as the member."""
         member = self._member
         if member.config.corrupt_check_s > 0:
-            schedule = schedule or Schedule(member)
-            due_s = schedule.comparison_due_s(member.config.corrupt_check_s)
-            member.timers.call_after(due_s, partial(once_led, member, partial(self._due, schedule)))
+            self._record = schedule or self._record
+            due_s = self._record.comparison_due_s(member.config.corrupt_check_s)
+            member.timers.call_after(due_s, partial(once_led, member, self._due))
 
-    def _due(self, schedule: Schedule) -> None:
-        run(self._periodic_check(schedule))
-        self._member.timers.call_after(self._member.config.corrupt_check_s, partial(self._due, schedule))
-
-    def _periodic_check(self, schedule: Schedule) -> Steps:
-        if self._member.is_leader:
-            yield from self._check()
-        schedule.note_comparison()  # afterwards, so that the next run repeats an interrupted round
+    def _due(self) -> None:
+        """A follower stays due until it has taken part in a round, because it may become the leader first."""
+        member, config = self._member, self._member.config
+        if member.is_leader:
+            run(self._check())
+        stays_due = not member.is_leader and self._record.is_comparison_overdue(config.corrupt_check_s)
+        member.timers.call_after(config.election_s if stays_due else config.corrupt_check_s, self._due)
 
     @property
     def is_blamed(self) -> bool:
@@ -250,6 +250,7 @@ class CorruptionCheck:
         fingerprints: Mapping[int, Fingerprint] = yield partial(self._ask_all, listed, ask)
         comparison = self.last = conclude(revision, fingerprints, listed, voters)
         self.on_round(comparison)
+        self._record.note_comparison()
         yield from self._act(comparison, index)
         return comparison
 
@@ -339,6 +340,8 @@ class CorruptionCheck:
             yield partial(self._wait_briefly, computed)
         if isinstance(computed.value, ApiError):
             raise computed.value
+        if computed.value:
+            self._record.note_comparison()
         response: bytes = computed.value or b""
         return response
 

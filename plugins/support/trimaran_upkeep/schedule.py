@@ -51,6 +51,9 @@ class Schedule:
             return interval_s
         return max(self.compared_at + interval_s - now, 0)
 
+    def is_comparison_overdue(self, interval_s: float) -> bool:
+        return self.compared_at is not None and self._member.host.unix_time_s() >= self.compared_at + interval_s
+
     def note_comparison(self) -> None:
         self.compared_at = self._member.host.unix_time_s()
         self.save()

@@ -15,13 +15,13 @@ from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from hashlib import sha256
 from itertools import islice
+from tempfile import TemporaryFile
 from typing import Any, BinaryIO, Final
 
-from trimaran.disk.scratch import scratch_file
 from trimaran.hooks.storage import StorageError
 from trimaran_backup.destination import Destination, Download, Upload
 from trimaran_backup.errors import ArchiveError, UnusableError
-from trimaran_backup.names import HEAD, ArchiveFile
+from trimaran_backup.names import HEAD, ArchiveFile, FileKind
 from trimaran_encrypted import Keyring
 from trimaran_encrypted.cipher import Key
 from trimaran_encrypted.files import StreamEncoder, open_stream
@@ -165,14 +165,15 @@ def _opened(folder: Destination, name: str) -> Iterator[BinaryIO]:
         yield file
 
 
-def _seekable(stored: BinaryIO, stack: ExitStack) -> BinaryIO:
+def _seekable(stored: BinaryIO, stack: ExitStack, kind: FileKind) -> BinaryIO:
     """Most files are small, and each call of the destination costs more than a copy."""
     first = stored.read(_READ_BYTES)
     if len(first) < _READ_BYTES:
         return io.BytesIO(first)
     if stored.seekable():
         return stored
-    copy = stack.enter_context(scratch_file())
+    # Members read changes too, and need no temporary directory. Those are decoded in memory anyway.
+    copy: BinaryIO = io.BytesIO() if kind is FileKind.CHANGES else stack.enter_context(TemporaryFile())  # noqa: SIM115
     copy.write(first)
     shutil.copyfileobj(stored, copy)
     return copy
@@ -190,7 +191,7 @@ def open_file(folder: Destination, file: ArchiveFile, keys: Keyring | None) -> I
         raise UnusableError(f"files in {folder} are encrypted with key {file.key_id}, which is not in the key file")
     with ExitStack() as stack:
         try:
-            stored = _seekable(stack.enter_context(_opened(folder, str(file))), stack)
+            stored = _seekable(stack.enter_context(_opened(folder, str(file))), stack, file.kind)
             plain = stored if keys is None else open_stream(stored, keys, path, name)
             size = _verified_size(plain, name, path)
         except StorageError as error:

@@ -100,11 +100,12 @@ def _kind(value: object) -> str:
 
 def _patches() -> Iterator[tuple[object, str, object]]:
     """The attributes that `monkeypatch` and `mock.patch` have replaced. Neither keeps a list of all its patches."""
-    names = [("pytest", "MonkeyPatch"), ("unittest.mock", "_patch")]
+    names = [("pytest", "MonkeyPatch"), ("unittest.mock", "_patch"), ("unittest.mock", "_patch_dict")]
     kinds = tuple(getattr(sys.modules[module], name) for module, name in names if module in sys.modules)
     for state in [vars(each) for each in gc.get_referrers(*kinds) if type(each) in kinds]:
-        if any(mapping is not os.environ for mapping, *_ in state.get("_setitem", ())):
-            raise NotTransferableError("monkeypatch has changed a dictionary")
+        changed = [(state["in_dict"],)] if state.get("_original") is not None else state.get("_setitem", ())
+        if any(mapping is not os.environ for mapping, *_ in changed):
+            raise NotTransferableError("a patch has changed a dictionary")
         patched = [(state["target"], state["attribute"])] if "target" in state else state.get("_setattr", ())
         for owner, name, *_ in patched:
             if not getattr(owner, "__module__", "").startswith(("_pytest", "pytest")):

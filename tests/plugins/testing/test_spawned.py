@@ -6,11 +6,12 @@ import socket
 import subprocess
 import sys
 from functools import partial
+from unittest import mock
 
 import pytest
 
 from tests.build import python_path
-from trimaran_testing.handover import NotTransferableError
+from trimaran_testing.handover import NotTransferableError, pack
 from trimaran_testing.spawned import spawned
 
 LIBRARY = """
@@ -129,3 +130,8 @@ def crash(_emit):
 def test_signal_that_ended_the_child_is_reported():
     with spawned(Suite(), crash) as child:
         assert (child.rest(), child.wait()) == ([], -signal.SIGKILL)
+
+
+def test_patched_dictionary_is_not_silently_lost():
+    with mock.patch.dict({"dsn": "default"}, dsn="test"), pytest.raises(NotTransferableError, match="dictionary"):
+        pack(object(), print)

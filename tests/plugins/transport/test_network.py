@@ -11,6 +11,7 @@ import trimaran
 from tests.servers import free_port
 from trimaran.hooks.log import QuietLog
 from trimaran.hooks.transport import LinkError, TransportOptions
+from trimaran_support.addresses import look_up
 from trimaran_tcp.tcp import open_tcp
 
 
@@ -38,6 +39,10 @@ def test_late_result_of_a_lookup_is_used_and_the_error_names_the_lookup(tmp_path
             nursery.cancel_scope.cancel()
 
     trio.run(main)
+
+
+def test_link_local_address_keeps_its_interface():
+    assert trio.run(look_up, ("fe80::1%lo", 1)) == [(socket.AF_INET6, ("fe80::1", 1, 0, socket.if_nametoindex("lo")))]
 
 
 def idle_times(port):

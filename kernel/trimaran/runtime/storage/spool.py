@@ -30,18 +30,24 @@ _PIECE_SHARE: Final = 1 / 32
 
 
 class Spool:
-    """A directory for temporary files; None is the system's."""
+    """A directory for temporary files; with None, see disk/scratch.py."""
 
     def __init__(self, directory: Path | None, wrappers: Wrappers = NO_WRAPPERS, system: System | None = None) -> None:
         self.directory = directory
+        #: Where the newest file is.
+        self._place = directory
         self.wrappers = wrappers
         #: The snapshots that wait for their readers.
         self.outgoing: dict[SpooledSnapshot, None] = {}
         self._system = system or System()
 
+    def place_for(self, size: int) -> Path | None:
+        self._place = scratch_directory(self.directory, size)
+        return self._place
+
     def check(self, size: int = 0, reserve: int = RESERVE_BYTES) -> None:
         """Raises NoSpaceError unless there is space for `size` more bytes; OSError."""
-        if (directory := scratch_directory(self.directory)) is not None:
+        if (directory := self._place) is not None:
             check_space(directory, self._system.free_bytes(directory), size + reserve, "a snapshot")
 
     def give_way(self) -> None:
@@ -74,8 +80,9 @@ class SpooledSnapshot:
         """Write the file, and close `snapshot`. Raises StorageError if space is short or the node stops; OSError."""
         spool = self._spool
         try:
+            place = spool.place_for(expected_bytes)
             spool.check(expected_bytes)
-            self._file = spool.wrappers.wrap_file(paced_temporary_file(spool.directory, spool.check))
+            self._file = spool.wrappers.wrap_file(paced_temporary_file(place, spool.check))
             try:
                 for _ in write(snapshot, self._file):
                     if self._stores.closing:
@@ -130,10 +137,10 @@ class IncomingFile:
     def write(self, data: bytes) -> None:
         """Raises NoSpaceError, OSError."""
         spool = self._spool
-        spool.check(len(data))
         if self.size >= self._piece_end:
-            self._pieces.append(spool.wrappers.temporary_file(spool.directory))
+            self._pieces.append(spool.wrappers.temporary_file(spool.place_for(self.size)))
             self._piece_end = self.size + max(_PIECE_BYTES_MIN, int(self.size * _PIECE_SHARE))
+        spool.check(len(data))
         self._pieces[-1].write(data)
         self.size += len(data)
 

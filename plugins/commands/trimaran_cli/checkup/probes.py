@@ -21,10 +21,14 @@ from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
 from trimaran_client.remote.failures import DialFailed, describe_error
 from trimaran_diagnostics.checkup.facts import Certificate, Clock
 from trimaran_diagnostics.checkup.readings import Metrics
+from trimaran_support.addresses import Address, look_up
 from trimaran_support.locations import expand_home
 
 #: With `--metrics extensive`, etcd sends about 1 MB.
 _BODY_BYTES_MAX: Final = 32 * 1024 * 1024
+
+#: By default, a resolver waits 5 s for each of up to three name servers (resolv.conf(5)).
+_LOOKUP_S = 15.0
 
 
 class ProbeFailed(Exception):
@@ -103,9 +107,11 @@ async def _connection(
 ) -> AsyncIterator[tuple[ServerEndpoint, trio.abc.Stream]]:
     """The time limit and the conversion of errors also apply to the block."""
     try:
+        endpoint = parse_endpoint(url)
+        addresses = await _addresses_of(endpoint)
         with trio.fail_after(timeout_s):
-            endpoint = parse_endpoint(url)
-            async with await _open(endpoint) as raw:
+            connected, _ = await dial(endpoint, None, addresses)
+            async with trio.SocketStream(trio.socket.from_stdlib_socket(connected)) as raw:
                 if endpoint.secure:
                     yield endpoint, trio.SSLStream(raw, context, server_hostname=endpoint.host, https_compatible=True)
                 else:
@@ -117,7 +123,7 @@ async def _connection(
         raise ProbeFailed(describe_error(cause) if isinstance(cause, OSError) else str(cause)) from error
 
 
-async def _open(endpoint: ServerEndpoint) -> trio.SocketStream:
-    if endpoint.path:
-        return trio.SocketStream(trio.socket.from_stdlib_socket((await dial(endpoint, None))[0]))
-    return await trio.open_tcp_stream(endpoint.host, endpoint.port)
+async def _addresses_of(endpoint: ServerEndpoint) -> list[Address]:
+    with trio.move_on_after(_LOOKUP_S):
+        return await look_up(endpoint.place)
+    raise DialFailed(f"looking up {endpoint.host!r} took longer than {_LOOKUP_S:g} s")

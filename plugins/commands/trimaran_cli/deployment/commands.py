@@ -19,6 +19,7 @@ from trimaran_cli.deployment.directory import member_folders, require_empty, she
 from trimaran_cli.deployment.plan import CA_FOLDER, PROFILE, Member, parse_hosts, plan_members
 from trimaran_cli.deployment.runner import LOG_FILE, Runner
 from trimaran_cli.values import UserPath
+from trimaran_support.locations import expand_home
 
 _directory = click.argument("directory", type=UserPath(file_okay=False, path_type=Path))
 
@@ -28,7 +29,9 @@ def _backup_location(text: str) -> str:
     is_s3 = re.fullmatch(r"s3://[\w.-]+(/.*)?", text)
     if not text or not text.isprintable() or (":/" in text and not is_s3):
         raise ValueError(f"{text!r} is neither a directory nor s3://BUCKET/PREFIX")
-    return text if is_s3 else str(Path(text).expanduser().absolute())
+    if expand_home(text).startswith("~"):
+        raise ValueError(f"the home directory in {text!r} is unknown: pass an absolute path")
+    return text if is_s3 else str(Path(expand_home(text)).absolute())
 
 
 @click.command()

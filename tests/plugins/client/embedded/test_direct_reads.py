@@ -12,7 +12,6 @@ from click.testing import CliRunner
 import trimaran
 from tests.plugins.client.blocking.ends import until
 from tests.plugins.client.embedded.programs import run
-from tests.plugins.order.server import one_postgres
 from trimaran import Delete, Get, Put, errors
 from trimaran_cli.encryption import add_key
 
@@ -142,6 +141,8 @@ def test_reopened_encrypted_store_returns_plain_values(tmp_path):
 @pytest.mark.long
 def test_member_over_postgresql_never_reads_directly(tmp_path):
     """Another member can appear and write at any time."""
+    from tests.plugins.order.server import one_postgres  # the other tests also run without psycopg
+
     with one_postgres() as server:
         options = {"order.postgresql": {"dsn": server.dsn()}}
         with trimaran.open_node_blocking(data_dir=tmp_path, order="postgresql", plugin_options=options) as node:

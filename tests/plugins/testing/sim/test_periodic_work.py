@@ -35,3 +35,13 @@ def test_comparison_is_due_across_restarts(members):
             restart_all(cluster)
             compared.append(cluster.leader().node.corruption.last is not None)
         assert 2 <= sum(compared) <= 6
+
+
+def test_comparison_is_not_skipped_while_each_leader_is_restarted():
+    with scripted(members=3, corrupt_check_time_s=20.0, initial_corrupt_check=False) as cluster:
+        while cluster.now_s < 150:
+            cluster.crash(leader := cluster.leader())
+            cluster.start(leader)
+            cluster.run(seconds=4)
+        events = ("members_agree", "members_not_compared")
+        assert sum(len(cluster.events(host, event)) for host in cluster.hosts for event in events) >= 6
