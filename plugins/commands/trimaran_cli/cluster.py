@@ -21,6 +21,9 @@ from trimaran.hooks.transport import TransportError
 from trimaran.node import Node, NodeConfig
 from trimaran.order import Role
 from trimaran_cli.deployment.commands import init, run
+from trimaran_cli.deployment.members import add_member, remove_member, replace_member
+from trimaran_cli.deployment.restoring import restore
+from trimaran_cli.deployment.users import add_user, remove_user, renew
 from trimaran_cli.temporary import command_folder
 from trimaran_cli.values import Duration
 from trimaran_testing.cluster import LocalCluster, QuietLog
@@ -34,9 +37,9 @@ DOWNTIME_S = 3.0
 _WIDTH = 110
 
 
-@click.group(commands=[init, run])
+@click.group(commands=[init, run, add_user, remove_user, add_member, remove_member, replace_member, renew, restore])
 def cluster() -> None:
-    """Create and run a secure cluster, or try a demo."""
+    """Create, run and maintain a secure cluster, or try a demo."""
 
 
 @cluster.command()

@@ -307,10 +307,14 @@ def warn_of_unused_member_settings(ctx: click.Context, *, into_log: bool) -> Non
     """A file without `[members]` may describe the old member, so a new one takes only its plugins from it.
 
     `into_log`: the new cluster is created in a shared log, where a member's name, directories and URLs do not matter.
+    Raises UsageError if the file would put the data in the wrong place.
     """
     file: ConfigFile | None = ctx.meta.get(_FILE)
     if file is None:
         return
+    is_files = ctx.get_parameter_source("data_dir") is ParameterSource.DEFAULT_MAP
+    if is_files and (misplaced := file.misplaced(ctx.params["data_dir"])):
+        raise click.UsageError(f"{misplaced}; or pass --data-dir", ctx)
     names = ["order_option"] if into_log else [*sorted(_OF_NEW_MEMBER), "order", "order_option"]
     unset = (name for name in names if ctx.get_parameter_source(name) is ParameterSource.DEFAULT)
     defaults = {SETTINGS[name].key: ctx.params[name] for name in unset}

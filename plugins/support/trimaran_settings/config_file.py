@@ -6,6 +6,7 @@ are etcd's unless they start like TOML. A TOML file may describe a whole cluster
 
 from __future__ import annotations
 
+import os
 import re
 import tomllib
 from collections.abc import Container, Iterator
@@ -16,7 +17,7 @@ from typing import Any
 
 from trimaran.node import ConfigError
 from trimaran_settings.etcd_settings import OFF, SECURITY_BLOCKS, SECURITY_KEYS, UNSUPPORTED, own_name, refusal
-from trimaran_settings.members import member_settings
+from trimaran_settings.members import member_settings, substituted
 from trimaran_settings.model import SETTINGS
 from trimaran_settings.plugin_options import OPTION_KINDS, checked_tables, overlaid
 from trimaran_settings.syntax import DURATION, RETENTION, TEXT, URLS, Syntax, suggestion
@@ -27,6 +28,10 @@ PLUGIN_TABLES = OPTION_KINDS
 #: The beginning of the line above a plugin's options. If a setting has the plugin's name, these tables go to _APART.
 _PLUGIN_HEADER = re.compile(rf"^([ \t]*\[)[ \t]*((?:{'|'.join(PLUGIN_TABLES)})[ \t]*\.)", re.MULTILINE)
 _APART = "options of plugins"
+#: In all text of a TOML file, it stands for the directory of that file.
+CONFIG_DIR = "{config_dir}"
+#: `trimaran cluster restore` puts this key in every member's file while it switches them to the restored data.
+RESTORE_MARK = "restore-incomplete"
 _YAML_SUFFIXES = (".yaml", ".yml")
 #: The text before such tabs: it has no open quote.
 _TAB_AFTER_VALUE = re.compile(r"""^((?:[^"'#]|"[^"]*"|'[^']*')*?)[ \t]*\t[ \t]*(?=#|$)""")
@@ -56,6 +61,8 @@ class ConfigFile:
 
     def settings(self, only: Container[str] | None = None) -> dict[str, Any]:
         """The parsed values by keyword: all, or those in `only`. Raises ConfigFileError."""
+        if RESTORE_MARK in self.values:
+            raise ConfigFileError(f"{self.place(RESTORE_MARK)}: `trimaran cluster restore` has not finished: repeat it")
         parsed: dict[str, Any] = {}
         for key, value in self.values.items():
             name = key.replace("-", "_")
@@ -81,6 +88,18 @@ class ConfigFile:
         if syntax is URLS:
             value = TEXT.parse(value)  # an item of a list may have several
         return syntax.parse(str(value) if syntax is RETENTION else value)
+
+    def misplaced(self, data_dir: Path | None) -> str | None:
+        """A warning if `data_dir` is this file's, and was probably meant to be relative to the file."""
+        written, folder = Path(str(self.values.get("data-dir", "/"))), self.path.parent
+        if written != data_dir or os.path.realpath(written) == os.path.realpath(folder / written):
+            return None
+        if self.path.name != "member.toml" and not os.path.exists(folder / written):
+            return None
+        return (
+            f"{self.place('data-dir')}: data-dir is relative to the working directory, so it means {written.absolute()}, "
+            f"not {folder / written}: run this in {folder}, or begin the paths of a TOML file with {CONFIG_DIR}/"
+        )
 
     def ignored(self) -> list[str]:
         return [f"{self.place(name)}: trimaran does not support {name}" for name in self.unsupported]
@@ -119,7 +138,7 @@ def _text(path: Path) -> str:
 
 
 def _from_toml(path: Path, text: str, name: str | None, needs_member: bool) -> ConfigFile:
-    settings = _parsed(text)
+    settings = substituted(_parsed(text), CONFIG_DIR, str(path.resolve().parent))
     plugins = settings.pop(_APART, {})
     for kind in PLUGIN_TABLES:
         if isinstance(settings.get(kind), dict):

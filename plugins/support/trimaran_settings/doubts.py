@@ -20,6 +20,8 @@ _LITERAL: Final = "has a variable that was not expanded, and is used as written"
 
 def doubts(values: Mapping[str, Any], file: ConfigFile | None, keywords: Mapping[str, Any]) -> Iterator[str]:
     """`values` are the parsed settings, and `keywords` those that a program has passed, as it passed them."""
+    if file is not None and (misplaced := file.misplaced(values.get("data_dir"))):
+        yield misplaced
     for name, setting in SETTINGS.items():
         if setting.syntax in (DURATION, LONG_DURATION):
             if _lacks_unit(keywords.get(name)):

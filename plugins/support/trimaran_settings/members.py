@@ -48,11 +48,11 @@ def _settings(common: Mapping[str, Any], name: str, table: Mapping[str, Any]) ->
     settings = overlaid(common, own)
     for key, value in settings.items():
         if key.endswith(("-dir", "-file", "-log")) and (found := re.search(r"\{(?!name\})\w+\}", str(value))):
-            raise ConfigError(f"{key} has {found[0]}, but the only placeholder is {{name}}")
+            raise ConfigError(f"{key} has {found[0]}, but the only placeholders are {{name}} and {{config_dir}}")
     for short, keys in _SHORT_FORMS.items():
         if short in settings:
             settings = dict.fromkeys(keys, settings.pop(short)) | settings
-    return {key: _named(value, name) for key, value in settings.items()} | {"name": name}
+    return {key: substituted(value, "{name}", name) for key, value in settings.items()} | {"name": name}
 
 
 def _check_distinct(each: Mapping[str, Mapping[str, Any]]) -> None:
@@ -64,12 +64,12 @@ def _check_distinct(each: Mapping[str, Mapping[str, Any]]) -> None:
                 raise ConfigError(f"the members {owners[address]} and {name} have the same peer address, {address}")
 
 
-def _named(value: Any, name: str) -> Any:
+def substituted(value: Any, placeholder: str, text: str) -> Any:
     if isinstance(value, dict):
-        return {key: _named(each, name) for key, each in value.items()}
+        return {key: substituted(each, placeholder, text) for key, each in value.items()}
     if isinstance(value, list):
-        return [_named(each, name) for each in value]
-    return value.replace("{name}", name) if isinstance(value, str) else value
+        return [substituted(each, placeholder, text) for each in value]
+    return value.replace(placeholder, text) if isinstance(value, str) else value
 
 
 def _peer_urls(name: str, settings: Mapping[str, Any]) -> tuple[str, ...]:

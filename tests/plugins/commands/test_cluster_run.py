@@ -7,60 +7,20 @@ import shutil
 import signal
 import socket
 import ssl
-import subprocess
-import sys
-from contextlib import ExitStack, contextmanager
-from pathlib import Path
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from urllib.request import urlopen
 
 import pytest
 
+from tests.plugins.commands.composed import DOCTOR, HEALTHY, as_root, read_until, shell, started
 from tests.plugins.commands.ports import free_ports
-from tests.servers import REPOSITORY, child_environment
+from tests.servers import REPOSITORY, require_tool
 from tests.system.cluster.harness import wait_for
+from trimaran import open_store_blocking
 
 pytestmark = pytest.mark.long
-_, PYTHON, CERTIFICATES, *_ = re.findall(r"```\w+\n(.*?)```", (REPOSITORY / "docs/compose.md").read_text(), re.DOTALL)
-#: The skipped checks depend on how busy the machine is.
-DOCTOR = "trimaran doctor --skip syncs,elections,behind,clocks"
-HEALTHY = "No problems found on 3 members.\n"
-
-
-def shell(folder, script, code=0):
-    path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
-    environment = child_environment() | {"PATH": path, "ETCDCTL_COMMAND_TIMEOUT": "30s", "ETCDCTL_DIAL_TIMEOUT": "30s"}
-    done = subprocess.run(
-        ["bash", "-ec", script], cwd=folder, env=environment, capture_output=True, text=True, check=False
-    )
-    assert done.returncode == code, done.stdout + done.stderr
-    return done.stderr if code else done.stdout
-
-
-def as_root(folder, script, code=0):
-    return shell(folder, f". client/env; {script}", code)
-
-
-@contextmanager
-def started(folder, **variables):
-    command = [sys.executable, "-m", "trimaran", "cluster", "run", folder]
-    environment = child_environment() | variables
-    with subprocess.Popen(
-        command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
-    ) as runner:
-        try:
-            yield runner
-        finally:
-            runner.terminate()
-            runner.wait()
-
-
-def read_until(runner, text="Ready."):
-    output = ""
-    while text not in output:
-        line = runner.stdout.readline()
-        assert line, output
-        output += line
-    return output
+_, PYTHON, *_ = re.findall(r"```\w+\n(.*?)```", (REPOSITORY / "docs/compose.md").read_text(), re.DOTALL)
 
 
 def has_exited(folder):
@@ -96,7 +56,8 @@ def test_data_survives_a_killed_runner_a_move_and_a_restore(tmp_path):
         assert has_exited(folder)
 
     for member in folder.glob("m?"):
-        shell(member, "mv data old; trimaran snapshot restore ../backup --config-file member.toml")
+        (member / "data").rename(member / "old")
+        shell(folder, f"trimaran snapshot restore backup --config-file {member.name}/member.toml")
     with started(folder) as runner:
         os.kill(int(re.search(r"pid (\d+)", read_until(runner))[1]), signal.SIGKILL)
         assert "killed by signal 9" in read_until(runner, "Restart it with")
@@ -108,7 +69,7 @@ def test_hosts_enforce_access_without_any_setup_and_accept_renewed_certificates(
     port, folder = free_ports(6), tmp_path / "prod"
     shell(tmp_path, f"trimaran cluster init prod --port {port} --hosts localhost,localhost,localhost")
     old = {path: path.read_bytes() for path in folder.rglob("*.crt") if not path.stem.endswith("ca")}
-    shell(folder, CERTIFICATES)
+    shell(folder, "trimaran cluster add-user . app; trimaran cluster renew .")
     assert [path.read_bytes() != data for path, data in old.items()] == [True] * 7
     copies = [shutil.move(each, tmp_path) for each in sorted((folder / "hosts").iterdir())]
     stray = {"TRIMARAN_AUTHORIZATION": "rbac", "ETCD_NAME": "other"}
@@ -116,7 +77,7 @@ def test_hosts_enforce_access_without_any_setup_and_accept_renewed_certificates(
         runners = [stack.enter_context(started(each, **stray)) for each in copies]
         for runner in runners:
             read_until(runner)
-        assert "permission denied" in as_root(folder, "trimaran --cert app.crt --key app.key get a", 1)
+        assert "permission denied" in shell(folder, ". users/app/env; trimaran get a", 1)
         tls = ssl.create_default_context(cafile=folder / "client/ca.crt")
         tls.verify_flags |= ssl.VERIFY_X509_STRICT
         with pytest.raises(OSError, match=r"(?i)certificate.required|reset|closed|EOF|broken pipe"):
@@ -136,3 +97,22 @@ def test_port_in_use_stops_all_members(tmp_path, offset):
     assert "m2 exited" in error
     assert f"127.0.0.1:{port + offset}" in error
     assert has_exited(tmp_path)
+
+
+def test_expired_certificates_are_reported_and_renewed_while_the_members_wait(tmp_path):
+    shell(tmp_path, f"{require_tool('faketime')} -f -3651d trimaran cluster init . --port {free_ports(6)}")
+    with started(tmp_path) as runner:
+        assert "expired" in read_until(runner, "`trimaran cluster renew`")
+        shell(tmp_path, "trimaran cluster renew .")
+        read_until(runner)
+        assert as_root(tmp_path, "trimaran put k v") == "OK\n"
+
+
+def test_members_are_embedded_without_edits(tmp_path):
+    shell(tmp_path, f"trimaran cluster init prod --port {free_ports(6)}")
+    files = sorted(tmp_path.glob("prod/m?/member.toml"))
+    with ThreadPoolExecutor(3) as pool, ExitStack() as stack:
+        first, second, _ = map(stack.enter_context, pool.map(open_store_blocking, files))
+        first.put("k", b"v")
+        assert second.get("k").value == b"v"
+        assert "stop all members first" in shell(tmp_path, "trimaran cluster restore prod", 1)

@@ -1,10 +1,19 @@
-"""The parts of `trimaran cluster init` and `trimaran cluster run` (docs/compose.md).
+"""The `trimaran cluster` commands that create, run and maintain a cluster's directory (docs/compose.md).
 
-plan.py          the members' names, addresses and folders
+plan.py          the members' names, addresses and folders, and their plugins
 certificates.py  a certificate authority
 contents.py      the text of every file
-directory.py     writes the files, and finds the members in a directory
+directory.py     writes a new directory, and finds the members in one
+existing.py      reads an existing directory
+composing.py     selects the plugins of a new cluster, and tries them
+changes.py       announces the steps of a command, and takes them
+credentials.py   finds, renews and revokes the certificates in a directory
+live.py          changes the members of the running cluster
 child.py         the program of one member's process
+waiting.py       why a member is not ready, from its log
 runner.py        starts, watches and stops those processes
-commands.py      the two commands
+commands.py      `init` and `run`
+users.py         `add-user`, `remove-user` and `renew`
+members.py       `add-member`, `remove-member` and `replace-member`
+restoring.py     `restore`
 """

@@ -7,24 +7,27 @@ import re
 import socket
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import Any
 
 import click
 import trio
 
-from trimaran.failures import failures_of
+from trimaran.failures import StartupError, failures_of
+from trimaran.hooks.order import AwayError
 from trimaran_cli.ctl.printer_keys import counted
 from trimaran_cli.deployment.certificates import CERTIFICATE_DAYS
+from trimaran_cli.deployment.changes import directory_argument, scp_target
+from trimaran_cli.deployment.composing import check_files, compose
 from trimaran_cli.deployment.contents import cluster_files
 from trimaran_cli.deployment.directory import member_folders, require_empty, shell_word, write_files
-from trimaran_cli.deployment.plan import CA_FOLDER, PROFILE, Member, parse_hosts, plan_members
-from trimaran_cli.deployment.runner import LOG_FILE, Runner
-from trimaran_cli.values import UserPath
+from trimaran_cli.deployment.plan import CA_FOLDER, LOG_FILE, PROFILE, Member, parse_hosts, plan_members
+from trimaran_cli.deployment.runner import Runner
+from trimaran_cli.values import PluginOption
+from trimaran_settings.config_file import CONFIG_DIR
 from trimaran_support.locations import expand_home
 
-_directory = click.argument("directory", type=UserPath(file_okay=False, path_type=Path))
 
-
-def _backup_location(text: str) -> str:
+def backup_location(text: str) -> str:
     """A path is made absolute, because each member runs in its own folder."""
     is_s3 = re.fullmatch(r"s3://[\w.-]+(/.*)?", text)
     if not text or not text.isprintable() or (":/" in text and not is_s3):
@@ -35,7 +38,7 @@ def _backup_location(text: str) -> str:
 
 
 @click.command()
-@_directory
+@directory_argument
 @click.option(
     "--hosts",
     type=parse_hosts,
@@ -52,37 +55,53 @@ def _backup_location(text: str) -> str:
 )
 @click.option(
     "--backup-url",
-    type=_backup_location,
+    type=backup_location,
     metavar="URL",
     show_default="DIRECTORY/backup; with --hosts, in each member's folder",
     help="Shared directory or s3://BUCKET/PREFIX for the continuous backup.",
 )
-def init(directory: Path, hosts: list[str] | None, port: int, backup_url: str | None) -> None:
+@click.option("--storage", metavar="PLUGIN", help="Storage backend. Over a shared log, it is used for a state cache.")
+@click.option("--log-storage", metavar="PLUGIN", help="Storage backend for the Raft log.")
+@click.option("--transport", metavar="PLUGIN", show_default="tls", help="Transport between the members, such as nacl.")
+@click.option("--wrappers", metavar="PLUGINS", help="Storage wrappers. For `encrypted`, a key is created.")
+@click.option("--order", metavar="PLUGIN", show_default="raft", help="Replication backend, such as postgresql.")
+@click.option("--order-option", type=PluginOption(), multiple=True, help="Its option: NAME=VALUE, such as dsn=...")
+@click.option(
+    "--plugin-option", type=PluginOption(), multiple=True, help="Any plugin's option: KIND.NAME.OPTION=VALUE."
+)
+def init(directory: Path, hosts: list[str] | None, port: int, backup_url: str | None, **plugins: Any) -> None:
     """Create a cluster with TLS, access control and continuous backup.
 
     Writes the certificates, a folder for each member, and a client profile with root's credential. DIRECTORY must be new
-    or empty: nothing is ever overwritten.
+    or empty: nothing is ever overwritten. Nothing is written unless the plugins accept their options.
     """
     members = plan_members(hosts or (), port)
     try:
         require_empty(directory)
         if not hosts:
-            _require_free_ports(members)
-        write_files(directory, cluster_files(directory, members, backup_url or ("backup" if hosts else "../backup")))
-    except OSError as error:
+            require_free_ports(members)
+        chosen = compose(backup_url or f"{CONFIG_DIR}/{'backup' if hosts else '../backup'}", **plugins)
+        files = cluster_files(directory, members, chosen)
+        check_files(files, members[0], is_remote=bool(hosts))
+        write_files(directory, files)
+    except (OSError, ValueError, StartupError, AwayError) as error:
         raise click.ClickException(f"cannot create the cluster in {directory}: {error}") from error
     click.echo(
         f"Created {counted(len(members), 'member')} in {directory}, with TLS, access control and continuous backup."
     )
     click.echo(f"Keep {directory / CA_FOLDER} and {directory / PROFILE.parent} private: their keys give full access.")
-    click.echo(f"Renew the certificates within {CERTIFICATE_DAYS} days: see docs/compose.md#certificates.")
+    click.echo(f"Renew the certificates within {CERTIFICATE_DAYS} days: trimaran cluster renew {shell_word(directory)}")
+    if (key := members[0].folder / "data.key") in files:
+        click.echo(f"Keep a copy of {directory / key} elsewhere: without it, the data and the backup are lost.")
+    if chosen.transport and chosen.transport.name == "tcp":
+        click.echo("Warning: anyone who can reach a peer port has full access, because tcp has no authentication.")
     if hosts:
         click.echo("\n".join(_steps_for_hosts(directory, members, backup_url)))
     else:
         click.echo(f"Next: trimaran cluster run {shell_word(directory)}")
 
 
-def _require_free_ports(members: Sequence[Member]) -> None:
+def require_free_ports(members: Sequence[Member]) -> None:
     for member in members:
         for port in (member.client_port, member.peer_port):
             try:
@@ -99,7 +118,7 @@ def _steps_for_hosts(directory: Path, members: Sequence[Member], backup_url: str
         yield "Warning: the backup is on the leader's own disk. Set backup-url to shared storage in each member.toml."
     yield "Next: copy each folder to its machine, and run it there. The first start waits for all members."
     for each in members:
-        target = f"'[{each.host}]:'" if ":" in each.host else f"{each.host}:"
+        target = scp_target(each.host)
         yield f"  scp -rp {shell_word(directory / each.folder)} {target}    # there: trimaran cluster run {each.name}"
     yield f"Then, here: {_first_use(directory)}"
 
@@ -109,19 +128,20 @@ def _first_use(directory: Path) -> str:
 
 
 @click.command()
-@_directory
+@directory_argument
 def run(directory: Path) -> None:
     """Run the members in DIRECTORY as processes, until Ctrl-C or SIGTERM.
 
     DIRECTORY was created by `trimaran cluster init`, or is one member's folder from it. The data is kept. Members take
-    their settings only from their member.toml, not from variables.
+    their settings only from their member.toml, not from variables. Members that are added or removed meanwhile are
+    started or stopped.
     """
     try:
         folders = member_folders(directory)
         logs = directory / LOG_FILE if folders == [directory] else directory / "*" / LOG_FILE
         click.echo(f"Starting {counted(len(folders), 'member')}, logging to {logs}. Stop with Ctrl-C.")
         step = f" In another terminal: {_first_use(directory)}" if (directory / PROFILE).exists() else ""
-        trio.run(Runner(folders, f"Ready.{step}").run)
+        trio.run(Runner(directory, f"Ready.{step}").run)
     except OSError as error:
         raise click.ClickException(str(error)) from error
     except BaseExceptionGroup as group:

@@ -1,7 +1,7 @@
 """The text of every file of a new cluster.
 
 Invariants: access control is in each member's files, not in the store, so it applies from the first request. A member's
-folder has no keys but its own, and names its files by relative paths.
+folder has no keys but its own and the one for encryption at rest, and names its files relative to itself.
 """
 
 from __future__ import annotations
@@ -9,12 +9,23 @@ from __future__ import annotations
 import json
 import secrets
 import shlex
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
+import tomlkit
+
+from trimaran.hooks.transport import ALIASES, TransportPlugin
 from trimaran_cli.deployment.certificates import CERTIFICATE_DAYS, CLIENT, SERVER, Authority, Credential
-from trimaran_cli.deployment.plan import CA_FOLDER, CONFIG_FILE, LOOPBACK, PROFILE, Member, url
+from trimaran_cli.deployment.directory import read_text
+from trimaran_cli.deployment.plan import CA_FOLDER, CONFIG_FILE, LOOPBACK, PROFILE, Composition, Member, url
+from trimaran_encrypted.cipher import new_key
+from trimaran_encrypted.key_file import KeyFile, write_key_file
+from trimaran_settings.config_file import CONFIG_DIR
+from trimaran_settings.plugin_options import merged
+from trimaran_support.sockets import address_of
+from trimaran_support.temporary import temporary_folder
 
 _POLICY: Final = """\
 # Who may do what (docs/access-control.md). A user is the common name in a client certificate.
@@ -30,100 +41,161 @@ allow = [{ prefix = "", access = "readwrite" }]
 users = ["task:backup"]
 admin = true
 
-# [roles.app]
-# users = ["app"]
-# allow = [{ prefix = "app/", access = "readwrite" }]
+# A program that opens a member's file with `trimaran.open_store`.
+[roles.embedded]
+embedded = true
+allow = [{ prefix = "", access = "readwrite" }]
 """
-
-
-def cluster_files(directory: Path, members: Sequence[Member], backup_url: str) -> dict[Path, str]:
-    """By path within `directory`, with new keys. A member's configuration comes after the files that it names."""
-    label, token = secrets.token_hex(4), secrets.token_hex(16)
-    clients, peers = Authority(f"trimaran {label} client CA"), Authority(f"trimaran {label} peer CA")
-    files = {
-        Path(".gitignore"): "# This directory contains private keys and data.\n*\n",
-        **_pair(CA_FOLDER / "ca", clients.own),
-        **_pair(CA_FOLDER / "peer-ca", peers.own),
-        **_pair(PROFILE.parent / "root", clients.issue("root", [CLIENT])),
-        PROFILE.parent / "ca.crt": clients.own.certificate,
-        PROFILE: _profile(directory.absolute() / PROFILE.parent, members),
-    }
-    for each in members:
-        files |= {
-            **_pair(each.folder / "server", clients.issue(each.name, [SERVER], [each.host, "localhost", LOOPBACK])),
-            **_pair(each.folder / "peer", peers.issue(each.name, [SERVER, CLIENT], [each.host])),
-            each.folder / "ca.crt": clients.own.certificate,
-            each.folder / "peer-ca.crt": peers.own.certificate,
-            each.folder / "policy.toml": _POLICY,
-            each.folder / CONFIG_FILE: _configuration(each, members, token, backup_url),
-        }
-    return files
-
-
-def _pair(stem: Path, credential: Credential) -> dict[Path, str]:
-    return {stem.with_suffix(".crt"): credential.certificate, stem.with_suffix(".key"): credential.key}
-
-
-def _configuration(member: Member, members: Sequence[Member], token: str, backup_url: str) -> str:
-    tables = "\n".join(_table(each) for each in members)
-    return f"""\
-# Start this member with `trimaran cluster run FOLDER`, or in this folder with
-# `trimaran serve --config-file {CONFIG_FILE}`. `trimaran serve --help` lists all settings.
-name = "{member.name}"
-data-dir = "data"
-
-# Clients need a certificate from the CA. The policy gives them their permissions.
-client-cert-auth = true
-trusted-ca-file = "ca.crt"
-authorization = "policy"
-policy-file = "policy.toml"
-
+_PEER_TLS: Final = f"""
 # Members have their own CA, so that a client cannot pose as a member.
 peer-client-cert-auth = true
-peer-trusted-ca-file = "peer-ca.crt"
-
-# These certificates are valid for {CERTIFICATE_DAYS} days. To renew them, see docs/compose.md#certificates.
-cert-file = "server.crt"
-key-file = "server.key"
-peer-cert-file = "peer.crt"
-peer-key-file = "peer.key"
-
+peer-trusted-ca-file = "{CONFIG_DIR}/peer-ca.crt"
+peer-crl-file = "{CONFIG_DIR}/peer-ca.crl"
+peer-cert-file = "{CONFIG_DIR}/peer.crt"
+peer-key-file = "{CONFIG_DIR}/peer.key"
+"""
+_JOINING: Final = """
 # The first start waits for all members. Later, a majority is enough, and a member that has lost its data rejoins.
 initial-cluster-state = "auto"
-initial-cluster-token = "{token}"
+initial-cluster-token = "{}"
+"""
+_ENCRYPTED: Final = "wrapper.encrypted"
 
+
+def cluster_files(directory: Path, members: Sequence[Member], chosen: Composition) -> dict[Path, str]:
+    """By path within `directory`, with new keys. A member's configuration comes after the files that it names."""
+    label, token, transport = secrets.token_hex(4), secrets.token_hex(16), chosen.transport
+    clients = Authority.create(f"trimaran {label} client CA")
+    files = {
+        Path(".gitignore"): "# This directory contains private keys and data.\n*\n",
+        **pair(CA_FOLDER / "ca", clients.own),
+        **pair(PROFILE.parent / "root", clients.issue("root", [CLIENT])),
+        PROFILE.parent / "ca.crt": clients.own.certificate,
+        PROFILE: profile(directory / PROFILE.parent, "root", [url(each.host, each.client_port) for each in members]),
+    }
+    common = {"ca.crt": clients.own.certificate, "ca.crl": clients.revocation_list(()), "policy.toml": _POLICY}
+    peers = Authority.create(f"trimaran {label} peer CA") if uses_tls(transport) else None
+    if peers:
+        files |= pair(CA_FOLDER / "peer-ca", peers.own)
+        common |= {"peer-ca.crt": peers.own.certificate, "peer-ca.crl": peers.revocation_list(())}
+    options = chosen.plugin_options
+    if "encrypted" in chosen.settings.get("wrappers", "").split(",") and _ENCRYPTED not in options:
+        common["data.key"] = _new_data_key()
+        options = merged(options, _ENCRYPTED, {"key_file": f"{CONFIG_DIR}/data.key"})
+    if transport and transport.keys and _has_key_option(transport):
+        options = merged(options, f"transport.{transport.name}", {"key_file": f"{CONFIG_DIR}/{link_key(transport)}"})
+    tables = {}
+    for each in members:
+        keys, public_key = own_keys(each, clients, peers, transport)
+        files |= keys | {each.folder / name: text for name, text in common.items()}
+        tables[each.name] = member_table(each, transport, public_key)
+    chosen = replace(chosen, plugin_options=options)
+    return files | {each.folder / CONFIG_FILE: _configuration(each.name, tables, token, chosen) for each in members}
+
+
+def uses_tls(transport: TransportPlugin | None) -> bool:
+    """A third-party transport without keys of its own may use the certificates."""
+    return transport is not None and transport.keys is None and transport.name != "tcp"
+
+
+def link_key(transport: TransportPlugin) -> Path:
+    """Where a member's folder has the key. If possible, that is outside the data directory."""
+    assert transport.keys is not None
+    return Path("" if _has_key_option(transport) else "data", transport.keys.file_name)
+
+
+def _has_key_option(transport: TransportPlugin) -> bool:
+    return "key_file" in getattr(transport.options_type, "__dataclass_fields__", ())
+
+
+def own_keys(
+    member: Member, clients: Authority, peers: Authority | None, transport: TransportPlugin | None
+) -> tuple[dict[Path, str], str]:
+    """The files that differ between members, and the public key for its peer URL, if the transport has one."""
+    files = pair(member.folder / "server", clients.issue(member.name, [SERVER], [member.host, "localhost", LOOPBACK]))
+    if peers:
+        files |= pair(member.folder / "peer", peers.issue(member.name, [SERVER, CLIENT], [member.host]))
+    if not (transport and transport.keys):
+        return files, ""
+    with temporary_folder() as folder:
+        public_key = transport.keys.make(folder / "key")
+        return files | {member.folder / link_key(transport): read_text(folder / "key")}, public_key
+
+
+def _new_data_key() -> str:
+    with temporary_folder() as folder:
+        write_key_file(folder / "key", KeyFile(key := new_key(), (key,)))
+        return read_text(folder / "key")
+
+
+def pair(stem: Path, credential: Credential) -> dict[Path, str]:
+    """The key comes first, so that a certificate shows that both were written."""
+    return {Path(f"{stem}.key"): credential.key, Path(f"{stem}.crt"): credential.certificate}
+
+
+def _configuration(name: str, tables: Mapping[str, Any], token: str, chosen: Composition) -> str:
+    plugins: dict[str, dict[str, Any]] = {}
+    for table, options in chosen.plugin_options.items():
+        kind, _, plugin = table.partition(".")
+        plugins.setdefault(kind, {})[plugin] = options
+    peers = (_PEER_TLS if uses_tls(chosen.transport) else "") + (_JOINING.format(token) if chosen.transport else "")
+    return f"""\
+# Start this member with `trimaran cluster run FOLDER`, or `trimaran serve --config-file FILE`.
+# `trimaran serve --help` lists all settings. {CONFIG_DIR} is the folder of this file.
+name = "{name}"
+data-dir = "{CONFIG_DIR}/data"
+{tomlkit.dumps(chosen.settings)}
+# Clients need a certificate from the CA. The policy gives them their permissions.
+client-cert-auth = true
+trusted-ca-file = "{CONFIG_DIR}/ca.crt"
+client-crl-file = "{CONFIG_DIR}/ca.crl"
+authorization = "policy"
+policy-file = "{CONFIG_DIR}/policy.toml"
+
+# Certificates are valid for {CERTIFICATE_DAYS} days. Renew them with `trimaran cluster renew`.
+cert-file = "{CONFIG_DIR}/server.crt"
+key-file = "{CONFIG_DIR}/server.key"
+{peers}
 # How far back `trimaran history` and `trimaran revert` can go without the backup.
 auto-compaction-retention = "24h"
 
 # The leader archives every change. Use a directory or s3://BUCKET/PREFIX that all members share (docs/backup.md).
-backup-url = {json.dumps(backup_url, ensure_ascii=False)}
+backup-url = {json.dumps(chosen.backup_url, ensure_ascii=False)}
 backup-retention = "7d"
 
-# The members. `name` selects this one's table. Add other settings above this line.
-{tables}"""
+# Add other settings above this line. `name` selects this member's table.
+{tomlkit.dumps(({"plugins": plugins} if plugins else {}) | {"members": tables})}"""
 
 
-def _table(member: Member) -> str:
-    lines = [f"[members.{member.name}]"]
-    for side, port in (("client", member.client_port), ("peer", member.peer_port)):
-        lines.append(f'{side}-urls = "{url(member.host, port)}"')
-        if member.listen_host != member.host:
-            lines.append(f'listen-{side}-urls = "{url(member.listen_host, port)}"')
-    return "\n".join(lines) + "\n"
+def member_table(member: Member, transport: TransportPlugin | None, public_key: str) -> dict[str, str]:
+    def urls(host: str) -> dict[str, str]:
+        found = {"client-urls": url(host, member.client_port)}
+        if transport and transport.keys:
+            found["peer-urls"] = transport.keys.url(public_key, address_of(host, member.peer_port))
+        elif transport:
+            scheme = {name: alias for alias, name in ALIASES.items()}.get(transport.name, transport.name)
+            found["peer-urls"] = url(host, member.peer_port, scheme)
+        return found
+
+    listening = {} if member.listen_host == member.host else urls(member.listen_host)
+    return urls(member.host) | {f"listen-{key}": value for key, value in listening.items()}
 
 
-def _profile(folder: Path, members: Sequence[Member]) -> str:
-    endpoints = ",".join(url(each.host, each.client_port) for each in members)
+def endpoints_line(endpoints: Sequence[str]) -> str:
+    return f"export ETCDCTL_ENDPOINTS={shlex.quote(','.join(endpoints))}"
+
+
+def profile(folder: Path, user: str, endpoints: Sequence[str]) -> str:
     return f"""\
-# Load this file with the shell's `.` command. trimaran and etcdctl then connect as root.
+# Load this file with the shell's `.` command. trimaran and etcdctl then connect as {user}.
 # bash and zsh find this folder wherever it is. For other shells, edit the next line if you move it.
-trimaran_profile={shlex.quote(str(folder))}
+trimaran_profile={shlex.quote(str(folder.absolute()))}
 if [ -n "${{BASH_VERSION:-}}${{ZSH_VERSION:-}}" ]; then
   trimaran_profile=$(CDPATH= cd -- "$(dirname -- "${{BASH_SOURCE:-$0}}")" >/dev/null && pwd)
 fi
-export ETCDCTL_ENDPOINTS={shlex.quote(endpoints)}
+{endpoints_line(endpoints)}
 export ETCDCTL_CACERT="$trimaran_profile/ca.crt"
-export ETCDCTL_CERT="$trimaran_profile/root.crt"
-export ETCDCTL_KEY="$trimaran_profile/root.key"
+export ETCDCTL_CERT="$trimaran_profile/{user}.crt"
+export ETCDCTL_KEY="$trimaran_profile/{user}.key"
 unset trimaran_profile ETCDCTL_USER ETCDCTL_PASSWORD ETCDCTL_AUTH_JWT_TOKEN
 """

@@ -27,11 +27,16 @@ def shell_word(path: Path) -> str:
     return shlex.quote(f"./{path}" if str(path).startswith("-") else str(path))
 
 
+def read_text(path: Path) -> str:
+    """Any bytes survive being written again."""
+    return path.read_bytes().decode(errors="surrogateescape")
+
+
 def require_empty(directory: Path) -> None:
-    _require_complete(directory)
+    require_complete(directory)
     if directory.exists() and set(os.listdir(directory)) - {"lost+found"}:
         step = "choose a new or empty directory"
-        if _members_in(directory):
+        if members_in(directory):
             step = f"start its cluster with: trimaran cluster run {shell_word(directory)}"
         raise click.ClickException(f"{directory} is not empty, so nothing was written; {step}")
 
@@ -51,8 +56,8 @@ def write_files(directory: Path, files: Mapping[Path, str]) -> None:
 
 def member_folders(directory: Path) -> list[Path]:
     """`directory` is a cluster's, or one member's."""
-    _require_complete(directory)
-    if folders := _members_in(directory):
+    require_complete(directory)
+    if folders := members_in(directory):
         return folders
     step = f"create a cluster with: trimaran cluster init {shell_word(directory)}"
     if (directory / HOSTS_FOLDER).is_dir():
@@ -60,13 +65,13 @@ def member_folders(directory: Path) -> list[Path]:
     raise click.ClickException(f"{directory} has no member to run on this machine; {step}")
 
 
-def _members_in(directory: Path) -> list[Path]:
+def members_in(directory: Path) -> list[Path]:
     if (directory / CONFIG_FILE).exists():
         return [directory]
     return sorted(path.parent for path in directory.glob(f"*/{CONFIG_FILE}"))
 
 
-def _require_complete(directory: Path) -> None:
+def require_complete(directory: Path) -> None:
     if (directory / _INCOMPLETE).exists():
         raise click.ClickException(
             f"`trimaran cluster init` has not finished in {directory}; if it was interrupted, empty the directory and repeat it"

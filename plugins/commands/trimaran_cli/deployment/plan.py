@@ -1,19 +1,26 @@
-"""The members of a new cluster: their names, addresses and folders. Pure."""
+"""The members of a new cluster: their names, addresses, folders and plugins. Pure."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
+
+from trimaran.hooks.transport import TransportPlugin
+from trimaran_support.sockets import address_of
 
 CONFIG_FILE: Final = "member.toml"
 PROFILE: Final = Path("client/env")
 CA_FOLDER: Final = Path("ca")
 #: Holds the folders of members that run on other machines, so that `cluster run` does not start them here.
 HOSTS_FOLDER: Final = Path("hosts")
+USERS_FOLDER: Final = Path("users")
+#: Holds the folders of removed members and users, so that no command deletes data or a key.
+REMOVED_FOLDER: Final = Path("removed")
+LOG_FILE: Final = "member.log"
 LOOPBACK: Final = "127.0.0.1"
 _LOCAL_MEMBERS: Final = 3
 _MEMBERS_MAX: Final = 9
@@ -40,8 +47,18 @@ class Member:
             return LOOPBACK if self.host == "localhost" else "0.0.0.0"  # noqa: S104 - both ports require a certificate
 
 
-def url(host: str, port: int) -> str:
-    return f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"
+@dataclass(frozen=True)
+class Composition:
+    """`settings` are further lines for each member's file. `transport` is None over a shared log."""
+
+    backup_url: str
+    transport: TransportPlugin | None
+    settings: Mapping[str, str]
+    plugin_options: Mapping[str, Mapping[str, Any]]
+
+
+def url(host: str, port: int, scheme: str = "https") -> str:
+    return f"{scheme}://{address_of(host, port)}"
 
 
 def plan_members(hosts: Sequence[str], port: int) -> list[Member]:
@@ -56,13 +73,22 @@ def plan_members(hosts: Sequence[str], port: int) -> list[Member]:
 
 def parse_hosts(text: str) -> list[str]:
     """Raises ValueError."""
-    hosts = [_host(each.strip().lower()) for each in text.split(",")]
+    hosts = [parse_host(each) for each in text.split(",")]
     if len(hosts) > _MEMBERS_MAX:
         raise ValueError(f"got {len(hosts)} hosts; list at most {_MEMBERS_MAX}")
     return hosts
 
 
-def _host(text: str) -> str:
+def parse_name(text: str) -> str:
+    """That of a user or a member, which also names a folder. Raises ValueError."""
+    if not re.fullmatch(r"\w[\w.@+-]*", text) or len(text.encode()) > 64:  # the limit of a certificate's common name
+        raise ValueError(f"{text!r} is not a valid name: use up to 64 letters, digits and the characters _.@+-")
+    return text
+
+
+def parse_host(text: str) -> str:
+    """Raises ValueError."""
+    text = text.strip().lower()
     try:
         address = ip_address(text.removeprefix("[").removesuffix("]"))
     except ValueError:

@@ -1,6 +1,6 @@
 """Runs members as child processes, until a signal arrives or all have exited.
 
-A member that fails to start stops the others. One that exits later is reported, and is not restarted.
+A member that fails at the common start stops the others. One that exits later is reported, and is not restarted.
 """
 
 from __future__ import annotations
@@ -10,7 +10,8 @@ import os
 import signal
 import socket
 import sys
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -18,9 +19,12 @@ from typing import BinaryIO, Final
 import click
 import trio
 
-from trimaran_cli.deployment.directory import shell_word
+from trimaran_cli.deployment.directory import members_in, shell_word
+from trimaran_cli.deployment.plan import LOG_FILE
+from trimaran_cli.deployment.waiting import report_waiting
+from trimaran_client.shared.locks import LockFile, is_locked
 
-LOG_FILE: Final = "member.log"
+_POLL_S: Final = 0.25
 #: A member may need 12 s to archive its last changes.
 _STOP_S: Final = 60.0
 _TAIL_BYTES: Final = 4096
@@ -30,51 +34,89 @@ _PROGRAM: Final = (sys.executable, "-P", "-m", "trimaran_cli.deployment.child")
 class Runner:
     """Prints `greeting` once all members serve clients."""
 
-    def __init__(self, folders: Sequence[Path], greeting: str) -> None:
-        self._folders = folders
+    def __init__(self, directory: Path, greeting: str) -> None:
+        self._directory = directory
         self._greeting = greeting
-        self._starting = set(folders)
+        self._starting = set(members_in(directory))
+        #: Each folder that has been started. Its scope is cancelled once its member has exited, or is to stop.
+        self._members: dict[Path, trio.CancelScope] = {}
         self._failures: list[str] = []
 
     async def run(self) -> None:
         """Raises ClickException or OSError, possibly in a group, if a member has failed."""
         # nohup ignores SIGHUP.
         hangup = [] if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN else [signal.SIGHUP]
-        with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, *hangup) as signals:
+        with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, *hangup) as signals, _announced(self._directory):
             async with trio.open_nursery() as listening:
                 async with trio.open_nursery() as members:
                     listening.start_soon(_cancel_on_signal, signals, members.cancel_scope)
-                    for folder in self._folders:
-                        members.start_soon(self._run_member, folder)
+                    await self._follow_folders(members)
                 listening.cancel_scope.cancel()
         if self._failures:
             raise click.ClickException("; ".join(self._failures))
+
+    async def _follow_folders(self, nursery: trio.Nursery) -> None:
+        while True:
+            folders = members_in(self._directory)
+            for folder in folders:
+                if folder not in self._members:
+                    self._members[folder] = trio.CancelScope()
+                    nursery.start_soon(self._run_in, self._members[folder], folder)
+            # Not by its file, which an editor may remove for a moment.
+            for folder in [each for each in self._members if not each.exists()]:
+                click.echo(f"{folder} was removed.")
+                self._members.pop(folder).cancel()
+                self._started(folder)
+            if all(scope.cancel_called for scope in self._members.values()):
+                return
+            await trio.sleep(_POLL_S)
+
+    async def _run_in(self, scope: trio.CancelScope, folder: Path) -> None:
+        try:
+            with scope:
+                await self._run_member(folder)
+        except (click.ClickException, OSError) as error:
+            if folder in self._starting:
+                raise
+            click.echo(error, err=True)
+        scope.cancel()
 
     async def _run_member(self, folder: Path) -> None:
         ours, theirs = socket.socketpair()
         with trio.socket.from_stdlib_socket(ours) as link:
             with theirs, _open_log(folder) as log:
+                offset = log.tell()
                 # In its own session, so that it does not also get the terminal's signals.
                 process = await trio.lowlevel.open_process(
                     _PROGRAM, cwd=folder, stdin=theirs, stdout=log, stderr=log, start_new_session=True
                 )
             try:
-                if status := await link.recv(4096):
+                async with trio.open_nursery() as waiting:
+                    waiting.start_soon(report_waiting, folder, offset)
+                    status = await link.recv(4096)
+                    waiting.cancel_scope.cancel()
+                if status:
                     click.echo(f"{folder} (pid {process.pid}) is {status.decode()}")
                     self._started(folder)
-                self._exited(folder, await process.wait())
+                self._exited(folder, await process.wait(), was_ready=bool(status))
             finally:
                 if process.returncode is None:
                     await self._stop(folder, process)
 
     def _started(self, folder: Path) -> None:
-        self._starting.remove(folder)
-        if not self._starting:
+        if self._starting == {folder}:
             click.echo(self._greeting)
+        self._starting.discard(folder)
 
-    def _exited(self, folder: Path, code: int) -> None:
-        if folder in self._starting:
-            reason = _last_line(folder / LOG_FILE).removeprefix("Error: ")
+    def _exited(self, folder: Path, code: int, *, was_ready: bool) -> None:
+        if not folder.exists():
+            return
+        reason = _last_line(folder / LOG_FILE).removeprefix("Error: ")
+        if not code and "removed" in reason:
+            click.echo(f"{folder} has left the cluster.")
+            self._started(folder)
+            return
+        if not was_ready:
             raise click.ClickException(f"{_ending(folder, code)} before it was ready: {reason}")
         click.echo(f"{_ending(folder, code)}. Restart it with: trimaran cluster run {shell_word(folder)}", err=True)
         if code:
@@ -86,8 +128,21 @@ class Runner:
             with trio.move_on_after(_STOP_S):
                 await process.wait()
             process.kill()
-            if (code := await process.wait()) not in (0, -signal.SIGTERM):
+            if (code := await process.wait()) not in (0, -signal.SIGTERM) and folder in self._members:
                 self._failures.append(_ending(folder, code))
+
+
+@contextmanager
+def _announced(directory: Path) -> Iterator[None]:
+    with LockFile(directory, os.open(directory, os.O_RDONLY)) as lock:
+        with suppress(OSError):  # the file system cannot lock a directory, so commands will not wait for new members
+            lock.try_lock()
+        yield
+
+
+def has_runner(directory: Path) -> bool:
+    """Whether a new member's folder will be started."""
+    return is_locked(directory)
 
 
 async def _cancel_on_signal(signals: AsyncIterator[int], members: trio.CancelScope) -> None:

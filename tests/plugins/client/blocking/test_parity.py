@@ -34,7 +34,18 @@ ENTERED_IN_PLACE = {
 #: Methods that are public only for other modules of the client, not for users.
 FOR_OTHER_MODULES = {
     "Client": {"aclose"},  # closes a client that was opened without a block
-    "Session": {"reserve", "add", "forget", "lose", "expired", "delete_later", "until_cleared", "close_after"},
+    "RemoteClient": {"aclose"},
+    "Session": {
+        "client",
+        "reserve",
+        "add",
+        "forget",
+        "lose",
+        "expired",
+        "delete_later",
+        "until_cleared",
+        "close_after",
+    },
     "Claim": {"leave", "abandon", "lose", "session_lost", "wait_first", "wait_turn", "end_block"},
     "HeldLease": {"ends_at"},
     "Job": {"end_block"},

@@ -1,0 +1,102 @@
+"""The steps of a command: all are announced before the first is taken.
+
+Invariants: each step is atomic and can be repeated, and none deletes a file. A command orders its steps so that it plans
+the remaining ones again after an interruption.
+"""
+
+from __future__ import annotations
+
+import itertools
+import os
+import shlex
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import click
+
+from trimaran.disk.datadir import make_dirs
+from trimaran.disk.fsync import fsync_dir
+from trimaran_cli.deployment.directory import read_text, shell_word
+from trimaran_cli.deployment.existing import Deployment, MemberFolder, read_toml
+from trimaran_cli.deployment.plan import REMOVED_FOLDER
+from trimaran_cli.values import UserPath
+from trimaran_support.key_files import write_private
+
+directory_argument = click.argument("directory", type=UserPath(file_okay=False, path_type=Path))
+dry_run_flag = click.option("--dry-run", is_flag=True, help="Only show what would change.")
+
+
+class Changes:
+    """Attributes: `notes` are printed at the end."""
+
+    def __init__(self, deployment: Deployment) -> None:
+        self.notes: list[str] = []
+        self._deployment = deployment
+        self._steps: list[tuple[str, Callable[[], object]]] = []
+        self._documents: dict[Path, Any] = {}
+        #: Also those that are up to date here, because an interrupted command has not said where to copy them.
+        self._files: dict[Path, None] = {}
+
+    def step(self, description: str, action: Callable[[], object]) -> None:
+        self._steps.append((description, action))
+
+    def write(self, files: Mapping[Path, str], purpose: str) -> None:
+        self._files |= dict.fromkeys(files)
+        if changed := {path: text for path, text in files.items() if not path.exists() or read_text(path) != text}:
+            self.step(f"{purpose}: {', '.join(map(self.shown, changed))}", partial(write_all, changed))
+
+    def edit(self, paths: Iterable[Path], change: Callable[[Any], object], purpose: str) -> None:
+        """`change` gets each TOML document, with the changes of the earlier steps."""
+        texts = {}
+        for path in dict.fromkeys(paths):
+            change(document := self._documents.setdefault(path, read_toml(path)))
+            texts[path] = document.as_string()
+        self.write(texts, purpose)
+
+    def retire(self, folder: Path) -> None:
+        target = unused_name(self._deployment.directory / REMOVED_FOLDER / folder.name)
+        self.step(f"move {self.shown(folder)} to {self.shown(target)}", partial(move, folder, target))
+
+    def shown(self, path: Path) -> str:
+        directory = self._deployment.directory
+        return str(path.relative_to(directory) if path.is_relative_to(directory) else path)
+
+    def apply(self, *, dry_run: bool) -> None:
+        lines = [f"  {description}" for description, _ in self._steps]
+        click.echo("\n".join([f"Changes in {self._deployment.directory}:", *lines]) if lines else "Nothing to change.")
+        if dry_run:
+            click.echo("Nothing was changed (--dry-run).")
+            return
+        for _, action in self._steps:
+            action()
+        if copies := list(filter(None, map(self._copy_command, self._deployment.members))):
+            click.echo("\n".join(["This takes effect once you copy the files to the members' folders:", *copies]))
+        for note in dict.fromkeys(self.notes):
+            click.echo(note)
+
+    def _copy_command(self, member: MemberFolder) -> str | None:
+        files = [shell_word(path) for path in self._files if member.is_remote and path.is_relative_to(member.folder)]
+        return f"  scp {' '.join(files)} {scp_target(member.host, member.name + '/')}" if files else None
+
+
+def scp_target(host: str, path: str = "") -> str:
+    return shlex.quote(f"[{host}]:{path}" if ":" in host else f"{host}:{path}")
+
+
+def write_all(files: Mapping[Path, str]) -> None:
+    for path, text in files.items():
+        make_dirs(path.parent)
+        write_private(path.resolve(), text.encode(errors="surrogateescape"), like=path if path.exists() else None)
+
+
+def unused_name(stem: Path) -> Path:
+    return next(path for number in itertools.count(1) if not os.path.lexists(path := Path(f"{stem}.{number}")))
+
+
+def move(source: Path, target: Path) -> None:
+    make_dirs(target.parent)
+    source.rename(target)
+    for parent in {source.parent, target.parent}:
+        fsync_dir(parent)

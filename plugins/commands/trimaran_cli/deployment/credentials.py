@@ -1,0 +1,105 @@
+"""The certificates in a cluster's directory: finds, renews and revokes them.
+
+Invariant: a copy of each certificate is in `ca/issued` before it is handed out or replaced, so that all certificates of a
+name can be revoked, wherever they are.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import click
+from cryptography import x509
+from cryptography.x509.oid import NameOID
+
+from trimaran_cli.deployment.certificates import CERTIFICATE_DAYS, CLIENT, Authority, Credential
+from trimaran_cli.deployment.changes import Changes, write_all
+from trimaran_cli.deployment.directory import read_text
+from trimaran_cli.deployment.existing import Deployment, MemberFolder
+from trimaran_cli.deployment.plan import CA_FOLDER, HOSTS_FOLDER, REMOVED_FOLDER, USERS_FOLDER
+
+_ISSUED: Final = CA_FOLDER / "issued"
+
+
+class Side(NamedTuple):
+    """`stem` names a CA's files, and `setting` is the one for its revocation list."""
+
+    stem: str
+    setting: str
+
+
+CLIENTS: Final = Side("ca", "client_crl_file")
+PEERS: Final = Side("peer-ca", "peer_crl_file")
+
+
+class Credentials:
+    """Those of one CA."""
+
+    def __init__(self, deployment: Deployment, side: Side) -> None:
+        self._deployment = deployment
+        self._side = side
+        stem = deployment.directory / CA_FOLDER / side.stem
+        try:
+            self.authority = Authority(Credential(*(read_text(stem.with_suffix(each)) for each in (".crt", ".key"))))
+        except (OSError, ValueError, TypeError) as error:
+            raise click.ClickException(f"this command needs the CA, {stem}.crt and {stem}.key: {error}") from error
+        lists = [x509.load_pem_x509_crl(path.read_bytes()) for path in self._lists(deployment.members) if path.exists()]
+        self._revoked = {each.serial_number for revoked in lists for each in revoked}
+
+    def _lists(self, members: Iterable[MemberFolder]) -> list[Path]:
+        return [each.folder / f"{self._side.stem}.crl" for each in members]
+
+    def _found(self, *others: Path) -> Iterator[tuple[Path, x509.Certificate]]:
+        """Also those that were issued by hand."""
+        for pattern in (".", "*", HOSTS_FOLDER / "*", USERS_FOLDER / "*", *others):
+            for path in sorted(self._deployment.directory.glob(f"{pattern}/*.crt")):
+                with suppress(ValueError):  # it is a bundle, or not a certificate
+                    [certificate] = x509.load_pem_x509_certificates(path.read_bytes())
+                    if self.authority.has_issued(certificate):
+                        yield path, certificate
+
+    def is_revoked(self, path: Path) -> bool:
+        return path.exists() and x509.load_pem_x509_certificate(path.read_bytes()).serial_number in self._revoked
+
+    def record(self, changes: Changes, certificates: Iterable[str]) -> None:
+        folder = self._deployment.directory / _ISSUED
+        files = {
+            folder / f"{x509.load_pem_x509_certificate(each.encode()).serial_number:x}.crt": each
+            for each in certificates
+        }
+        changes.step(f"record the certificates in {_ISSUED}", lambda: write_all(files))
+
+    def renew(self, changes: Changes) -> None:
+        """The CA's own certificate is renewed only if the others would outlast it."""
+        ends_at = datetime.now(UTC) + timedelta(days=CERTIFICATE_DAYS)
+        valid = [(path, old) for path, old in self._found() if old.serial_number not in self._revoked]
+        due = {path: old for path, old in valid if old.subject != old.issuer or old.not_valid_after_utc < ends_at}
+        renewed = {path: self.authority.renew(old) for path, old in due.items()}
+        self.record(changes, [*map(read_text, due), *renewed.values()])
+        changes.write(renewed, "renew")
+
+    def serial_numbers_of(self, name: str) -> set[int]:
+        """Those of the certificates with which this user or member can connect."""
+        return {each.serial_number for _, each in self._found(_ISSUED, REMOVED_FOLDER / "*") if _identifies(each, name)}
+
+    def revoke(self, changes: Changes, name: str, members: Sequence[MemberFolder]) -> None:
+        """`members` get the new list."""
+        setting, lists = self._side.setting, self._lists(members)
+        key, revoked = setting.replace("_", "-"), self._revoked | self.serial_numbers_of(name)
+        changes.write(dict.fromkeys(lists, self.authority.revocation_list(revoked)), f"revoke {name}'s certificates")
+        if unset := [each.file for each in members if each.path(setting) is None]:
+            changes.edit(unset, lambda file: file.update({key: lists[0].name}), f"set {key}")
+            changes.notes.append("Restart the members one at a time: until then, they accept revoked certificates.")
+        if any(each.path(setting) not in (None, own) for each, own in zip(members, lists, strict=True)):
+            changes.notes.append(f"Warning: {key} names your own list. Append {lists[0]} to it.")
+
+
+def _identifies(certificate: x509.Certificate, name: str) -> bool:
+    with suppress(x509.ExtensionNotFound):
+        if CLIENT not in certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value:
+            return False
+    return any(each.value == name for each in certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME))

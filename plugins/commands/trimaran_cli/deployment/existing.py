@@ -1,0 +1,122 @@
+"""Reads the directory of an existing cluster. Its files are the only record, so an operator may edit them."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Iterator
+from contextlib import chdir, contextmanager, suppress
+from functools import cached_property
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+import click
+import tomlkit
+
+from trimaran.api.errors import ApiError
+from trimaran.disk.datadir import LOCK
+from trimaran.failures import StartupError
+from trimaran.hooks.loader import Plugins
+from trimaran.hooks.order import AwayError
+from trimaran.hooks.transport import TransportPlugin, scheme_of
+from trimaran_cli.deployment.directory import members_in, require_complete
+from trimaran_cli.deployment.plan import CONFIG_FILE, HOSTS_FOLDER, LOG_FILE, PROFILE
+from trimaran_client.shared.locks import LockFile, is_locked
+from trimaran_settings.config_file import RESTORE_MARK, read_config_file
+from trimaran_settings.keywords import resolve
+from trimaran_support.text import text_of
+
+_CONNECT_S: Final = 2.0
+
+
+class MemberFolder:
+    """Relative paths, as releases before 0.5 wrote them, are relative to the folder, in which the member runs."""
+
+    def __init__(self, folder: Path, *, is_remote: bool = False) -> None:
+        self.folder = folder.resolve()
+        self.is_remote = is_remote
+        self.file = self.folder / CONFIG_FILE
+        read = read_config_file(self.file)
+        self.is_restoring = read.values.pop(RESTORE_MARK, None) is not None
+        with chdir(folder):
+            self.config, self.values, *_ = resolve({**read.settings(), "plugin_options": read.plugin_options})
+        self.name = self.config.name
+        self.data_dir = self.folder / self.config.data_dir
+        self.client_url = (self.config.advertise_client_urls or self.config.listen_client_urls)[0]
+        self.host = urlsplit(self.client_url).hostname or ""
+
+    @cached_property
+    def transport(self) -> TransportPlugin | None:
+        """None over a shared log."""
+        if Plugins().order(self.config.order).open_consensus is None:
+            return None
+        return Plugins().transport(scheme_of(self.config.initial_advertise_peer_urls[0]))
+
+    @property
+    def ports(self) -> list[int]:
+        urls = [self.client_url, *(self.config.initial_advertise_peer_urls if self.transport else ())]
+        return [port for each in urls if (port := urlsplit(each).port)]
+
+    @property
+    def is_running_here(self) -> bool:
+        return is_locked(self.folder / LOG_FILE) or is_locked(self.data_dir / LOCK)
+
+    @property
+    def is_listening(self) -> bool:
+        """Also while it waits for a quorum."""
+        for port in self.ports:
+            with suppress(OSError), socket.create_connection((self.host, port), _CONNECT_S):
+                return True
+        return False
+
+    def path(self, setting: str) -> Path | None:
+        return self.folder / self.values[setting] if self.values[setting] else None
+
+
+class Deployment:
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory.resolve()
+        self.members = [MemberFolder(each) for each in members_in(directory)]
+        self.members += [MemberFolder(each, is_remote=True) for each in members_in(directory / HOSTS_FOLDER)]
+        if not self.members:
+            raise click.ClickException(f"{directory} has no members' folders: copy them back to {HOSTS_FOLDER}/ in it")
+
+    def member(self, name: str) -> MemberFolder | None:
+        return next((each for each in self.members if each.name == name), None)
+
+    @property
+    def endpoints(self) -> list[str]:
+        return [each.client_url for each in self.members]
+
+
+def read_toml(path: Path) -> Any:
+    """A document that keeps its comments and layout."""
+    try:
+        return tomlkit.parse(text_of(path.read_bytes()))
+    except ValueError as error:
+        raise click.ClickException(f"{path} is not valid TOML: {error}") from error
+
+
+@contextmanager
+def maintaining(directory: Path, *, is_restore: bool = False) -> Iterator[Deployment]:
+    """For one command at a time. Turns its failures into messages."""
+    try:
+        require_complete(directory)
+        if not (profile := directory / PROFILE.parent).is_dir():
+            raise click.ClickException(
+                f"{directory} has no folder {profile.name}: pass the directory of `cluster init`"
+            )
+        if (owner := profile.stat().st_uid) != os.geteuid():
+            raise click.ClickException(
+                f"run this as user {owner}, who owns {profile}, so that members can read its files"
+            )
+        with LockFile(profile, os.open(profile, os.O_RDONLY)) as lock:
+            if not lock.try_lock():
+                raise click.ClickException(f"another command is changing {directory}")
+            deployment = Deployment(directory)
+            if not is_restore and any(each.is_restoring for each in deployment.members):
+                raise click.ClickException("`trimaran cluster restore` has not finished: repeat it first")
+            yield deployment
+    except (OSError, ValueError, StartupError, AwayError, ApiError) as error:
+        raise click.ClickException(str(error)) from error

@@ -1,0 +1,207 @@
+"""`trimaran cluster add-member`, `remove-member` and `replace-member`.
+
+A member's file is the first record of its addition, and its folder the last thing to go at its removal. All else is
+derived from those and from the running cluster, so an interrupted command continues when it is repeated.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import click
+
+from trimaran_cli.deployment.changes import Changes, directory_argument, dry_run_flag, scp_target, write_all
+from trimaran_cli.deployment.commands import require_free_ports
+from trimaran_cli.deployment.contents import endpoints_line, member_table, own_keys, uses_tls
+from trimaran_cli.deployment.credentials import CLIENTS, PEERS, Credentials
+from trimaran_cli.deployment.directory import read_text, shell_word
+from trimaran_cli.deployment.existing import Deployment, MemberFolder, maintaining, read_toml
+from trimaran_cli.deployment.live import LiveCluster, connected, wait_until
+from trimaran_cli.deployment.plan import (
+    CA_FOLDER,
+    CONFIG_FILE,
+    HOSTS_FOLDER,
+    PROFILE,
+    REMOVED_FOLDER,
+    USERS_FOLDER,
+    Member,
+    parse_host,
+    parse_name,
+)
+from trimaran_cli.deployment.runner import has_runner
+
+_RESERVED: Final = ("backup", *map(str, (CA_FOLDER, HOSTS_FOLDER, PROFILE.parent, REMOVED_FOLDER, USERS_FOLDER)))
+_host_flag = click.option(
+    "--host", type=parse_host, metavar="HOST", help="DNS name or IP address of the new member's machine."
+)
+_port_flag = click.option(
+    "--port",
+    type=click.IntRange(1, 65_000),
+    show_default="after the other members on its machine",
+    help="Client port of the new member; its peer port is the next.",
+)
+
+
+@click.command("add-member")
+@directory_argument
+@click.argument("name", type=parse_name)
+@_host_flag
+@_port_flag
+@dry_run_flag
+def add_member(directory: Path, name: str, host: str | None, port: int | None, dry_run: bool) -> None:
+    """Add a member to the running cluster, with the settings of the others.
+
+    It joins as a learner, and votes once it has caught up. On this machine, `trimaran cluster run` starts it.
+    """
+    with maintaining(directory) as deployment, connected(deployment) as cluster:
+        _add(deployment, cluster, _placed(deployment, name, host, port), dry_run=dry_run)
+
+
+@click.command("remove-member")
+@directory_argument
+@click.argument("name", type=parse_name)
+@dry_run_flag
+def remove_member(directory: Path, name: str, dry_run: bool) -> None:
+    """Remove a member from the running cluster, and revoke its certificate.
+
+    Its folder, with its data and keys, moves to DIRECTORY/removed.
+    """
+    with maintaining(directory) as deployment, connected(deployment) as cluster:
+        _remove(deployment, cluster, _leaving(deployment, name), dry_run=dry_run)
+
+
+@click.command("replace-member")
+@directory_argument
+@click.argument("old", type=parse_name)
+@click.argument("new", type=parse_name)
+@_host_flag
+@_port_flag
+@dry_run_flag
+def replace_member(directory: Path, old: str, new: str, host: str | None, port: int | None, dry_run: bool) -> None:
+    """Replace the member OLD with a new one, named NEW.
+
+    A member that is down is removed first. One that works is removed only once the new one votes.
+    """
+    if old == new:
+        raise click.UsageError("NEW must be another name; a member that has only lost its data rejoins when it starts")
+    with maintaining(directory) as deployment, connected(deployment) as cluster:
+        leaving, joining = _leaving(deployment, old), _placed(deployment, new, host, port)
+        if not cluster.is_serving(leaving):
+            _remove(deployment, cluster, leaving, dry_run=dry_run)
+            _add(Deployment(directory), cluster, joining, dry_run=dry_run)
+        elif _add(deployment, cluster, joining, dry_run=dry_run):
+            _remove(Deployment(directory), cluster, leaving, dry_run=dry_run)
+        else:
+            raise click.ClickException(f"{old} is still a member: start {new}, and then repeat this command")
+
+
+def _placed(deployment: Deployment, name: str, host: str | None, port: int | None) -> Member:
+    if begun := deployment.member(name):
+        if host not in (None, begun.host) or port not in (None, begun.ports[0]):
+            raise click.ClickException(f"there is already a member {name}, at {begun.client_url}")
+        return Member(name, begun.folder, begun.host, begun.ports[0])
+    first = deployment.members[0]
+    if first.is_remote != (host is not None):
+        raise click.UsageError(
+            "pass the new member's --host" if host is None else "--host needs a cluster from `cluster init --hosts`"
+        )
+    folder, host = first.folder.parent / name, host or first.host
+    if name in _RESERVED or (folder / "data/format").exists():
+        raise click.ClickException(f"{folder} is reserved, or has data: choose another name")
+    used = {port for each in deployment.members if each.host == host for port in (*each.ports, each.ports[0] + 1)}
+    member = Member(name, folder, host, port or (max(used) + 1 if used else first.ports[0]))
+    if used & {member.client_port, member.peer_port}:
+        raise click.ClickException(f"another member on {host} has port {member.client_port} or {member.peer_port}")
+    if not first.is_remote:
+        require_free_ports([member])
+    return member
+
+
+def _add(deployment: Deployment, cluster: LiveCluster, member: Member, *, dry_run: bool) -> bool:
+    """Returns False if the operator has yet to start it."""
+    changes, name, begun = Changes(deployment), member.name, deployment.member(member.name)
+    others = [each for each in deployment.members if each.name != name]
+    if begun and uses_tls(begun.transport) and Credentials(deployment, PEERS).is_revoked(begun.folder / "peer.crt"):
+        raise click.ClickException(f"the removal of {name} has not finished: repeat that command first")
+    table = read_toml(begun.file)["members"][name].unwrap() if begun else _plan_folder(changes, deployment, member)
+    changes.edit([each.file for each in others], lambda file: file["members"].setdefault(name, table), f"list {name}")
+    _plan_profiles(changes, deployment, [*(each.client_url for each in others), table["client-urls"]])
+    if deployment.members[0].transport and not (begun and cluster.entry_of(begun)):
+        changes.step(f"add {name} to the cluster, as a learner", lambda: cluster.add(MemberFolder(member.folder)))
+    changes.apply(dry_run=dry_run)
+    return dry_run or _wait_for_start(deployment, cluster, MemberFolder(member.folder))
+
+
+def _plan_folder(changes: Changes, deployment: Deployment, member: Member) -> dict[str, str]:
+    """A copy of another member's settings, with new keys. Returns its table."""
+    model = deployment.members[0]
+    peers = Credentials(deployment, PEERS).authority if uses_tls(model.transport) else None
+    keys, public_key = own_keys(member, Credentials(deployment, CLIENTS).authority, peers, model.transport)
+    table, file = member_table(member, model.transport, public_key), read_toml(model.file)
+    file["name"], file["members"][member.name] = member.name, table
+    text = file.as_string()
+    named = [path for path in sorted(model.folder.iterdir()) if path.is_file() and path.name in text]
+    shared = [path for path in named if path not in (model.file, model.path("audit_log")) and path.suffix != ".log"]
+    files = {member.folder / path.name: read_text(path) for path in shared} | keys | {member.folder / CONFIG_FILE: text}
+    if member.folder.exists():
+        changes.retire(member.folder)
+    changes.step(f"create {changes.shown(member.folder)}, for {table['client-urls']}", partial(write_all, files))
+    return table
+
+
+def _wait_for_start(deployment: Deployment, cluster: LiveCluster, member: MemberFolder) -> bool:
+    folder = shell_word(member.folder)
+    if member.is_listening or (not deployment.members[0].is_remote and has_runner(deployment.directory)):
+        wait_until(partial(cluster.is_serving, member), f"{member.name} to catch up; its log shows the progress")
+        click.echo(f"{member.name} is a member, and serves clients on {member.client_url}.")
+        return True
+    if deployment.members[0].is_remote:
+        click.echo(f"Next: scp -rp {folder} {scp_target(member.host)}    # there: trimaran cluster run {member.name}")
+    else:
+        click.echo(f"Next: trimaran cluster run {folder}")
+    return False
+
+
+def _leaving(deployment: Deployment, name: str) -> MemberFolder:
+    """Possibly one whose removal has finished."""
+    if member := deployment.member(name):
+        return member
+    removed = (
+        MemberFolder(path.parent) for path in deployment.directory.glob(f"{REMOVED_FOLDER}/{name}.*/{CONFIG_FILE}")
+    )
+    if member := next((each for each in removed if each.name == name), None):
+        return member
+    raise click.ClickException(
+        f"there is no member {name}; the members are {', '.join(each.name for each in deployment.members)}"
+    )
+
+
+def _remove(deployment: Deployment, cluster: LiveCluster, member: MemberFolder, *, dry_run: bool) -> None:
+    changes, name, transport = Changes(deployment), member.name, member.transport
+    others, is_present = [each for each in deployment.members if each.name != name], deployment.member(name) is not None
+    if not dry_run and not any(map(cluster.is_serving, others)):
+        raise click.ClickException(f"{name} cannot be removed, because no other member is serving")
+    if transport and is_present:
+        changes.step(f"remove {name} from the cluster", partial(cluster.remove, member, others))
+    if uses_tls(transport) and others:
+        Credentials(deployment, PEERS).revoke(changes, name, others)
+    elif transport and transport.keys:
+        changes.notes.append(f"Restart the members one at a time: until then, {name}'s key can join again.")
+    changes.edit([each.file for each in others], lambda file: file["members"].pop(name, None), f"unlist {name}")
+    _plan_profiles(changes, deployment, [each.client_url for each in others])
+    if is_present:
+        changes.retire(member.folder)
+    if is_present and (member.is_remote or not has_runner(deployment.directory)):
+        changes.notes.append(f"Stop {name} on {member.host}, and do not start it again.")
+    changes.apply(dry_run=dry_run)
+
+
+def _plan_profiles(changes: Changes, deployment: Deployment, endpoints: Sequence[str]) -> None:
+    directory, line = deployment.directory, endpoints_line(endpoints)
+    paths = [*directory.glob(str(PROFILE)), *sorted(directory.glob(f"{USERS_FOLDER}/*/{PROFILE.name}"))]
+    texts = {path: re.sub("(?m)^export ETCDCTL_ENDPOINTS=.*", line, read_text(path)) for path in paths}
+    changes.write(texts, "update the endpoints")

@@ -1,0 +1,243 @@
+"""`trimaran cluster restore`: every member at the same point of the backup.
+
+The steps: restore beside the old data, or into a new log; mark every member's file, so that none starts; move the old data
+aside and the new into place; and unmark the files, with a new token or log. So members with old and new data never run
+together, and after an interruption the command simply starts over.
+"""
+
+from __future__ import annotations
+
+import secrets
+import shlex
+import shutil
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import chdir, suppress
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from trimaran.node import NodeConfig
+from trimaran_backup.catalog import Target, only_catalog
+from trimaran_backup.errors import ArchiveError
+from trimaran_backup.recovery import restore_archive
+from trimaran_backup.urls import open_destination
+from trimaran_cli.ctl.progress import counting
+from trimaran_cli.deployment.changes import (
+    Changes,
+    directory_argument,
+    dry_run_flag,
+    move,
+    scp_target,
+    unused_name,
+    write_all,
+)
+from trimaran_cli.deployment.commands import backup_location
+from trimaran_cli.deployment.directory import read_text, shell_word
+from trimaran_cli.deployment.existing import MemberFolder, maintaining, read_toml
+from trimaran_cli.into_log import target_directory
+from trimaran_cli.values import PluginOption, TimeType
+from trimaran_settings.config_file import RESTORE_MARK
+from trimaran_tools.snapshot_file import RestoreError, keyring_of
+
+#: In a member's folder. It has only what the backup has too, so the next attempt deletes it.
+_STAGING: Final = ".restoring"
+
+
+@click.command()
+@directory_argument
+@click.option("--to", type=TimeType(), metavar="TIME", help="Restore the state just before this time.")
+@click.option("--to-rev", type=click.IntRange(min=1), help="Restore this revision.")
+@click.option(
+    "--from", "source", type=backup_location, metavar="URL", help="Another continuous backup, or one history in it."
+)
+@click.option(
+    "--bump-revision",
+    type=click.IntRange(min=0),
+    default=0,
+    help="Increase the revision by this amount and compact the history, for clients that you cannot restart.",
+)
+@click.option(
+    "--order-option",
+    type=PluginOption(),
+    multiple=True,
+    show_default="with postgresql, a new schema",
+    help="Over a shared log: NAME=VALUE for the location of the new one.",
+)
+@dry_run_flag
+def restore(
+    directory: Path,
+    to: float | None,
+    to_rev: int | None,
+    source: str | None,
+    bump_revision: int,
+    order_option: Sequence[tuple[str, Any]],
+    dry_run: bool,
+) -> None:
+    """Restore all members of a stopped cluster from its backup, by default to the latest point.
+
+    The present data is kept, as data.old.N in each member's folder, or in its PostgreSQL schema.
+    """
+    if to is not None and to_rev is not None:
+        raise click.UsageError("--to and --to-rev cannot be combined")
+    try:
+        with maintaining(directory, is_restore=True) as deployment:
+            members, changes = deployment.members, Changes(deployment)
+            _require_stopped(members)
+            target = Target(to_rev, None if to is None else int(to))
+            job = _Restore(_history(members[0], source), target, bump_revision, members)
+            if members[0].transport is None:
+                job.plan_new_log(changes, dict(order_option))
+            elif order_option:
+                raise click.UsageError("--order-option is for a cluster over a shared log, such as PostgreSQL")
+            else:
+                job.plan_directories(changes)
+            start = "start the members" if members[0].is_remote else f"trimaran cluster run {shell_word(directory)}"
+            changes.notes.append(f"Next: {start}")
+            if not bump_revision:
+                changes.notes.append("Then restart the clients, which may have seen later revisions.")
+            changes.apply(dry_run=dry_run)
+    except (ArchiveError, RestoreError) as error:
+        raise click.ClickException(str(error)) from error
+
+
+def _require_stopped(members: Sequence[MemberFolder]) -> None:
+    if running := [each.name for each in members if each.is_running_here or each.is_listening]:
+        raise click.ClickException(f"stop all members first; these are running: {', '.join(running)}")
+
+
+def _history(member: MemberFolder, source: str | None) -> str:
+    """It never guesses among several: the newest may be that of a cluster that has started empty."""
+    if not (source := source or member.values["backup_url"]):
+        raise click.UsageError(f"{member.file} has no backup-url: pass --from")
+    try:
+        with chdir(member.folder):
+            catalog = only_catalog(open_destination(source), time.time)
+    except ArchiveError as error:
+        raise ArchiveError(f"{error}\nUse --from to name the backup, or one history in it.") from error
+    click.echo(f"The backup has {', '.join(map(str, catalog.ranges)) or 'no full snapshot'}.")
+    return str(catalog.folder)
+
+
+@dataclass
+class _Restore:
+    source: str
+    target: Target
+    bump_revision: int
+    members: Sequence[MemberFolder]
+    token: str = field(default_factory=lambda: secrets.token_hex(16))
+
+    def plan_directories(self, changes: Changes) -> None:
+        for each in self.members:
+            if each.data_dir.resolve().parent != each.folder or each.data_dir.is_mount() or each.config.wal_dir:
+                raise click.ClickException(
+                    f"{each.name} has data outside its folder: restore each member with `trimaran snapshot restore`"
+                )
+            changes.step(f"restore {self.source} for {each.name}", partial(self._stage, each))
+        changes.step("keep the members from starting", self._mark)
+        for each in self.members:
+            data, old = each.data_dir, unused_name(Path(f"{each.data_dir}.old"))
+            if data.exists():
+                changes.step(f"move {changes.shown(data)} to {changes.shown(old)}", partial(move, data, old))
+            changes.step(f"put the restored data in {changes.shown(data)}", partial(_put_in_place, each))
+        changes.step(
+            "let them start, with a new initial-cluster-token",
+            partial(self._unmark, {"initial-cluster-token": self.token}),
+        )
+        self._note_copies(changes)
+
+    def plan_new_log(self, changes: Changes, options: dict[str, Any]) -> None:
+        config = self.members[0].config
+        if any(each.values["order_option"] for each in self.members):
+            raise click.ClickException(f"first move order-option to the table [plugins.order.{config.order}]")
+        if config.order == "postgresql":
+            options.setdefault("schema", f"trimaran_{self.token[:8]}")
+        place = f"the schema {options['schema']}" if "schema" in options else "a new log"
+        changes.step(f"restore {self.source} into {place}", partial(self._fill_log, options))
+        changes.step("keep the members from starting", self._mark)
+        changes.step(
+            f"let them start over {place}", partial(self._unmark, {"plugins": {"order": {config.order: options}}})
+        )
+        self._note_copies(changes)
+
+    def _stage(self, member: MemberFolder) -> None:
+        staging = member.folder / _STAGING
+        with suppress(FileNotFoundError):
+            shutil.rmtree(staging)
+        with chdir(member.folder):
+            self._restore(member, replace(member.config, data_dir=staging / "data", initial_cluster_token=self.token))
+        if member.transport and member.transport.keys:  # its key may be among the data, which may have been moved
+            for key in sorted(member.folder.glob(f"{member.data_dir.name}*/{member.transport.keys.file_name}"))[:1]:
+                write_all({staging / "data" / key.name: read_text(key)})
+
+    def _fill_log(self, options: dict[str, Any]) -> None:
+        member = self.members[0]
+        flags = {
+            **member.values,
+            "data_dir": None,
+            "order_option": options,
+            "plugin_options": member.config.plugin_options,
+        }
+        with chdir(member.folder), target_directory(flags) as made:
+            assert made is not None
+            self._restore(member, replace(member.config, data_dir=made, order="raft", state_cache_dir=None))
+
+    def _restore(self, member: MemberFolder, config: NodeConfig) -> None:
+        """The first call fixes the point for the others."""
+        tables = [config.plugin_options.get(name, {}) for name in ("tasks.backup", "wrapper.encrypted")]
+        keys = keyring_of(next(filter(None, (each.get("key_file") or each.get("key-file") for each in tables)), None))
+        with counting("replaying files") as progress:
+            restored, self.target, problems = restore_archive(
+                self.source, self.target, config, keys, self.bump_revision, progress
+            )
+        if problems:
+            click.echo("\n  ".join(["Warning: the point was restored without some files:", *problems]), err=True)
+        click.echo(f"Restored revision {restored.revision}{f' for {member.name}' if member.transport else ''}.")
+
+    def _mark(self) -> None:
+        _require_stopped(self.members)
+        for each in self.members:
+            if not each.is_restoring:
+                write_all({each.file: f"{RESTORE_MARK} = true\n{read_toml(each.file).as_string()}"})
+        _require_stopped(self.members)
+
+    def _unmark(self, settings: dict[str, Any]) -> None:
+        for each in self.members:
+            file = read_toml(each.file)
+            del file[RESTORE_MARK]
+            _update(file, settings)
+            write_all({each.file: file.as_string()})
+
+    def _note_copies(self, changes: Changes) -> None:
+        for each in self.members:
+            if each.is_remote:
+                changes.notes.append("Before you start any member, run all of these once:")
+                changes.notes.append("  " + " && ".join(self._copy_commands(each)))
+
+    def _copy_commands(self, member: MemberFolder) -> Iterator[str]:
+        """If they are repeated, `mkdir` fails, and the data stays."""
+        if member.transport:
+            data, label = f"{member.name}/{member.data_dir.name}", self.token[:8]
+            yield f"ssh {member.host} mkdir -p {data} {data}.new.{label}"
+            yield f"scp -rp {shell_word(member.data_dir)} {scp_target(member.host, f'{data}.new.{label}/')}"
+        yield f"scp {shell_word(member.file)} {scp_target(member.host, member.name + '/')}"
+        if member.transport:
+            old, new = f"{data}.old.{label}", f"{data}.new.{label}"
+            swap = f"mkdir {old} && mv {data} {old} && mv {new}/{member.data_dir.name} {data} && rmdir {new}"
+            yield f"ssh {member.host} {shlex.quote(swap)}"
+
+
+def _put_in_place(member: MemberFolder) -> None:
+    move(member.folder / _STAGING / "data", member.data_dir)
+    (member.folder / _STAGING).rmdir()
+
+
+def _update(table: Any, values: dict[str, Any]) -> None:
+    for key, value in values.items():
+        if isinstance(value, dict) and key in table:
+            _update(table[key], value)
+        else:
+            table[key] = value
