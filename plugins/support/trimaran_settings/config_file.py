@@ -30,8 +30,12 @@ _PLUGIN_HEADER = re.compile(rf"^([ \t]*\[)[ \t]*((?:{'|'.join(PLUGIN_TABLES)})[ 
 _APART = "options of plugins"
 #: In all text of a TOML file, it stands for the directory of that file.
 CONFIG_DIR = "{config_dir}"
-#: `trimaran cluster restore` puts this key in every member's file while it switches them to the restored data.
-RESTORE_MARK = "restore-incomplete"
+RESTORE_MARK, REMOVAL_MARK = "restore-incomplete", "member-removed"
+#: The `cluster` commands put these keys in a member's file, so that it does not start in any way.
+MARKS = {
+    RESTORE_MARK: "`trimaran cluster restore` has not finished: repeat it",
+    REMOVAL_MARK: "this member was removed; if `trimaran cluster remove-member` was interrupted, repeat it",
+}
 _YAML_SUFFIXES = (".yaml", ".yml")
 #: The text before such tabs: it has no open quote.
 _TAB_AFTER_VALUE = re.compile(r"""^((?:[^"'#]|"[^"]*"|'[^']*')*?)[ \t]*\t[ \t]*(?=#|$)""")
@@ -61,8 +65,9 @@ class ConfigFile:
 
     def settings(self, only: Container[str] | None = None) -> dict[str, Any]:
         """The parsed values by keyword: all, or those in `only`. Raises ConfigFileError."""
-        if RESTORE_MARK in self.values:
-            raise ConfigFileError(f"{self.place(RESTORE_MARK)}: `trimaran cluster restore` has not finished: repeat it")
+        for mark in MARKS.keys() & self.values.keys():
+            if only is None or "data_dir" in only:  # commands may still inspect its data
+                raise ConfigFileError(f"{self.place(mark)}: {MARKS[mark]}")
         parsed: dict[str, Any] = {}
         for key, value in self.values.items():
             name = key.replace("-", "_")

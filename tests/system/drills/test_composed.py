@@ -81,7 +81,7 @@ def test_routine_tasks_lose_no_write(tmp_path, name):
     def interrupted(command, words="", *, changes):
         line = f"cluster {command} ../prod {words}"
         shell(home, f"python -c {shlex.quote(DYING)} {chance.randint(2, changes)} {line}", 99)
-        print(shell(home, f"trimaran {line}"))
+        shell(home, f"trimaran {line}")
 
     with ExitStack() as stack:
         flags = COMPOSITIONS[name]

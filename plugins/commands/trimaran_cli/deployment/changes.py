@@ -91,6 +91,12 @@ def write_all(files: Mapping[Path, str]) -> None:
         write_private(path.resolve(), text.encode(errors="surrogateescape"), like=path if path.exists() else None)
 
 
+def mark(member: MemberFolder, key: str) -> None:
+    """Keep it from starting."""
+    if key not in (file := read_toml(member.file)):
+        write_all({member.file: f"{key} = true\n{file.as_string()}"})
+
+
 def unused_name(stem: Path) -> Path:
     return next(path for number in itertools.count(1) if not os.path.lexists(path := Path(f"{stem}.{number}")))
 

@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import click
 from cryptography import x509
@@ -21,6 +22,7 @@ from trimaran_cli.deployment.changes import Changes, write_all
 from trimaran_cli.deployment.directory import read_text
 from trimaran_cli.deployment.existing import Deployment, MemberFolder
 from trimaran_cli.deployment.plan import CA_FOLDER, HOSTS_FOLDER, REMOVED_FOLDER, USERS_FOLDER
+from trimaran_settings.config_file import CONFIG_DIR
 
 _ISSUED: Final = CA_FOLDER / "issued"
 
@@ -92,10 +94,15 @@ class Credentials:
         key, revoked = setting.replace("_", "-"), self._revoked | self.serial_numbers_of(name)
         changes.write(dict.fromkeys(lists, self.authority.revocation_list(revoked)), f"revoke {name}'s certificates")
         if unset := [each.file for each in members if each.path(setting) is None]:
-            changes.edit(unset, lambda file: file.update({key: lists[0].name}), f"set {key}")
+            changes.edit(unset, partial(_set_file, key, lists[0].name), f"set {key}")
             changes.notes.append("Restart the members one at a time: until then, they accept revoked certificates.")
         if any(each.path(setting) not in (None, own) for each, own in zip(members, lists, strict=True)):
             changes.notes.append(f"Warning: {key} names your own list. Append {lists[0]} to it.")
+
+
+def _set_file(key: str, name: str, file: Any) -> None:
+    """A member whose file has plain relative paths may run a release without the placeholder."""
+    file[key] = f"{CONFIG_DIR}/{name}" if CONFIG_DIR in file.as_string() else name
 
 
 def _identifies(certificate: x509.Certificate, name: str) -> bool:

@@ -23,7 +23,7 @@ from trimaran.hooks.transport import TransportPlugin, scheme_of
 from trimaran_cli.deployment.directory import members_in, require_complete
 from trimaran_cli.deployment.plan import CONFIG_FILE, HOSTS_FOLDER, LOG_FILE, PROFILE
 from trimaran_client.shared.locks import LockFile, is_locked
-from trimaran_settings.config_file import RESTORE_MARK, read_config_file
+from trimaran_settings.config_file import MARKS, RESTORE_MARK, read_config_file
 from trimaran_settings.keywords import resolve
 from trimaran_support.text import text_of
 
@@ -38,7 +38,7 @@ class MemberFolder:
         self.is_remote = is_remote
         self.file = self.folder / CONFIG_FILE
         read = read_config_file(self.file)
-        self.is_restoring = read.values.pop(RESTORE_MARK, None) is not None
+        self.marks = {mark for mark in MARKS if read.values.pop(mark, None) is not None}
         with chdir(folder):
             self.config, self.values, *_ = resolve({**read.settings(), "plugin_options": read.plugin_options})
         self.name = self.config.name
@@ -59,8 +59,8 @@ class MemberFolder:
         return [port for each in urls if (port := urlsplit(each).port)]
 
     @property
-    def is_running_here(self) -> bool:
-        return is_locked(self.folder / LOG_FILE) or is_locked(self.data_dir / LOCK)
+    def is_running(self) -> bool:
+        return is_locked(self.folder / LOG_FILE) or is_locked(self.data_dir / LOCK) or self.is_listening
 
     @property
     def is_listening(self) -> bool:
@@ -115,7 +115,7 @@ def maintaining(directory: Path, *, is_restore: bool = False) -> Iterator[Deploy
             if not lock.try_lock():
                 raise click.ClickException(f"another command is changing {directory}")
             deployment = Deployment(directory)
-            if not is_restore and any(each.is_restoring for each in deployment.members):
+            if not is_restore and any(RESTORE_MARK in each.marks for each in deployment.members):
                 raise click.ClickException("`trimaran cluster restore` has not finished: repeat it first")
             yield deployment
     except (OSError, ValueError, StartupError, AwayError, ApiError) as error:

@@ -14,7 +14,7 @@ from typing import Final
 
 import click
 
-from trimaran_cli.deployment.changes import Changes, directory_argument, dry_run_flag, scp_target, write_all
+from trimaran_cli.deployment.changes import Changes, directory_argument, dry_run_flag, mark, scp_target, write_all
 from trimaran_cli.deployment.commands import require_free_ports
 from trimaran_cli.deployment.contents import endpoints_line, member_table, own_keys, uses_tls
 from trimaran_cli.deployment.credentials import CLIENTS, PEERS, Credentials
@@ -33,6 +33,7 @@ from trimaran_cli.deployment.plan import (
     parse_name,
 )
 from trimaran_cli.deployment.runner import has_runner
+from trimaran_settings.config_file import REMOVAL_MARK
 
 _RESERVED: Final = ("backup", *map(str, (CA_FOLDER, HOSTS_FOLDER, PROFILE.parent, REMOVED_FOLDER, USERS_FOLDER)))
 _host_flag = click.option(
@@ -125,7 +126,7 @@ def _add(deployment: Deployment, cluster: LiveCluster, member: Member, *, dry_ru
     """Returns False if the operator has yet to start it."""
     changes, name, begun = Changes(deployment), member.name, deployment.member(member.name)
     others = [each for each in deployment.members if each.name != name]
-    if begun and uses_tls(begun.transport) and Credentials(deployment, PEERS).is_revoked(begun.folder / "peer.crt"):
+    if begun and REMOVAL_MARK in begun.marks:
         raise click.ClickException(f"the removal of {name} has not finished: repeat that command first")
     table = read_toml(begun.file)["members"][name].unwrap() if begun else _plan_folder(changes, deployment, member)
     changes.edit([each.file for each in others], lambda file: file["members"].setdefault(name, table), f"list {name}")
@@ -138,7 +139,7 @@ def _add(deployment: Deployment, cluster: LiveCluster, member: Member, *, dry_ru
 
 def _plan_folder(changes: Changes, deployment: Deployment, member: Member) -> dict[str, str]:
     """A copy of another member's settings, with new keys. Returns its table."""
-    model = deployment.members[0]
+    model = min(deployment.members, key=lambda each: bool(each.marks))
     peers = Credentials(deployment, PEERS).authority if uses_tls(model.transport) else None
     keys, public_key = own_keys(member, Credentials(deployment, CLIENTS).authority, peers, model.transport)
     table, file = member_table(member, model.transport, public_key), read_toml(model.file)
@@ -187,6 +188,11 @@ def _remove(deployment: Deployment, cluster: LiveCluster, member: MemberFolder, 
         raise click.ClickException(f"{name} cannot be removed, because no other member is serving")
     if transport and is_present:
         changes.step(f"remove {name} from the cluster", partial(cluster.remove, member, others))
+    if is_present:
+        changes.step(f"keep {name} from starting again", partial(mark, member, REMOVAL_MARK))
+    if is_present and not member.is_remote:  # it needs its folder to complete its backup
+        what = f"{name} to stop" + ("" if has_runner(deployment.directory) else "; stop its service or program")
+        changes.step(f"wait for {name} to stop", partial(wait_until, lambda: not member.is_running, what))
     if uses_tls(transport) and others:
         Credentials(deployment, PEERS).revoke(changes, name, others)
     elif transport and transport.keys:
@@ -195,7 +201,7 @@ def _remove(deployment: Deployment, cluster: LiveCluster, member: MemberFolder, 
     _plan_profiles(changes, deployment, [each.client_url for each in others])
     if is_present:
         changes.retire(member.folder)
-    if is_present and (member.is_remote or not has_runner(deployment.directory)):
+    if member.is_remote:
         changes.notes.append(f"Stop {name} on {member.host}, and do not start it again.")
     changes.apply(dry_run=dry_run)
 

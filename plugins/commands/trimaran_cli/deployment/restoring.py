@@ -30,6 +30,7 @@ from trimaran_cli.deployment.changes import (
     Changes,
     directory_argument,
     dry_run_flag,
+    mark,
     move,
     scp_target,
     unused_name,
@@ -105,7 +106,7 @@ def restore(
 
 
 def _require_stopped(members: Sequence[MemberFolder]) -> None:
-    if running := [each.name for each in members if each.is_running_here or each.is_listening]:
+    if running := [each.name for each in members if each.is_running]:
         raise click.ClickException(f"stop all members first; these are running: {', '.join(running)}")
 
 
@@ -200,8 +201,7 @@ class _Restore:
     def _mark(self) -> None:
         _require_stopped(self.members)
         for each in self.members:
-            if not each.is_restoring:
-                write_all({each.file: f"{RESTORE_MARK} = true\n{read_toml(each.file).as_string()}"})
+            mark(each, RESTORE_MARK)
         _require_stopped(self.members)
 
     def _unmark(self, settings: dict[str, Any]) -> None:

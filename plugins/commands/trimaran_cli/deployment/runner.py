@@ -13,6 +13,7 @@ import sys
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
+from itertools import filterfalse
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -20,9 +21,10 @@ import click
 import trio
 
 from trimaran_cli.deployment.directory import members_in, shell_word
-from trimaran_cli.deployment.plan import LOG_FILE
+from trimaran_cli.deployment.plan import CONFIG_FILE, LOG_FILE
 from trimaran_cli.deployment.waiting import report_waiting
 from trimaran_client.shared.locks import LockFile, is_locked
+from trimaran_settings.config_file import MARKS, REMOVAL_MARK
 
 _POLL_S: Final = 0.25
 #: A member may need 12 s to archive its last changes.
@@ -37,13 +39,15 @@ class Runner:
     def __init__(self, directory: Path, greeting: str) -> None:
         self._directory = directory
         self._greeting = greeting
-        self._starting = set(members_in(directory))
+        self._starting = set(filterfalse(_is_removed, members_in(directory)))
         #: Each folder that has been started. Its scope is cancelled once its member has exited, or is to stop.
         self._members: dict[Path, trio.CancelScope] = {}
         self._failures: list[str] = []
 
     async def run(self) -> None:
         """Raises ClickException or OSError, possibly in a group, if a member has failed."""
+        if not self._starting:
+            raise click.ClickException(f"{self._directory}: {MARKS[REMOVAL_MARK]}")
         # nohup ignores SIGHUP.
         hangup = [] if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN else [signal.SIGHUP]
         with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, *hangup) as signals, _announced(self._directory):
@@ -57,13 +61,11 @@ class Runner:
 
     async def _follow_folders(self, nursery: trio.Nursery) -> None:
         while True:
-            folders = members_in(self._directory)
-            for folder in folders:
+            for folder in filterfalse(_is_removed, members_in(self._directory)):
                 if folder not in self._members:
                     self._members[folder] = trio.CancelScope()
                     nursery.start_soon(self._run_in, self._members[folder], folder)
-            # Not by its file, which an editor may remove for a moment.
-            for folder in [each for each in self._members if not each.exists()]:
+            for folder in list(filter(_is_removed, self._members)):
                 click.echo(f"{folder} was removed.")
                 self._members.pop(folder).cancel()
                 self._started(folder)
@@ -109,7 +111,7 @@ class Runner:
         self._starting.discard(folder)
 
     def _exited(self, folder: Path, code: int, *, was_ready: bool) -> None:
-        if not folder.exists():
+        if _is_removed(folder):
             return
         reason = _last_line(folder / LOG_FILE).removeprefix("Error: ")
         if not code and "removed" in reason:
@@ -130,6 +132,13 @@ class Runner:
             process.kill()
             if (code := await process.wait()) not in (0, -signal.SIGTERM) and folder in self._members:
                 self._failures.append(_ending(folder, code))
+
+
+def _is_removed(folder: Path) -> bool:
+    try:
+        return (folder / CONFIG_FILE).read_bytes().startswith(REMOVAL_MARK.encode())
+    except OSError:  # an editor may remove the file for a moment
+        return not folder.exists()
 
 
 @contextmanager
