@@ -16,6 +16,7 @@ GROUPS: Final = {
     ),
     "Read and write keys": (
         Command("get", "Get KEY, or the keys in [KEY, RANGE_END).", "trimaran_cli.ctl.get:get"),
+        Command("ls", "List one level of the keys that begin with PREFIX.", "trimaran_cli.ctl.ls:ls"),
         Command("put", "Put VALUE under KEY.", "trimaran_cli.ctl.put:put"),
         Command("del", "Delete KEY, or the keys in [KEY, RANGE_END).", "trimaran_cli.ctl.delete:delete"),
         Command("txn", "Run a transaction, read from standard input.", "trimaran_cli.ctl.txn:txn"),
@@ -80,6 +81,8 @@ GROUPS: Final = {
             "Rescue the data of a damaged member from SOURCE into the new directory TARGET.",
             "trimaran_cli.salvage:salvage",
         ),
+        Command("export", "Write the keys that begin with PREFIX to a JSON file.", "trimaran_cli.ctl.export:export"),
+        Command("import", "Put the keys of an exported FILE, after a preview.", "trimaran_cli.ctl.importing:import_"),
         Command("migrate", "Move a running etcd cluster into a new data directory.", "trimaran_cli.migrate:migrate"),
         Command(
             "make-mirror",
@@ -111,7 +114,9 @@ GROUPS: Final = {
     ),
 }
 #: Names added after the commands hook was released. They yield to the plugins and abbreviations that were in use then.
-LATER_NAMES: Final = frozenset({"backup", "doctor", "history", "list", "revert", "salvage", "top"})
+LATER_NAMES: Final = frozenset(
+    {"backup", "doctor", "export", "history", "import", "list", "ls", "revert", "salvage", "top"}
+)
 
 
 @hookimpl

@@ -3,24 +3,22 @@
 from __future__ import annotations
 
 import errno
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
-from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
 import click
-import trio
 
 from trimaran.api.errors import ApiError, NoSpace
 from trimaran.api.keyrange import KeyRange, prefix_range
 from trimaran_cli.ctl.exits import EXIT_ERROR, EXIT_INTERRUPTED, Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command, credentials
 from trimaran_cli.ctl.grammar import flag
+from trimaran_cli.ctl.preview import confirm, lease_line, show_steps, skipped_lines
 from trimaran_cli.ctl.printer import emit, unsupported
-from trimaran_cli.ctl.printer_keys import counted, key_text, short_text
+from trimaran_cli.ctl.printer_keys import counted
 from trimaran_cli.ctl.progress import counting
 from trimaran_cli.ctl.ranges import one_key
 from trimaran_cli.ctl.revert_source import Backup, read_backup, second_of
@@ -28,12 +26,10 @@ from trimaran_cli.ctl.session import for_stored_values, next_step, run, text_of,
 from trimaran_cli.values import TIME_HELP, TimeType, UserPath
 from trimaran_client.client import Client
 from trimaran_client.undo.revert import Revert, RevertPreview
-from trimaran_client.undo.steps import RevertAction, RevertStep
 from trimaran_client.undo.times import known_times
 from trimaran_client.undo.writer import RevertResult
 from trimaran_support.times import format_time
 
-_STEPS_SHOWN: Final = 20
 #: The usual advice, to compact everything, would destroy the keys that are still to be restored.
 _NO_SPACE: Final = (
     "raise the quota or free up space, but do not compact beyond revision {}, and run trimaran alarm disarm"
@@ -68,7 +64,8 @@ class Job:
                         click.echo(f"To apply only these changes, {again}, and without --dry-run.", err=True)
                     return
                 if plan.preview.writes:
-                    await self._confirm()
+                    if not self.yes:
+                        await confirm("revert")
                     # Before the first write, because a process that is killed prints nothing.
                     click.echo(f"If this is interrupted, {again} to finish it.", err=True)
                 if plan.preview.writes or plan.preview.changed:
@@ -92,20 +89,8 @@ class Job:
         )
 
     def _show(self, plan: Revert, *, is_foreign: bool) -> None:
-        steps = plan.steps()
-        while lines := [self._line(step) for step in islice(steps, _STEPS_SHOWN)]:
-            emit(lines)
-            if not self.dry_run:
-                break
-        if next(steps, None) is not None:
-            emit(["  ... and more: --dry-run lists all"])
+        show_steps(self.settings, plan.steps(), "restore", show_all=self.dry_run)
         emit(self._summary(plan.preview, is_foreign=is_foreign))
-
-    def _line(self, step: RevertStep) -> str:
-        line = f"  {step.action.value:<9}  {key_text(self.settings, step.key)}"
-        if step.action in (RevertAction.RESTORE, RevertAction.OVERWRITE):
-            line += f" = {short_text(self.settings, step.value)}"
-        return line + ("  (had a lease)" if step.lease_ended else "")
 
     def _summary(self, preview: RevertPreview, *, is_foreign: bool) -> Iterator[str]:
         if preview.writes:
@@ -118,20 +103,7 @@ class Job:
             yield f"{counted(preview.changed)} may have newer writes, and will be skipped."
         if preview.lease_ended:
             had = f"{counted(preview.lease_ended)} had a lease{'' if is_foreign else ' that has ended'}"
-            if self.without_lease:
-                yield f"{had}, and will be put without one: such keys never expire."
-            else:
-                yield f"{had}, and will be skipped. --without-lease puts such keys without a lease."
-
-    async def _confirm(self) -> None:
-        if self.yes:
-            return
-        if not sys.stdin.isatty():
-            raise Failed("nothing was changed: there is no terminal to ask for confirmation", EXIT_ERROR, "add --yes")
-        click.echo("Apply these changes? [y/N] ", nl=False, err=True)
-        await trio.lowlevel.wait_readable(sys.stdin)  # the connection's pings continue meanwhile
-        if sys.stdin.buffer.readline().strip().lower() not in (b"y", b"yes"):
-            raise Failed("nothing was changed: the revert was not confirmed")
+            yield lease_line(had, without_lease=self.without_lease)
 
     async def _apply(self, plan: Revert, revision: int, *, is_foreign: bool) -> None:
         again = self._again(plan, revision)
@@ -161,12 +133,7 @@ class Job:
             )
 
     def _outcome(self, result: RevertResult, preview: RevertPreview, *, is_foreign: bool) -> Iterator[str]:
-        rejections = dict(result.rejections)
-        for key, reason in result.skipped_keys:
-            if key not in rejections:
-                yield f"Skipped {key_text(self.settings, key)}: {reason.value}."
-        for key, text in rejections.items():  # the text may quote a value
-            yield f"Skipped {key_text(self.settings, key)}: {text if text.isprintable() else repr(text)}"
+        yield from skipped_lines(self.settings, result)
         # With --from, the revision would be taken for one of the backup.
         omitted = " and ".join(["--from"] * is_foreign + ["--deleted-only"] * self.deleted_only)
         without = f", without {omitted}" if omitted else ""

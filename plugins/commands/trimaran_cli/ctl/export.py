@@ -1,0 +1,97 @@
+"""`trimaran export`: writes the keys under a prefix, at one revision, to a file or a pipe."""
+
+from __future__ import annotations
+
+import os
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from pathlib import Path
+from typing import IO
+
+import click
+
+from trimaran.api.keyrange import prefix_range
+from trimaran.disk.fsync import fsync_dir, fsync_file
+from trimaran_cli.ctl import export_format
+from trimaran_cli.ctl.exits import Failed, bad_args
+from trimaran_cli.ctl.flags import Settings, command
+from trimaran_cli.ctl.pinned import at_option, rev_option, run_pinned
+from trimaran_cli.ctl.printer import unsupported
+from trimaran_cli.ctl.printer_keys import counted
+from trimaran_cli.ctl.progress import counting
+from trimaran_cli.ctl.ranges import key_bytes
+from trimaran_cli.interrupts import unwinding_on_signals
+from trimaran_client.client import Client
+from trimaran_client.scanning import Pages
+
+
+@command("export", words="PREFIX [FILE]")
+@rev_option
+@at_option
+def export(settings: Settings, words: tuple[str, ...], rev: int | None, at: str | None) -> None:
+    """Write the keys that begin with PREFIX to a JSON file.
+
+    All keys are read at one revision; an empty PREFIX matches all. FILE gets mode 0600, and replaces an older FILE only
+    when it is complete and on disk. Without FILE, or with -, the keys go to standard output.
+    """
+    if len(words) not in (1, 2) or "" in words[1:]:
+        bad_args('export needs a prefix, which is "" for all keys, and optionally a file')
+    if settings.write_out not in ("simple", "json"):
+        raise unsupported(settings.write_out)
+    prefix, name = key_bytes(words[0]), words[1] if len(words) > 1 else "-"
+    try:
+        with unwinding_on_signals(), _output(name) as file:
+            summary = run_pinned(settings, rev, at, lambda client, revision: _write(client, prefix, revision, file))
+    except BrokenPipeError:
+        raise
+    except OSError as error:
+        raise Failed(f"cannot write {'standard output' if name == '-' else name}: {error.strerror or error}") from error
+    click.echo(summary, err=True)
+
+
+async def _write(client: Client, prefix: bytes, revision: int, file: IO[bytes]) -> str:
+    """Returns the summary."""
+    pages = Pages(client.backend, prefix_range(prefix), revision=revision)
+    page = await pages.next_page()
+    pages.revision = revision or pages.store_revision
+    file.write(export_format.head(pages.revision))
+    count = leased = 0
+    # A progress bar would overwrite what the terminal, or the reader of a pipe, shows.
+    with counting("keys exported") if file.seekable() and not file.isatty() else nullcontext() as progress:
+        while page:
+            file.write(b"".join(export_format.entry(kv, is_first=not n) for n, kv in enumerate(page, count)))
+            count += len(page)
+            leased += sum(bool(kv.lease) for kv in page)
+            if progress is not None:
+                progress(count)
+            page = await pages.next_page()
+    file.write(export_format.TAIL)
+    file.flush()
+    note = f" {counted(leased)} had a lease: import skips such keys, except with --without-lease." if leased else ""
+    return f"Exported {counted(count)} at revision {pages.revision}.{note}"
+
+
+def _output(name: str) -> AbstractContextManager[IO[bytes]]:
+    if name == "-":
+        return nullcontext(sys.stdout.buffer)
+    path = Path(name)
+    # A rename would replace a device, a named pipe, or the file behind /dev/stdout.
+    if path.exists() and (not path.is_file() or path.parent in (Path("/dev"), Path("/dev/fd"))):
+        return path.open("ab")
+    return _replacing(Path(os.path.realpath(path)))
+
+
+@contextmanager
+def _replacing(path: Path) -> Iterator[IO[bytes]]:
+    descriptor, part = tempfile.mkstemp(".part", f"{path.name[:50]}.", path.parent)
+    try:
+        with os.fdopen(descriptor, "wb") as file:
+            yield file
+            file.flush()
+            fsync_file(descriptor)
+        Path(part).replace(path)
+    finally:
+        Path(part).unlink(missing_ok=True)
+    fsync_dir(path.parent)
