@@ -9,7 +9,8 @@ Both messages are a google.protobuf.Struct, so any gRPC client can make the call
 from __future__ import annotations
 
 from base64 import b64decode
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 from google.protobuf.json_format import MessageToDict
@@ -19,7 +20,8 @@ from trimaran.api.call import Access, OnLearners
 from trimaran.api.errors import InvalidAuthToken, PermissionDenied, StatusCode, StatusError
 from trimaran.hooks import hookimpl
 from trimaran.hooks.policy import Action, Principal, Verb
-from trimaran.hooks.services import ServiceCall, ServiceMethod, ServicesPlugin, Waiting
+from trimaran.hooks.services import ServiceCall, ServiceMethod, ServicesOptions, ServicesPlugin, Waiting
+from trimaran_can_i import ignored
 
 PATH: Final = "/trimaran.Authorization/CanI"
 _FIELDS: Final = {"verb": str, "rpc": str, "key": str, "range_end": str, "user": str, "groups": list, "anonymous": bool}
@@ -69,6 +71,16 @@ def _parse(fields: Mapping[str, Any], address: str) -> tuple[Action, Principal |
 METHODS = (ServiceMethod(PATH, Struct, _can_i, access=Access.OPEN, on_learners=OnLearners.ALL),)
 
 
+def _open(given: ServicesOptions) -> Sequence[ServiceMethod]:
+    if (activity := given.activity) is None:
+        return METHODS
+    warnings = ignored.warnings_for(activity.config.authorization)
+    if "roles" in warnings:
+        activity.observe(partial(ignored.log_change, warnings, given.log))
+    respond = partial(ignored.respond, warnings)
+    return (*METHODS, ServiceMethod(ignored.PATH, Struct, respond, access=Access.OPEN, on_learners=OnLearners.ALL))
+
+
 @hookimpl
 def trimaran_services() -> ServicesPlugin:
-    return ServicesPlugin("can_i", "serves `trimaran auth can-i`", lambda _options: METHODS)
+    return ServicesPlugin("can_i", "serves `trimaran auth can-i`", _open)

@@ -12,7 +12,7 @@ from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.gotext import boolean
 from trimaran_cli.ctl.grammar import CtlGroup
 from trimaran_cli.ctl.printer import Table, show
-from trimaran_cli.ctl.session import ask, run
+from trimaran_cli.ctl.stored_roles import ask_and_warn, run_and_warn
 from trimaran_client.remote.connecting import RemoteClient
 
 _ROOT = "root"
@@ -38,7 +38,7 @@ def enable(settings: Settings, words: tuple[str, ...]) -> None:
             await client.auth.user_grant_role(_ROOT, _ROOT)
             await client.auth.enable()
 
-    run(settings, work)
+    run_and_warn(settings, work)
     click.echo("Authentication Enabled")
 
 
@@ -51,7 +51,7 @@ def disable(settings: Settings, words: tuple[str, ...]) -> None:
     async def work(client: RemoteClient) -> None:
         await client.auth.disable()
 
-    run(settings, work)
+    run_and_warn(settings, work, "auth")
     click.echo("Authentication Disabled")
 
 
@@ -60,7 +60,7 @@ def status(settings: Settings, words: tuple[str, ...]) -> None:
     """Show whether authentication is enabled. Requires etcd 3.5 or newer."""
     if words:
         bad_args("auth status command does not accept any arguments")
-    response = ask(settings, "Auth/AuthStatus", pb.AuthStatusRequest(), pb.AuthStatusResponse)
+    response = ask_and_warn(settings, "Auth/AuthStatus", pb.AuthStatusRequest(), pb.AuthStatusResponse, "auth")
     enabled = boolean(response.enabled)
     show(
         settings,

@@ -14,7 +14,7 @@ from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.grammar import CtlGroup, flag
 from trimaran_cli.ctl.printer import Table, show
 from trimaran_cli.ctl.ranges import key_bytes
-from trimaran_cli.ctl.session import ask
+from trimaran_cli.ctl.stored_roles import ask_and_warn
 
 _ROOT = "root"
 _KINDS = {"READ": pb.Permission.READ, "WRITE": pb.Permission.WRITE, "READWRITE": pb.Permission.READWRITE}
@@ -34,7 +34,7 @@ def role() -> None:
 def add(settings: Settings, words: tuple[str, ...]) -> None:
     """Add a role."""
     name = _one(words, "role add command requires role name as its argument")
-    response = ask(settings, "Auth/RoleAdd", pb.AuthRoleAddRequest(name=name), pb.AuthRoleAddResponse)
+    response = ask_and_warn(settings, "Auth/RoleAdd", pb.AuthRoleAddRequest(name=name), pb.AuthRoleAddResponse)
     show(settings, response, lambda: [f"Role {name} created"])
 
 
@@ -42,7 +42,7 @@ def add(settings: Settings, words: tuple[str, ...]) -> None:
 def delete(settings: Settings, words: tuple[str, ...]) -> None:
     """Delete a role, and revoke it from all users."""
     name = _one(words, "role delete command requires role name as its argument")
-    response = ask(settings, "Auth/RoleDelete", pb.AuthRoleDeleteRequest(role=name), pb.AuthRoleDeleteResponse)
+    response = ask_and_warn(settings, "Auth/RoleDelete", pb.AuthRoleDeleteRequest(role=name), pb.AuthRoleDeleteResponse)
     show(settings, response, lambda: [f"Role {name} deleted"])
 
 
@@ -56,7 +56,7 @@ def _one(words: tuple[str, ...], message: str) -> str:
 def get(settings: Settings, words: tuple[str, ...]) -> None:
     """Show the permissions of a role."""
     name = _one(words, "role get command requires role name as its argument")
-    response = ask(settings, "Auth/RoleGet", pb.AuthRoleGetRequest(role=name), pb.AuthRoleGetResponse)
+    response = ask_and_warn(settings, "Auth/RoleGet", pb.AuthRoleGetRequest(role=name), pb.AuthRoleGetResponse)
     show(settings, response, lambda: role_lines(name, response), table=lambda: _table(response))
 
 
@@ -95,7 +95,7 @@ def list_(settings: Settings, words: tuple[str, ...]) -> None:
     """List the roles."""
     if words:
         bad_args("role list command requires no arguments")
-    response = ask(settings, "Auth/RoleList", pb.AuthRoleListRequest(), pb.AuthRoleListResponse)
+    response = ask_and_warn(settings, "Auth/RoleList", pb.AuthRoleListRequest(), pb.AuthRoleListResponse)
     show(
         settings,
         response,
@@ -116,7 +116,7 @@ def grant_permission(settings: Settings, words: tuple[str, ...], prefix: bool, f
     key, end = permitted_range(words[2:], prefix=prefix, from_key=from_key)
     permission = pb.Permission(permType=_KINDS[kind], key=key, range_end=end)
     request = pb.AuthRoleGrantPermissionRequest(name=words[0], perm=permission)
-    response = ask(settings, "Auth/RoleGrantPermission", request, pb.AuthRoleGrantPermissionResponse)
+    response = ask_and_warn(settings, "Auth/RoleGrantPermission", request, pb.AuthRoleGrantPermissionResponse)
     show(settings, response, lambda: [f"Role {words[0]} updated"])
 
 
@@ -128,7 +128,7 @@ def revoke_permission(settings: Settings, words: tuple[str, ...], prefix: bool, 
         bad_args("role revoke-permission command requires role name and key [endkey] as its argument")
     key, end = permitted_range(words[1:], prefix=prefix, from_key=from_key)
     request = pb.AuthRoleRevokePermissionRequest(role=words[0], key=key, range_end=end)
-    response = ask(settings, "Auth/RoleRevokePermission", request, pb.AuthRoleRevokePermissionResponse)
+    response = ask_and_warn(settings, "Auth/RoleRevokePermission", request, pb.AuthRoleRevokePermissionResponse)
     show(settings, response, lambda: [_revoked(words[0], key_bytes(words[1]), end)])
 
 

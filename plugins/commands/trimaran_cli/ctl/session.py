@@ -42,7 +42,8 @@ _NEXT: tuple[tuple[type[ApiError], str], ...] = (
     (errors.InvalidAuthToken, "log in with --user NAME, or pass another --auth-jwt-token"),
     (
         errors.PermissionDenied,
-        "see which rule decides: trimaran auth can-i; or the stored roles: trimaran user get NAME --detail",
+        "see which rule decides: trimaran auth can-i. An administrator grants access in the policy file "
+        "if the members have one, or with trimaran role grant-permission if they use stored roles",
     ),
     (errors.NoSpace, "free up space: see trimaran usage, delete keys or compact, then trimaran alarm disarm"),
     (HistoryCompacted, "older keys are in the backups: see docs/backup.md, and trimaran revert --from URL"),

@@ -10,8 +10,9 @@ from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.grammar import CtlGroup, flag
 from trimaran_cli.ctl.printer import Table, show
 from trimaran_cli.ctl.role import role_lines
-from trimaran_cli.ctl.session import ask, call, run
+from trimaran_cli.ctl.session import ask, call
 from trimaran_cli.ctl.stdin import input_lines
+from trimaran_cli.ctl.stored_roles import ask_and_warn, run_and_warn
 from trimaran_client.remote.connecting import RemoteClient
 
 _interactive = flag(
@@ -37,7 +38,7 @@ def add(settings: Settings, words: tuple[str, ...], **flags: bool | str) -> None
         name, password = _named(words[0], str(flags["new_user_password"]), bool(flags["interactive"]))
     options = pb.UserAddOptions(no_password=bool(flags["no_password"]))
     request = pb.AuthUserAddRequest(name=name, password=password, options=options)
-    response = ask(settings, "Auth/UserAdd", request, pb.AuthUserAddResponse)
+    response = ask_and_warn(settings, "Auth/UserAdd", request, pb.AuthUserAddResponse)
     show(settings, response, lambda: [f"User {name} created"])
 
 
@@ -78,7 +79,7 @@ def delete(settings: Settings, words: tuple[str, ...]) -> None:
     if len(words) != 1:
         bad_args("user delete command requires user name as its argument")
     name = words[0]
-    response = ask(settings, "Auth/UserDelete", pb.AuthUserDeleteRequest(name=name), pb.AuthUserDeleteResponse)
+    response = ask_and_warn(settings, "Auth/UserDelete", pb.AuthUserDeleteRequest(name=name), pb.AuthUserDeleteResponse)
     show(settings, response, lambda: [f"User {name} deleted"])
 
 
@@ -98,7 +99,7 @@ def get(settings: Settings, words: tuple[str, ...], detail: bool) -> None:
         ]
         return response, roles
 
-    response, roles = run(settings, work)
+    response, roles = run_and_warn(settings, work)
     if detail:
         click.echo(f"User: {name}")
         for role, got in zip(response.roles, roles, strict=True):
@@ -118,7 +119,7 @@ def list_(settings: Settings, words: tuple[str, ...]) -> None:
     """List the users."""
     if words:
         bad_args("user list command requires no arguments")
-    response = ask(settings, "Auth/UserList", pb.AuthUserListRequest(), pb.AuthUserListResponse)
+    response = ask_and_warn(settings, "Auth/UserList", pb.AuthUserListRequest(), pb.AuthUserListResponse)
     show(
         settings,
         response,
@@ -146,7 +147,7 @@ def grant_role(settings: Settings, words: tuple[str, ...]) -> None:
         bad_args("user grant command requires user name and role name as its argument")
     name, role = words
     request = pb.AuthUserGrantRoleRequest(user=name, role=role)
-    response = ask(settings, "Auth/UserGrantRole", request, pb.AuthUserGrantRoleResponse)
+    response = ask_and_warn(settings, "Auth/UserGrantRole", request, pb.AuthUserGrantRoleResponse)
     show(settings, response, lambda: [f"Role {role} is granted to user {name}"])
 
 
@@ -157,7 +158,7 @@ def revoke_role(settings: Settings, words: tuple[str, ...]) -> None:
         bad_args("user revoke-role requires user name and role name as its argument")
     name, role = words
     request = pb.AuthUserRevokeRoleRequest(name=name, role=role)
-    response = ask(settings, "Auth/UserRevokeRole", request, pb.AuthUserRevokeRoleResponse)
+    response = ask_and_warn(settings, "Auth/UserRevokeRole", request, pb.AuthUserRevokeRoleResponse)
     show(settings, response, lambda: [f"Role {role} is revoked from user {name}"])
 
 

@@ -35,7 +35,7 @@ const ADVICE = [
   ["required revision has been compacted", "That revision has been compacted: choose a newer revision. Older keys are in the backups: see docs/backup.md."],
   ["that time is ambiguous", "Choose one of those revisions instead: a key's history shows what each one changed."],
   ["future revision", "This member has not reached that revision: choose an older one, or see its lag in Members."],
-  ["permission denied", "Log in as a user whose roles allow it; see Users for the roles."],
+  ["permission denied", "Log in as a user whose roles allow it: those of the policy file if the members have one, or else those in Users."],
   ["authentication failed", "Check the user name and password. After several failures the member delays all logins."],
   ["is read-only", "This option is set per member."],
   ["no leader", "A majority of members must be up and able to reach each other: see Members."],
