@@ -1,7 +1,7 @@
 """The checks of `trimaran doctor`: facts in, findings out.
 
 Pure. A check is silent about what the facts lack. Thresholds are those of deploy/chart/monitoring/alerts.yml where it
-has one, and docs/troubleshooting.md lists them.
+has one, and docs/troubleshooting.md lists them. Every next step names a command, in the form that remedies.py describes.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from trimaran_diagnostics.checkup.facts import (
     Member,
     Reading,
 )
+from trimaran_diagnostics.checkup.remedies import FREE_SPACE, MOVE_LEADER, RENEW, REPLACE, RESTORE, START, by_origin
 from trimaran_support.sizes import size
 
 _LAG_ENTRIES: Final = 5000
@@ -72,29 +73,42 @@ def _leader(facts: Facts) -> Iterator[Finding]:
         return
     evidence = f"no leader is known to {_names(without)}"
     if without[0].last.order != "raft":
-        step = "check the database; order_not_reached in the member's log gives the cause"
+        step = (
+            "test the database with `pg_isready`, and start it with `pg_ctl start`; order_not_reached in the "
+            "member's log gives the cause"
+        )
         yield Finding(Severity.CRITICAL, f"the database is unavailable to {_names(without)}", evidence, step)
     elif any(each.last.has_leader for each in facts.members):
-        step = "check the peer URLs and the network; peer_unreachable and peer_refused in the logs give the cause"
+        step = (
+            "peer_unreachable and peer_refused in the logs give the cause; repair the network, or correct a "
+            "peer URL with `trimaran member update MEMBER --peer-urls URL`"
+        )
         yield Finding(Severity.CRITICAL, f"the leader is unreachable from {_names(without)}", evidence, step)
     else:
         evidence += f"; {len(facts.members)} of {len(facts.members) + len(facts.absent)} members responded"
-        step = "start or reconnect a majority of the members; if they are lost, see docs/disaster-recovery.md"
+        step = (
+            f"reconnect a majority of the members, or start them with {START}; if they are lost, see "
+            f"docs/disaster-recovery.md, and if none has survived, run {RESTORE}"
+        )
         yield Finding(Severity.CRITICAL, "the cluster has no leader", evidence, step)
 
 
 def _alarms(facts: Facts) -> Iterator[Finding]:
     names = {each.id: each.name for each in facts.members} | {each.id: each.name for each in facts.absent}
     steps = {
-        "NOSPACE": "see trimaran usage; compact or delete keys, defragment, then trimaran alarm disarm",
-        "CORRUPT": "keep every member's data, and follow docs/disaster-recovery.md#data-corruption",
+        "NOSPACE": f"{FREE_SPACE}, and last `trimaran alarm disarm`",
+        "CORRUPT": (
+            "keep every member's data, and follow docs/disaster-recovery.md#data-corruption: if the damaged "
+            "member does not repair itself, run `trimaran member remove MEMBER`; last, run `trimaran alarm "
+            "disarm`"
+        ),
     }
     for kind in sorted({each.kind for each in facts.alarms}):
         raised = sorted(
             {names.get(id, f"{id:x}" if id else "no particular member") for id, each in facts.alarms if each == kind}
         )
         summary = f"a {kind} alarm is active, so writes are rejected"
-        step = steps.get(kind, "see trimaran alarm list")
+        step = steps.get(kind, "see `trimaran alarm list`, remove the cause, and run `trimaran alarm disarm`")
         yield Finding(Severity.CRITICAL, summary, f"raised for {', '.join(raised)}", step)
 
 
@@ -102,8 +116,10 @@ def _writes(facts: Facts) -> Iterator[Finding]:
     if stalled := [each for each in facts.members if each.last.are_writes_stalled and each.last.has_leader]:
         evidence = f"trimaran_writes_stalled is 1 on {_names(stalled)}"
         step = (
-            "look for disk_stalled and writes_stalled in the logs: a disk may hang, or a synchronous standby be missing"
+            f"look for disk_stalled and writes_stalled in the logs; if a disk hangs, stop its member and run {REPLACE}"
         )
+        if stalled[0].last.order != "raft":
+            step = "see writes_stalled in the logs, and start a missing synchronous standby with `pg_ctl start`"
         where = "" if len(stalled) == len(facts.members) else f" through {_names(stalled)}"
         yield Finding(Severity.CRITICAL, f"writes do not commit{where}", evidence, step)
 
@@ -112,41 +128,56 @@ def _comparison(facts: Facts) -> Iterator[Finding]:
     for each in facts.members:
         if each.last.uncompared_s > _UNCOMPARED_S:
             evidence = f"member {each.name} has been trying for {_span(each.last.uncompared_s)}"
-            step = "members_not_compared in its log names the members: start or reconnect them"
+            step = f"members_not_compared in its log names the members: reconnect them, or start them with {START}"
             yield Finding(Severity.WARNING, "the members' data could not be compared", evidence, step)
 
 
 def _repairs(facts: Facts) -> Iterator[Finding]:
     for each in facts.members:
         if each.last.is_repairing:
-            step = "if this lasts, repair_waiting, peer_unreachable or order_not_reached in its log gives the cause"
+            step = (
+                "if this lasts, repair_waiting, peer_unreachable or order_not_reached in its log gives the cause; "
+                f"start any stopped members with {START}"
+            )
             summary = f"member {each.name} is repairing damaged data, and serves no requests"
             yield Finding(Severity.WARNING, summary, "trimaran_repairing is 1", step)
         elif each.last.repairs:
             evidence = f"trimaran_repairs_total is {each.last.repairs}"
-            step = "check its disk and memory; state_damaged in its log gives the cause"
+            step = (
+                "check its disk and memory; state_damaged in its log gives the cause; to leave a faulty host, run "
+                f"{REPLACE}"
+            )
             yield Finding(Severity.WARNING, f"member {each.name} has repaired damaged data", evidence, step)
 
 
 def _down(facts: Facts) -> Iterator[Finding]:
     for each in facts.absent:
         if each.has_started:
-            step = "start it, or read its log; if its data is lost, see docs/disaster-recovery.md#a-member-is-lost"
+            step = (
+                f"read its log, and start it with {START}; if its data is lost, see "
+                f"docs/disaster-recovery.md#a-member-is-lost and run {REPLACE}"
+            )
             if any(other.last.order == "postgresql" for other in facts.members):
-                step = "start it, or read its log; a member that has stopped leaves the list within seconds"
+                step = (
+                    f"read its log, and start it with {START}; a member that has stopped leaves the list within seconds"
+                )
             yield Finding(Severity.WARNING, f"member {each.name} is down or unreachable", each.error, step)
         else:
-            step = f"start it, or run trimaran member remove {each.id:x}"
+            remove = by_origin("remove-member DIR NAME", f"`trimaran member remove {each.id:x}`")
+            step = f"start it with {START}, or run {remove}"
             yield Finding(Severity.WARNING, f"member {each.name} was added but has not started", each.error, step)
 
 
 def _endpoints(facts: Facts) -> Iterator[Finding]:
     if len(set(facts.cluster_ids.values())) > 1:
         evidence = _grouped((url, f"cluster ID {id:x}") for url, id in facts.cluster_ids.items())
-        step = "correct --endpoints; if these should be one cluster, stop the clients and compare the data"
+        step = (
+            "set --endpoints to the client URLs that `trimaran member list --endpoints URL` shows for the right"
+            " one; if these should be one cluster, stop the clients and compare the data"
+        )
         yield Finding(Severity.CRITICAL, "the endpoints belong to different clusters", evidence, step)
     for url, error in facts.dead_endpoints.items():
-        step = "start its member, or correct --endpoints"
+        step = f"correct --endpoints, or start its member with {START}"
         yield Finding(Severity.WARNING, f"endpoint {url} does not respond", error, step)
 
 
@@ -161,7 +192,10 @@ def _behind(facts: Facts) -> Iterator[Finding]:
             evidence = f"it has applied {each.last.applied:,} of {committed:,} entries"
             if is_stuck:
                 evidence += f", and none in the last {_span(each.last.at - each.first.at)}"
-            step = "check its disk and network, and look for snapshot_refused in its log"
+            step = (
+                "check its disk and network, and look for snapshot_refused in its log; if it cannot catch up, run "
+                f"{REPLACE}"
+            )
             yield Finding(Severity.WARNING, f"member {each.name} is behind", evidence, step)
 
 
@@ -186,10 +220,16 @@ def _syncs(facts: Facts) -> Iterator[Finding]:
             continue
         evidence = f"{slow:,} of {syncs:,} in the last {_span(period_s)} took over {SLOW_SYNC_S * 1000:.0f} ms"
         if each.last.order == "raft":
-            step = "move the data, or the log (--wal-dir), to a faster or less busy disk"
+            step = (
+                "move the data, or the log (--wal-dir), to a faster or less busy disk; until then, if the member "
+                f"leads, run {MOVE_LEADER}"
+            )
             yield Finding(Severity.WARNING, f"disk syncs on {each.name} are slow", evidence, step)
         else:
-            step = "check the load on the database, its disks and its synchronous standbys"
+            step = (
+                "check the load on the database, its disks and its synchronous standbys: `psql -c 'TABLE "
+                "pg_stat_activity'` shows what commits wait for"
+            )
             yield Finding(Severity.WARNING, f"database commits from {each.name} are slow", evidence, step)
 
 
@@ -200,7 +240,10 @@ def _elections(facts: Facts) -> Iterator[Finding]:
     changes, period_s, name = max(seen, default=(0, 0.0, ""))
     if changes > _LEADER_CHANGES:
         evidence = f"{name} saw {changes:,} leader changes in the last {_span(period_s)}"
-        step = "look for restarts, and for slow_disk, slow_network and slow_turn in the logs"
+        step = (
+            "look for restarts, and for slow_disk, slow_network and slow_turn in the logs; if the delays are "
+            "unavoidable, restart each member with a larger `trimaran serve --election-timeout MS`"
+        )
         yield Finding(Severity.WARNING, "the leader changes frequently", evidence, step)
 
 
@@ -213,7 +256,10 @@ def _clocks(facts: Facts) -> Iterator[Finding]:
         if abs(skew_s) - error_s > _SKEW_S:
             direction = "ahead of" if skew_s > 0 else "behind"
             evidence = f"it is {_span(abs(skew_s))} {direction} the clock of {reference}, to within {_span(error_s)}"
-            step = "synchronize the clocks with NTP; tokens, certificates and restoring to a time depend on them"
+            step = (
+                "synchronize the clocks with NTP, for example by `timedatectl set-ntp true` on each host; tokens, "
+                "certificates and restoring to a time depend on them"
+            )
             yield Finding(Severity.WARNING, f"the clock of {name} is off", evidence, step)
 
 
@@ -233,9 +279,9 @@ def _quota(facts: Facts) -> Iterator[Finding]:
     stored, quota = fullest.last.size_bytes or 0, fullest.last.quota_bytes or 0
     used = fullest.last.used_bytes or stored
     evidence = f"{fullest.name} stores {size(stored)} of {size(quota)} ({stored / quota:.0%}); {size(used)} is in use"
-    step = "see trimaran usage; compact or delete keys, or raise --quota-backend-bytes"
+    step = f"{FREE_SPACE}; or raise --quota-backend-bytes"
     if used < stored / 2:
-        step = "run trimaran defrag --cluster"
+        step = "run `trimaran defrag --cluster`"
     yield Finding(Severity.WARNING, f"the quota is nearly full on {_names(full)}", evidence, step)
 
 
@@ -251,7 +297,7 @@ def _history(facts: Facts) -> Iterator[Finding]:
     if old >= max(limit, keys) and compacted < revision / 10:
         last = f"the last compaction was at {compacted:,}" if compacted else "there has been no compaction"
         evidence = f"the revision is {revision:,}, the number of keys is {keys:,}, and {last}"
-        step = "set --auto-compaction-retention, for example to 1h, or run trimaran compact regularly"
+        step = "set --auto-compaction-retention, for example to 1h, or run `trimaran compaction REVISION` regularly"
         yield Finding(Severity.WARNING, "the history is not being compacted", evidence, step)
 
 
@@ -260,12 +306,16 @@ def _backup(facts: Facts) -> Iterator[Finding]:
     configured = [each for each in facts.members if each.last.backup is not None]
     for leader in facts.members if configured else ():
         backup = leader.last.backup
-        step = "look for backup_failed, task_denied and task_failed in its log, and run trimaran backup status"
+        step = (
+            "fix what backup_failed, task_denied or task_failed in its log reports, and check with `trimaran "
+            "backup status URL`; until then, back up with `trimaran snapshot save FILE`"
+        )
         if not leader.last.is_leader:
             continue
         if backup is None:
             evidence = f"--backup-url is set on {_names(configured)}, but not on the leader, {leader.name}"
-            yield Finding(Severity.CRITICAL, "the backup is not running", evidence, "set it on every member")
+            step = "restart each member that lacks it with `trimaran serve --backup-url URL`"
+            yield Finding(Severity.CRITICAL, "the backup is not running", evidence, step)
         elif backup.age_s is None and backup.has_failed:
             evidence = f"the leader, {leader.name}, has tried and failed to archive"
             yield Finding(Severity.CRITICAL, "the backup is failing", evidence, step)
@@ -284,9 +334,12 @@ def _certificates(facts: Facts) -> Iterator[Finding]:
     owned = [(f"of {each.name}", one) for each in facts.members for one in each.last.certificates]
     owned += [("of this command", one) for one in facts.own_certificates]
     for owner, each in sorted(owned, key=lambda pair: pair[1].valid_until):
-        left_s, step = each.valid_until - facts.now, "replace it; a member loads the new files without a restart"
+        left_s, step = each.valid_until - facts.now, f"run {RENEW}"
         if each.source.endswith("auto-tls"):
-            step = "delete fixtures/ in the data directory, restart the member, and give clients the new certificate"
+            step = "run `rm -r DATA_DIR/fixtures`, restart the member, and give clients the new certificate"
+        elif each.source.endswith("-ca-file"):
+            by_hand = "sign a new certificate for the CA's key with `openssl req -x509 -key KEY`"
+            step = f"run {by_origin('renew DIR', by_hand)}, and give every member and client the new CA file"
         if left_s < 0:
             evidence = f"the certificate {each.source} expired {_span(-left_s)} ago"
             yield Finding(Severity.CRITICAL, f"a certificate {owner} has expired", evidence, step)
@@ -302,11 +355,18 @@ def _notice_s(certificate: Certificate) -> float:
 def _listeners(facts: Facts) -> Iterator[Finding]:
     if found := _exposed((each for each in facts.members if each.allows_anonymous), "client"):
         evidence = f"callers need no password or certificate at {found}"
-        step = "run trimaran auth enable, set a policy file or --client-cert-auth, or listen on 127.0.0.1"
+        step = (
+            "with stored roles, run `trimaran user add root` and `trimaran auth enable`; with a policy file, "
+            "remove the rule that `trimaran auth can-i read KEY --as-anonymous` shows; or set "
+            "--client-cert-auth, or listen on 127.0.0.1"
+        )
         yield Finding(Severity.WARNING, "anyone who can reach the client port can read the keys", evidence, step)
     if found := _exposed((each for each in facts.members if each.last.order == "raft"), "peer"):
         evidence = f"peers need no certificate or key at {found}"
-        step = "set --peer-trusted-ca-file and use https peer URLs, or use nacl; on a private network, --skip listeners"
+        step = (
+            "use https peer URLs and `trimaran serve --peer-trusted-ca-file FILE`, or nacl with keys from "
+            "`trimaran keygen`; on a private network, use `trimaran doctor --skip listeners`"
+        )
         yield Finding(Severity.WARNING, "anyone who can reach the peer port can act as a member", evidence, step)
 
 
@@ -318,7 +378,10 @@ def _exposed(members: Iterable[Member], side: str) -> str:
 def _versions(facts: Facts) -> Iterator[Finding]:
     versions = [(each.name, each.last.version) for each in facts.members if each.last.version]
     if len({version for _, version in versions}) > 1:
-        step = "finish the upgrade; see docs/upgrading.md"
+        step = (
+            "finish the upgrade: run `pip install --upgrade PACKAGE` for each older member, and restart one at "
+            "a time; see docs/upgrading.md"
+        )
         yield Finding(Severity.WARNING, "the members run different versions", _grouped(versions), step)
 
 
@@ -326,7 +389,10 @@ def _settings(facts: Facts) -> Iterator[Finding]:
     for setting in sorted({setting for each in facts.members for setting in each.last.settings}):
         values = [(each.name, each.last.settings[setting]) for each in facts.members if setting in each.last.settings]
         if len({value for _, value in values}) > 1:
-            step = "use one value, so that the behavior does not depend on which member leads or serves a client"
+            step = (
+                "use one value: `trimaran config show --config-file FILE` shows a member's settings; correct them, "
+                "and restart one member at a time (a policy file needs no restart)"
+            )
             yield Finding(Severity.WARNING, f"the members differ in {setting}", _grouped(values), step)
 
 

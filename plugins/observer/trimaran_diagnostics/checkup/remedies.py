@@ -1,0 +1,29 @@
+"""The advice that several findings share. Commands are in backticks, and their placeholders in capitals.
+
+Invariant: no name from a server is put into a command, because people paste these into a shell.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+
+def by_origin(composed: str, by_hand: str) -> str:
+    """A member does not know how its files were made."""
+    return f"`trimaran cluster {composed}` (without a directory from cluster init: {by_hand})"
+
+
+START: Final = by_origin("run DIR", "`trimaran serve --config-file FILE`, or its service")
+REPLACE: Final = by_origin(
+    "replace-member DIR OLD NEW",
+    "`trimaran member remove MEMBER`, then `trimaran member add NAME --learner --peer-urls URL`",
+)
+RESTORE: Final = by_origin("restore DIR", "`trimaran snapshot restore FILE`")
+RENEW: Final = by_origin(
+    "renew DIR", "replace the file with a new one from your CA; members load theirs without a restart"
+)
+FREE_SPACE: Final = (
+    "see `trimaran usage` and delete unneeded keys, then run `trimaran compaction REVISION` "
+    "and `trimaran defrag --cluster`"
+)
+MOVE_LEADER: Final = "`trimaran move-leader MEMBER`"
