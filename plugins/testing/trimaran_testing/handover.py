@@ -103,7 +103,8 @@ def _patches() -> Iterator[tuple[object, str, object]]:
     names = [("pytest", "MonkeyPatch"), ("unittest.mock", "_patch"), ("unittest.mock", "_patch_dict")]
     kinds = tuple(getattr(sys.modules[module], name) for module, name in names if module in sys.modules)
     for state in [vars(each) for each in gc.get_referrers(*kinds) if type(each) in kinds]:
-        changed = [(state["in_dict"],)] if state.get("_original") is not None else state.get("_setitem", ())
+        is_patched = state.get("_original") not in (None, state.get("in_dict"))  # an ended patch keeps its copy
+        changed = [(state["in_dict"],)] if is_patched else state.get("_setitem", ())
         if any(mapping is not os.environ for mapping, *_ in changed):
             raise NotTransferableError("a patch has changed a dictionary")
         patched = [(state["target"], state["attribute"])] if "target" in state else state.get("_setattr", ())

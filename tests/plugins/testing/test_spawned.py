@@ -133,5 +133,7 @@ def test_signal_that_ended_the_child_is_reported():
 
 
 def test_patched_dictionary_is_not_silently_lost():
-    with mock.patch.dict({"dsn": "default"}, dsn="test"), pytest.raises(NotTransferableError, match="dictionary"):
+    patch = mock.patch.dict({"dsn": "default"}, dsn="test")
+    with patch, pytest.raises(NotTransferableError, match="dictionary"):
         pack(object(), print)
+    assert pack(object(), print)

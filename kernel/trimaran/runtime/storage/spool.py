@@ -34,27 +34,20 @@ class Spool:
 
     def __init__(self, directory: Path | None, wrappers: Wrappers = NO_WRAPPERS, system: System | None = None) -> None:
         self.directory = directory
-        #: Where the newest file is.
-        self._place = directory
-        self.wrappers = wrappers
         #: The snapshots that wait for their readers.
         self.outgoing: dict[SpooledSnapshot, None] = {}
         self._system = system or System()
 
-    def place_for(self, size: int) -> Path | None:
-        self._place = scratch_directory(self.directory, size)
-        return self._place
-
-    def check(self, size: int = 0, reserve: int = RESERVE_BYTES) -> None:
-        """Raises NoSpaceError unless there is space for `size` more bytes; OSError."""
-        if (directory := self._place) is not None:
+    def check(self, size: int = 0, reserve: int = RESERVE_BYTES, place: Path | None = None) -> None:
+        """Raises NoSpaceError unless there is space for `size` more bytes; OSError. `place` is that of one file."""
+        if (directory := place or self.directory) is not None:
             check_space(directory, self._system.free_bytes(directory), size + reserve, "a snapshot")
 
     def give_way(self) -> None:
         """End the outgoing snapshots if the stores have used up half of the reserve. Raises OSError."""
         try:
-            if self.outgoing:
-                self.check(reserve=RESERVE_BYTES // 2)
+            for place in dict.fromkeys(each.place for each in self.outgoing):
+                self.check(reserve=RESERVE_BYTES // 2, place=place)
         except NoSpaceError as error:
             self.end_outgoing(error)
 
@@ -71,6 +64,7 @@ class SpooledSnapshot:
     def __init__(self, spool: Spool, stores: StoreJobs, in_turn: Callable[[Callable[[], None]], None]) -> None:
         self.size = 0
         self._spool = spool
+        self.place: Path | None = None
         self._stores = stores
         self._in_turn = in_turn
         self._failure: Exception | None = None
@@ -80,9 +74,10 @@ class SpooledSnapshot:
         """Write the file, and close `snapshot`. Raises StorageError if space is short or the node stops; OSError."""
         spool = self._spool
         try:
-            place = spool.place_for(expected_bytes)
-            spool.check(expected_bytes)
-            self._file = spool.wrappers.wrap_file(paced_temporary_file(place, spool.check))
+            self.place = scratch_directory(spool.directory, expected_bytes)
+            check = partial(spool.check, place=self.place)
+            check(expected_bytes)
+            self._file = spool.wrappers.wrap_file(paced_temporary_file(self.place, check))
             try:
                 for _ in write(snapshot, self._file):
                     if self._stores.closing:
@@ -138,7 +133,7 @@ class IncomingFile:
         """Raises NoSpaceError, OSError."""
         spool = self._spool
         if self.size >= self._piece_end:
-            self._pieces.append(spool.wrappers.temporary_file(spool.place_for(self.size)))
+            self._pieces.append(spool.wrappers.temporary_file(scratch_directory(spool.directory)))
             self._piece_end = self.size + max(_PIECE_BYTES_MIN, int(self.size * _PIECE_SHARE))
         spool.check(len(data))
         self._pieces[-1].write(data)
