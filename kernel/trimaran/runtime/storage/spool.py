@@ -34,6 +34,7 @@ class Spool:
 
     def __init__(self, directory: Path | None, wrappers: Wrappers = NO_WRAPPERS, system: System | None = None) -> None:
         self.directory = directory
+        self.wrappers = wrappers
         #: The snapshots that wait for their readers.
         self.outgoing: dict[SpooledSnapshot, None] = {}
         self._system = system or System()
