@@ -75,8 +75,6 @@ def _open(given: ServicesOptions) -> Sequence[ServiceMethod]:
     if (activity := given.activity) is None:
         return METHODS
     warnings = ignored.warnings_for(activity.config.authorization)
-    if "roles" in warnings:
-        activity.observe(partial(ignored.log_change, warnings, given.log))
     respond = partial(ignored.respond, warnings)
     return (*METHODS, ServiceMethod(ignored.PATH, Struct, respond, access=Access.OPEN, on_learners=OnLearners.ALL))
 

@@ -1,4 +1,4 @@
-"""Warns that the authorizers ignore the stored roles or `auth disable`: to the command line, and in the log.
+"""Tells the command line if the authorizers ignore the stored roles or `auth disable`.
 
 The response is a Struct with a text for each of the topics "roles" and "auth" that needs a warning. It is empty unless
 the caller has admin permission.
@@ -11,20 +11,10 @@ from typing import Final
 
 from google.protobuf.struct_pb2 import Struct
 
-from trimaran.hooks.activity import FinishedCall
-from trimaran.hooks.log import Logger
 from trimaran.hooks.policy import Action, Verb
 from trimaran.hooks.services import ServiceCall, Waiting
 
 PATH: Final = "/trimaran.Authorization/Warnings"
-
-_AUTH: Final = "/etcdserverpb.Auth/"
-_TOPICS: Final = {
-    **{f"{_AUTH}User{change}": "roles" for change in ("Add", "Delete", "GrantRole", "RevokeRole")},
-    **{f"{_AUTH}Role{change}": "roles" for change in ("Add", "Delete", "GrantPermission", "RevokePermission")},
-    f"{_AUTH}AuthEnable": "roles",
-    f"{_AUTH}AuthDisable": "auth",
-}
 
 
 def warnings_for(authorizers: Sequence[object]) -> dict[str, str]:
@@ -53,9 +43,3 @@ def respond(warnings: Mapping[str, str], call: ServiceCall, _request: Struct) ->
     if warnings and (yield from call.authorize(Action(Verb.ADMIN, PATH))).allowed:
         response.update(warnings)
     return response
-
-
-def log_change(warnings: Mapping[str, str], log: Logger, call: FinishedCall) -> None:
-    """For clients that do not ask, such as etcdctl. Runs after every call."""
-    if call.rpc in _TOPICS and not call.error:
-        log.warning("auth_change_ignored", rpc=call.rpc, reason=warnings[_TOPICS[call.rpc]])

@@ -143,7 +143,7 @@ def _text(path: Path) -> str:
 
 
 def _from_toml(path: Path, text: str, name: str | None, needs_member: bool) -> ConfigFile:
-    settings = substituted(_parsed(text), CONFIG_DIR, str(path.resolve().parent))
+    settings = _parsed(text)
     plugins = settings.pop(_APART, {})
     for kind in PLUGIN_TABLES:
         if isinstance(settings.get(kind), dict):
@@ -156,6 +156,7 @@ def _from_toml(path: Path, text: str, name: str | None, needs_member: bool) -> C
         overridden = {key.replace("_", "-") for key in members[own["name"]]}
         found.lines = {key: line for key, line in found.lines.items() if key not in overridden}
         found.is_members, settings = True, own
+    settings = substituted(settings, CONFIG_DIR, str(path.resolve().parent))
     for kind, tables in _tables("plugins", settings.pop("plugins")).items():
         for plugin, table in _tables(f"plugins.{kind}", tables).items():
             found.plugin_options[f"{kind}.{plugin}"] = table

@@ -47,7 +47,9 @@ def _settings(common: Mapping[str, Any], name: str, table: Mapping[str, Any]) ->
         raise ConfigError(f'[members.{name}] has the unknown setting "{key}".{suggestion(key, known)}')
     settings = overlaid(common, own)
     for key, value in settings.items():
-        if key.endswith(("-dir", "-file", "-log")) and (found := re.search(r"\{(?!name\})\w+\}", str(value))):
+        if key.endswith(("-dir", "-file", "-log")) and (
+            found := re.search(r"\{(?!(name|config_dir)\})\w+\}", str(value))
+        ):
             raise ConfigError(f"{key} has {found[0]}, but the only placeholders are {{name}} and {{config_dir}}")
     for short, keys in _SHORT_FORMS.items():
         if short in settings:

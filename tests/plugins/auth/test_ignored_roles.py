@@ -48,10 +48,6 @@ def test_commands_warn_only_without_rbac(tmp_path, authorizers, warnings):
             assert "Warning" not in done.stdout
         for words in ("auth disable", "auth status"):
             assert "the policy file applies even while" in ctl(server, words).stderr
-    logged = [line for line in server.log_path.read_text().splitlines() if "auth_change_ignored" in line]
-    assert sum("RoleGrantPermission" in line for line in logged) == warnings
-    assert sum("AuthEnable" in line for line in logged) == warnings  # its first attempt fails, for lack of the role
-    assert not any("RoleList" in line for line in logged)
 
 
 @pytest.mark.parametrize("make", [trimaran, pytest.param(etcd, marks=pytest.mark.long)])

@@ -4,7 +4,9 @@ import itertools
 import os
 import re
 import shutil
+import subprocess
 import tomllib
+from contextlib import suppress
 
 import pytest
 from click.testing import CliRunner
@@ -12,6 +14,7 @@ from cryptography import x509
 
 import trimaran
 from tests.plugins.commands.ports import free_ports
+from trimaran.runtime.storage.identity import read_identity
 from trimaran_cli import main
 from trimaran_settings.keywords import resolve
 
@@ -111,35 +114,73 @@ def test_removal_revokes_every_certificate_that_the_user_ever_had(prod, is_old):
         as_written_before_0_5(prod)
     before, certificate = roles(prod), prod / "users/app/app.crt"
     cli("cluster", "add-user", prod, "app")
-    cli("cluster", "add-user", prod, "app", "--role", "root")
+    assert "also keeps these roles: user-app" in cli("cluster", "add-user", prod, "app", "--role", "root")
     issued = {serial_number(certificate)}
     cli("cluster", "renew", prod)
     issued.add(serial_number(certificate))
     for copy in interruptions(prod, "remove-user", "app"):
-        cli("cluster", "remove-user", copy, "app")
+        assert ("Restart" in cli("cluster", "remove-user", copy, "app")) == is_old
         assert (revoked(copy), roles(copy), len(issued)) == (issued, before, 2)
         assert "client-crl-file" in tomllib.loads((copy / "hosts/m2/member.toml").read_text())
     cli("cluster", "add-user", copy, "app")
     assert serial_number(copy / "users/app/app.crt") not in issued
 
 
+def add_old_data(folders):
+    for member in folders:
+        (member / "data").mkdir()
+        (member / "data/only-copy").touch()
+
+
+def startable(folders):
+    """The kinds of data with which these members would start."""
+    kinds = set()
+    for member in folders:
+        with suppress(trimaran.ConfigError):
+            data = resolve({"config_file": member / "member.toml"}).config.data_dir
+            kinds.add("old" if (data / "only-copy").exists() else "new" if (data / "format").exists() else "none")
+    return kinds
+
+
 @pytest.mark.long
 def test_interrupted_restore_never_lets_old_and_new_data_start_together(prod):
     back_up(prod.parent)
-    for member in prod.glob("hosts/*"):
-        (member / "data").mkdir()
-        (member / "data/only-copy").touch()
+    add_old_data([each.rename(prod / each.name) for each in list(prod.glob("hosts/*"))])
     for copy in interruptions(prod, "restore"):
-        startable = set()
-        for member in copy.glob("hosts/*"):
-            if (
-                "has not finished"
-                not in CliRunner().invoke(main, ["config", "show", f"--config-file={member}/member.toml"]).output
-            ):
-                startable.add(frozenset(os.listdir(member / "data")))
-        assert len(startable) <= 1
+        assert startable(copy.glob("m?")) in ({"old"}, set(), {"new"})
         assert cli("cluster", "restore", copy).count("Restored revision 2") == 2
-        assert len(list(copy.glob("hosts/*/data.old.*/only-copy"))) == 2
+        assert len(list(copy.glob("m?/data.old.*/only-copy"))) == 2
+
+
+def test_printed_steps_for_other_machines_can_be_skipped_or_repeated(prod):
+    def run(line):
+        stand_ins = 'scp() { cp -Rp "$2" "${3#*:}"; }; ssh() { shift; "$@"; }; '
+        return subprocess.run(["sh", "-c", stand_ins + line], cwd=remote, check=False).returncode
+
+    back_up(prod.parent)
+    remote = shutil.copytree(prod / "hosts", prod.parent / "remote")
+    add_old_data(remote.iterdir())
+    lines = re.findall(r"(?m)^  (?:scp|ssh) .*", cli("cluster", "restore", prod))
+    run(lines[0].partition("&&")[0])
+    assert run(lines[2]) == 1
+    for line, expected in zip(lines * 2, [{"old"}, set(), *[{"new"}] * 6], strict=True):
+        assert (run(line), startable(remote.iterdir())) == (0, expected)
+    assert [os.listdir(each) for each in remote.glob("*/data.old.*")] == [["only-copy"]] * 2
+    assert not list(prod.glob("hosts/*/data"))
+
+
+def test_restore_after_an_interrupted_change_of_members_makes_one_cluster(prod):
+    back_up(prod.parent)
+    file = prod / "hosts/m1/member.toml"
+    file.write_text(file.read_text().partition("[members.m2]")[0])
+    cli("cluster", "restore", prod)
+    first, second = (read_identity(each).cluster for each in prod.glob("restored/*/*/data"))
+    assert (first, "[members.m2]" in file.read_text()) == (second, True)
+
+
+def test_braces_in_the_directory_are_not_placeholders(prod):
+    moved = prod.rename(prod.with_name("{name}{x}"))
+    assert resolve({"config_file": moved / "hosts/m1/member.toml"}).config.data_dir == moved / "hosts/m1/data"
 
 
 def test_restore_does_not_guess_among_histories(prod):
@@ -148,7 +189,7 @@ def test_restore_does_not_guess_among_histories(prod):
     back_up(prod.parent, b"other")
     assert "several histories" in cli("cluster", "restore", prod, code=1)
     cli("cluster", "restore", prod, "--from", min((prod.parent / "backup").iterdir()))
-    assert len(list(prod.glob("hosts/*/data/format"))) == 2
+    assert len(list(prod.glob("restored/*/*/data/format"))) == 2
 
 
 def test_file_of_an_earlier_release_creates_no_data_in_another_folder(prod, monkeypatch):

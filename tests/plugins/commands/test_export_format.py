@@ -57,6 +57,7 @@ def test_every_truncation_is_rejected():
         (b'{"kvs": [{"key": "name"}]}', "must begin with"),
         (b'{"kvs": [{"key": "name"}], "format": "trimaran-export/1"}', "must come before"),
         (b'{"header": {}, "kvs": [], "more": true}', "only some"),
+        (b'{"header": {}, "kvs": [{"key": "YQ=="}]}', "no values"),
         (b'{"header": {}, "count": 3}', "is missing"),
     ],
     ids=lambda each: each if isinstance(each, str) else "",

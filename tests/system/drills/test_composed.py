@@ -101,9 +101,9 @@ def test_routine_tasks_lose_no_write(tmp_path, name):
                     wait_for("the end of the role", lambda: not can_write(app))
                 interrupted("replace-member", "m2 m5", changes=16)
                 point = root.put("point", b"").revision
-                assert "permission denied" not in shell(
-                    folder, ". removed/app.1/env; ETCDCTL_COMMAND_TIMEOUT=2s trimaran get k", 1
-                )
+                shell(folder, ". removed/app.1/env; ETCDCTL_COMMAND_TIMEOUT=2s trimaran get k", 1)
+                assert "its certificate is revoked" in (folder / "m3/member.log").read_text()
+                assert "already a member" in shell(folder, "trimaran cluster replace-member . m3 m5", 1)
                 wait_for(
                     "the members", lambda: sorted(each.name for each in root.cluster.members()) == ["m3", "m4", "m5"]
                 )

@@ -53,6 +53,7 @@ def json_line(fields: Mapping[str, object]) -> str:
 def read_keys(reader: JsonReader) -> Iterator[KeyValue]:
     """Raises ValueError, possibly after the last key: the file is valid only if the iterator ends."""
     top: dict[str, Any] = {}
+    has_keys = has_values = False
     for _ in reader.items("{", "}"):
         name = reader.value()
         if not isinstance(name, str) or name not in _TOP_FIELDS or name in top:
@@ -61,13 +62,16 @@ def read_keys(reader: JsonReader) -> Iterator[KeyValue]:
         top[name] = None if name == "kvs" else reader.value()
         if name == "kvs":
             for _ in reader.items("[", "]"):
-                yield _key_value(reader.value(), is_range="format" not in top)
+                yield (kv := _key_value(reader.value(), is_range="format" not in top))
+                has_keys, has_values = True, has_values or bool(kv.value)
         elif name == "format" and top[name] != FORMAT:
             raise ValueError(f"unknown format {top[name]!r:.60}: this version reads {FORMAT}")
         elif name == "format" and "kvs" in top:
             raise ValueError('"format" must come before "kvs"')
     reader.expect_end()
     _check_complete(top)
+    if has_keys and not has_values and "format" not in top:
+        raise ValueError("the response has no values, as with --keys-only: if they are empty, use `trimaran export`")
 
 
 def _check_complete(top: Mapping[str, Any]) -> None:

@@ -15,5 +15,6 @@ runner.py        starts, watches and stops those processes
 commands.py      `init` and `run`
 users.py         `add-user`, `remove-user` and `renew`
 members.py       `add-member`, `remove-member` and `replace-member`
+delivery.py      takes a restore to other machines
 restoring.py     `restore`
 """

@@ -55,9 +55,10 @@ class Changes:
             texts[path] = document.as_string()
         self.write(texts, purpose)
 
-    def retire(self, folder: Path) -> None:
+    def retire(self, folder: Path) -> Path:
         target = unused_name(self._deployment.directory / REMOVED_FOLDER / folder.name)
         self.step(f"move {self.shown(folder)} to {self.shown(target)}", partial(move, folder, target))
+        return target
 
     def shown(self, path: Path) -> str:
         directory = self._deployment.directory
@@ -72,7 +73,14 @@ class Changes:
         for _, action in self._steps:
             action()
         if copies := list(filter(None, map(self._copy_command, self._deployment.members))):
-            click.echo("\n".join(["This takes effect once you copy the files to the members' folders:", *copies]))
+            click.echo(
+                "\n".join(
+                    [
+                        "This takes effect once you copy the files to the members' folders, replacing any edits there:",
+                        *copies,
+                    ]
+                )
+            )
         for note in dict.fromkeys(self.notes):
             click.echo(note)
 

@@ -115,7 +115,7 @@ def require_free_ports(members: Sequence[Member]) -> None:
 
 def _steps_for_hosts(directory: Path, members: Sequence[Member], backup_url: str | None) -> Iterator[str]:
     if not backup_url:
-        yield "Warning: the backup is on the leader's own disk. Set backup-url to shared storage in each member.toml."
+        yield "Warning: the backup is on the leader's own disk. Set backup-url to shared storage in each member.toml here."
     yield "Next: copy each folder to its machine, and run it there. The first start waits for all members."
     for each in members:
         target = scp_target(each.host)

@@ -93,16 +93,19 @@ class Credentials:
         setting, lists = self._side.setting, self._lists(members)
         key, revoked = setting.replace("_", "-"), self._revoked | self.serial_numbers_of(name)
         changes.write(dict.fromkeys(lists, self.authority.revocation_list(revoked)), f"revoke {name}'s certificates")
-        if unset := [each.file for each in members if each.path(setting) is None]:
-            changes.edit(unset, partial(_set_file, key, lists[0].name), f"set {key}")
-            changes.notes.append("Restart the members one at a time: until then, they accept revoked certificates.")
+        # Files from before 0.5 lack the setting, unless an earlier command, which may have been interrupted, has added it.
+        if older := [each.file for each in members if each.values[setting] in (None, "", lists[0].name)]:
+            changes.edit(older, partial(_set_file, key, lists[0].name), f"set {key}")
+            changes.notes.append(
+                f"Restart each member that was started without {key}: it accepts revoked certificates."
+            )
         if any(each.path(setting) not in (None, own) for each, own in zip(members, lists, strict=True)):
             changes.notes.append(f"Warning: {key} names your own list. Append {lists[0]} to it.")
 
 
 def _set_file(key: str, name: str, file: Any) -> None:
     """A member whose file has plain relative paths may run a release without the placeholder."""
-    file[key] = f"{CONFIG_DIR}/{name}" if CONFIG_DIR in file.as_string() else name
+    file[key] = f"{CONFIG_DIR}/{name}" if CONFIG_DIR in file.get("trusted-ca-file", "") else name
 
 
 def _identifies(certificate: x509.Certificate, name: str) -> bool:

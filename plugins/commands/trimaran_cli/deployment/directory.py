@@ -20,7 +20,7 @@ from trimaran_cli.deployment.plan import CA_FOLDER, CONFIG_FILE, HOSTS_FOLDER
 from trimaran_support.key_files import write_private
 
 #: Exists until all other files are on disk.
-_INCOMPLETE: Final = "init-incomplete"
+INCOMPLETE: Final = "init-incomplete"
 
 
 def shell_word(path: Path) -> str:
@@ -47,10 +47,10 @@ def write_files(directory: Path, files: Mapping[Path, str]) -> None:
         (directory / CA_FOLDER).mkdir(mode=0o700)  # of several concurrent commands, only one gets past this
     except FileExistsError:
         raise click.ClickException(f"another command has just initialized {directory}; nothing was written") from None
-    _create(directory / _INCOMPLETE, "")
+    _create(directory / INCOMPLETE, "")
     for path, text in files.items():
         _create(directory / path, text)
-    (directory / _INCOMPLETE).unlink()
+    (directory / INCOMPLETE).unlink()
     fsync_dir(directory)
 
 
@@ -72,7 +72,7 @@ def members_in(directory: Path) -> list[Path]:
 
 
 def require_complete(directory: Path) -> None:
-    if (directory / _INCOMPLETE).exists():
+    if (directory / INCOMPLETE).exists():
         raise click.ClickException(
             f"`trimaran cluster init` has not finished in {directory}; if it was interrupted, empty the directory and repeat it"
         )

@@ -63,7 +63,7 @@ def connected(deployment: Deployment) -> Iterator[LiveCluster]:
             client.cluster.members()
         except ApiError as error:
             raise click.ClickException(
-                f"the cluster must be running, but {error}. Start a majority of its members; if those are lost, use "
+                f"cannot reach the cluster: {error}. Start a majority of its members; if those are lost, use "
                 "`trimaran cluster restore`"
             ) from error
         yield LiveCluster(client)

@@ -18,7 +18,7 @@ from trimaran_cli.deployment.changes import Changes, directory_argument, dry_run
 from trimaran_cli.deployment.commands import require_free_ports
 from trimaran_cli.deployment.contents import endpoints_line, member_table, own_keys, uses_tls
 from trimaran_cli.deployment.credentials import CLIENTS, PEERS, Credentials
-from trimaran_cli.deployment.directory import read_text, shell_word
+from trimaran_cli.deployment.directory import INCOMPLETE, read_text, shell_word
 from trimaran_cli.deployment.existing import Deployment, MemberFolder, maintaining, read_toml
 from trimaran_cli.deployment.live import LiveCluster, connected, wait_until
 from trimaran_cli.deployment.plan import (
@@ -27,6 +27,7 @@ from trimaran_cli.deployment.plan import (
     HOSTS_FOLDER,
     PROFILE,
     REMOVED_FOLDER,
+    RESTORED_FOLDER,
     USERS_FOLDER,
     Member,
     parse_host,
@@ -35,7 +36,15 @@ from trimaran_cli.deployment.plan import (
 from trimaran_cli.deployment.runner import has_runner
 from trimaran_settings.config_file import REMOVAL_MARK
 
-_RESERVED: Final = ("backup", *map(str, (CA_FOLDER, HOSTS_FOLDER, PROFILE.parent, REMOVED_FOLDER, USERS_FOLDER)))
+_RESERVED: Final = (
+    "backup",
+    CONFIG_FILE,
+    INCOMPLETE,
+    str(RESTORED_FOLDER),
+    *map(str, (CA_FOLDER, HOSTS_FOLDER, PROFILE.parent, REMOVED_FOLDER, USERS_FOLDER)),
+)
+#: In a new member's folder: the name of the member that it replaces.
+_REPLACES: Final = "replaces"
 _host_flag = click.option(
     "--host", type=parse_host, metavar="HOST", help="DNS name or IP address of the new member's machine."
 )
@@ -91,10 +100,13 @@ def replace_member(directory: Path, old: str, new: str, host: str | None, port: 
         raise click.UsageError("NEW must be another name; a member that has only lost its data rejoins when it starts")
     with maintaining(directory) as deployment, connected(deployment) as cluster:
         leaving, joining = _leaving(deployment, old), _placed(deployment, new, host, port)
+        record = joining.folder / _REPLACES
+        if deployment.member(new) and not (record.exists() and read_text(record) == old):
+            raise click.ClickException(f"{new} is already a member: choose a new name, or use remove-member")
         if not cluster.is_serving(leaving):
             _remove(deployment, cluster, leaving, dry_run=dry_run)
-            _add(Deployment(directory), cluster, joining, dry_run=dry_run)
-        elif _add(deployment, cluster, joining, dry_run=dry_run):
+            _add(Deployment(directory), cluster, joining, replaces=old, dry_run=dry_run)
+        elif _add(deployment, cluster, joining, replaces=old, dry_run=dry_run):
             _remove(Deployment(directory), cluster, leaving, dry_run=dry_run)
         else:
             raise click.ClickException(f"{old} is still a member: start {new}, and then repeat this command")
@@ -111,8 +123,8 @@ def _placed(deployment: Deployment, name: str, host: str | None, port: int | Non
             "pass the new member's --host" if host is None else "--host needs a cluster from `cluster init --hosts`"
         )
     folder, host = first.folder.parent / name, host or first.host
-    if name in _RESERVED or (folder / "data/format").exists():
-        raise click.ClickException(f"{folder} is reserved, or has data: choose another name")
+    if name in _RESERVED or _has_other_contents(folder):
+        raise click.ClickException(f"{folder} is reserved, or is in use: choose another name")
     used = {port for each in deployment.members if each.host == host for port in (*each.ports, each.ports[0] + 1)}
     member = Member(name, folder, host, port or (max(used) + 1 if used else first.ports[0]))
     if used & {member.client_port, member.peer_port}:
@@ -122,13 +134,23 @@ def _placed(deployment: Deployment, name: str, host: str | None, port: int | Non
     return member
 
 
-def _add(deployment: Deployment, cluster: LiveCluster, member: Member, *, dry_run: bool) -> bool:
+def _has_other_contents(folder: Path) -> bool:
+    """Other than what an interrupted addition leaves, which begins with the CA's files."""
+    names = {path.name for path in folder.iterdir()} if folder.exists() else set()
+    return bool(names) and (not any(name.startswith("ca.cr") for name in names) or (folder / "data/format").exists())
+
+
+def _add(deployment: Deployment, cluster: LiveCluster, member: Member, *, dry_run: bool, replaces: str = "") -> bool:
     """Returns False if the operator has yet to start it."""
     changes, name, begun = Changes(deployment), member.name, deployment.member(member.name)
     others = [each for each in deployment.members if each.name != name]
     if begun and REMOVAL_MARK in begun.marks:
         raise click.ClickException(f"the removal of {name} has not finished: repeat that command first")
-    table = read_toml(begun.file)["members"][name].unwrap() if begun else _plan_folder(changes, deployment, member)
+    table = (
+        read_toml(begun.file)["members"][name].unwrap()
+        if begun
+        else _plan_folder(changes, deployment, member, replaces)
+    )
     changes.edit([each.file for each in others], lambda file: file["members"].setdefault(name, table), f"list {name}")
     _plan_profiles(changes, deployment, [*(each.client_url for each in others), table["client-urls"]])
     if deployment.members[0].transport and not (begun and cluster.entry_of(begun)):
@@ -137,7 +159,7 @@ def _add(deployment: Deployment, cluster: LiveCluster, member: Member, *, dry_ru
     return dry_run or _wait_for_start(deployment, cluster, MemberFolder(member.folder))
 
 
-def _plan_folder(changes: Changes, deployment: Deployment, member: Member) -> dict[str, str]:
+def _plan_folder(changes: Changes, deployment: Deployment, member: Member, replaces: str) -> dict[str, str]:
     """A copy of another member's settings, with new keys. Returns its table."""
     model = min(deployment.members, key=lambda each: bool(each.marks))
     peers = Credentials(deployment, PEERS).authority if uses_tls(model.transport) else None
@@ -145,7 +167,12 @@ def _plan_folder(changes: Changes, deployment: Deployment, member: Member) -> di
     table, file = member_table(member, model.transport, public_key), read_toml(model.file)
     file["name"], file["members"][member.name] = member.name, table
     text = file.as_string()
-    named = [path for path in sorted(model.folder.iterdir()) if path.is_file() and path.name in text]
+    keys |= {member.folder / _REPLACES: replaces} if replaces else {}
+    named = [
+        path
+        for path in [model.folder / "ca.crt", *sorted(model.folder.iterdir())]
+        if path.is_file() and path.name in text
+    ]
     shared = [path for path in named if path not in (model.file, model.path("audit_log")) and path.suffix != ".log"]
     files = {member.folder / path.name: read_text(path) for path in shared} | keys | {member.folder / CONFIG_FILE: text}
     if member.folder.exists():
@@ -199,10 +226,14 @@ def _remove(deployment: Deployment, cluster: LiveCluster, member: MemberFolder, 
         changes.notes.append(f"Restart the members one at a time: until then, {name}'s key can join again.")
     changes.edit([each.file for each in others], lambda file: file["members"].pop(name, None), f"unlist {name}")
     _plan_profiles(changes, deployment, [each.client_url for each in others])
-    if is_present:
-        changes.retire(member.folder)
-    if member.is_remote:
-        changes.notes.append(f"Stop {name} on {member.host}, and do not start it again.")
+    folder = changes.retire(member.folder) if is_present else member.folder
+    if deployment.members[0].is_remote:
+        copy = f"scp {shell_word(folder / CONFIG_FILE)} {scp_target(member.host, name + '/')}"
+        changes.notes.append(f"If {name}'s machine still exists, stop the member, and keep it from starting:\n  {copy}")
+    if not transport or "encrypted" in member.config.wrappers:
+        changes.notes.append(
+            f"If {name} was compromised, also change any database password or encryption key that it had."
+        )
     changes.apply(dry_run=dry_run)
 
 

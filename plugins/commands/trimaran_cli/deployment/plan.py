@@ -20,6 +20,8 @@ HOSTS_FOLDER: Final = Path("hosts")
 USERS_FOLDER: Final = Path("users")
 #: Holds the folders of removed members and users, so that no command deletes data or a key.
 REMOVED_FOLDER: Final = Path("removed")
+#: Holds what a restore has prepared for other machines.
+RESTORED_FOLDER: Final = Path("restored")
 LOG_FILE: Final = "member.log"
 LOOPBACK: Final = "127.0.0.1"
 _LOCAL_MEMBERS: Final = 3

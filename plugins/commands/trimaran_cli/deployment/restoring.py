@@ -8,10 +8,9 @@ together, and after an interruption the command simply starts over.
 from __future__ import annotations
 
 import secrets
-import shlex
 import shutil
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import chdir, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -32,16 +31,16 @@ from trimaran_cli.deployment.changes import (
     dry_run_flag,
     mark,
     move,
-    scp_target,
     unused_name,
     write_all,
 )
 from trimaran_cli.deployment.commands import backup_location
+from trimaran_cli.deployment.delivery import instructions, parcel_of, write_steps
 from trimaran_cli.deployment.directory import read_text, shell_word
 from trimaran_cli.deployment.existing import MemberFolder, maintaining, read_toml
 from trimaran_cli.into_log import target_directory
 from trimaran_cli.values import PluginOption, TimeType
-from trimaran_settings.config_file import RESTORE_MARK
+from trimaran_settings.config_file import REMOVAL_MARK, RESTORE_MARK
 from trimaran_tools.snapshot_file import RestoreError, keyring_of
 
 #: In a member's folder. It has only what the backup has too, so the next attempt deletes it.
@@ -86,8 +85,9 @@ def restore(
         raise click.UsageError("--to and --to-rev cannot be combined")
     try:
         with maintaining(directory, is_restore=True) as deployment:
-            members, changes = deployment.members, Changes(deployment)
-            _require_stopped(members)
+            _require_stopped(deployment.members)
+            members = [each for each in deployment.members if REMOVAL_MARK not in each.marks]
+            changes = Changes(deployment)
             target = Target(to_rev, None if to is None else int(to))
             job = _Restore(_history(members[0], source), target, bump_revision, members)
             if members[0].transport is None:
@@ -140,15 +140,16 @@ class _Restore:
             changes.step(f"restore {self.source} for {each.name}", partial(self._stage, each))
         changes.step("keep the members from starting", self._mark)
         for each in self.members:
-            data, old = each.data_dir, unused_name(Path(f"{each.data_dir}.old"))
+            data = parcel_of(each, self.token[:8]) / "data" if each.is_remote else each.data_dir
+            old = unused_name(Path(f"{data}.old"))
             if data.exists():
                 changes.step(f"move {changes.shown(data)} to {changes.shown(old)}", partial(move, data, old))
-            changes.step(f"put the restored data in {changes.shown(data)}", partial(_put_in_place, each))
+            changes.step(f"put the restored data in {changes.shown(data)}", partial(_put_in_place, each, data))
         changes.step(
             "let them start, with a new initial-cluster-token",
             partial(self._unmark, {"initial-cluster-token": self.token}),
         )
-        self._note_copies(changes)
+        self._plan_delivery(changes)
 
     def plan_new_log(self, changes: Changes, options: dict[str, Any]) -> None:
         config = self.members[0].config
@@ -156,20 +157,29 @@ class _Restore:
             raise click.ClickException(f"first move order-option to the table [plugins.order.{config.order}]")
         if config.order == "postgresql":
             options.setdefault("schema", f"trimaran_{self.token[:8]}")
+            old = config.order_options.get("schema", "trimaran")
+            click.echo(f"The present data stays in the schema {old}. Drop it when you no longer need it.")
         place = f"the schema {options['schema']}" if "schema" in options else "a new log"
         changes.step(f"restore {self.source} into {place}", partial(self._fill_log, options))
         changes.step("keep the members from starting", self._mark)
         changes.step(
             f"let them start over {place}", partial(self._unmark, {"plugins": {"order": {config.order: options}}})
         )
-        self._note_copies(changes)
+        self._plan_delivery(changes)
 
     def _stage(self, member: MemberFolder) -> None:
         staging = member.folder / _STAGING
         with suppress(FileNotFoundError):
             shutil.rmtree(staging)
+        # After an interrupted change of the members, their files list different ones.
+        listed = ",".join(
+            f"{each.name}={url}" for each in self.members for url in each.config.initial_advertise_peer_urls
+        )
+        config = replace(
+            member.config, data_dir=staging / "data", initial_cluster=listed, initial_cluster_token=self.token
+        )
         with chdir(member.folder):
-            self._restore(member, replace(member.config, data_dir=staging / "data", initial_cluster_token=self.token))
+            self._restore(member, config)
         if member.transport and member.transport.keys:  # its key may be among the data, which may have been moved
             for key in sorted(member.folder.glob(f"{member.data_dir.name}*/{member.transport.keys.file_name}"))[:1]:
                 write_all({staging / "data" / key.name: read_text(key)})
@@ -205,33 +215,27 @@ class _Restore:
         _require_stopped(self.members)
 
     def _unmark(self, settings: dict[str, Any]) -> None:
+        tables = {each.name: read_toml(each.file)["members"][each.name].unwrap() for each in self.members}
         for each in self.members:
             file = read_toml(each.file)
             del file[RESTORE_MARK]
-            _update(file, settings)
+            for name in file["members"].keys() - tables.keys():
+                del file["members"][name]
+            _update(file, settings | {"members": tables})
             write_all({each.file: file.as_string()})
 
-    def _note_copies(self, changes: Changes) -> None:
-        for each in self.members:
-            if each.is_remote:
-                changes.notes.append("Before you start any member, run all of these once:")
-                changes.notes.append("  " + " && ".join(self._copy_commands(each)))
-
-    def _copy_commands(self, member: MemberFolder) -> Iterator[str]:
-        """If they are repeated, `mkdir` fails, and the data stays."""
-        if member.transport:
-            data, label = f"{member.name}/{member.data_dir.name}", self.token[:8]
-            yield f"ssh {member.host} mkdir -p {data} {data}.new.{label}"
-            yield f"scp -rp {shell_word(member.data_dir)} {scp_target(member.host, f'{data}.new.{label}/')}"
-        yield f"scp {shell_word(member.file)} {scp_target(member.host, member.name + '/')}"
-        if member.transport:
-            old, new = f"{data}.old.{label}", f"{data}.new.{label}"
-            swap = f"mkdir {old} && mv {data} {old} && mv {new}/{member.data_dir.name} {data} && rmdir {new}"
-            yield f"ssh {member.host} {shlex.quote(swap)}"
+    def _plan_delivery(self, changes: Changes) -> None:
+        remote = [each for each in self.members if each.is_remote]
+        for each in remote:
+            parcel = parcel_of(each, self.token[:8])
+            changes.step(
+                f"write the steps for {each.host} to {changes.shown(parcel)}", partial(write_steps, each, parcel)
+            )
+        changes.notes.extend(instructions(remote, self.token[:8]) if remote else ())
 
 
-def _put_in_place(member: MemberFolder) -> None:
-    move(member.folder / _STAGING / "data", member.data_dir)
+def _put_in_place(member: MemberFolder, data: Path) -> None:
+    move(member.folder / _STAGING / "data", data)
     (member.folder / _STAGING).rmdir()
 
 

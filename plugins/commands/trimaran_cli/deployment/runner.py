@@ -180,4 +180,6 @@ def _ending(folder: Path, code: int) -> str:
 def _last_line(path: Path) -> str:
     with path.open("rb") as file:
         file.seek(max(0, path.stat().st_size - _TAIL_BYTES))
-        return file.read().decode(errors="replace").strip().rpartition("\n")[2]
+        return (
+            file.read().decode(errors="replace").rstrip("\n +-").rpartition("\n")[2].lstrip(" |")
+        )  # an exception group has a border

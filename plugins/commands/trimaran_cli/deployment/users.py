@@ -53,6 +53,9 @@ def add_user(
             prefixes, access = prefixes or [f"{name}/"], "read" if read_only else "readwrite"
             purpose = f"give {name} {access} access to {', '.join(map(repr, prefixes))}"
             changes.edit(_policies(deployment), partial(_set_own_role, name, prefixes, access), purpose)
+        held = {each.name for path in _policies(deployment) for each in parse(path.read_bytes()) if name in each.users}
+        if kept := sorted(held - {role or _own_role(name)}):
+            changes.notes.append(f"Warning: {name} also keeps these roles: {', '.join(kept)}.")
         changes.notes.append(
             f"Members load the policy within seconds. Then connect with: . {shell_word(folder / PROFILE.name)}"
         )

@@ -1,0 +1,68 @@
+"""Takes a restore to members on other machines: a folder to copy, with a script for the steps of restoring.py.
+
+Invariants: either step can be interrupted or repeated, and does nothing once the member has been switched.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+from trimaran_cli.deployment.changes import scp_target, write_all
+from trimaran_cli.deployment.directory import read_text, shell_word
+from trimaran_cli.deployment.existing import MemberFolder
+from trimaran_cli.deployment.plan import CONFIG_FILE, LOG_FILE, RESTORED_FOLDER
+from trimaran_settings.config_file import RESTORE_MARK
+
+_STEPS: Final = f"""\
+set -eu
+cd "$(dirname "$0")"
+fail() {{ echo "Error: $1" >&2; exit 1; }}
+put_in_place() {{ cp -p "$1" next.toml; sync; mv next.toml ../{CONFIG_FILE}; sync; }}
+[ ! -e switched ] || {{ echo "This member has already been switched."; exit 0; }}
+for lock in ../{LOG_FILE} "$data/lock"; do
+  [ ! -e "$lock" ] || ! command -v flock >/dev/null || flock -n "$lock" true || fail "stop the member first"
+done
+case $1 in
+  prepare)
+    put_in_place marked.toml
+    touch prepared ;;
+  switch)
+    [ -e prepared ] || fail "first run the step 'prepare' for every member"
+    if [ -d data ] && [ ! -e moved ]; then
+      number=1
+      while [ -e "$data.old.$number" ]; do number=$((number + 1)); done
+      [ ! -e "$data" ] || mv "$data" "$data.old.$number"
+      mv data "$data"
+    fi
+    touch moved
+    put_in_place restored.toml
+    touch switched ;;
+  *) fail "the steps are 'prepare' and 'switch'" ;;
+esac
+"""
+
+
+def parcel_of(member: MemberFolder, label: str) -> Path:
+    """It is outside the member's folder, which may be copied again later."""
+    return member.folder.parents[1] / RESTORED_FOLDER / member.name / f"restore-{label}"
+
+
+def write_steps(member: MemberFolder, parcel: Path) -> None:
+    text = read_text(member.file)
+    script = f"data=../{shlex.quote(member.data_dir.name)}\n{_STEPS}"
+    files = {"restored.toml": text, "marked.toml": f"{RESTORE_MARK} = true\n{text}", "steps.sh": script}
+    write_all({parcel / name: content for name, content in files.items()})
+
+
+def instructions(members: Sequence[MemberFolder], label: str) -> Iterator[str]:
+    def step(member: MemberFolder, name: str) -> str:
+        return f"ssh {member.host} sh {member.name}/{parcel_of(member, label).name}/steps.sh {name}"
+
+    yield "Copy the restore to every machine. This also keeps the old members from starting:"
+    for each in members:
+        yield f"  scp -rp {shell_word(parcel_of(each, label))} {scp_target(each.host, each.name + '/')} && {step(each, 'prepare')}"
+    yield "Once all of those have succeeded, switch the members to it:"
+    yield from (f"  {step(each, 'switch')}" for each in members)
