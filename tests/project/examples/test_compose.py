@@ -1,132 +1,123 @@
-"""docs/compose.md works as printed: one file runs three servers, and then three FastAPI processes that can be operated."""
+"""The commands for the cluster `prod` work as printed, in docs/compose.md and in the operator's pages."""
 
 from __future__ import annotations
 
-import json
-import os
 import re
-import signal
-import ssl
+import shlex
 import subprocess
 import sys
-import time
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from urllib.request import urlopen
 
 import pytest
 
 from tests.doc_examples import shown
+from tests.plugins.commands.composed import read_until, shell, started
+from tests.plugins.commands.ports import free_ports
 from tests.servers import REPOSITORY, child_environment, free_port
 
 pytestmark = pytest.mark.long
-PAGE = (REPOSITORY / "docs" / "compose.md").read_text().partition("## Keys and files")[2]
+RECOVERY = "disaster-recovery.md"
 
 
-class Guide:
+def block(text, page="compose.md"):
+    """The page's only example that contains `text`."""
+    blocks = re.findall(r"```\w+\n(.*?)```", (REPOSITORY / "docs" / page).read_text(), re.DOTALL)
+    [found] = [each for each in blocks if text in each]
+    return found.strip()
+
+
+class Reader:
     def __init__(self, folder):
         self.folder = folder
-        self.environment = child_environment()
-        self.environment["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
-        self.ports = {port: str(free_port()) for port in set(re.findall(r"\b(?:\d23[78]\d|800\d)\b", PAGE))}
+        self.ports = {f"800{number}": str(free_port()) for number in (1, 2, 3)}
 
     def local(self, text):
-        return re.sub(r"\b\d+\b", lambda found: self.ports.get(found[0], found[0]), text)
-
-    def export(self, script):
-        """Keep the variables that a block exports, as the reader's shell does."""
-        for line in re.findall(r"^export (.*)", self.local(script), re.MULTILINE):
-            self.environment.update(word.split("=") for word in line.split())
-
-    @contextmanager
-    def shell(self, script):
-        """Run a block that leaves a job in the background, which ends with the `with` block. Yields its output."""
-        output = self.folder / "shell"
-        command = ["bash", "-e", "-c", self.local(script)]
-        with output.open("w") as log:
-            shell = subprocess.Popen(
-                command, cwd=self.folder, env=self.environment, stdout=log, stderr=log, start_new_session=True
-            )
-        try:
-            assert shell.wait(120) == 0, output.read_text()
-            self.export(script)
-            yield output.read_text()
-        finally:
-            with suppress(ProcessLookupError):
-                os.killpg(shell.pid, signal.SIGKILL)
-            shell.wait()
+        return re.sub(r"\b800\d\b", lambda found: self.ports[found[0]], text)
 
     def run(self, script):
-        command = ["bash", "-e", "-c", self.local(script)]
-        done = subprocess.run(
-            command, cwd=self.folder, env=self.environment, capture_output=True, text=True, check=False
-        )
-        assert done.returncode == 0, done.stderr
-        return done.stdout.splitlines()
+        return shell(self.folder, f". prod/client/env; {self.local(script)}").splitlines()
+
+    def wait_for(self, command):
+        self.run(f"timeout 60 bash -c {shlex.quote(f'until {command}; do sleep 0.2; done')}")
+
+    def members(self):
+        return sorted(line.split(", ")[2] for line in self.run("trimaran member list"))
 
     @contextmanager
-    def running(self, commands, urls):
-        with ExitStack() as stack:
-            log = stack.enter_context((self.folder / "output").open("w"))
-            processes = []
-            for command in commands:
-                words = ["bash", "-c", f"exec env {self.local(command)}"]
-                processes.append(
-                    stack.enter_context(
-                        subprocess.Popen(words, cwd=self.folder, env=self.environment, stdout=log, stderr=log)
-                    )
-                )
-                stack.callback(processes[-1].terminate)
-            deadline = time.monotonic() + 60
-            while not all(map(self.responds, urls)):
-                alive = all(process.poll() is None for process in processes)
-                assert alive and time.monotonic() < deadline, (self.folder / "output").read_text()  # noqa: PT018
-                time.sleep(0.05)
+    def cluster(self):
+        with started(self.folder / "prod") as runner:
+            read_until(runner)
             yield
 
-    def responds(self, url):
-        tls = ssl.create_default_context(cafile=self.folder / "ca.crt")
-        tls.load_cert_chain(self.folder / "alice.crt", self.folder / "alice.key")
-        try:
-            urlopen(self.local(url), timeout=5, context=tls).close()
-        except OSError:
-            return False
-        return True
+    @contextmanager
+    def running(self, command):
+        environment = child_environment()
+        environment["PATH"] = f"{Path(sys.executable).parent}:{environment['PATH']}"
+        words = ["env", *shlex.split(self.local(command))]
+        with subprocess.Popen(words, cwd=self.folder, env=environment) as process:
+            try:
+                yield
+            finally:
+                process.terminate()
 
 
-def test_one_file_runs_as_servers_and_inside_fastapi(tmp_path):
-    guide, examples = Guide(tmp_path), shown("compose.md")
-    prepare, serve, embed, operate = (block.strip() for block in re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL))
-    (tmp_path / "app.py").write_text(re.search(r"```py\n(.*?)```", PAGE, re.DOTALL)[1])
-    guide.run(prepare)
-    guide.export(prepare)
-    members = list(enumerate("abc", 1))
-
-    servers = [serve.replace("--name a", f"--name {name}") for _, name in members]
-    with guide.running(servers, [f"https://127.0.0.1:{number}2379/readyz" for number, _ in members]):
+def test_one_cluster_runs_as_servers_and_inside_fastapi(tmp_path):
+    reader, examples = Reader(tmp_path), shown("compose.md")
+    shell(tmp_path, f"{block('--storage')} --port {free_ports(6)}")
+    with reader.cluster():
+        reader.run(block("add-user"))
+        reader.wait_for(
+            "(. prod/users/alice/env; for at in ${ETCDCTL_ENDPOINTS//,/ }; do trimaran get public/ --endpoints $at || exit; done)"
+        )
         for command, output in examples[:2]:
-            assert guide.run(command) == output
-    applications = [embed.replace("=a", f"={name}").replace("8001", f"800{number}") for number, name in members]
-    with guide.running(applications, [f"http://localhost:800{number}/x" for number, _ in members]):
-        for command, output in examples[2:]:
-            assert guide.run(command) == output
-        refused = guide.run("trimaran --endpoints 127.0.0.1:12379 snapshot save stolen.db 2>&1 || true")
-        assert "permission denied" in "".join(refused)
-        guide.run("timeout 60 sh -c 'until ls backups/*/head; do sleep 0.1; done'")
-        # These checks depend on how busy the machine is.
-        operate = operate.replace("trimaran doctor", "trimaran doctor --skip syncs,elections,behind,clocks")
-        with guide.shell(operate) as output:
-            assert "restores revisions" in output
-            assert sorted(line.split(", ")[2] for line in guide.run("trimaran member list")) == ["a", "b", "d"]
-            assert guide.run("trimaran --endpoints 127.0.0.1:42379 get private/note --print-value-only") == [
-                "only for us"
-            ]
-    assert guide.run("trimaran snapshot status snapshot.db --encryption-key-file backup.key")
+            assert reader.run(command) == output
+        reader.run(block("remove-user"))
+        reader.run(block("renew"))
 
-    records = [json.loads(line) for line in (tmp_path / "b.audit.log").read_text().splitlines()]
-    embedded = [each for each in records if each["auth"] == "embedded"]
-    assert [(each["keys"][0]["key"], each["outcome"]) for each in embedded] == [("private/note", "ok")]
-    files = [*(tmp_path / "data").rglob("*"), *(tmp_path / "backups").rglob("*")]
-    stored = {path: path.read_bytes() for path in files if path.is_file()}
+    (tmp_path / "app.py").write_text(block("# app.py"))
+    with ExitStack() as applications:
+        for number in (1, 2, 3):
+            command = block("uvicorn").replace("m1", f"m{number}").replace("8001", f"800{number}")
+            applications.enter_context(reader.running(command))
+        for port in reader.ports:
+            reader.wait_for(f"curl -sf localhost:{port}/x")
+        for command, output in examples[2:]:
+            assert reader.run(command) == output
+
+    reader.run(f"{block('prod/backup', RECOVERY)} --encryption-key-file prod/m1/data.key")
+    stored = {path: path.read_bytes() for path in (tmp_path / "prod").rglob("*") if path.is_file()}
     assert any("lmdb" in path.name or path.suffix == ".mdb" for path in stored)
     assert not [path for path, data in stored.items() if b"only for us" in data]
+
+
+def test_members_change_and_the_backup_is_restored(tmp_path):
+    reader = Reader(tmp_path)
+    shell(tmp_path, f"trimaran cluster init prod --port {free_ports(10)}")
+    with reader.cluster():
+        reader.run("trimaran put hello world")
+        reader.run(block("add-member", "clusters.md"))
+        reader.run(block("replace-member", RECOVERY))
+    reader.run(block("cluster restore", RECOVERY))
+    with reader.cluster():
+        assert reader.members() == ["m1", "m2", "m4"]
+        assert reader.run("trimaran get hello") == ["hello", "world"]
+
+
+def test_cluster_recovers_from_one_member_and_from_a_snapshot(tmp_path):
+    reader, port = Reader(tmp_path), free_ports(6)
+    shell(tmp_path, f"trimaran cluster init prod --port {port}")
+    with reader.cluster():
+        reader.run(f"ETCDCTL_ENDPOINTS=127.0.0.1:{port}; trimaran put key saved; trimaran snapshot save backup.db")
+    reader.run("rm -r prod/m2/data prod/m3/data")
+    with reader.running(block("--force-new-cluster", RECOVERY)):
+        reader.wait_for("trimaran put key later")
+    with reader.cluster():
+        assert reader.members() == ["m1", "m2", "m3"]
+        assert reader.run("trimaran get key") == ["key", "later"]
+
+    reader.run("""rm -r prod/m?/data; sed -i 's/^initial-cluster-token = "/&new-/' prod/m?/member.toml""")
+    for name in ("m1", "m2", "m3"):
+        reader.run(block("restore backup.db", RECOVERY).replace("m1", name))
+    with reader.cluster():
+        assert reader.run("trimaran get key") == ["key", "saved"]
