@@ -14,9 +14,12 @@ from cryptography import x509
 
 import trimaran
 from tests.plugins.commands.ports import free_ports
+from trimaran.hooks.loader import Plugins
+from trimaran.hooks.transport import TransportError, TransportPlugin
 from trimaran.runtime.storage.identity import read_identity
 from trimaran_cli import main
 from trimaran_settings.keywords import resolve
+from trimaran_tcp.tcp import open_tcp
 
 
 def cli(*words, code=0):
@@ -176,6 +179,33 @@ def test_restore_after_an_interrupted_change_of_members_makes_one_cluster(prod):
     cli("cluster", "restore", prod)
     first, second = (read_identity(each).cluster for each in prod.glob("restored/*/*/data"))
     assert (first, "[members.m2]" in file.read_text()) == (second, True)
+
+
+def test_dry_run_of_a_restore_checks_the_point(prod):
+    back_up(prod.parent)
+    before = files(prod)
+    assert "to restore is revision 2" in cli("cluster", "restore", prod, "--to-rev", 2, "--dry-run")
+    cli("cluster", "restore", prod, "--to", "2020-01-01T00:00:00Z", "--dry-run", code=1)
+    assert files(prod) == before
+
+
+@pytest.mark.parametrize("takes_ports", [True, False])
+def test_third_party_transport_is_tried(tmp_path, monkeypatch, takes_ports):
+    def open_transport(options):
+        if options.listen_urls and not takes_ports:
+            raise TransportError("not a path")
+        return open_tcp(options)
+
+    (installed := tmp_path / "other-1.dist-info").mkdir()
+    (installed / "entry_points.txt").write_text("[trimaran.transport]\nother = other")
+    (installed / "METADATA").write_text("Name: other\nVersion: 1")
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(Plugins, "transport", lambda *_: TransportPlugin("other", "", open_transport))
+    output = cli(
+        "cluster", "init", tmp_path / "prod", "--hosts", "db1", "--transport", "other", code=int(not takes_ports)
+    )
+    assert ("authenticates the members" if takes_ports else "not a path") in output
+    assert (tmp_path / "prod").exists() == takes_ports
 
 
 def test_braces_in_the_directory_are_not_placeholders(prod):

@@ -66,7 +66,11 @@ class Changes:
 
     def apply(self, *, dry_run: bool) -> None:
         lines = [f"  {description}" for description, _ in self._steps]
-        click.echo("\n".join([f"Changes in {self._deployment.directory}:", *lines]) if lines else "Nothing to change.")
+        click.echo(
+            "\n".join([f"Changes in {self._deployment.directory}:", *lines])
+            if lines
+            else "The files here are up to date."
+        )
         if dry_run:
             click.echo("Nothing was changed (--dry-run).")
             return

@@ -3,22 +3,23 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import click
 import trio
 
-from trimaran.hooks.loader import Plugins
+from trimaran.hooks.loader import Plugins, make_options
 from trimaran.hooks.log import QuietLog
 from trimaran.hooks.order import AwayError
-from trimaran.hooks.transport import UNIX
-from trimaran.node import ConfigError, check_plugins
+from trimaran.hooks.transport import UNIX, TransportError, TransportOptions, TransportPlugin
+from trimaran.node import ConfigError, NodeConfig, check_plugins
 from trimaran_cli.deployment.directory import write_files
 from trimaran_cli.deployment.existing import MemberFolder
-from trimaran_cli.deployment.plan import Composition, Member
+from trimaran_cli.deployment.plan import LOOPBACK, Composition, Member
 from trimaran_settings.config_file import CONFIG_DIR
 from trimaran_settings.plugin_options import is_path_option, merged, with_option_flags
 from trimaran_settings.selection import check_options
@@ -26,6 +27,7 @@ from trimaran_support.locations import expand_home
 from trimaran_support.temporary import temporary_folder
 from trimaran_tools.fill_log import open_new_log
 
+_BUILT_IN: Final = ("tcp", "tls", "nacl")
 Options = Sequence[tuple[str, Any]]
 
 
@@ -72,6 +74,8 @@ def check_files(files: Mapping[Path, str], member: Member, *, is_remote: bool) -
             raise ConfigError("; ".join(problems))
         # The backup's destination, and the library for it, may exist only on the members' machines.
         trio.run(check_plugins, replace(tried.config, tasks=()) if is_remote else tried.config, plugins, QuietLog())
+        if tried.transport and tried.transport.name not in _BUILT_IN:
+            trio.run(_try_to_listen, tried.transport, tried.config)
         try:
             if tried.transport is None:
                 open_new_log(tried.config, plugins).close()
@@ -79,3 +83,17 @@ def check_files(files: Mapping[Path, str], member: Member, *, is_remote: bool) -
             if not is_remote:
                 raise
             click.echo(f"Warning: {tried.config.order} cannot be checked from this machine: {error}", err=True)
+
+
+async def _try_to_listen(plugin: TransportPlugin, config: NodeConfig) -> None:
+    url = re.sub(r"[^/@]+:\d+$", f"{LOOPBACK}:0", config.listen_peer_urls[0])
+    options = make_options(plugin, config.plugin_options.get(f"transport.{plugin.name}", {}))
+    try:
+        plugin.open(
+            TransportOptions([url], config.data_dir, QuietLog(), list, config.peer_tls, options=options)
+        ).close()
+    except TransportError as error:
+        raise ConfigError(
+            f"--transport needs one with host:port addresses, but {plugin.name} fails: {error}"
+        ) from error
+    click.echo(f"Warning: check that the transport {plugin.name} authenticates the members.", err=True)

@@ -56,15 +56,17 @@ class LiveCluster:
 @contextmanager
 def connected(deployment: Deployment) -> Iterator[LiveCluster]:
     ca, cert, key = (deployment.directory / PROFILE.parent / name for name in ("ca.crt", "root.crt", "root.key"))
+    click.echo("Connecting to the cluster.", err=True)
     with connect_blocking(
         deployment.endpoints, ca_file=ca, cert_file=cert, key_file=key, dial_timeout_s=2, timeout_s=10
     ) as client:
         try:
             client.cluster.members()
         except ApiError as error:
+            down = ", ".join(each.name for each in deployment.members if not each.is_listening) or "none"
             raise click.ClickException(
-                f"cannot reach the cluster: {error}. Start a majority of its members; if those are lost, use "
-                "`trimaran cluster restore`"
+                f"cannot reach a majority of the members: {error}. Members that are down: {down}. Start them; if they "
+                "are lost, see docs/disaster-recovery.md#the-quorum-is-lost"
             ) from error
         yield LiveCluster(client)
 

@@ -190,7 +190,7 @@ def _wait_for_start(deployment: Deployment, cluster: LiveCluster, member: Member
     if deployment.members[0].is_remote:
         click.echo(f"Next: scp -rp {folder} {scp_target(member.host)}    # there: trimaran cluster run {member.name}")
     else:
-        click.echo(f"Next: trimaran cluster run {folder}")
+        click.echo(f"Next: trimaran cluster run {folder}    # or start the program that embeds it")
     return False
 
 

@@ -20,7 +20,7 @@ from typing import Any, Final
 import click
 
 from trimaran.node import NodeConfig
-from trimaran_backup.catalog import Target, only_catalog
+from trimaran_backup.catalog import Catalog, Target, only_catalog
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.recovery import restore_archive
 from trimaran_backup.urls import open_destination
@@ -41,6 +41,7 @@ from trimaran_cli.deployment.existing import MemberFolder, maintaining, read_tom
 from trimaran_cli.into_log import target_directory
 from trimaran_cli.values import PluginOption, TimeType
 from trimaran_settings.config_file import REMOVAL_MARK, RESTORE_MARK
+from trimaran_support.times import format_time
 from trimaran_tools.snapshot_file import RestoreError, keyring_of
 
 #: In a member's folder. It has only what the backup has too, so the next attempt deletes it.
@@ -89,7 +90,12 @@ def restore(
             members = [each for each in deployment.members if REMOVAL_MARK not in each.marks]
             changes = Changes(deployment)
             target = Target(to_rev, None if to is None else int(to))
-            job = _Restore(_history(members[0], source), target, bump_revision, members)
+            catalog = _history(members[0], source)
+            point = f"revision {to_rev}" if to_rev else "the latest" if to is None else format_time(int(to))
+            click.echo(f"The point to restore is {point}.")
+            if dry_run:  # the restore checks this itself, and also tries files that the listing shows as unusable
+                catalog.plan(target)
+            job = _Restore(str(catalog.folder), target, bump_revision, members)
             if members[0].transport is None:
                 job.plan_new_log(changes, dict(order_option))
             elif order_option:
@@ -110,7 +116,7 @@ def _require_stopped(members: Sequence[MemberFolder]) -> None:
         raise click.ClickException(f"stop all members first; these are running: {', '.join(running)}")
 
 
-def _history(member: MemberFolder, source: str | None) -> str:
+def _history(member: MemberFolder, source: str | None) -> Catalog:
     """It never guesses among several: the newest may be that of a cluster that has started empty."""
     if not (source := source or member.values["backup_url"]):
         raise click.UsageError(f"{member.file} has no backup-url: pass --from")
@@ -118,9 +124,10 @@ def _history(member: MemberFolder, source: str | None) -> str:
         with chdir(member.folder):
             catalog = only_catalog(open_destination(source), time.time)
     except ArchiveError as error:
-        raise ArchiveError(f"{error}\nUse --from to name the backup, or one history in it.") from error
+        where = " If it is on the members' machines, first copy it here." if member.is_remote else ""
+        raise ArchiveError(f"{error}\nUse --from to name the backup, or one history in it.{where}") from error
     click.echo(f"The backup has {', '.join(map(str, catalog.ranges)) or 'no full snapshot'}.")
-    return str(catalog.folder)
+    return catalog
 
 
 @dataclass

@@ -115,7 +115,8 @@ class Runner:
             return
         reason = _last_line(folder / LOG_FILE).removeprefix("Error: ")
         if not code and "removed" in reason:
-            click.echo(f"{folder} has left the cluster.")
+            step = "" if was_ready else f" To let it join again: trimaran cluster run {shell_word(folder)}"
+            click.echo(f"{folder} has left the cluster.{step}")
             self._started(folder)
             return
         if not was_ready:

@@ -60,7 +60,8 @@ def test_timers_in_the_programs_own_loop_run_during_and_after_a_freeze(tmp_path,
             if sys.argv[1] == "during":
                 freeze.start()
             async with (
-                trimaran.{opener}(storage="memory", listen_client_urls="unix://node.sock") as node,
+                # It rightly warns that the date jumps, because `ignore` gives the real one to some callers.
+                trimaran.{opener}(storage="memory", log_level="error", listen_client_urls="unix://node.sock") as node,
                 trimaran.connect("unix://node.sock") as client,
                 client.lock("jobs", ttl_s=5) as lock,
             ):
