@@ -33,8 +33,8 @@ CONFIG_DIR = "{config_dir}"
 RESTORE_MARK, REMOVAL_MARK = "restore-incomplete", "member-removed"
 #: The `cluster` commands put these keys in a member's file, so that it does not start in any way.
 MARKS = {
-    RESTORE_MARK: "`trimaran cluster restore` has not finished: run the `steps.sh switch` line that it printed for this "
-    "member, or if there was none, repeat the restore",
+    RESTORE_MARK: "`trimaran cluster restore` has not finished: run the remaining `steps.sh` lines that it printed, "
+    "in order, or if there were none, repeat the restore",
     REMOVAL_MARK: "this member was removed; if `trimaran cluster remove-member` was interrupted, repeat it",
 }
 _YAML_SUFFIXES = (".yaml", ".yml")

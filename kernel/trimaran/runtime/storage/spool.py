@@ -129,14 +129,16 @@ class IncomingFile:
         self._spool = spool
         self._pieces: deque[BinaryIO] = deque()
         self._piece_end = 0
+        self._place: Path | None = None
 
     def write(self, data: bytes) -> None:
         """Raises NoSpaceError, OSError."""
         spool = self._spool
         if self.size >= self._piece_end:
-            self._pieces.append(spool.wrappers.temporary_file(scratch_directory(spool.directory)))
+            self._place = scratch_directory(spool.directory)
+            self._pieces.append(spool.wrappers.temporary_file(self._place))
             self._piece_end = self.size + max(_PIECE_BYTES_MIN, int(self.size * _PIECE_SHARE))
-        spool.check(len(data))
+        spool.check(len(data), place=self._place)
         self._pieces[-1].write(data)
         self.size += len(data)
 

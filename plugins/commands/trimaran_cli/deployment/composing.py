@@ -93,7 +93,5 @@ async def _try_to_listen(plugin: TransportPlugin, config: NodeConfig) -> None:
             TransportOptions([url], config.data_dir, QuietLog(), list, config.peer_tls, options=options)
         ).close()
     except TransportError as error:
-        raise ConfigError(
-            f"--transport needs one with host:port addresses, but {plugin.name} fails: {error}"
-        ) from error
+        raise ConfigError(f"the transport {plugin.name} cannot listen on a host and port: {error}") from error
     click.echo(f"Warning: check that the transport {plugin.name} authenticates the members.", err=True)

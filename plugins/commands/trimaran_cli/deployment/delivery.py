@@ -28,17 +28,20 @@ done
 case $1 in
   prepare)
     put_in_place marked.toml
+    # Under other names, so that a repeated and interrupted copy cannot damage them.
+    [ -e prepared ] || [ -e ready ] || [ ! -d data ] || mv data ready
+    [ -e prepared ] || cp -p restored.toml ready.toml
+    sync
     touch prepared ;;
   switch)
     [ -e prepared ] || fail "first run the step 'prepare' for every member"
-    if [ -d data ] && [ ! -e moved ]; then
+    if [ -d ready ]; then
       number=1
       while [ -e "$data.old.$number" ]; do number=$((number + 1)); done
       [ ! -e "$data" ] || mv "$data" "$data.old.$number"
-      mv data "$data"
+      mv ready "$data"
     fi
-    touch moved
-    put_in_place restored.toml
+    put_in_place ready.toml
     touch switched ;;
   *) fail "the steps are 'prepare' and 'switch'" ;;
 esac

@@ -13,7 +13,7 @@ def by_origin(composed: str, by_hand: str) -> str:
     return f"`trimaran cluster {composed}` (without a directory from cluster init: {by_hand})"
 
 
-START: Final = by_origin("run DIR", "`trimaran serve --config-file FILE`, or its service")
+START: Final = by_origin("run MEMBER_FOLDER", "`trimaran serve --config-file FILE`, or its service")
 REPLACE: Final = by_origin(
     "replace-member DIR OLD NEW",
     "`trimaran member remove MEMBER`, then `trimaran member add NAME --learner --peer-urls URL`",

@@ -99,8 +99,8 @@ def _alarms(facts: Facts) -> Iterator[Finding]:
         "NOSPACE": f"{FREE_SPACE}, and last `trimaran alarm disarm`",
         "CORRUPT": (
             "keep every member's data, and follow docs/disaster-recovery.md#data-corruption: if the damaged "
-            "member does not repair itself, run `trimaran member remove MEMBER`; last, run `trimaran alarm "
-            "disarm`"
+            f"member does not repair itself, stop it, copy its directory, and run {REPLACE}; last, run "
+            "`trimaran alarm disarm`"
         ),
     }
     for kind in sorted({each.kind for each in facts.alarms}):
@@ -242,7 +242,7 @@ def _elections(facts: Facts) -> Iterator[Finding]:
         evidence = f"{name} saw {changes:,} leader changes in the last {_span(period_s)}"
         step = (
             "look for restarts, and for slow_disk, slow_network and slow_turn in the logs; if the delays are "
-            "unavoidable, restart each member with a larger `trimaran serve --election-timeout MS`"
+            "unavoidable, restart each member with a larger `trimaran serve --config-file FILE --election-timeout MS`"
         )
         yield Finding(Severity.WARNING, "the leader changes frequently", evidence, step)
 
@@ -314,7 +314,7 @@ def _backup(facts: Facts) -> Iterator[Finding]:
             continue
         if backup is None:
             evidence = f"--backup-url is set on {_names(configured)}, but not on the leader, {leader.name}"
-            step = "restart each member that lacks it with `trimaran serve --backup-url URL`"
+            step = "restart each member that lacks it with `trimaran serve --config-file FILE --backup-url URL`"
             yield Finding(Severity.CRITICAL, "the backup is not running", evidence, step)
         elif backup.age_s is None and backup.has_failed:
             evidence = f"the leader, {leader.name}, has tried and failed to archive"
@@ -336,7 +336,7 @@ def _certificates(facts: Facts) -> Iterator[Finding]:
     for owner, each in sorted(owned, key=lambda pair: pair[1].valid_until):
         left_s, step = each.valid_until - facts.now, f"run {RENEW}"
         if each.source.endswith("auto-tls"):
-            step = "run `rm -r DATA_DIR/fixtures`, restart the member, and give clients the new certificate"
+            step = "run `rm -r DATA_DIR/fixtures/SIDE` (client or peer), restart the member, and give clients the new certificate"
         elif each.source.endswith("-ca-file"):
             by_hand = "sign a new certificate for the CA's key with `openssl req -x509 -key KEY`"
             step = f"run {by_origin('renew DIR', by_hand)}, and give every member and client the new CA file"
@@ -364,7 +364,7 @@ def _listeners(facts: Facts) -> Iterator[Finding]:
     if found := _exposed((each for each in facts.members if each.last.order == "raft"), "peer"):
         evidence = f"peers need no certificate or key at {found}"
         step = (
-            "use https peer URLs and `trimaran serve --peer-trusted-ca-file FILE`, or nacl with keys from "
+            "use https peer URLs and `trimaran serve --config-file FILE --peer-trusted-ca-file CA`, or nacl with keys from "
             "`trimaran keygen`; on a private network, use `trimaran doctor --skip listeners`"
         )
         yield Finding(Severity.WARNING, "anyone who can reach the peer port can act as a member", evidence, step)
@@ -379,7 +379,7 @@ def _versions(facts: Facts) -> Iterator[Finding]:
     versions = [(each.name, each.last.version) for each in facts.members if each.last.version]
     if len({version for _, version in versions}) > 1:
         step = (
-            "finish the upgrade: run `pip install --upgrade PACKAGE` for each older member, and restart one at "
+            "finish the upgrade: run `pip install WHEEL_OR_CHECKOUT` for each older member, and restart one at "
             "a time; see docs/upgrading.md"
         )
         yield Finding(Severity.WARNING, "the members run different versions", _grouped(versions), step)
