@@ -11,7 +11,7 @@ from trimaran.hooks.spec import hookimpl
 GROUPS: Final = {
     "Run a server": (
         Command("serve", "Run one member until SIGTERM or Ctrl-C.", "trimaran_cli.serve:serve"),
-        Command("cluster", "Create and run a secure cluster, or try a demo.", "trimaran_cli.cluster:cluster"),
+        Command("cluster", "Create, run and maintain a secure cluster, or try a demo.", "trimaran_cli.cluster:cluster"),
         Command("config", "Show the settings of a member.", "trimaran_cli.config:config"),
     ),
     "Read and write keys": (

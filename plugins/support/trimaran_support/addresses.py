@@ -92,7 +92,8 @@ async def _getaddrinfo(host: str, port: int) -> Sequence[tuple[int, Any, Any, An
     if asyncio._get_running_loop() is None:
         import trio  # anyio's function drops the interface of an IPv6 address
 
-        return await trio.socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        # As bytes, because text makes this thread import a codec, which a concurrent fork would leave locked.
+        return await trio.socket.getaddrinfo(host.encode() if host.isascii() else host, port, type=socket.SOCK_STREAM)
     # Not in asyncio's executor, for which the program would wait when it exits.
     call = partial(socket.getaddrinfo, host.encode(), port, type=socket.SOCK_STREAM)
     return await anyio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=anyio.CapacityLimiter(1))

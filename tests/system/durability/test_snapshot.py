@@ -467,4 +467,4 @@ def test_snapshot_in_progress_leaves_no_file_after_a_crash(disk: Path) -> None:
                     await trio.sleep(0.001)
             return sorted(os.listdir(config.data_dir))
 
-    assert trio.run(main) == ["format", "lock", "log", "member", "state.db", "state.db-shm", "state.db-wal"]
+    assert trio.run(main) == ["format", "lock", "log", "member", "schedule", "state.db", "state.db-shm", "state.db-wal"]

@@ -259,10 +259,11 @@ class Channel:
         return self._check
 
     async def _run_check(self, link: ServerLink, check: _Check) -> None:
+        silent_since = link.received_at
         try:
             if link.is_silent and not await link.responds(_REDIAL_AFTER_S):
                 await self._race_with_new_link(link)
-            if link.is_silent:
+            if link.is_silent and link.received_at == silent_since:  # after a pause, even the reply may be old
                 link.retire(_SILENT)
                 link.lose_streams(check.reads, _SILENT)
         finally:

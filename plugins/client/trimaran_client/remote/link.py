@@ -53,6 +53,7 @@ class ServerLink:
 
     Attributes:
         deadlines: the deadlines of its calls.
+        received_at: when data last arrived.
         woken: the number of calls completed by the last received data, if they have a waiting task.
         ready: set when the server has sent its settings, or the link is lost.
         gone: set when no new call can be made.
@@ -70,7 +71,6 @@ class ServerLink:
         "_keepalive_timeout_s",
         "_parked",
         "_reader",
-        "_received_at",
         "_reply",
         "_scope",
         "_socket",
@@ -84,6 +84,7 @@ class ServerLink:
         "gone",
         "lost",
         "ready",
+        "received_at",
         "replaced",
         "sent",
         "woken",
@@ -106,7 +107,7 @@ class ServerLink:
         self._borrowed = False
         self._armed = False
         self._attention = anyio.Event()
-        self._received_at = SYSTEM.boot_time()
+        self.received_at = SYSTEM.boot_time()
         #: While a PING has no reply: set when anything arrives.
         self._reply: anyio.Event | None = None
         self._surviving: list[ClientStream] = []
@@ -251,7 +252,7 @@ class ServerLink:
             return f"the connection was lost: {describe_error(data)}"
         if not data:
             return "the server closed the connection"
-        self._received_at = SYSTEM.boot_time()
+        self.received_at = SYSTEM.boot_time()
         if self._reply is not None:
             self._stop_waiting_for_reply()
         if self._tls is not None:
@@ -397,7 +398,7 @@ class ServerLink:
     @property
     def is_silent(self) -> bool:
         """Whether nothing has arrived for the keepalive interval, so that the connection may be dead."""
-        return SYSTEM.boot_time() - self._received_at >= self._keepalive_interval_s
+        return SYSTEM.boot_time() - self.received_at >= self._keepalive_interval_s
 
     async def responds(self, timeout_s: float) -> bool:
         """Whether anything arrives in time, after a PING. Only for a silent link, which keeps within etcd's limits."""
@@ -423,7 +424,7 @@ class ServerLink:
         """Give up the link if it is silent during a call, and a PING gets no reply."""
         interval_s, timeout_s = self._keepalive_interval_s, self._keepalive_timeout_s
         while not (self.is_silent and self.connection.busy) or await self.responds(timeout_s):
-            left_s = self._received_at + interval_s - SYSTEM.boot_time()
+            left_s = self.received_at + interval_s - SYSTEM.boot_time()
             await anyio.sleep(interval_s if self.is_silent else max(left_s, DELAY_S))
         self._give_up(f"the server did not acknowledge a PING within {timeout_s:g} s")
 

@@ -132,7 +132,7 @@ def test_snapshots_between_members_are_spooled_encrypted(tmp_path, key_file, mon
     spools.mkdir()
     numbers = iter(range(1000))
     for module in (paced, wrappers):  # the sender's file, and the receiver's
-        monkeypatch.setattr(module, "TemporaryFile", lambda **_: (spools / str(next(numbers))).open("w+b"))
+        monkeypatch.setattr(module, "scratch_file", lambda _: (spools / str(next(numbers))).open("w+b"))
 
     async def main():
         async with open_cluster(1, tmp_path / "cluster", storage="sqlite", **encrypted(key_file)) as cluster:

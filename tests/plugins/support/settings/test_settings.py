@@ -433,7 +433,7 @@ def test_member_finds_its_settings_by_name(serve, tmp_path):
             "client-url",
             '[members.b] has the unknown setting "client-url". Did you mean client-urls?',
         ),
-        ("data/{name}", "data/{member}", "data-dir has {member}, but the only placeholder is {name}"),
+        ("data/{name}", "data/{member}", "data-dir has {member}, but the only placeholders are"),
         ("b.example:2380", "10.0.0.1:2380", "the members a and b have the same peer address"),
         ("[members.", "[member.", "Did you mean members?"),
     ],
