@@ -7,6 +7,7 @@ up, and the next dial gets its result. Meanwhile, the addresses of the last look
 from __future__ import annotations
 
 import asyncio
+import encodings.idna  # noqa: F401 - or a lookup or handshake imports it, and a concurrent fork leaves it locked
 import socket
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -92,8 +93,7 @@ async def _getaddrinfo(host: str, port: int) -> Sequence[tuple[int, Any, Any, An
     if asyncio._get_running_loop() is None:
         import trio  # anyio's function drops the interface of an IPv6 address
 
-        # As bytes, because text makes this thread import a codec, which a concurrent fork would leave locked.
-        return await trio.socket.getaddrinfo(host.encode() if host.isascii() else host, port, type=socket.SOCK_STREAM)
+        return await trio.socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     # Not in asyncio's executor, for which the program would wait when it exits.
     call = partial(socket.getaddrinfo, host.encode(), port, type=socket.SOCK_STREAM)
     return await anyio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=anyio.CapacityLimiter(1))

@@ -23,5 +23,5 @@ from trimaran_testing.storage import Stores as Stores
 from trimaran_testing.storage import open_wrapped as open_wrapped
 from trimaran_testing.tasks import TaskContract as TaskContract
 from trimaran_testing.tasks import TaskExample as TaskExample
-from trimaran_testing.transport_members import Members as Members
 from trimaran_testing.transport import PeerTransportContract as PeerTransportContract
+from trimaran_testing.transport_members import Members as Members

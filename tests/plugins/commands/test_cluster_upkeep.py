@@ -165,7 +165,9 @@ def test_printed_steps_for_other_machines_can_be_skipped_or_repeated(prod):
     add_old_data(remote.iterdir())
     lines = re.findall(r"(?m)^  (?:scp|ssh) .*", cli("cluster", "restore", prod))
     run(lines[0].partition("&&")[0])
-    assert run(lines[2]) == 1
+    for damage in (lambda path: os.truncate(path, 1), os.unlink):
+        damage(*remote.glob("m1/restore-*/data/state.db"))
+        assert run(lines[0].partition("&&")[2]) == run(lines[2]) == 1
     for line, expected in zip(lines * 2, [{"old"}, set(), *[{"new"}] * 6], strict=True):
         assert (run(line), startable(remote.iterdir())) == (0, expected)
         for each in [*remote.glob("*/restore-*/data/format"), *remote.glob("*/restore-*/restored.toml")]:

@@ -27,10 +27,13 @@ for lock in ../{LOG_FILE} "$data/lock"; do
 done
 case $1 in
   prepare)
+    [ -e prepared ] || [ -e ready ] || is_complete || fail "the copy is incomplete: repeat it"
     put_in_place marked.toml
     # Under other names, so that a repeated and interrupted copy cannot damage them.
-    [ -e prepared ] || [ -e ready ] || [ ! -d data ] || mv data ready
-    [ -e prepared ] || cp -p restored.toml ready.toml
+    if [ ! -e prepared ] && [ ! -e ready ]; then
+      cp -p restored.toml ready.toml
+      [ ! -d data ] || mv data ready
+    fi
     sync
     touch prepared ;;
   switch)
@@ -55,9 +58,14 @@ def parcel_of(member: MemberFolder, label: str) -> Path:
 
 def write_steps(member: MemberFolder, parcel: Path) -> None:
     text = read_text(member.file)
-    script = f"data=../{shlex.quote(member.data_dir.name)}\n{_STEPS}"
-    files = {"restored.toml": text, "marked.toml": f"{RESTORE_MARK} = true\n{text}", "steps.sh": script}
-    write_all({parcel / name: content for name, content in files.items()})
+    write_all({parcel / "restored.toml": text, parcel / "marked.toml": f"{RESTORE_MARK} = true\n{text}"})
+    sizes = " &&\n".join(
+        f"  [ $(wc -c < {shell_word(path.relative_to(parcel))}) -eq {path.stat().st_size} ]"
+        for path in sorted(parcel.rglob("*"))
+        if path.is_file()
+    )
+    script = f"data=../{shlex.quote(member.data_dir.name)}\nis_complete() {{\n{sizes}\n}} 2>/dev/null\n{_STEPS}"
+    write_all({parcel / "steps.sh": script})
 
 
 def instructions(members: Sequence[MemberFolder], label: str) -> Iterator[str]:
