@@ -170,8 +170,9 @@ def test_printed_steps_for_other_machines_can_be_skipped_or_repeated(prod):
         assert run(lines[0].partition("&&")[2]) == run(lines[2]) == 1
     for line, expected in zip(lines * 2, [{"old"}, set(), *[{"new"}] * 6], strict=True):
         assert (run(line), startable(remote.iterdir())) == (0, expected)
-        for each in [*remote.glob("*/restore-*/data/format"), *remote.glob("*/restore-*/restored.toml")]:
+        for each in [*remote.glob("*/restore-*/data/format"), *remote.glob("*/restore-*/*ed.toml")]:
             each.unlink()  # a repeated copy is interrupted
+        assert run(lines[0].partition("&&")[2]) == 0
     assert [os.listdir(each) for each in remote.glob("*/data.old.*")] == [["only-copy"]] * 2
     assert not list(prod.glob("hosts/*/data"))
 

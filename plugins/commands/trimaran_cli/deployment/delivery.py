@@ -27,10 +27,10 @@ for lock in ../{LOG_FILE} "$data/lock"; do
 done
 case $1 in
   prepare)
-    [ -e prepared ] || [ -e ready ] || is_complete || fail "the copy is incomplete: repeat it"
-    put_in_place marked.toml
-    # Under other names, so that a repeated and interrupted copy cannot damage them.
     if [ ! -e prepared ] && [ ! -e ready ]; then
+      is_complete || fail "the copy is incomplete: repeat it"
+      put_in_place marked.toml
+      # Under other names, so that a repeated and interrupted copy cannot damage them.
       cp -p restored.toml ready.toml
       [ ! -d data ] || mv data ready
     fi
@@ -48,6 +48,7 @@ case $1 in
     touch switched ;;
   *) fail "the steps are 'prepare' and 'switch'" ;;
 esac
+echo Done.
 """
 
 
@@ -65,7 +66,7 @@ def write_steps(member: MemberFolder, parcel: Path) -> None:
         if path.is_file()
     )
     script = f"data=../{shlex.quote(member.data_dir.name)}\nis_complete() {{\n{sizes}\n}} 2>/dev/null\n{_STEPS}"
-    write_all({parcel / "steps.sh": script})
+    write_all({parcel / "steps.sh": f"{{\n{script}}}\n"})  # in braces, a truncated script does not run
 
 
 def instructions(members: Sequence[MemberFolder], label: str) -> Iterator[str]:
@@ -75,5 +76,5 @@ def instructions(members: Sequence[MemberFolder], label: str) -> Iterator[str]:
     yield "Copy the restore to every machine. This also keeps the old members from starting:"
     for each in members:
         yield f"  scp -rp {shell_word(parcel_of(each, label))} {scp_target(each.host, each.name + '/')} && {step(each, 'prepare')}"
-    yield "Once all of those have succeeded, switch the members to it:"
+    yield "Once all of those have printed 'Done', switch the members to it:"
     yield from (f"  {step(each, 'switch')}" for each in members)
