@@ -21,7 +21,7 @@ set -eu
 cd "$(dirname "$0")"
 fail() {{ echo "Error: $1" >&2; exit 1; }}
 put_in_place() {{ cp -p "$1" next.toml; sync; mv next.toml ../{CONFIG_FILE}; sync; }}
-[ ! -e switched ] || {{ echo "This member has already been switched."; exit 0; }}
+[ ! -e switched ] || {{ echo "Done. This member has already been switched."; exit 0; }}
 for lock in ../{LOG_FILE} "$data/lock"; do
   [ ! -e "$lock" ] || ! command -v flock >/dev/null || flock -n "$lock" true || fail "stop the member first"
 done
@@ -29,12 +29,12 @@ case $1 in
   prepare)
     if [ ! -e prepared ] && [ ! -e ready ]; then
       is_complete || fail "the copy is incomplete: repeat it"
-      put_in_place marked.toml
       # Under other names, so that a repeated and interrupted copy cannot damage them.
+      cp -p marked.toml waiting.toml
       cp -p restored.toml ready.toml
       [ ! -d data ] || mv data ready
     fi
-    sync
+    put_in_place waiting.toml
     touch prepared ;;
   switch)
     [ -e prepared ] || fail "first run the step 'prepare' for every member"
