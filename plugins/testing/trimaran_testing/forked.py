@@ -2,7 +2,7 @@
 
 Uses fork, and a pipe for the results. The child is a copy of the test's process with all its open files, so it must
 open the files for its work itself. It never returns into the test; its exceptions are sent back as lines.
-The contract suites use spawned.py, which forks the test only if its state cannot be pickled.
+The contract suites use spawned.py, which chooses between this and a new interpreter.
 """
 
 from __future__ import annotations

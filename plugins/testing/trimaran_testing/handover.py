@@ -29,19 +29,19 @@ _Home = tuple[str, str]
 _MISSING = object()
 
 
-def pack(suite: object, work: Callable[..., None], *, is_strict: bool = False) -> bytes:
-    """Raises NotTransferableError, or any error of pickle. `is_strict`: `unpack` fails if another module would differ."""
+def pack(suite: object, work: Callable[..., None]) -> bytes:
+    """Raises NotTransferableError, or any error of pickle."""
     tests = [each for each in _owners(suite) if isinstance(each, ModuleType)]
     modules = {each.__name__: pickle.dumps(copy_module(each)) for each in configured_modules(tests)}
     homes = {id(value): (module, name) for module in modules for name, value in list(vars(sys.modules[module]).items())}
     attributes = [each for owner in _owners(suite) for each in _attributes(owner, homes)]
     state = dumps((attributes, list(_patches()))), dumps(work)
-    return pickle.dumps((os.getcwd(), dict(os.environ), sys.path, _places(), modules, is_strict, *state))
+    return pickle.dumps((os.getcwd(), dict(os.environ), sys.path, _places(), modules, *state))
 
 
-def unpack(data: bytes) -> Any:
-    """Prepare this process, and return the work."""
-    folder, environment, sys.path[:], places, modules, is_strict, state, work = loads(data)
+def unpack(data: bytes) -> tuple[Any, list[str]]:
+    """Prepare this process. Returns the work, and the names of the values that could not be copied."""
+    folder, environment, sys.path[:], places, modules, state, work = loads(data)
     os.chdir(folder)
     os.environ.clear()
     os.environ.update(environment)
@@ -49,14 +49,12 @@ def unpack(data: bytes) -> Any:
     sys.meta_path[:] = [_FileFinder(places, pending), *sys.meta_path, _PackageFinder(places, pending)]
     with pending.importing():
         attributes, patches = loads(state)
-    if is_strict and pending.lost:
-        raise NotTransferableError(f"cannot copy {', '.join(pending.lost)}")
     for attribute in attributes:
         _restore(*attribute)
     for owner, name, value in patches:
         setattr(owner, name, value)
     os.environ.update(environment)  # importing the test's module may have changed it
-    return loads(work)
+    return loads(work), pending.lost
 
 
 def _owners(suite: object) -> list[object]:

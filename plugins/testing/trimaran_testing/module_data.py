@@ -107,8 +107,8 @@ def restore_parts(owner: object, parts: dict[str, Copied], path: str) -> Iterato
     for name, copied in parts.items():
         try:
             yield from _restore(owner, name, imported.get(name, _MISSING), copied, f"{path}.{name}")
-        except Exception:
-            yield f"{path}.{name}"
+        except Exception as error:
+            yield f"{path}.{name} ({error!r})"
 
 
 def _restore(owner: object, name: str, imported: object, copied: Copied, path: str) -> Iterator[str]:

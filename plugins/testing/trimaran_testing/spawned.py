@@ -1,7 +1,7 @@
-"""Runs a part of a test in a process that has none of the test's threads, locks or open files.
+"""Runs a part of a test in a child process, which is spawned if a library's threads make a fork unsafe.
 
 A suite needs dozens of processes, and an interpreter takes longer to start than most of them run. So one launcher is
-spawned, and each child is a copy of it, as with multiprocessing's "forkserver".
+spawned, and such a child is a copy of it, as with multiprocessing's "forkserver".
 Invariant: the launcher has one thread, and never imports a test module or the plugin of a third party.
 """
 
@@ -29,6 +29,9 @@ from trimaran_testing.pickling import NotTransferableError
 
 _Work = Callable[[Callable[[str], None]], None]
 _READY = "ready"
+_IDLE_WORKER = "trio._core._thread_cache"
+#: Their threads serve other processes: pytest-xdist's controller, or the clients of a server that a fixture has started.
+_SERVERS = ("execnet", "socketserver")
 #: Slow to import, and known to start no thread. The launcher imports those that the test's process has.
 _PRELOADED = (
     "pytest",
@@ -51,34 +54,35 @@ _PRELOADED = (
 def spawned(suite: object, work: _Work) -> Iterator[Forked]:
     """Run `work(emit)` in a child, which is killed at the end of the block. `emit` sends one line.
 
-    If the suite's state cannot be pickled, the test's process is forked, unless `suite.start_method` is "spawn".
+    Without a `suite.start_method`, the test's process is forked if that is safe, because only a fork keeps all the state
+    that fixtures have prepared. It is also forked if the suite cannot be pickled.
     """
     method = getattr(suite, "start_method", None)
     if method not in (None, "spawn", "fork"):
         raise ValueError(f'start_method is {method!r}, but must be "spawn", "fork" or None')
-    reason = 'start_method is "fork"'
     with ExitStack() as stack:
-        child = None
-        try:
-            child = None if method == "fork" else _spawn(suite, work, stack)
-        except NotTransferableError as error:
-            if method == "spawn":
-                raise
-            reason = str(error)
+        child, note = None, 'The child was forked. If a library does not support that, set start_method = "spawn".'
+        if method == "spawn" or (method is None and not _is_fork_safe()):
+            try:
+                child, lost = _spawn(suite, work, stack)
+            except NotTransferableError as error:
+                if method == "spawn":
+                    raise
+                note = f"The child was forked, so a library with threads may hang in it. To spawn it, fix this: {error}"
+            else:
+                note = 'The child was spawned. If it needs more of the test\'s state, set start_method = "fork".'
+                note += f" Not copied: {lost}" if lost else ""
         try:
             yield child or stack.enter_context(forked(work))
         except Exception as error:
-            error.add_note(
-                'The child was spawned. If it needs more of the test\'s state, set start_method = "fork" in the suite.'
-                if child
-                else f"The child was forked, so a library with threads may hang in it. To spawn it, fix this: {reason}"
-            )
+            error.add_note(note)
             raise
 
 
-def _spawn(suite: object, work: _Work, stack: ExitStack) -> Forked:
+def _spawn(suite: object, work: _Work, stack: ExitStack) -> tuple[Forked, str]:
+    """Also returns the names of the values that could not be copied."""
     try:
-        data = pack(suite, work, is_strict=getattr(suite, "start_method", None) is None and _is_fork_safe())
+        data = pack(suite, work)
     except Exception as error:
         raise NotTransferableError(repr(error)) from error
     launcher = _launcher(os.getpid())
@@ -91,15 +95,17 @@ def _spawn(suite: object, work: _Work, stack: ExitStack) -> Forked:
     child = stack.enter_context(closing(Forked(pid, pipe, partial(launcher.call, os.waitpid))))
     if (line := child.read_line()) != _READY:
         raise NotTransferableError(line or f"importing the test ended the process with code {child.wait()}")
+    lost = child.read_line() or ""
     child.lines.clear()
-    return child
+    return child, lost
 
 
 def _is_fork_safe() -> bool:
-    """Whether all other threads are trio's or pytest-xdist's. Only Linux shows those of native code."""
+    """Whether a child would miss none of the other threads. Only Linux shows those of native code."""
     harmless = {threading.get_ident()}
     for thread, top in sys._current_frames().items():
-        if any(frame.f_globals.get("__name__", "").startswith(("trio.", "execnet.")) for frame, _ in walk_stack(top)):
+        modules = [frame.f_globals.get("__name__", "") for frame, _ in walk_stack(top)]
+        if modules[0] == _IDLE_WORKER or any(module.partition(".")[0] in _SERVERS for module in modules):
             harmless.add(thread)
     try:
         return len(os.listdir("/proc/self/task")) <= len(harmless)
@@ -162,9 +168,10 @@ def _start(modules: list[str], path: str, data: bytes) -> int:
 
 def _unpack_and_run(data: bytes, emit: Callable[[str], None]) -> None:
     try:
-        work = unpack(data)
+        work, lost = unpack(data)
     except BaseException as error:  # pytest.skip does not raise an Exception
         emit(repr(error))
     else:
         emit(_READY)
+        emit(repr(lost) if lost else "")
         work(emit)

@@ -9,7 +9,7 @@ import pytest
 from tests.build import python_path
 
 PLUGIN = """
-import dataclasses, os, queue, threading
+import dataclasses, functools, os, queue, threading
 @dataclasses.dataclass(slots=True)
 class Settings:
     dsn: str = ""
@@ -18,6 +18,7 @@ class Config:
     dsn = None
 settings, options, registry, hooks = Settings(), {"removed": 1}, {}, []
 dsn, port, is_durable, connection = None, 0, False, None
+secret = functools.cache(lambda: os.urandom(8))
 def configure(*values):
     global dsn, port, is_durable
     dsn, port, is_durable = values
@@ -47,7 +48,7 @@ def configure():
     loaded_late.dsn = "dsn"
 """
 SUITE = """
-import importlib, sqlite3
+import http.server, importlib, os, sqlite3, threading, anyio.from_thread, pytest, trio
 from trimaran_mine import configure, core
 from trimaran_mine.core import settings
 from trimaran_testing.spawned import spawned
@@ -79,10 +80,28 @@ class TestSuite:
     def test_connection(self):
         core.connection = sqlite3.connect(":memory:")
         self.check(lambda: core.connection.execute("SELECT 1"))
+
+    def test_cache(self):
+        trio.run(trio.to_thread.run_sync, int)
+        server = http.server.HTTPServer(("127.0.0.1", 0), None)
+        server.service_actions = (serving := threading.Event()).set
+        threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
+        serving.wait()
+        with spawned(self, lambda emit, secret=core.secret(): emit(str(core.secret() == secret))) as child:
+            assert child.rest() == ["True"]
+
+    def test_event_loop(self):
+        with anyio.from_thread.start_blocking_portal("trio"), spawned(self, lambda emit: emit(str(os.getppid()))) as child:
+            assert int(child.read_line()) != os.getpid()
+
+    def test_threads_and_connection(self):
+        core.use_threads()
+        with pytest.raises(AssertionError, match="start_method.*Not copied.*core.connection"):
+            self.test_connection()
 """
 
 
-@pytest.mark.parametrize("held", ["threads", "connection"])
+@pytest.mark.parametrize("held", ["threads", "connection", "cache", "event_loop", "threads_and_connection"])
 def test_child_has_the_configuration_of_a_module_with_live_objects(held, tmp_path):
     (tmp_path / "trimaran_mine").mkdir()
     (tmp_path / "trimaran_mine/__init__.py").write_text("from .core import configure")

@@ -5,6 +5,7 @@ import signal
 import socket
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from unittest import mock
 
@@ -79,6 +80,13 @@ def test_suite_with_fixtures_and_threads_passes_in_any_import_mode(mode, is_pack
     subprocess.run(command, cwd=tmp_path, env=environment, check=True)
 
 
+@pytest.fixture(autouse=True)
+def library_thread():
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(int).result()
+        yield
+
+
 class Suite:
     def report_parent(self, emit):
         emit(str(os.getppid()))
@@ -89,7 +97,7 @@ class Suite:
 
 
 @pytest.mark.parametrize("method", [None, "spawn", "fork"])
-def test_child_is_spawned_unless_the_suite_asks_for_a_fork(method):
+def test_child_of_a_process_with_threads_is_spawned_unless_the_suite_asks_for_a_fork(method):
     suite = Suite()
     suite.start_method = method
     assert suite.is_forked() == (method == "fork")
