@@ -171,23 +171,31 @@ class CorruptionCheck:
         """`check_own` in the background."""
         run(self.check_own())
 
-    def require_undisputed(self) -> Steps:
-        """One round, before a copy of the state is trusted. Raises ApiError if others have shown that it may be wrong."""
+    def require_confirmed(self) -> Steps:
+        """One round, before a copy of the state is trusted. Raises ApiError unless it puts this member in a majority."""
         member, result = self._member, Future()
         if member.config.corrupt_check_s <= 0 or len(member.machine.members) == 1:
             return
 
         def round_() -> Steps:
+            listed = {each.id for each in member.machine.members.all()}
             try:
                 found = yield from self.compare()
             except ApiError as error:
                 result.set(error)
             else:
-                result.set(errors.Corrupt() if found.is_split or member.id in found.corrupt else None)
+                result.set(None if self._confirms(found, listed) else _unconfirmed(found))
 
         run(round_())  # a caller that gives up must not interrupt a verdict
         if (refusal := (yield result.wait)) is not None:
             raise refusal
+
+    def _confirms(self, comparison: Comparison, listed: set[int]) -> bool:
+        """If any member differs in its digest, the keys may not have been compared."""
+        member, agreeing = self._member, listed.difference(comparison.silent)
+        voters = {each.id for each in member.machine.members.voters()}
+        has_majority = member.id in agreeing and 2 * len(agreeing & voters) > len(voters)
+        return has_majority and not (comparison.corrupt or comparison.is_split)
 
     def _check(self) -> Steps:
         member = self._member
@@ -228,9 +236,7 @@ class CorruptionCheck:
         elif comparison.all_agree:
             self._is_in_majority, self._is_unconfirmed, self._owes_agreement = True, False, False
         elif member.id in agreeing and len(agreeing) > 1:
-            voters = [each.id for each in member.machine.members.voters()]
-            # If a member differs in its digest, the keys may not have been compared.
-            self._is_in_majority = 2 * len(agreeing.intersection(voters)) > len(voters) and not comparison.corrupt
+            self._is_in_majority = self._confirms(comparison, listed)
             self._is_unconfirmed = self._is_suspect
         self._owes_agreement |= bool(comparison.corrupt)
 
@@ -401,6 +407,13 @@ class CorruptionCheck:
         error = Outvoted(f"member {self._member.id:x} {OUTVOTED} at revision {revision}")
         error.is_repairable = repairs
         self._member.fail(error)
+
+
+def _unconfirmed(comparison: Comparison) -> ApiError:
+    if comparison.corrupt or comparison.is_split:
+        return errors.Corrupt()
+    silent = ", ".join(f"{each:x}" for each in comparison.silent) or "those that have just joined"
+    return ApiError(f"no majority has confirmed this member's state; members that could not be compared: {silent}")
 
 
 def serve_hash(member: Member, body: bytes) -> Generator[Wait, Any, bytes]:

@@ -21,7 +21,7 @@ class TaskHost:
         if any(each.plugin.reads_log for each in tasks):
             from trimaran_maintenance.journal import serve_journal  # few members need it
 
-            serve_journal(node.pipeline, store_work, node.corruption.require_undisputed)
+            serve_journal(node.pipeline, store_work, node.corruption.require_confirmed)
         self._log = node.log
         # Well before the followers would start an election.
         self._stalls = Stalls(node.log, node.config.election_timeout_s / 4)

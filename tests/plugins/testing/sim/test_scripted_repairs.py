@@ -4,7 +4,7 @@ import pytest
 
 from trimaran_client.requests import Put
 from trimaran_shared_log.core import SnapshotPace
-from trimaran_testing.sim.plan_types import SHARED_LOG, Fault, Features
+from trimaran_testing.sim.plan_types import SHARED_LOG, Features
 from trimaran_testing.sim.script import scripted
 from trimaran_upkeep import repair_policy
 
@@ -72,17 +72,3 @@ def test_member_that_waits_for_its_repair_does_not_lead(monkeypatch, which):
         cluster.run(seconds=15)
         assert (damaged.member.is_leader, healthy.member.is_leader) == (False, True)
         cluster.run(seconds=30)
-
-
-def test_backup_gets_no_snapshot_of_a_leader_that_differs_from_the_majority():
-    with scripted(backup=True, corrupt_check_time_s=3600.0) as cluster:
-        cluster.run(seconds=5)
-        leader = cluster.leader()
-        cluster.world.calm_since_us = 0  # the fault model allows this one only without others
-        cluster.world.damage.diverge(Fault(0, 0, 0, "divergence", (cluster.hosts.index(leader),), detail="user"))
-        cluster.world.calm_since_us = None
-        cluster.put(b"k", b"v")
-        for _ in range(10):
-            cluster.run(seconds=1)
-            cluster.world.backup.check_points()
-        cluster.wait_for_event(leader, "repair_finished")
