@@ -36,13 +36,19 @@ def _is_closed(backend: Backend, error: ApiError) -> bool:
     return isinstance(error, ClientClosed) or (isinstance(error, Stopped) and not backend.endpoints)
 
 
-async def retry_during_outage(backend: Backend, call: Callable[[], Awaitable[T]], deadline: float = math.inf) -> T:
+async def retry_during_outage(
+    backend: Backend,
+    call: Callable[[], Awaitable[T]],
+    deadline: float = math.inf,
+    *,
+    is_transient: Callable[[Backend, ApiError], bool] = is_outage,
+) -> T:
     """Repeat `call` during an outage, until `deadline` or that of the task's call."""
     while True:
         try:
             return await call()
         except ApiError as error:
-            if not is_outage(backend, error) or anyio.current_time() >= deadline or left_s() <= 0:
+            if not is_transient(backend, error) or anyio.current_time() >= deadline or left_s() <= 0:
                 raise
         await anyio.sleep(min(RETRY_S, max(0.0, deadline - anyio.current_time())))
 

@@ -51,8 +51,6 @@ class Claim:
         self.key = key
         self.create_revision = create_revision
         self.left = False
-        #: These run in the transaction that deletes the key.
-        self._last_ops: tuple[Op, ...] = ()
         self._what = what
         self.is_leaving = False
         self._loss = Loss(lost_error, self._expired)
@@ -118,11 +116,16 @@ class Claim:
         """Delete the key, even if cancelled. Raises ApiError; it can then be called again."""
         await self._leave()
 
-    async def abandon(self, error: BaseException) -> None:
-        """Like `leave`, while `error` is raised: a failure becomes a note, and does not replace `error`."""
-        await self._leave(error=error)
+    async def abandon(self, error: BaseException, *last_ops: Op) -> None:
+        """Like `leave`, while `error` is raised: a failure becomes a note, and does not replace `error`.
 
-    async def _leave(self, *ops: Op, error: BaseException | None = None) -> TxnResult | None:
+        `last_ops` run in the transaction that deletes the key.
+        """
+        await self._leave(error=error, last_ops=last_ops)
+
+    async def _leave(
+        self, *ops: Op, error: BaseException | None = None, last_ops: tuple[Op, ...] = ()
+    ) -> TxnResult | None:
         """`ops` run in the same transaction, if the claim is still held. With them, a failure is not retried."""
         self._loss.notice()
         self._watching.cancel()
@@ -132,7 +135,7 @@ class Claim:
         client = self.session.client
 
         async def delete() -> TxnResult:
-            result = await client.txn(compare=[self.held], success=[*ops, *self._last_ops, Delete(self.key)])
+            result = await client.txn(compare=[self.held], success=[*ops, *last_ops, Delete(self.key)])
             self.left = True
             return result
 

@@ -132,8 +132,7 @@ class DoubleBarrier:
         """The last client also deletes `ready`, which has no lease."""
         start, end = prefix_bounds(self._waiters)
         is_last = (Key(start, claim.key).version == 0, Key(claim.key + b"\0", end).version == 0)
-        claim._last_ops = (Txn(is_last, (Delete(self._ready),)),)
-        await claim.abandon(error)
+        await claim.abandon(error, Txn(is_last, (Delete(self._ready),)))
 
     async def _leave_together(self, claim: Claim) -> None:
         """The first client stays until the end; the others leave and wait for it.

@@ -149,7 +149,7 @@ class Job(Claim):
         return True
 
     async def _park(self, refusal: ApiError) -> None:
-        """The claim leaves this consumer's lease, so that nobody takes the job again.
+        """The claim leaves this consumer's lease, so that no consumer takes the job again.
 
         If that is refused too, the claim stays until its lease expires, so that the jobs behind it are taken meanwhile.
         """

@@ -20,7 +20,7 @@ import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, Stopped
 from trimaran_client.log_relay import log
-from trimaran_client.outage import RETRY_S, is_inconclusive, until_known
+from trimaran_client.outage import is_inconclusive, retry_during_outage, until_known
 from trimaran_client.recipes.signal import Notifier
 from trimaran_client.recipes.waiting import read_again, until_put
 from trimaran_client.requests import Delete, Get, Key
@@ -101,13 +101,8 @@ class Leftovers:
     async def _watch(self, key: bytes, lease_id: int) -> None:
         try:
             with self._watched[key]:
-                while True:
-                    try:
-                        await self._keep_clear(key, lease_id)
-                    except ApiError as error:
-                        if not is_inconclusive(self._client.backend, error):
-                            raise
-                    await anyio.sleep(RETRY_S)
+                keep_clear = partial(self._keep_clear, key, lease_id)
+                await retry_during_outage(self._client.backend, keep_clear, is_transient=is_inconclusive)
         except ApiError as error:
             _warn(key, error)
         finally:

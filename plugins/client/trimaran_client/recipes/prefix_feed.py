@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING
 import anyio
 
 from trimaran.api.errors import ApiError, Compacted, StatusCode, Stopped
-from trimaran_client.outage import RETRY_S, retry_during_outage
+from trimaran_client.backend import Backend
+from trimaran_client.outage import is_outage, retry_during_outage
 from trimaran_client.requests import KeyLike, encode_key
 from trimaran_client.values import Event, KeyValue
 from trimaran_client.watching import Watch, outlasting
@@ -94,7 +95,9 @@ class PrefixFeed:
         while True:
             try:
                 if self._watch is None and self._has_begun:
-                    return await self._begin_again()
+                    return await retry_during_outage(
+                        self._client.backend, self._begin, is_transient=_is_outage_or_reset
+                    )
                 if self._watch is None:
                     return await self._begin()
                 batch = await self._watch.next_batch()
@@ -111,16 +114,6 @@ class PrefixFeed:
         """
         if self._watch is not None:
             await self._watch.request_progress()
-
-    async def _begin_again(self) -> PrefixContents:
-        """Like the watch, this outlasts a stream that a proxy resets."""
-        while True:
-            try:
-                return await retry_during_outage(self._client.backend, self._begin)
-            except ApiError as error:
-                if error.code is not StatusCode.INTERNAL:
-                    raise
-            await anyio.sleep(RETRY_S)
 
     async def _begin(self) -> PrefixContents:
         snapshot = await self._read()
@@ -145,3 +138,8 @@ class PrefixFeed:
         if watch is not None:
             with anyio.CancelScope(shield=True), suppress(Stopped):
                 await watch.__aexit__(None, None, None)
+
+
+def _is_outage_or_reset(backend: Backend, error: ApiError) -> bool:
+    """Like the watch, a feed outlasts a stream that a proxy resets."""
+    return is_outage(backend, error) or error.code is StatusCode.INTERNAL

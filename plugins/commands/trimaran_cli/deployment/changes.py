@@ -129,7 +129,7 @@ def scp_target(host: str, path: str = "") -> str:
 def write_all(files: Mapping[Path, str]) -> None:
     for path, text in files.items():
         make_dirs(path.parent)
-        # Whoever reads a CA's certificate must be able to read its first revocation list.
+        # A user who reads a CA's certificate must be able to read its first revocation list.
         like = path.with_suffix(".crt") if path.suffix == ".crl" and not path.exists() else path
         write_private(path.resolve(), text.encode(errors="surrogateescape"), like=like if like.exists() else None)
 

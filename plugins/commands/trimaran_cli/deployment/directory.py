@@ -86,7 +86,7 @@ def require_no_copy(folder: Path, directory: Path) -> None:
 def _name_in(folder: Path) -> object:
     try:
         return tomllib.loads(text_of((folder / CONFIG_FILE).read_bytes())).get("name")
-    except (OSError, ValueError):  # whatever needs the file reports this
+    except (OSError, ValueError):  # the step that needs the file reports this
         return None
 
 
