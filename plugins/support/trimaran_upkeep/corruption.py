@@ -191,7 +191,7 @@ class CorruptionCheck:
             raise refusal
 
     def _confirms(self, comparison: Comparison, listed: set[int]) -> bool:
-        """If any member differs in its digest, the keys may not have been compared."""
+        """Whether a majority agrees with this member, and none differs: a different digest can hide different keys."""
         member, agreeing = self._member, listed.difference(comparison.silent)
         voters = {each.id for each in member.machine.members.voters()}
         has_majority = member.id in agreeing and 2 * len(agreeing & voters) > len(voters)
@@ -410,10 +410,9 @@ class CorruptionCheck:
 
 
 def _unconfirmed(comparison: Comparison) -> ApiError:
-    if comparison.corrupt or comparison.is_split:
-        return errors.Corrupt()
-    silent = ", ".join(f"{each:x}" for each in comparison.silent) or "those that have just joined"
-    return ApiError(f"no majority has confirmed this member's state; members that could not be compared: {silent}")
+    silent = ", ".join(f"{each:x}" for each in comparison.silent) or "new members"
+    reason = "the members differ" if comparison.corrupt or comparison.is_split else f"{silent} could not be compared"
+    return ApiError(f"no majority has confirmed this member's state: {reason}")
 
 
 def serve_hash(member: Member, body: bytes) -> Generator[Wait, Any, bytes]:

@@ -15,6 +15,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import cache, partial
@@ -29,6 +30,8 @@ from trimaran_testing.pickling import NotTransferableError
 
 _Work = Callable[[Callable[[str], None]], None]
 _READY = "ready"
+#: Linux still lists a thread for a moment after it was joined.
+_THREAD_EXIT_S = 0.1
 _IDLE_WORKER = "trio._core._thread_cache"
 #: Their threads serve other processes: pytest-xdist's controller, or the clients of a server that a fixture has started.
 _SERVERS = ("execnet", "socketserver")
@@ -101,16 +104,24 @@ def _spawn(suite: object, work: _Work, stack: ExitStack) -> tuple[Forked, str]:
 
 
 def _is_fork_safe() -> bool:
-    """Whether a child would miss none of the other threads. Only Linux shows those of native code."""
-    harmless = {threading.get_ident()}
+    """Whether a forked child can do without all other threads. Only Linux shows those of native code."""
+    deadline = time.monotonic() + _THREAD_EXIT_S
+    with suppress(OSError):
+        while len(os.listdir("/proc/self/task")) > len(_harmless_threads()):
+            if time.monotonic() > deadline:
+                return False
+            time.sleep(0.002)
+        return True
+    return False
+
+
+def _harmless_threads() -> set[int | None]:
+    found = {each.ident for each in threading.enumerate() if each.name.startswith("pytest_timeout")}
     for thread, top in sys._current_frames().items():
         modules = [frame.f_globals.get("__name__", "") for frame, _ in walk_stack(top)]
         if modules[0] == _IDLE_WORKER or any(module.partition(".")[0] in _SERVERS for module in modules):
-            harmless.add(thread)
-    try:
-        return len(os.listdir("/proc/self/task")) <= len(harmless)
-    except OSError:
-        return False
+            found.add(thread)
+    return found | {threading.get_ident()}
 
 
 class _Launcher:

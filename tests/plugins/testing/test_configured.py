@@ -87,6 +87,8 @@ class TestSuite:
         server.service_actions = (serving := threading.Event()).set
         threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
         serving.wait()
+        (ended := threading.Thread()).start()
+        ended.join()
         with spawned(self, lambda emit, secret=core.secret(): emit(str(core.secret() == secret))) as child:
             assert child.rest() == ["True"]
 
@@ -110,5 +112,6 @@ def test_child_has_the_configuration_of_a_module_with_live_objects(held, tmp_pat
     (tmp_path / "conftest.py").write_text(CONFTEST)
     (tmp_path / "test_suite.py").write_text(SUITE)
     command = [sys.executable, "-m", "pytest", "--tb=short", f"test_suite.py::TestSuite::test_{held}"]
+    command += ["-p", "pytest_timeout", "--timeout=200", "--timeout-method=thread"]
     environment = os.environ | {"PYTHONPATH": python_path(), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     subprocess.run(command, cwd=tmp_path, env=environment, check=True)

@@ -10,13 +10,28 @@ from trimaran_upkeep import corruption
 BACKUP = {"backup": True, "corrupt_check_time_s": 3600.0}
 
 
+def diverge(cluster, host):
+    cluster.world.calm_since_us = 0  # the fault model allows this one only without others
+    cluster.world.damage.diverge(Fault(0, 0, 0, "divergence", (cluster.hosts.index(host),), detail="user"))
+    cluster.world.calm_since_us = None
+
+
+def test_snapshots_continue_after_a_follower_is_outvoted():
+    with scripted(**BACKUP) as cluster:
+        cluster.run(seconds=5)
+        leader = cluster.leader()
+        diverge(cluster, cluster.followers()[0])
+        cluster.put(b"k", b"v")
+        assert "members differ" in cluster.wait_for_event(leader, "backup_failed")["error"]
+        cluster.forget_events()
+        cluster.wait_for_event(leader, "backup_snapshot_saved")
+
+
 def test_backup_gets_no_snapshot_of_a_leader_that_differs_from_the_majority():
     with scripted(**BACKUP) as cluster:
         cluster.run(seconds=5)
         leader = cluster.leader()
-        cluster.world.calm_since_us = 0  # the fault model allows this one only without others
-        cluster.world.damage.diverge(Fault(0, 0, 0, "divergence", (cluster.hosts.index(leader),), detail="user"))
-        cluster.world.calm_since_us = None
+        diverge(cluster, leader)
         cluster.put(b"k", b"v")
         for _ in range(10):
             cluster.run(seconds=1)
