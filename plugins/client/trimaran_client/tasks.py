@@ -15,6 +15,8 @@ import sys
 from collections.abc import Callable, Coroutine
 from contextvars import Context
 from functools import partial
+from inspect import CORO_CREATED, getcoroutinestate
+from types import CoroutineType
 from typing import Any, Final, Protocol
 
 import anyio
@@ -43,10 +45,21 @@ def spawn(task: Callable[[], Coroutine[Any, Any, None]], ended: Callable[[], obj
             spawn_system_task(task, ended, context)
             return
     # Not `create_task`: the program's task factory may start it before this function returns.
-    spawned = asyncio.Task(task(), loop=asyncio.get_running_loop(), context=context)
+    spawned = _AlwaysStarted(task(), loop=asyncio.get_running_loop(), context=context)
     _running.add(spawned)
     spawned.add_done_callback(_running.discard)
     spawned.add_done_callback(lambda _: ended())
+
+
+class _AlwaysStarted(asyncio.Task[None]):
+    """Defers a cancellation that comes before the first step, which would skip the task's `finally` blocks."""
+
+    def cancel(self, msg: Any = None) -> bool:
+        coroutine = self.get_coro()
+        if isinstance(coroutine, CoroutineType) and getcoroutinestate(coroutine) == CORO_CREATED:
+            self.get_loop().call_soon(super().cancel, msg)
+            return True
+        return super().cancel(msg)
 
 
 def in_asyncio_task() -> bool:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 from collections.abc import Iterator
 from typing import Any
+from unittest import mock
 
 import anyio
 import pytest
@@ -28,6 +30,10 @@ async def settle(client: Any) -> None:
 
 async def cancel_other_tasks(client: Any) -> None:
     await settle(client)
+    await cancel_at_once()
+
+
+async def cancel_at_once() -> None:
     others = asyncio.all_tasks() - {asyncio.current_task()}
     for task in others:
         task.cancel()
@@ -40,6 +46,32 @@ def test_next_call_connects_again(node: Any) -> None:
             for count in (1, 2, 3):
                 assert await client.increment("k") == count
                 await cancel_other_tasks(client)
+
+    asyncio.run(main())
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")  # see `settle`
+@pytest.mark.parametrize("turns", range(10))
+def test_client_connects_after_a_cancellation_at_any_stage_of_dialling(node: Any, turns: int) -> None:
+    async def main() -> None:
+        async with trimaran.connect(node.client_urls, timeout_s=5) as client:
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            await cancel_at_once()
+            assert await client.increment("k") == 1
+
+    asyncio.run(main())
+    gc.collect()
+
+
+def test_endpoints_are_synced_again_after_the_next_call(node: Any) -> None:
+    async def main() -> None:
+        async with asyncio.timeout(10), trimaran.connect(node.client_urls, auto_sync_interval_s=0.2) as client:
+            await cancel_other_tasks(client)
+            has_synced = asyncio.Event()
+            with mock.patch.object(type(client), "sync", side_effect=has_synced.set):
+                await client.get("k")
+                await has_synced.wait()
 
     asyncio.run(main())
 

@@ -115,7 +115,7 @@ class Balancer:
             if url not in known:
                 sub = Subchannel(endpoint, self.channel(endpoint), anyio.Event(), anyio.Event(), anyio.CancelScope())
                 kept.append(sub)
-                self._tasks.start_soon(self._run, partial(self._keep, sub))
+                self.keep_running(partial(self._keep, sub))
         self._subchannels = kept
         self._note_change()
 
@@ -125,8 +125,12 @@ class Balancer:
     def find(self, url: str) -> Subchannel | None:
         return next((sub for sub in self._subchannels if sub.endpoint.url == url), None)
 
+    def keep_running(self, task: Callable[[], Awaitable[None]]) -> None:
+        """Start a task. If the program cancels it, the next call that needs a connection starts it again."""
+        self._tasks.start_soon(self._run, task)
+
     def start_probing(self) -> None:
-        self._tasks.start_soon(self._run, self._probe_all)
+        self.keep_running(self._probe_all)
 
     def close(self) -> None:
         for sub in self._subchannels:
@@ -147,7 +151,7 @@ class Balancer:
         failures = {sub: sub.failures for sub in self._subchannels}
         while True:
             while self._cancelled and self._subchannels:
-                self._tasks.start_soon(self._run, self._cancelled.pop())
+                self.keep_running(self._cancelled.pop())
             for sub in self._subchannels:
                 sub.wanted.set()
             changed = self._changed
@@ -213,7 +217,7 @@ class Balancer:
         sub.skip_reason = why
         sub.left.set()
         self._note_change()
-        self._tasks.start_soon(self._run, partial(self._probe, sub))
+        self.keep_running(partial(self._probe, sub))
 
     def _reinstate(self, sub: Subchannel) -> None:
         log(_LOG, logging.INFO, "%s is back in use", sub.endpoint.url)

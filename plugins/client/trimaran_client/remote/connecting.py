@@ -5,6 +5,7 @@ from __future__ import annotations
 import ssl
 from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
+from functools import partial
 from types import TracebackType
 from typing import Self
 
@@ -231,7 +232,7 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
             await self.__aexit__(type(error), error, error.__traceback__)
             raise
         if self._auto_sync_interval_s is not None:
-            self._tasks.start_soon(_sync, client, self._auto_sync_interval_s)
+            self._caller.balancer.keep_running(partial(_sync, client, self._auto_sync_interval_s))
         return client
 
     async def __aexit__(
