@@ -33,6 +33,8 @@ _NOT_COMPARED: Final = frozenset(
 _OUTPUT_OPTIONS: Final = ((BACKUP, "url"), ("observer.audit", "file"))
 #: The settings that hold the options of plugins, some as NAME=VALUE.
 _WITH_OPTIONS: Final = ("auth_token", "plugin_option", "order_option", "plugin_options")
+_LISTEN_URLS: Final = ("listen_client_urls", "listen_client_http_urls", "listen_metrics_urls")
+_NEEDS_QUOTING: Final = re.compile(r"[^\w./-]")
 _STREAMS: Final = ("default", "stderr", "stdout", "systemd/journal")
 
 
@@ -91,6 +93,9 @@ def with_absolute_paths(given: Mapping[str, Any]) -> dict[str, Any]:
     for name in given.keys() & SETTINGS.keys():
         if values[name] and (name == "backup_url" or SETTINGS[name].syntax in (syntax.FILE, syntax.DIRECTORY)):
             found[name] = _absolute(values[name])
+    for name in given.keys() & _LISTEN_URLS:
+        if values[name]:
+            found[name] = tuple(map(_absolute_socket, values[name]))
     if outputs := values["log_outputs"]:
         names = map(str.strip, outputs.split(","))
         found["log_outputs"] = ",".join(each if each in _STREAMS else _absolute(each) for each in names)
@@ -112,8 +117,14 @@ def _with_absolute_files(value: Any) -> Any:
 
 def _absolute_match(match: re.Match[str]) -> str:
     path = _absolute(match[0]) if os.path.exists(match[0]) else match[0]
-    needs_quoting = match[0] != match.string and re.search(r"[^\w./-]", path)
+    needs_quoting = match[0] != match.string and _NEEDS_QUOTING.search(path)
     return match[0] if needs_quoting else path
+
+
+def _absolute_socket(url: str) -> str:
+    scheme, _, path = url.partition("://")
+    is_movable = scheme in ("unix", "unixs") and path.startswith("../") and not _NEEDS_QUOTING.search(_absolute(path))
+    return f"{scheme}://{_absolute(path)}" if is_movable else url
 
 
 def _absolute_option(table: str, name: str, value: Any) -> Any:

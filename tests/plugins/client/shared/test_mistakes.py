@@ -46,12 +46,15 @@ def test_next_host_finds_relative_paths_after_the_working_directory_is_deleted(t
     folder = f"..{tmp_path}"  # inside tmp_path, even if it is resolved from the root directory
     (meant := (release / folder).resolve()).mkdir(parents=True)
     outputs = {"backup_url": f"{folder}/backup", "audit_log": f"{folder}/audit", "log_outputs": f"stderr,{folder}/log"}
+    outputs["listen_client_urls"] = f"unix://{folder}/socket"
     options = {"authorizer.policy": {"file": "../policy.toml"}}
     with open_store_blocking("../data", authorization="policy", plugin_options=options, **outputs) as store:
         monkeypatch.chdir(tmp_path)
         release.rmdir()
         replace_host(tmp_path / "data")
         store.put("k", b"v")
+        assert not (tmp_path / "socket").exists()
+        assert (meant / "socket").is_socket()
     assert set(os.listdir(meant)) >= {"backup", "audit", "log"}
     assert set(os.listdir(tmp_path)).isdisjoint(os.listdir(meant))
 
