@@ -299,8 +299,10 @@ class Balancer:
                     looks.start_soon(self._check_status, sub)
 
     async def _check_status(self, sub: Subchannel) -> None:
-        why = await self._diagnose(sub)
-        sub.suspected = False
+        try:
+            why = await self._diagnose(sub)
+        finally:
+            sub.suspected = False
         if why:
             self._avoid(sub, why)
 
