@@ -36,6 +36,9 @@ class NotChecked(ApiError):
         super().__init__(error.text)
         self.error = error
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.error,)
+
 
 class _Record(NamedTuple):
     failures: int

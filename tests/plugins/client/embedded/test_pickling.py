@@ -9,7 +9,7 @@ from importlib import import_module
 import pytest
 
 from tests.build import REPOSITORY
-from trimaran.api.errors import StatusCode
+from trimaran.api.errors import ApiError, StatusCode
 from trimaran_h2.frames import ErrorCode
 
 ARGUMENTS = {
@@ -21,6 +21,7 @@ ARGUMENTS = {
     "bytes": b"key",
     "Sequence[bytes]": [b"key"],
     "Exception": KeyError,
+    "ApiError": ApiError("text"),
     "StatusCode": StatusCode.ABORTED,
     "ErrorCode": ErrorCode.CANCEL,
 }
@@ -50,4 +51,4 @@ def test_every_error_survives_pickling():
         error = example(kind)
         copy = pickle.loads(pickle.dumps(error))
         assert (type(copy), str(copy)) == (kind, str(error))
-        assert {name: getattr(copy, name) for name in vars(error)} == vars(error)
+        assert repr({name: getattr(copy, name) for name in vars(error)}) == repr(vars(error))

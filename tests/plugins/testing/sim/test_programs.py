@@ -191,7 +191,10 @@ BUGS = [
     ),
     (
         Mutation(
-            "a failed wait keeps its key", RECIPES + "claim:Claim.abandon", "await self._leave(error=error)", "pass"
+            "a failed wait keeps its key",
+            RECIPES + "claim:Claim.abandon",
+            "await self._leave(error=error, last_ops=last_ops)",
+            "pass",
         ),
         lambda plan: has(plan, "read-write lock") and not are_patient(plan),
         "no key left",
@@ -217,8 +220,8 @@ BUGS = [
         Mutation(
             "a job is counted but never delivered",
             RECIPES + "work_queue:WorkQueue.count",
-            "return sum",
-            "return 1 + sum",
+            "return max",
+            "return 1 + max",
         ),
         lambda plan: has(plan, "work queue"),
         "liveness",

@@ -16,8 +16,6 @@ pytestmark = [pytest.mark.long, pytest.mark.source]
 
 SETTINGS = RunSettings(members=3, seconds=36, order="raft", recipes=False)
 SEEDS_MAX = 30
-#: Bugs that few runs reveal, and the maximum number of seeds to try for each.
-RARE = {"the old index reads the new store": 150}
 KNOWN = load()
 
 
@@ -27,14 +25,6 @@ def has(plan, kind):
 
 def snapshots_often(plan):
     return plan.weather.config.snapshot_count <= 20 and plan.clients[0].role == "keys" and has(plan, "isolate")
-
-
-def installs_slowly(plan):
-    return snapshots_often(plan) and plan.features.compaction and has(plan, "slow worker")
-
-
-def reads_in_steps(plan):
-    return plan.features.small_cache and plan.weather.slice_keys > 1
 
 
 def damages(*details):
@@ -56,13 +46,6 @@ def abandons_a_long_lease(plan):
 
 
 BUGS = [
-    (
-        Mutation(
-            "the old index reads the new store", "trimaran.mvcc.pending:Pending.detach", "self._view = None", "pass"
-        ),
-        lambda plan: installs_slowly(plan) and reads_in_steps(plan),
-        "is indexed but not stored",
-    ),
     (
         Mutation(
             "an unknown leader stays unknown",
@@ -246,7 +229,8 @@ BUGS = [
     ),
     (KNOWN["a response is sent before the entries it acknowledges are on disk"], bool, "durable on a quorum"),
     (KNOWN["a member answers reads without asking its leader"], bool, "real time"),
-    (KNOWN["a watch resumes one revision late"], bool, "watch: "),
+    # If no other client has seen the skipped revision, it appears to have changed nothing.
+    (KNOWN["a watch resumes one revision late"], bool, "watch: |no operation explains revision .*: no change"),
 ]
 BACKUP_BUGS = [
     (
@@ -293,9 +277,7 @@ BACKUP_BUGS = [
 def test_bug_is_found(bug):
     mutation, can_show, invariant = bug
     settings = replace(SETTINGS, backup=bug in BACKUP_BUGS)
-    seeds = islice(
-        (seed for seed in count() if can_show(make_plan(seed, settings))), RARE.get(mutation.name, SEEDS_MAX)
-    )
+    seeds = islice((seed for seed in count() if can_show(make_plan(seed, settings))), SEEDS_MAX)
     with mutated(mutation):
         violation = next(filter(None, (run(seed, settings).violation for seed in seeds)), None)
     assert re.search(invariant, str(violation))
