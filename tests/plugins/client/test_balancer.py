@@ -182,3 +182,13 @@ async def test_single_endpoint_is_never_skipped(trimaran_url: str) -> None:
         sub = await members.balancer.pick()
         members.balancer.report(sub, errors.NoLeader())
         assert not members.balancer.passed_over
+
+
+async def test_cancelled_status_check_allows_another(trimaran_url: str) -> None:
+    async with two_members(trimaran_url, probe_interval_s=3600) as members:
+        sub = await members.balancer.pick()
+        sub.suspected = True
+        members.balancer._status = lambda _: anyio.sleep_forever()
+        with anyio.move_on_after(0):
+            await members.balancer._check_status(sub)
+        assert not sub.suspected
