@@ -10,6 +10,7 @@ Invariant: the requests of a term take effect in that term and in the order in w
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from math import inf
 
 from trimaran.member.base.core import MemberCore
 from trimaran.member.parts.proposals import Proposals
@@ -28,7 +29,7 @@ class LeaderRequests:
         # The term and sequence number of the last request.
         self._term = 0
         self._sequence = 0
-        self._settling = False
+        self._settle_again_at = -inf
 
     @property
     def fenced(self) -> bool:
@@ -59,10 +60,12 @@ class LeaderRequests:
         return self._term != member.order.term or self._sequence <= member.machine.leader_sequence or not self.fenced
 
     def settle(self) -> None:
-        """Supersede the outstanding requests with one that has no effect."""
-        if not self.settled and not self._settling:
-            self._settling = True
-            self.propose(Kind.LEASE_CHECKPOINT, b"", self._settle_ended)
+        """Supersede the outstanding requests with one that has no effect. Call it at every tick, as that may be lost too.
 
-    def _settle_ended(self, _: ApplyResult) -> None:
-        self._settling = False
+        It reuses the last sequence number: with a new one for each attempt, a slow log would never catch up.
+        """
+        member = self.member
+        if not self.settled and member.timers.now >= self._settle_again_at:
+            self._settle_again_at = member.timers.now + member.config.election_s
+            body = encode_leader_only(self._term, self._sequence, Kind.LEASE_CHECKPOINT, b"")
+            self._proposals.add(Kind.LEADER_ONLY, body, lambda _: None, 0, MEMBER, b"")
