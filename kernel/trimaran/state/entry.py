@@ -168,7 +168,7 @@ def decided_at(sequence: int) -> int:
 
 
 def encode_leader_only(term: int, sequence: int, kind: Kind, body: bytes) -> bytes:
-    """Body of LEADER_ONLY: a request that takes effect only in `term`, and not after one with a higher `sequence`."""
+    """Body of LEADER_ONLY: a request that takes effect only in `term`, and not after one with the same or a higher `sequence`."""
     return _LEADER_ONLY.pack(term, sequence, kind) + body
 
 
