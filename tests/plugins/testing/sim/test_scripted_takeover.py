@@ -7,6 +7,7 @@ from trimaran_testing.sim.plan_types import SHARED_LOG
 from trimaran_testing.sim.script import scripted
 
 
+@pytest.mark.source
 @pytest.mark.parametrize("fate", ["lost", "late"])
 def test_leases_are_taken_over_before_a_request_times_out(monkeypatch, fate):
     with scripted(order=SHARED_LOG) as cluster:
