@@ -37,6 +37,8 @@ class AutoJoin:
             raise Violation("auto join", f"an impostor has taken the place of {host.name}")
         if event == "bootstrapped" and host.lost_log is not None and host.lost_log.commit:
             raise Violation("auto join", f"{host} founds the cluster again")
+        if event == "bootstrapped" and self._world.heals:
+            self._world.disturbed()  # a storm has delayed it, and a founder that has missed it must still join
         for other in self._world.present if event == "member_replaced" else ():
             if other.running and f"{other.id:x}" == values["peer"] and _has_data(other):
                 raise Violation("auto join", f"{host} has replaced {other}, which is running")
