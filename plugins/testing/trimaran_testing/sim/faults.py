@@ -125,6 +125,7 @@ class Faults:
 
         def signalled() -> None:
             if host.member.stopped is None and not host.node.failed:  # otherwise it is ending already
+                host.stopping_life = life
                 host.node.start_soon(stop)
 
         if host.in_service:

@@ -92,6 +92,8 @@ class Host:
         self.durable = DurableLog()
         self.lost_log: DurableLog | None = None
         self.life = 0
+        #: The last life in which a clean stop has begun.
+        self.stopping_life: int | None = None
         self.alive = self.running = self.serving = self.has_member = self.gone = self.is_off = False
         self.disk_slow = 0
         self.worker_slow: dict[str, int] = {}

@@ -12,7 +12,7 @@ from typing import Any, Final, TypeVar
 
 import trio
 
-from trimaran.api.errors import ApiError
+from trimaran.api.errors import ApiError, Stopped
 from trimaran_client.codec import JSON
 from trimaran_client.outage import is_outage
 from trimaran_client.recipes.cache import Cache
@@ -76,6 +76,10 @@ async def _follow(
         await program.linger()
         text = f"it still shows {look()}, and its error is {getattr(follower, 'error', None)!r}"
         program.expect(CONVERGES, text, prefix, programs.settled_revision, shows(look()))
+    except Stopped:  # a resolver reports that its embedded node is closing
+        stopping = [host.process for host in program.world.hosts if host.stopping_life == host.life]
+        if program.process not in stopping:
+            raise
     finally:
         await follower.__aexit__(None, None, None)
 
