@@ -9,7 +9,7 @@ from importlib import import_module
 import pytest
 
 from tests.build import REPOSITORY
-from trimaran.api.errors import ApiError, StatusCode
+from trimaran.api.errors import NoLeader, StatusCode
 from trimaran_h2.frames import ErrorCode
 
 ARGUMENTS = {
@@ -21,7 +21,7 @@ ARGUMENTS = {
     "bytes": b"key",
     "Sequence[bytes]": [b"key"],
     "Exception": KeyError,
-    "ApiError": ApiError("text"),
+    "ApiError": NoLeader,
     "StatusCode": StatusCode.ABORTED,
     "ErrorCode": ErrorCode.CANCEL,
 }
@@ -51,4 +51,4 @@ def test_every_error_survives_pickling():
         error = example(kind)
         copy = pickle.loads(pickle.dumps(error))
         assert (type(copy), str(copy)) == (kind, str(error))
-        assert repr({name: getattr(copy, name) for name in vars(error)}) == repr(vars(error))
+        assert {name: getattr(copy, name) for name in vars(error)} == vars(error)

@@ -76,10 +76,6 @@ async def _follow(
         await program.linger()
         text = f"it still shows {look()}, and its error is {getattr(follower, 'error', None)!r}"
         program.expect(CONVERGES, text, prefix, programs.settled_revision, shows(look()))
-    except Stopped:  # a resolver reports that its embedded node is closing
-        stopping = [host.process for host in program.world.hosts if host.stopping_life == host.life]
-        if program.process not in stopping:
-            raise
     finally:
         await follower.__aexit__(None, None, None)
 
@@ -111,7 +107,12 @@ async def follow_resolver(program: Program) -> None:
     async def use() -> None:
         await program.attempt("next endpoints", partial(within, 1, resolver.__anext__), 1)
 
-    await _follow(program, resolver, PREFIX, lambda: _encoded(resolver.endpoints), use)
+    try:
+        await _follow(program, resolver, PREFIX, lambda: _encoded(resolver.endpoints), use)
+    except Stopped:  # a resolver reports that its embedded node is closing
+        stopping = [host.process for host in program.world.hosts if host.stopping_life == host.life]
+        if program.process not in stopping:
+            raise
 
 
 def _encoded(endpoints: Mapping[bytes, Endpoint]) -> dict[bytes, bytes]:
