@@ -218,7 +218,7 @@ class LeaderState:
         if progress.state is ProgressState.REPLICATE:
             progress.inflights.free_to(progress.match)
             progress.retry = False  # messages arrive again
-        elif progress.state is ProgressState.PROBE or progress.match >= log.start_index:
+        elif progress.match >= log.start_index:  # a lower response may predate a snapshot that it has received
             progress.become_replicate()
         if progress.next <= log.last_index or progress.owes_commit(log.commit):
             self.dirty = True
