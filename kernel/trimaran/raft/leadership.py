@@ -203,7 +203,8 @@ class LeaderState:
             self._append_accepted(progress)
 
     def _append_rejected(self, progress: Progress, message: Message) -> None:
-        if message.needs_snapshot and progress.match == 0 and progress.state is not ProgressState.SNAPSHOT:
+        is_current = progress.state is not ProgressState.SNAPSHOT and message.index == progress.next - 1
+        if message.needs_snapshot and progress.match == 0 and is_current:
             progress.needs_snapshot = self.dirty = True
             progress.paused = False
             return

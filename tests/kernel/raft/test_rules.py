@@ -1,4 +1,4 @@
-"""Rules between members over a perfect network: who confirms a read, and how the first election begins."""
+"""Rules between members over a perfect network: confirmed reads, repeated snapshots, and the first election."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import struct
 import pytest
 
 from tests.kernel.raft.network import Cluster
-from trimaran.order import ConfChange, Entry, EntryKind
+from trimaran.order import ConfChange, ConfState, Entry, EntryKind
 from trimaran.raft import Message, MessageKind, Role
 
 
@@ -52,6 +52,60 @@ def test_reads_use_the_latest_responders_and_fall_back_to_all() -> None:
     cluster[1].report_unreachable(witness)
     assert asked() == {5 - witness}
     assert [context for _, context in cluster.nodes[1].reads] == [b"first", b"second", b"third"]
+
+
+@pytest.mark.parametrize("index", [1, 2], ids=["repeated", "new"])
+@pytest.mark.parametrize("is_delivered", [True, False])
+def test_delayed_acknowledgement_repeats_only_a_lost_snapshot(index, is_delivered):
+    cluster = Cluster(3)
+    cluster.elect(1)
+    leader = cluster[1]
+    leader.propose([b"a"])
+    cluster.round()
+    cluster.cut = {3}  # it has entry 2, but the leader does not know that
+    leader.propose([b"b", b"c"])
+    cluster.settle()
+    cluster.nodes[1].compact(leader.applied)
+    leader.report_unreachable(3)
+    leader.propose([b"d"])
+    cluster.nodes[1].settle()
+    (snapshot,) = [message for message in cluster.nodes[1].outbox if message.kind is MessageKind.SNAPSHOT]
+    if is_delivered:
+        cluster[3].step(snapshot)
+    cluster.settle()
+    leader.report_snapshot(3, ok=True)
+
+    leader.step(Message(MessageKind.APPEND_RESPONSE, to=1, sender=3, term=leader.term, index=index))
+    cluster.cut = set()
+    leader.tick()
+    sent = [message.kind for message in cluster.settle()]
+    assert sent.count(MessageKind.SNAPSHOT) == (0 if is_delivered else 1)
+    assert cluster[3].applied == leader.last_index
+
+
+@pytest.mark.parametrize("is_delivered", [True, False])
+def test_delayed_refusal_of_a_new_member_repeats_only_a_lost_snapshot(is_delivered):
+    cluster = Cluster(3)
+    cluster.nodes[3].disk.conf = ConfState()
+    cluster.nodes[3].start()
+    cluster.cut = {3}
+    cluster.elect(1)
+    leader = cluster[1]
+    refusal = Message(MessageKind.APPEND_RESPONSE, to=1, sender=3, term=leader.term, reject=True, needs_snapshot=True)
+    leader.step(refusal)
+    cluster.nodes[1].settle()
+    (snapshot,) = cluster.nodes[1].outbox
+    if is_delivered:
+        cluster[3].step(snapshot)
+    cluster.settle()
+    leader.report_snapshot(3, ok=True)
+
+    leader.step(refusal)
+    cluster.cut = set()
+    leader.tick()
+    sent = [message.kind for message in cluster.settle()]
+    assert sent.count(MessageKind.SNAPSHOT) == (0 if is_delivered else 1)
+    assert cluster[3].applied == leader.last_index
 
 
 def test_initial_tick_advance_leaves_time_to_hear_a_leader() -> None:
