@@ -104,15 +104,21 @@ def _spawn(suite: object, work: _Work, stack: ExitStack) -> tuple[Forked, str]:
 
 
 def _is_fork_safe() -> bool:
-    """Whether a forked child can do without all other threads. Only Linux shows those of native code."""
+    """Whether a forked child can do without all other threads."""
     deadline = time.monotonic() + _THREAD_EXIT_S
-    with suppress(OSError):
-        while len(os.listdir("/proc/self/task")) > len(_harmless_threads()):
-            if time.monotonic() > deadline:
-                return False
-            time.sleep(0.002)
-        return True
-    return False
+    while _thread_count() > len(_harmless_threads()):
+        if time.monotonic() > deadline:
+            return False
+        time.sleep(0.002)
+    return True
+
+
+def _thread_count() -> int:
+    """Only Linux shows the threads of native code."""
+    try:
+        return len(os.listdir("/proc/self/task"))
+    except OSError:
+        return len(sys._current_frames())
 
 
 def _harmless_threads() -> set[int | None]:

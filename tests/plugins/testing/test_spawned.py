@@ -103,6 +103,22 @@ def test_child_of_a_process_with_threads_is_spawned_unless_the_suite_asks_for_a_
     assert suite.is_forked() == (method == "fork")
 
 
+WITHOUT_PROC = """
+import threading
+from unittest import mock
+from trimaran_testing.spawned import _is_fork_safe
+
+with mock.patch("os.listdir", side_effect=FileNotFoundError):
+    assert _is_fork_safe()
+    threading.Thread(target=threading.Event().wait, daemon=True).start()
+    assert not _is_fork_safe()
+"""
+
+
+def test_python_threads_decide_on_a_system_without_proc():
+    subprocess.run([sys.executable, "-c", WITHOUT_PROC], env=os.environ | {"PYTHONPATH": python_path()}, check=True)
+
+
 def test_suite_that_cannot_be_pickled_is_forked_unless_it_forbids_that():
     suite = Suite()
     with socket.socket() as suite.connection:
