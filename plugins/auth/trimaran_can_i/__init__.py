@@ -24,25 +24,30 @@ from trimaran.hooks.services import ServiceCall, ServiceMethod, ServicesOptions,
 from trimaran_can_i import ignored
 
 PATH: Final = "/trimaran.Authorization/CanI"
+_ADMIN: Final = Action(Verb.ADMIN, PATH)
 _FIELDS: Final = {"verb": str, "rpc": str, "key": str, "range_end": str, "user": str, "groups": list, "anonymous": bool}
 
 
 def _can_i(call: ServiceCall, request: Struct) -> Waiting[Struct]:
-    caller = call.principal
     try:
-        action, other = _parse(MessageToDict(request), caller.address)
+        action, other = _parse(MessageToDict(request), call.principal.address)
     except ValueError as error:
         raise StatusError(StatusCode.INVALID_ARGUMENT, f"trimaran: invalid can-i request: {error}") from error
+    if other is not None and not (yield from call.authorize(_ADMIN)).allowed:
+        raise InvalidAuthToken if _has_bad_token(call) else PermissionDenied
+    allowed, authorizer, reason = yield from call.authorize(action, other)
+    principal = other or call.principal  # only now, because `authorize` waits for a token that is new to this member
     # A caller with a bad token counts as anonymous, but must not get the answer for anonymous callers as its own.
-    bad_token = caller.method == "none" and ("token" in call.metadata or "authorization" in call.metadata)
-    if (other is not None or bad_token) and not (yield from call.authorize(Action(Verb.ADMIN, PATH))).allowed:
-        raise InvalidAuthToken if bad_token else PermissionDenied
-    principal = caller if other is None else other
-    allowed, authorizer, reason = yield from call.authorize(action, principal)
+    if other is None and _has_bad_token(call) and not (yield from call.authorize(_ADMIN)).allowed:
+        raise InvalidAuthToken
     response = Struct()
     response.update({"allowed": allowed, "authorizer": authorizer, "reason": reason, "user": principal.name})
     response.get_or_create_list("groups").extend(sorted(principal.groups))
     return response
+
+
+def _has_bad_token(call: ServiceCall) -> bool:
+    return call.principal.method == "none" and ("token" in call.metadata or "authorization" in call.metadata)
 
 
 def _parse(fields: Mapping[str, Any], address: str) -> tuple[Action, Principal | None]:

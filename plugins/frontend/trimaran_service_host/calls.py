@@ -182,18 +182,23 @@ class HandlerCall:
         return self.served.access.callers.principal_or_anonymous(self.served.outer)
 
     def authorize(self, action: Action, principal: Principal | None = None) -> Waiting[Explanation]:
-        return self._tracked("authorize", self._authorize(action, principal or self._caller()))
+        return self._tracked("authorize", self._authorize(action, principal))
 
-    def _caller(self) -> Principal:
+    def _caller(self) -> Waiting[Principal]:
         """Like `principal`, but a caller whose token may yet prove valid is asked to retry, not treated as anonymous."""
+        callers, member = self.served.access.callers, self._member
+        is_behind = self.served.is_identified and not member.is_current and callers.may_be_new(self.served.outer)
+        if is_behind and (not member.has_leader or (yield _Wait(member.read)) is not None):
+            raise TokenPending
         try:
-            return self.served.access.callers.principal(self.served.outer)
+            return callers.principal(self.served.outer)
         except ApiError as error:
             if isinstance(error, TokenPending) and self.served.is_identified:
                 raise
             return Principal(address=self.served.peer)
 
-    def _authorize(self, action: Action, principal: Principal) -> Waiting[Explanation]:
+    def _authorize(self, action: Action, principal: Principal | None) -> Waiting[Explanation]:
+        principal = principal or (yield from self._caller())
         if not isinstance(action, Action) or not isinstance(principal, Principal):
             raise TypeError("`authorize` takes an Action and a Principal, from trimaran.hooks.policy")
         verdict = yield _Wait(partial(self.served.access.explain, principal, action))

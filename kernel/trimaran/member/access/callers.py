@@ -102,7 +102,8 @@ class CallerResolver:
         try:
             token = self._verify(field, call.peer)
         except ApiError as error:
-            return isinstance(error, InvalidAuthToken)
+            # A signed token looks outdated until its user's password has been applied here.
+            return isinstance(error, (InvalidAuthToken, AuthOldRevision))
         return token.given_at > auth.revision or (auth.enabled and auth.user(token.who.user) is None)
 
     def token_principal(self, token: str, peer: str) -> Principal:

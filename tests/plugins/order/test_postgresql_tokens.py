@@ -1,0 +1,57 @@
+"""Over PostgreSQL, a member that has not applied a new user yet waits, instead of refusing that user's token."""
+
+import pytest
+import trio
+from google.protobuf.json_format import ParseDict
+from google.protobuf.struct_pb2 import Struct
+
+from tests.plugins.auth.keys import key_files
+from tests.system.durability.nodes import QUIET, Waiting
+from trimaran.api import messages as pb
+from trimaran_can_i import PATH as CAN_I
+from trimaran_client import open_node
+
+REQUESTS = {
+    "/etcdserverpb.KV/Range": pb.RangeRequest(key=b"k", serializable=True),
+    CAN_I: ParseDict({"verb": "admin"}, Struct()),
+}
+
+
+async def add_user(node, name):
+    await node.auth.user_add(name, "password")
+    await node.auth.user_grant_role(name, "root")
+
+
+@pytest.mark.source
+@pytest.mark.parametrize("tokens", ["simple", "jwt"])
+def test_lagging_member_accepts_the_token_of_a_new_user(postgres, tmp_path, monkeypatch, tokens):
+    settings = {
+        "order": "postgresql",
+        "plugin_options": {"order.postgresql": {"dsn": postgres.dsn(), "schema": tokens}},
+        "auth_token": f"jwt,priv-key={key_files(tmp_path, 'EdDSA')[0]}" if tokens == "jwt" else tokens,
+        "log": QUIET,
+    }
+
+    async def main():
+        async with open_node(name="ahead", **settings) as ahead, open_node(name="behind", **settings) as behind:
+            await add_user(ahead, "root")
+            await behind.auth.enable()
+            member = behind.node.member
+            calls = {path: Waiting(path) for path in REQUESTS}
+            with monkeypatch.context() as patch:
+                patch.setattr(member.applier, "run", lambda: None)
+                await add_user(ahead, "new")
+                token = await ahead.auth.authenticate("new", "password")
+                assert member.machine.auth.user("new") is None
+                for path, call in calls.items():
+                    call.metadata = {"token": token}
+                    behind.node.methods[path].start(call, REQUESTS[path].SerializeToString())
+                    assert call.status is None
+            await behind.put("k", b"v")
+            for call in calls.values():
+                await call.over.wait()
+                assert call.status == (0, "")
+            verdict = Struct.FromString(calls[CAN_I].sent[0])
+            assert (verdict["user"], verdict["allowed"]) == ("new", True)
+
+    trio.run(main)
