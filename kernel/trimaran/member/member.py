@@ -598,7 +598,7 @@ class Member(MemberCore):
         outcome = self.machine.apply_config(entry.index, entry.term, change.context, conf)
         if change.context:
             member = decode_change(change.context).member.id
-            if member not in self.machine.members:
+            if self.machine.members.is_removed(member):
                 self.linked_since.pop(member, None)
                 self.link_lost_at.pop(member, None)
                 self.heard_at.pop(member, None)

@@ -461,7 +461,9 @@ class Peers:
 
     def went_down(self, peer: int) -> None:
         assert self._inbox is not None
-        self._inbox.linked(peer, False)
+        # A repair from an older state can drop a member and add it again. Its new link outlives the retired one.
+        if peer not in self._peers or not self._peers[peer].up:
+            self._inbox.linked(peer, False)
 
     def unreachable(self, peer: int, url: str, reason: str) -> None:
         self._log.warning("peer_unreachable", peer=f"{peer:x}", url=url, reason=reason)
