@@ -2,8 +2,10 @@
 
 import pytest
 
+from trimaran.order import ConfChange, ConfChangeKind
 from trimaran.runtime.links.peer import FAREWELL_S
 from trimaran.runtime.links.peers import Peers
+from trimaran.state.membership import ChangeKind, MemberChange, MemberInfo
 from trimaran_testing.sim.script import scripted
 
 
@@ -26,3 +28,16 @@ def test_end_of_a_retired_link_does_not_hide_its_successor(monkeypatch):
         cluster.run(seconds=FAREWELL_S + 3)
         assert leader.id in host.member.linked_since
         cluster.put(b"k", b"v", host)
+
+
+def test_refused_change_does_not_unlink_a_peer_that_was_discovered_early():
+    with scripted() as cluster:
+        host, early = cluster.leader(), MemberInfo(0xEA, "", ())
+        cluster.check_converged()
+        member, applied = host.member, host.seen_applied
+        host.enter(host.life, member.link_up, early.id)
+        refused = ConfChange(((ConfChangeKind.REMOVE, early.id),), MemberChange(ChangeKind.REMOVE, 0, early).encode())
+        host.enter(host.life, member.order.consensus.propose_conf_change, refused)
+        cluster.run_until(lambda: host.seen_applied > applied)
+        cluster.check_converged()
+        assert early.id in member.linked_since
