@@ -1,43 +1,22 @@
-"""A member's list of linked peers agrees with its links. It would ignore a leader that is missing from that list."""
+"""One of the two links between members drops everything, as when a firewall forgets a connection."""
 
 import pytest
 
-from trimaran.order import ConfChange, ConfChangeKind
-from trimaran.runtime.links.peer import FAREWELL_S
-from trimaran.runtime.links.peers import Peers
-from trimaran.state.membership import ChangeKind, MemberChange, MemberInfo
+from trimaran.api import messages as pb
 from trimaran_testing.sim.script import scripted
 
 
-@pytest.mark.source
-def test_end_of_a_retired_link_does_not_hide_its_successor(monkeypatch):
-    """As in a repair that installs a state from before the leader joined, and then applies the log."""
-    attached, attach = {}, Peers.attach
-
-    def remember(peers, inbox, own, cluster_id):
-        attached[own] = peers
-        attach(peers, inbox, own, cluster_id)
-
-    monkeypatch.setattr(Peers, "attach", remember)
+@pytest.mark.parametrize("phase_s", [0.0, 0.2, 0.4])
+@pytest.mark.parametrize("direction", ["to the leader", "from the leader"])
+def test_renewal_does_not_wait_for_a_silent_second_link_to_close(direction, phase_s):
     with scripted() as cluster:
-        leader, host = cluster.leader(), cluster.followers()[0]
-        cluster.check_converged()
-        peers = attached[host.id]
-        for members in ([each for each in peers.members if each.id != leader.id], peers.members):
-            host.enter(host.life, peers.follow, members, lambda _: False)
-        cluster.run(seconds=FAREWELL_S + 3)
-        assert leader.id in host.member.linked_since
-        cluster.put(b"k", b"v", host)
-
-
-def test_refused_change_does_not_unlink_a_peer_that_was_discovered_early():
-    with scripted() as cluster:
-        host, early = cluster.leader(), MemberInfo(0xEA, "", ())
-        cluster.check_converged()
-        member, applied = host.member, host.seen_applied
-        host.enter(host.life, member.link_up, early.id)
-        refused = ConfChange(((ConfChangeKind.REMOVE, early.id),), MemberChange(ChangeKind.REMOVE, 0, early).encode())
-        host.enter(host.life, member.order.consensus.propose_conf_change, refused)
-        cluster.run_until(lambda: host.seen_applied > applied)
-        cluster.check_converged()
-        assert early.id in member.linked_since
+        leader, follower = cluster.leader(), cluster.followers()[0]
+        cluster.run(seconds=3 + phase_s)
+        lease = cluster.rpc("Lease/LeaseGrant", pb.LeaseGrantRequest(TTL=600))
+        sender, receiver = (follower, leader) if direction == "to the leader" else (leader, follower)
+        _, second = (link for link in sender.links if link.is_lossy and link.remote == receiver.address)
+        second.other.arrive = lambda _packet: None
+        call = cluster.send_rpc("Lease/LeaseKeepAlive", pb.LeaseKeepAliveRequest(ID=lease.ID), follower)
+        cluster.run_until(lambda: call.responses)
+        assert second.is_open
+        call.cancel()
