@@ -25,6 +25,7 @@ from tests.servers import running
 HERE = Path(__file__).parent
 #: With -S, Python ignores the .pth file of an editable install, and so has none of this checkout's packages.
 PYTHON = [sys.executable, "-S"]
+NOT_DATA = ("server.log", "member.toml", "trimaran.run")
 
 
 @click.command()
@@ -42,7 +43,7 @@ def main(commit, data):
                 subprocess.run(["tar", "-xzf", archive, "-C", folder], check=True)
             for sample in sorted(samples.SAMPLES.keys() - os.listdir(folder)):
                 (_record_database if sample == "postgresql" else _record_sample)(checkout, folder / sample, sample)
-            options = ["--owner=0", "--group=0", "--numeric-owner", "--exclude=server.log", "--exclude=member.toml"]
+            options = ["--owner=0", "--group=0", "--numeric-owner", *(f"--exclude={each}" for each in NOT_DATA)]
             subprocess.run(["tar", "-czf", archive, *options, "-C", folder, "."], check=True)
 
 
