@@ -10,6 +10,7 @@ import trio
 
 from trimaran.hooks.transport import Link, LinkError, Transport, TransportOptions, TransportPlugin
 from trimaran.runtime.base.signal import Signal
+from trimaran.runtime.cluster.transfer import PART_BYTES
 from trimaran.runtime.links.greeting import Purpose, decode_greeting
 
 if TYPE_CHECKING:
@@ -17,8 +18,10 @@ if TYPE_CHECKING:
 
 #: A snapshot is sent in pieces that take this long, so that a change of the link's speed takes effect soon.
 _PIECE_S: Final = 0.2
-#: Without a fault, it takes no longer than this, so that a member can catch up before the next storm.
+#: Without a fault, its first part takes no longer than this, so that a member can catch up before the next storm.
 _USUAL_S_MAX: Final = 2.0
+#: Each part after the first adds at most this.
+_LATER_PART_S_MAX: Final = 0.05
 
 
 class Control(Enum):
@@ -63,6 +66,7 @@ class SimulatedLink:
         self._received: list[bytes] = []
         self._ended: Control | None = None
         self._is_accepted = False
+        self._part_s_max = _USUAL_S_MAX
         self._signal = Signal()
         host.links[self] = None
 
@@ -103,7 +107,9 @@ class SimulatedLink:
 
     async def _send_slowly(self, size: int) -> None:
         network = self._network
-        usual_rate = max(self.host.world.weather.stream_bytes_per_s, size / _USUAL_S_MAX)
+        usual_rate = max(self.host.world.weather.stream_bytes_per_s, size / self._part_s_max)
+        if size >= PART_BYTES:
+            self._part_s_max = _LATER_PART_S_MAX
         left = float(size)
         while left >= 1:
             rate = network.slow_bytes_per_s or usual_rate
