@@ -125,7 +125,8 @@ class Tokens(Protocol):
 @runtime_checkable
 class LocalTokens(Tokens, Protocol):
     """Tokens that only the issuing member knows. The kernel sends them to the other members over their links, so that
-    clients can use them at any member.
+    clients can use them at any member. A member that has missed a token asks the others for it, if it consists of
+    at most 256 ASCII letters, digits, hyphens and underscores.
     """
 
     def adopt(self, token: str, user: str, auth_revision: int) -> None:

@@ -51,6 +51,10 @@ class ServiceCall(Protocol):
         """The caller; anonymous if it has no valid credentials."""
         ...
 
+    def identify(self) -> Waiting[Principal]:
+        """Like `principal`, but waits for a token that is new to the member. Raises TokenPending if it cannot catch up."""
+        ...
+
     def authorize(self, action: Action, principal: Principal | None = None) -> Waiting[Explanation]:
         """Ask the member's authorizers whether `principal`, by default the caller, may perform the action."""
         ...
@@ -133,6 +137,8 @@ class AsyncServiceCall(Protocol):
 
     @property
     def principal(self) -> Principal: ...
+
+    async def identify(self) -> Principal: ...
 
     async def authorize(self, action: Action, principal: Principal | None = None) -> Explanation: ...
 

@@ -33,21 +33,17 @@ def _can_i(call: ServiceCall, request: Struct) -> Waiting[Struct]:
         action, other = _parse(MessageToDict(request), call.principal.address)
     except ValueError as error:
         raise StatusError(StatusCode.INVALID_ARGUMENT, f"trimaran: invalid can-i request: {error}") from error
-    if other is not None and not (yield from call.authorize(_ADMIN)).allowed:
-        raise InvalidAuthToken if _has_bad_token(call) else PermissionDenied
-    allowed, authorizer, reason = yield from call.authorize(action, other)
-    principal = other or call.principal  # only now, because `authorize` waits for a token that is new to this member
+    caller = yield from call.identify()
     # A caller with a bad token counts as anonymous, but must not get the answer for anonymous callers as its own.
-    if other is None and _has_bad_token(call) and not (yield from call.authorize(_ADMIN)).allowed:
-        raise InvalidAuthToken
+    has_bad_token = caller.method == "none" and ("token" in call.metadata or "authorization" in call.metadata)
+    if (other is not None or has_bad_token) and not (yield from call.authorize(_ADMIN, caller)).allowed:
+        raise InvalidAuthToken if has_bad_token else PermissionDenied
+    principal = other or caller
+    allowed, authorizer, reason = yield from call.authorize(action, principal)
     response = Struct()
     response.update({"allowed": allowed, "authorizer": authorizer, "reason": reason, "user": principal.name})
     response.get_or_create_list("groups").extend(sorted(principal.groups))
     return response
-
-
-def _has_bad_token(call: ServiceCall) -> bool:
-    return call.principal.method == "none" and ("token" in call.metadata or "authorization" in call.metadata)
 
 
 def _parse(fields: Mapping[str, Any], address: str) -> tuple[Action, Principal | None]:

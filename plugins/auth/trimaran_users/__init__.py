@@ -44,6 +44,7 @@ from trimaran.member.waits import current, later
 from trimaran.state.auth import HASH_BYTES_MAX, NAME_BYTES_MAX, AuthState
 from trimaran.state.entry import Kind
 from trimaran_users.attempts import Attempts, NotChecked
+from trimaran_users.token_lookup import TokenLookup
 from trimaran_users.token_sharing import TokenSharing
 
 SERVICE = "/etcdserverpb.Auth/"
@@ -97,6 +98,7 @@ class AuthService:
         self._port = pipeline.callers.port
         self._attempts = Attempts()
         self._sharing = TokenSharing(pipeline.access)
+        pipeline.access.find_token = TokenLookup(pipeline.access).find
         self._signing_in = 0
 
     # Changes.

@@ -1,8 +1,8 @@
 """Shares tokens between members, so that a token issued by one member is valid at all of them.
 
-etcd writes its simple tokens into the log. Here members send them to each other and never store them. The client gets
-its token once the other members know it, or after WAIT_S if some do not respond. A member that does not know a token
-refuses it, and the client signs in again.
+etcd writes its simple tokens into the log. Here members send them to each other as peer RPCs. The client gets
+its token once the other members know it, or after WAIT_S if some do not respond. A member that has missed a token
+asks for it when it is used (token_lookup.py).
 
 Invariant: a member never accepts a token that is void by a change it has already applied. The message has the auth
 revision and a digest of the password hash that was checked. The token is refused if the password has changed, the user
@@ -22,7 +22,7 @@ from trimaran.member.base.steps import Resume, Wait
 from trimaran.member.parts.peer_rpc_codec import PeerMethod
 from trimaran.member.waits import current, serve_peers
 
-#: How long a sign-in waits for members that do not respond, in seconds.
+#: How long a sign-in or a lookup waits for members that do not respond, in seconds.
 WAIT_S = 0.5
 
 _HEAD = Struct(">Q32sHH")  # auth revision, digest of the stored password hash, lengths of user and token

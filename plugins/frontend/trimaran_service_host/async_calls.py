@@ -100,6 +100,9 @@ class _AsyncCall:
     def principal(self) -> Principal:
         return self._call.principal
 
+    async def identify(self) -> Principal:
+        return await self._run(self._call.identify)
+
     async def authorize(self, action: Action, principal: Principal | None = None) -> Explanation:
         return await self._run(partial(self._call.authorize, action, principal))
 

@@ -20,6 +20,7 @@ from trimaran.api.errors import (
     ApiError,
     AuthOldRevision,
     Compacted,
+    InvalidAuthToken,
     StatusCode,
     StatusError,
     TokenPending,
@@ -184,12 +185,15 @@ class HandlerCall:
     def authorize(self, action: Action, principal: Principal | None = None) -> Waiting[Explanation]:
         return self._tracked("authorize", self._authorize(action, principal))
 
-    def _caller(self) -> Waiting[Principal]:
-        """Like `principal`, but a caller whose token may yet prove valid is asked to retry, not treated as anonymous."""
-        callers, member = self.served.access.callers, self._member
-        is_behind = self.served.is_identified and not member.is_current and callers.may_be_new(self.served.outer)
-        if is_behind and (not member.has_leader or (yield _Wait(member.read)) is not None):
-            raise TokenPending
+    def identify(self) -> Waiting[Principal]:
+        return self._tracked("identify", self._identify())
+
+    def _identify(self) -> Waiting[Principal]:
+        access, callers = self.served.access, self.served.access.callers
+        if self.served.is_identified and not self._member.is_current and callers.may_be_new(self.served.outer):
+            failure: ApiError | None = yield _Wait(partial(access.wait_for_token, self.served.outer))
+            if failure is not None:
+                raise failure
         try:
             return callers.principal(self.served.outer)
         except ApiError as error:
@@ -198,7 +202,7 @@ class HandlerCall:
             return Principal(address=self.served.peer)
 
     def _authorize(self, action: Action, principal: Principal | None) -> Waiting[Explanation]:
-        principal = principal or (yield from self._caller())
+        principal = principal or (yield from self._identify())
         if not isinstance(action, Action) or not isinstance(principal, Principal):
             raise TypeError("`authorize` takes an Action and a Principal, from trimaran.hooks.policy")
         verdict = yield _Wait(partial(self.served.access.explain, principal, action))
@@ -286,7 +290,8 @@ class HandlerCall:
                 raise result
             # Any auth change fails a read of several turns. Repeat it, as clients do, unless the token is void now.
             if self.served.is_identified:
-                self.served.access.callers.principal(self.served.outer)
+                with suppress(InvalidAuthToken):  # the next attempt looks it up, or reports it
+                    self.served.access.callers.principal(self.served.outer)
 
     def _wait_for_change(self, key: bytes, range_end: bytes, after: int, deletes_only: bool) -> Waiting[None]:
         yield from self._watch(key, range_end, after, deletes_only)

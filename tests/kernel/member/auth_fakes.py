@@ -61,6 +61,9 @@ class FakePort:
     def resolve(self, token: str) -> tuple[str, int] | None:
         return self.given.get(token)
 
+    def resolve_local(self, token: str) -> tuple[str, int] | None:
+        return self.given.get(token) if self.tokens_local else None
+
     def identify(self, call: Call) -> str | None:
         return self.certificates.get(call.common_name)
 

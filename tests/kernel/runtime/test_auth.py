@@ -251,6 +251,7 @@ def test_password_sign_in_works_alongside_external_tokens(tmp_path: Path) -> Non
             port = node.node.pipeline.callers.port
             assert [port.resolve(each) for each in (token, "<ann>", "ann")] == [("root", 3), ("ann", 0), None]
             assert port.tokens_local, "other members are notified of issued tokens"
+            assert [port.resolve_local(each) for each in (token, "<ann>")] == [("root", 3), None]
             await node.auth.user_change_password("root", "changed")
             assert [port.resolve(each) for each in (token, "<ann>")] == [None, ("ann", 0)]
 

@@ -5,13 +5,17 @@ import ssl
 
 import grpc
 import pytest
+import trio
 import trustme
 from click.testing import CliRunner
+from google.protobuf.json_format import ParseDict
 from google.protobuf.struct_pb2 import Struct
 
 from tests.servers import etcd, running, trimaran
+from tests.system.durability.nodes import QUIET, Waiting
 from trimaran_can_i import PATH
 from trimaran_cli import main
+from trimaran_client import open_node
 
 POLICY = """
 [roles.payments]
@@ -152,3 +156,32 @@ def test_etcd_is_reported_as_unsupported(tmp_path):
     with running(etcd(tmp_path)) as server:
         status, output = ctl(server, "auth can-i read k")
     assert (status, "does not support can-i" in output) == (2, True), output
+
+
+@pytest.mark.source
+def test_token_that_arrives_during_the_decision_does_not_get_the_anonymous_verdict(monkeypatch):
+    token = "t" * 43
+
+    async def ask():
+        async with open_node(storage="memory", log=QUIET) as client:
+            await client.auth.user_add("root", "secret")
+            await client.auth.user_grant_role("root", "root")
+            await client.auth.enable()
+            access = client.node.pipeline.access
+            explain = access.explain
+
+            def adopt_and_explain(*arguments):
+                access.callers.port.adopt(token, "root", 1)
+                explain(*arguments)
+
+            monkeypatch.setattr(access, "explain", adopt_and_explain)
+            calls = [Waiting(PATH), Waiting(PATH)]
+            for call in calls:
+                call.metadata = {"token": token}
+                client.node.methods[PATH].start(call, ParseDict({"verb": "admin"}, Struct()).SerializeToString())
+                await call.over.wait()
+            return calls
+
+    early, late = trio.run(ask)
+    assert early.status == (16, "etcdserver: invalid auth token")
+    assert Struct.FromString(late.sent[0])["allowed"]

@@ -54,4 +54,12 @@ def test_lagging_member_accepts_the_token_of_a_new_user(postgres, tmp_path, monk
             verdict = Struct.FromString(calls[CAN_I].sent[0])
             assert (verdict["user"], verdict["allowed"]) == ("new", True)
 
+            async with open_node(name="late", **settings) as late:  # it has missed the login
+                call = Waiting(CAN_I)
+                call.metadata = {"token": token}
+                late.node.methods[CAN_I].start(call, REQUESTS[CAN_I].SerializeToString())
+                await call.over.wait()
+                assert call.status == (0, "")
+                assert Struct.FromString(call.sent[0]) == verdict
+
     trio.run(main)

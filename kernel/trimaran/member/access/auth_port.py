@@ -53,6 +53,10 @@ class AuthPort(Protocol):
         """The user of a token, and the auth revision it was issued at; None for an unknown or expired token."""
         ...
 
+    def resolve_local(self, token: str, /) -> tuple[str, int] | None:
+        """Like `resolve`, but only for tokens that other members may adopt."""
+        ...
+
     def identify(self, call: Call, /) -> str | None:
         """The user that the connection itself proves (such as by a client certificate), or None."""
         ...
@@ -97,6 +101,9 @@ class NoProviders:
         """Does nothing: there are no tokens."""
 
     def resolve(self, _token: str) -> tuple[str, int] | None:
+        return None
+
+    def resolve_local(self, _token: str) -> tuple[str, int] | None:
         return None
 
     def identify(self, _call: Call) -> str | None:

@@ -20,7 +20,7 @@ from trimaran.api.policy import Action, Principal
 from trimaran.member.access.authorizers import Chain, Verdict
 from trimaran.member.access.callers import CallerResolver
 from trimaran.member.access.lease_keys import KeyCover
-from trimaran.member.base.steps import Wait
+from trimaran.member.base.steps import Resume, Wait
 from trimaran.member.member import Member
 from trimaran.state.auth import MEMBER, NOBODY, Who
 from trimaran.state.auth_checks import check_needs
@@ -37,11 +37,31 @@ class AccessControl:
         self.callers = callers
         self.chain = chain
         self.enforces = chain.enforces
+        #: Asks the other members for a token. The plugin that shares tokens sets it.
+        self.find_token: Callable[[str, Resume], None] | None = None
 
     @property
     def identifies(self) -> bool:
         """Whether the caller's identity matters."""
         return self.enforces or self.member.machine.auth.enabled
+
+    def catch_up(self, call: Call, resume: Resume) -> None:
+        """Wait for every acknowledged write, and for the call's token if another member has it. Gives None or an ApiError."""
+        self.member.read(partial(self._caught_up, call, resume))
+
+    def _caught_up(self, call: Call, resume: Resume, error: ApiError | None) -> None:
+        token = self.callers.unknown_token(call) if error is None and self.identifies else ""
+        if token and self.find_token is not None:
+            self.find_token(token, resume)
+        else:
+            resume(error)
+
+    def wait_for_token(self, call: Call, resume: Resume) -> None:
+        """`catch_up` for a request that otherwise needs no leader. Its only error is TokenPending."""
+        if self.member.has_leader:
+            self.catch_up(call, lambda error: resume(None if error is None else errors.TokenPending()))
+        else:
+            resume(errors.TokenPending())
 
     def check_roles(self, call: Call, needs: Needs, checks_token: bool = True) -> Who:
         """The caller, if the stored roles allow the request. Raises ApiError."""
@@ -72,7 +92,7 @@ class Query:
 
     Attributes:
         principal: the caller, if its credentials were verified in this turn.
-        catch_up: waits until the member has every acknowledged write, or gives an ApiError.
+        catch_up: waits as `AccessControl.catch_up` does.
         is_local: the member catches up only before it refuses a token that may be newer than its state.
         wants_lease_keys: the ruling has `lease_keys` even if the stored roles decide.
         is_contended: an earlier condition of the request has failed. The next one is then as wide as possible.

@@ -45,12 +45,14 @@ class CallerResolver:
     port: the auth plugins.
     voided_at: the auth revision at which all tokens were invalidated.
     generation: increases whenever users, roles or an authorizer's rules change.
+    voided_generation: the last generation before all tokens were invalidated.
     """
 
     def __init__(self, member: Member, port: AuthPort, monotonic: Callable[[], float]) -> None:
         self.port = port
         self.voided_at = 0
         self.generation = 0
+        self.voided_generation = -1
         self._member = member
         self._monotonic = monotonic
         self._guarded: dict[Guarded, None] = {}
@@ -106,6 +108,17 @@ class CallerResolver:
             return isinstance(error, (InvalidAuthToken, AuthOldRevision))
         return token.given_at > auth.revision or (auth.enabled and auth.user(token.who.user) is None)
 
+    def unknown_token(self, call: Call) -> str:
+        """The call's token if the token plugin does not know it; otherwise an empty string."""
+        field = _token_field(call)
+        if field is not None:
+            try:
+                self._verify(field, call.peer)
+            except ApiError as error:
+                if isinstance(error, InvalidAuthToken):
+                    return _token(field)
+        return ""
+
     def token_principal(self, token: str, peer: str) -> Principal:
         """Raises like `who`."""
         return self._verify(token, peer).principal
@@ -117,7 +130,7 @@ class CallerResolver:
             self._verified_until = now + TOKENS_KEPT_S
         kept = self._verified.get(peer)
         if kept is None or kept.field != field:
-            token = field[len(_BEARER) :].strip() if field[: len(_BEARER)].lower() == _BEARER else field
+            token = _token(field)
             bearer = self.port.resolve(token)
             if bearer is None or not bearer[0]:
                 raise InvalidAuthToken
@@ -149,6 +162,7 @@ class CallerResolver:
         for user in dead_tokens:
             if user is None:
                 self.voided_at = self._member.machine.auth.revision
+                self.voided_generation = self.generation
                 self.port.forget_all()
             else:
                 self.port.forget(user)
@@ -168,6 +182,10 @@ def _token_field(call: Call) -> str | None:
         if field is not None:
             return field
     return None
+
+
+def _token(field: str) -> str:
+    return field[len(_BEARER) :].strip() if field[: len(_BEARER)].lower() == _BEARER else field
 
 
 def _short(user: str) -> str:

@@ -179,7 +179,13 @@ class ServedCall:
         if not self.member.allows(Use.CALL):
             raise self.out_of_service()
         if self._generation != self.access.callers.generation and self.who is not MEMBER:
-            self.authorized(self.access.check_roles(self.outer, self.needs, self.spec.checks_token))
+            try:
+                self.authorized(self.access.check_roles(self.outer, self.needs, self.spec.checks_token))
+            except errors.InvalidAuthToken:
+                callers = self.access.callers
+                if callers.port.tokens_local and self._generation <= callers.voided_generation:
+                    raise errors.TokenPending from None  # a snapshot drops all tokens; a retry asks the other members
+                raise
 
     def check_unchanged(self) -> None:
         """During a read of several turns: raises AuthOldRevision if auth has changed since it began, as etcd does."""
@@ -187,9 +193,12 @@ class ServedCall:
         if auth.enabled and self.who is not MEMBER and self.who.revision != auth.revision:
             raise errors.AuthOldRevision
 
+    def local_query(self, needs: Needs) -> Query:
+        return Query(self.outer, needs, partial(self.access.wait_for_token, self.outer), is_local=True)
+
     def require(self, needs: Needs) -> Generator[Wait, Any, None]:
         """Authorize something that the request does not show. Raises ApiError."""
-        ruling = yield from authorize(self.access, Query(self.outer, needs, self.member.read, is_local=True))
+        ruling = yield from authorize(self.access, self.local_query(needs))
         if ruling.error is not None:
             if self.record is not None:
                 self.record.decided(ruling.plugin, ruling.reason, Outcome.DENIED)

@@ -61,7 +61,7 @@ class SingleRequest(Incoming):
 
     def _catch_up(self, resume: Resume) -> None:
         self.call.timer.catch_up()
-        self.call.member.read(partial(self._caught_up, resume))
+        self.call.access.catch_up(self.call.outer, partial(self._caught_up, resume))
 
     def _caught_up(self, resume: Resume, error: ApiError | None) -> None:
         call, record = self.call, self.call.record

@@ -13,12 +13,12 @@ from enum import Enum, auto
 from typing import Any
 
 from trimaran.api.call import Internal
-from trimaran.api.errors import ApiError, TokenPending
+from trimaran.api.errors import ApiError
 from trimaran.api.needs import Needs
 from trimaran.api.policy import Request
 from trimaran.member.access.authorization import Query, Ruling, authorize
 from trimaran.member.access.port import PolicyPort
-from trimaran.member.base.steps import Resume, Steps, Wait
+from trimaran.member.base.steps import Steps, Wait
 from trimaran.member.pipeline.admission import Admission, Check
 from trimaran.member.pipeline.call import ServedCall
 
@@ -44,10 +44,7 @@ class Incoming:
 
     def query(self, needs: Needs) -> Query:
         """By default, the member's own state decides: the later messages of a stream must not wait for a leader."""
-        return Query(self.call.outer, needs, self._wait_for_token, is_local=True)
-
-    def _wait_for_token(self, resume: Resume) -> None:
-        self.call.member.read(lambda error: resume(None if error is None else TokenPending()))
+        return self.call.local_query(needs)
 
     def authorized(self, ruling: Ruling, /) -> None:
         """The request is allowed."""

@@ -77,31 +77,31 @@ class CombinedTokens:
     def __init__(self, foreign: Tokens, issued: LocalTokens) -> None:
         self.survives_revisions = foreign.survives_revisions
         self._foreign = foreign
-        self._issued = issued
+        self.issued = issued
         self._foreign_groups = getattr(foreign, "groups_of_token", None)
         self.is_pending = getattr(foreign, "is_pending", None)
 
     def issue(self, user: str, auth_revision: int) -> str:
-        return self._issued.issue(user, auth_revision)
+        return self.issued.issue(user, auth_revision)
 
     def adopt(self, token: str, user: str, auth_revision: int) -> None:
-        self._issued.adopt(token, user, auth_revision)
+        self.issued.adopt(token, user, auth_revision)
 
     def resolve(self, token: str) -> Bearer | None:
-        return self._issued.resolve(token) or self._foreign.resolve(token)
+        return self.issued.resolve(token) or self._foreign.resolve(token)
 
     def groups_of_token(self, token: str) -> frozenset[str]:
-        if self._foreign_groups is None or self._issued.resolve(token):
+        if self._foreign_groups is None or self.issued.resolve(token):
             return _NO_GROUPS
         groups: frozenset[str] = self._foreign_groups(token)
         return groups
 
     def forget(self, user: str) -> None:
-        self._issued.forget(user)
+        self.issued.forget(user)
         self._foreign.forget(user)
 
     def forget_all(self) -> None:
-        self._issued.forget_all()
+        self.issued.forget_all()
         self._foreign.forget_all()
 
 
@@ -113,6 +113,7 @@ class AuthProviders:
         self.tokens_local = isinstance(opened.tokens, LocalTokens)
         self.passwords_elsewhere = opened.elsewhere is not None
         self._tokens, self._callers = opened.tokens, opened.callers
+        self._issued = opened.tokens.issued if isinstance(opened.tokens, CombinedTokens) else opened.tokens
         self._token_groups = getattr(opened.tokens, "groups_of_token", None)
         self._is_pending = getattr(opened.tokens, "is_pending", None)
         self._log = log
@@ -140,8 +141,18 @@ class AuthProviders:
             raise self._failed(error) from error
 
     def adopt(self, token: str, user: str, revision: int) -> None:
-        if isinstance(self._tokens, LocalTokens):
-            self._tokens.adopt(token, user, revision)
+        try:
+            # A token may arrive twice: from its issuer, and as the result of a lookup.
+            if isinstance(self._issued, LocalTokens) and self._issued.resolve(token) is None:
+                self._issued.adopt(token, user, revision)
+        except Exception as error:
+            self._failed(error)  # the token stays unknown, so its client logs in again
+
+    def resolve_local(self, token: str) -> tuple[str, int] | None:
+        try:
+            return self._issued.resolve(token) if self.tokens_local else None
+        except Exception as error:
+            raise self._failed(error) from error
 
     def resolve(self, token: str) -> tuple[str, int] | None:
         try:

@@ -25,6 +25,7 @@ def serving(handle, *, streaming=False, read_only=False, **settings):
 @under_trio
 async def test_task_and_embedding_program_keep_their_identities():
     async def handle(call, request):
+        assert await call.identify() == call.principal
         seen.append((call.principal.name, (await call.authorize(Action(Verb.WRITE, CALL[0], b"k"))).allowed))
         await call.client.put("k", b"")
         return request

@@ -1,4 +1,4 @@
-"""A member that has not applied a new user or password yet waits, instead of refusing that user's token."""
+"""A member that has missed a new user, a password or a login catches up, instead of refusing the token."""
 
 import pytest
 from google.protobuf.json_format import ParseDict
@@ -61,3 +61,26 @@ def test_service_on_an_isolated_member_asks_for_a_retry(isolated_s):
         assert behind.member.has_leader == (isolated_s < 1)
         behind.enter(behind.life, behind.node.methods[CAN_I].start, call, request)
         assert cluster.run_until(lambda: call.status) == (errors.StatusCode.UNAVAILABLE, errors.TokenPending.text)
+
+
+@pytest.mark.parametrize("features", [Features(auth=True), Features(auth=True, encrypted=True, policy=True)], ids=str)
+@pytest.mark.parametrize("absence", ["restart", "partition", "snapshot"])
+def test_learner_accepts_a_token_from_a_login_that_it_missed(features, absence):
+    settings = {"snapshot_count": 5, "snapshot_catchup_entries": 1} if absence == "snapshot" else {}
+    with scripted(features=features, auth_token="simple", strict_reconfig_check=False, **settings) as cluster:
+        learner = cluster.add_member(learner=True)
+        cluster.start(learner)
+        cluster.run_until(lambda: learner.member.machine.auth.enabled)
+        (cluster.crash if absence == "restart" else cluster.isolate)(learner)
+        cluster.run_until(lambda: learner.id not in cluster.leader().member.linked_since)
+        token = log_in(cluster, APP)
+        for _ in range(30):
+            cluster.wait(cluster.send_rpc("KV/Put", pb.PutRequest(key=b"k"), cluster.leader(), token=token))
+        cluster.run(seconds=5)
+        cluster.heal()
+        if absence == "restart":
+            cluster.start(learner)
+        cluster.run_until(lambda: learner.member.store.revision == cluster.leader().member.store.revision)
+
+        read = cluster.send_rpc("KV/Range", pb.RangeRequest(key=b"k", serializable=True), learner, token=token)
+        assert cluster.wait(read).kvs[0].version == 30
