@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from math import inf
 from typing import Final, Protocol
 
 from trimaran.api import errors
@@ -120,6 +121,7 @@ class Member(MemberCore):
         self.heard_at: dict[int, float] = {}
         # When the first message arrived from each peer to which there is no link.
         self._one_way_since: dict[int, float] = {}
+        self._resumed_at = -inf
         #: When this member last got a new leader (or became it).
         self.leader_since = now
 
@@ -423,10 +425,18 @@ class Member(MemberCore):
 
         `stalled_s`: for how much of the time since the last call the process was paused, or its loop blocked.
         """
+        if stalled_s > self.config.election_s:
+            self._resumed_at = now
         self.machine.lessor.tick(now, stalled_s)
         if self.is_leader and self.allows(Use.STATE):
             self._expiry.tick()
         self.host.wake()
+
+    @property
+    def has_just_resumed(self) -> bool:
+        """Whether a long pause of the process has just ended. Messages that arrive now may be as old as the pause."""
+        now, election_s = self.host.now(), self.config.election_s
+        return now - self.timers.now > election_s or now - self._resumed_at < election_s
 
     def stall(self) -> None:
         """Its disk hangs: send the clients that need current data to other members. Call it at every tick meanwhile."""

@@ -61,12 +61,14 @@ class TokenLookup:
 
     def _look_up(self, token: str) -> Steps:
         generation = self._callers.generation
+        # After a pause of the process, an old response may arrive before the timer runs.
+        deadline = self._member.host.now() + 2 * WAIT_S
         bearer: tuple[str, int] | None = yield partial(self._ask_peers, token)
         error = self._member.stopped
         if bearer is None:
             self._advance_window()
             self._missing.add(token)
-        elif generation == self._callers.generation:
+        elif generation == self._callers.generation and self._member.host.now() < deadline:
             self._port.adopt(token, *bearer)
         else:
             error = TokenPending()

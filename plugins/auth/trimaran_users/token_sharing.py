@@ -66,6 +66,8 @@ class TokenSharing:
         """Accept a token from another member. Raises ApiError if it is void as far as this member knows."""
         member = self._member
         user, token, revision, digest = _read(body)
+        if member.has_just_resumed:  # it may have expired meanwhile, so it is left to a lookup
+            return b""
         if not self._holds(user, revision, digest):
             # This member may lag behind and not know the user yet.
             self._early[token] = user, revision, digest
@@ -88,6 +90,8 @@ class TokenSharing:
 
     def _holds(self, user: str, revision: int, digest: bytes) -> bool:
         access = self._access
+        if self._member.has_just_resumed:
+            return False
         return access.identifies and revision >= access.callers.voided_at and self._digest(user) == digest
 
     def _digest(self, user: str) -> bytes:

@@ -143,3 +143,19 @@ def test_read_is_retried_if_a_snapshot_drops_its_token(scene):
     scene.asker.member._auth_changed([None])  # as the installation of a snapshot does
     assert scene.status(read) == PENDING
     assert scene.status(scene.put("u")) == OK
+
+
+def test_read_is_refused_if_its_token_is_revoked(scene):
+    read = scene.guarded.start(scene.asker, RANGE, pb.RangeRequest(key=b"k"), "u")
+    scene.asker.member._auth_changed(["u"])
+    assert scene.status(read) == INVALID
+
+
+@pytest.mark.source
+def test_confirmation_from_before_a_pause_is_discarded(scene, monkeypatch):
+    held, member = scene.hold_responses(scene.holder), scene.asker.member
+    call = scene.put()
+    scene.cluster.settle()
+    monkeypatch.setattr(member.host, "now", lambda: member.timers.now + 600)
+    member.receive_rpc(held[0])
+    assert call.status == PENDING

@@ -1,5 +1,7 @@
 """A member that has missed a new user, a password or a login catches up, instead of refusing the token."""
 
+from contextlib import nullcontext
+
 import pytest
 from google.protobuf.json_format import ParseDict
 from google.protobuf.struct_pb2 import Struct
@@ -84,3 +86,16 @@ def test_learner_accepts_a_token_from_a_login_that_it_missed(features, absence):
 
         read = cluster.send_rpc("KV/Range", pb.RangeRequest(key=b"k", serializable=True), learner, token=token)
         assert cluster.wait(read).kvs[0].version == 30
+
+
+@pytest.mark.parametrize("ttl_s", [1, 60], ids=["expired", "valid"])
+def test_token_from_a_login_during_a_pause_keeps_its_expiry(ttl_s):
+    with scripted(features=Features(auth=True), auth_token="simple", auth_token_ttl_s=ttl_s) as cluster:
+        paused = cluster.followers()[0]
+        cluster.run_until(lambda: paused.member.machine.auth.enabled)
+        cluster.pause(paused, seconds=2)
+        token = log_in(cluster, APP)
+        cluster.run(seconds=1.7)
+        for host in (paused, cluster.leader()):
+            with pytest.raises(errors.InvalidAuthToken) if ttl_s == 1 else nullcontext():
+                cluster.wait(cluster.send_rpc("KV/Put", pb.PutRequest(key=b"k"), host, token=token))
