@@ -204,6 +204,8 @@ class LogCalls(SimulatedJobs):
             _discard(result)
             self._break()
         else:
+            if not self._process.alive:  # its file must not count against the member's next life
+                _discard(result)
             world.loop.after(self._delay_us(), self._process.enter, self._finish, result)
 
     def _lost(self, *, outgoing: bool) -> bool:
