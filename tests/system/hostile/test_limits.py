@@ -58,7 +58,7 @@ from trimaran_h2 import frames as f
 from trimaran_h2.frames import ErrorCode, frame
 from trimaran_h2.headers import REMEMBERED_BYTES_MAX, REMEMBERED_MAX
 from trimaran_support import sockets
-from trimaran_users import passwords
+from trimaran_users import passwords, token_lookup
 
 LIMITS, COMMON, OPTIONS = Limits(), SharedLimits(), EtcdOptions()
 TOO_MANY = (8, "etcdserver: too many requests")
@@ -96,6 +96,7 @@ ROWS: dict[str, list[float]] = {
         applier.BACKLOG_ENTRIES_MAX,
         applier.BACKLOG_BYTES_MAX,
     ],
+    "lookups of unknown `simple` tokens at other members": [token_lookup.LOOKUPS_PER_S],
     "unanswered peer RPCs": [peer_rpcs.CALLS_MAX],
     "peer RPCs and responses for a member that cannot be reached": [peer_rpcs.HELD_MAX],
     "a message between members": [peers.MESSAGE_BYTES_MAX],
