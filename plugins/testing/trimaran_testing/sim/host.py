@@ -70,6 +70,7 @@ class Host:
         store: the open state store, below all wrappers and faults. `state` is above them.
         disk_slow, worker_slow: the additional time for every job, and for those of one worker, in microseconds.
         hung: the workers whose jobs wait in `after_hang`.
+        log_silent_until_us: when it notices that its connection for reading a shared log has broken.
     """
 
     def __init__(self, world: World, slot: int, own: MemberInfo, disk: Disk, random: Random) -> None:
@@ -99,6 +100,7 @@ class Host:
         self.worker_slow: dict[str, int] = {}
         self.hung: set[str] = set()
         self.after_hang: list[Callable[[], None]] = []
+        self.log_silent_until_us = 0
         self.wall_offset_s = 0
         self.seen_applied = 0
         self.conf_before = ConfState()

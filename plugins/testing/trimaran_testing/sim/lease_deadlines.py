@@ -115,7 +115,8 @@ class LeaseDeadlines:
             return False
         if world.is_shared:
             is_cut = any(network.is_cut(leader, each) or network.is_cut(each, leader) for each in world.present)
-            return not (is_cut or server.down or server.lags)
+            is_silent = world.loop.now_us < leader.log_silent_until_us  # it cannot confirm that it still leads
+            return not (is_cut or is_silent or server.down or server.lags)
         voters = {voter.id for voter in self._member.machine.members.voters()}
         linked = voters.intersection((leader.id, *self._member.linked_since)).difference(self._reign.absent)
         return 2 * sum(host.id in linked and host.running and not _is_slow(host) for host in world.hosts) > len(voters)

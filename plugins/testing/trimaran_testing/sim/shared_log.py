@@ -219,7 +219,10 @@ class LogCalls(SimulatedJobs):
     def _break(self) -> None:
         host = self._host
         error = AwayError("the connection broke")
-        host.world.loop.after(between(host.random, _BROKEN_US), self._process.enter, self._finish, error)
+        loop, delay_us = host.world.loop, between(host.random, _BROKEN_US)
+        if self._purpose == "read" and self._process.alive:
+            host.log_silent_until_us = loop.now_us + delay_us
+        loop.after(delay_us, self._process.enter, self._finish, error)
 
 
 def _run_late(job: Callable[[], Any], replicated: bool = True) -> None:
