@@ -1,7 +1,7 @@
 """Shares tokens between members, so that a token issued by one member is valid at all of them.
 
 etcd writes its simple tokens into the log. Here members send them to each other as peer RPCs. The client gets
-its token once the other members know it, or after WAIT_S if some do not respond. A member that has missed a token
+its token once the other members have responded, or after WAIT_S if some do not. A member that has missed a token
 asks for it when it is used (token_lookup.py).
 
 Invariant: a member never accepts a token that is void by a change it has already applied. The message has the auth
@@ -90,7 +90,7 @@ class TokenSharing:
 
     def _holds(self, user: str, revision: int, digest: bytes) -> bool:
         access = self._access
-        if self._member.has_just_resumed:
+        if self._member.has_just_resumed:  # it was paused while it caught up
             return False
         return access.identifies and revision >= access.callers.voided_at and self._digest(user) == digest
 

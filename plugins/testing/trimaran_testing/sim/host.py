@@ -177,6 +177,7 @@ class Host:
         self.world.loop.after(0, self.world.programs.resend)
         self.guard = Guard()
         self.volume.files.clear()
+        self.log_silent_until_us = 0
         self.folder.mkdir(exist_ok=True)
         self.process = Process(self.world.loop, self.clock, partial(self._main, self.guard), self._stepped)
 

@@ -2,7 +2,8 @@
 
 The bound has two parts, which together hold across elections. A leader ends a lease after its TTL from the last renewal,
 or after the saved time plus an election timeout from the takeover. And it saves the remaining time every half TTL.
-A leader is blamed only while it has been able to commit promptly for some time.
+A leader is blamed only while it has been able to commit promptly for some time. To expire a lease, it must also be able
+to confirm its leadership.
 Source: docs/guarantees.md, "Leases and locks".
 """
 
@@ -46,6 +47,8 @@ class LeaseDeadlines:
         self._is_primary = False
         #: When the leader began to commit promptly, and when all members also began to respond.
         self._steady_since_s = self._responsive_since_s = 0.0
+        #: Since when it can read the shared log, which confirms its leadership.
+        self._reads_since_s = 0.0
         #: The oldest entry that it is known to wait for, and since when.
         self._awaited = (0, 0.0)
 
@@ -66,6 +69,8 @@ class LeaseDeadlines:
             self._steady_since_s = now_s
         if self._steady_since_s > self._responsive_since_s or not self._all_respond():
             self._responsive_since_s = now_s
+        if self._host.world.loop.now_us < self._host.log_silent_until_us:
+            self._reads_since_s = now_s
         self._deadlines = {}
         for lease in self._member.machine.lessor.all():
             deadline = before.get(lease.id)
@@ -79,7 +84,8 @@ class LeaseDeadlines:
     def _check(self, lease: Lease, left_s: float, steady_s: float) -> None:
         prompt_s, responsive_s = _PROPOSED_S + _COMMIT_S, self._reign.served_s - self._responsive_since_s
         late_s = prompt_s + _UNRESPONSIVE_ELECTIONS * self._member.config.election_s
-        if min(-left_s, steady_s) > late_s or (-left_s > prompt_s and responsive_s > late_s):
+        reads_s = self._reign.served_s - self._reads_since_s
+        if min(-left_s, steady_s, reads_s) > late_s or (-left_s > prompt_s and responsive_s > late_s):
             raise Violation(EXPIRES, f"{self._host} still has lease {lease.id}, {-left_s:.1f} s after its end")
         # A failed renewal spares a lease without changing the time that is saved.
         is_saved = self._member.leader_requests.fenced and lease.spared_until <= lease.expiry
@@ -115,8 +121,7 @@ class LeaseDeadlines:
             return False
         if world.is_shared:
             is_cut = any(network.is_cut(leader, each) or network.is_cut(each, leader) for each in world.present)
-            is_silent = world.loop.now_us < leader.log_silent_until_us  # it cannot confirm that it still leads
-            return not (is_cut or is_silent or server.down or server.lags)
+            return not (is_cut or server.down or server.lags)
         voters = {voter.id for voter in self._member.machine.members.voters()}
         linked = voters.intersection((leader.id, *self._member.linked_since)).difference(self._reign.absent)
         return 2 * sum(host.id in linked and host.running and not _is_slow(host) for host in world.hosts) > len(voters)
