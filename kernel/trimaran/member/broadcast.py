@@ -1,7 +1,8 @@
-"""One peer RPC to every member, including this one."""
+"""One peer RPC to several members."""
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
 from functools import partial
 
 from trimaran.api import errors
@@ -12,19 +13,46 @@ from trimaran.member.parts.peer_rpc_codec import PeerMethod
 
 
 def ask_all(member: Member, method: PeerMethod, body: bytes, timeout_s: float, resume: Resume) -> None:
-    """`resume` gets the response or the error of each member. It may be called more than once; the first call counts."""
-    results: dict[int, bytes | ApiError] = {each.id: errors.Timeout() for each in member.machine.members.all()}
-    results[member.id] = errors.Timeout()
+    """`ask_each` for every member, including this one."""
+    ask_each(member, [*(each.id for each in member.machine.members.all()), member.id], method, body, timeout_s, resume)
+
+
+def linked_peers(member: Member) -> list[int]:
+    return [each.id for each in member.machine.members.all() if each.id in member.linked_since]
+
+
+def ask_each(
+    member: Member,
+    peers: Iterable[int],
+    method: PeerMethod,
+    body: bytes,
+    timeout_s: float,
+    resume: Resume,
+    on_response: Callable[[bytes], None] | None = None,
+) -> None:
+    """`resume` gets the response or the error of each peer. Before that, `on_response` gets responses as they arrive."""
+    results: dict[int, bytes | ApiError] = {peer: errors.Timeout() for peer in peers}
     waiting = set(results)
-    timer = member.timers.call_after(timeout_s, lambda: resume(dict(results)))
+
+    def finish() -> None:
+        timer.cancel()
+        waiting.clear()
+        resume(results)
 
     def responded(peer: int, result: bytes | ApiError) -> None:
+        if peer not in waiting:  # after the timeout
+            return
         results[peer] = result
-        waiting.discard(peer)
+        if on_response is not None and not isinstance(result, ApiError):
+            on_response(result)
+        waiting.remove(peer)
         if not waiting:
-            timer.cancel()
-            resume(results)
+            finish()
 
+    # Timers count from the last tick, which may be longer ago than the whole timeout.
+    timer = member.timers.call_after(member.host.now() - member.timers.now + timeout_s, finish)
+    if not waiting:
+        finish()
     for peer in list(results):
         if peer == member.id or peer in member.linked_since:
             member.peer_rpcs.call_any(peer, method, body, partial(responded, peer))

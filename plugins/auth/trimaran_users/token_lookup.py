@@ -1,7 +1,7 @@
 """Asks the other members for a token that this member has missed, or has lost with a restart or a snapshot.
 
-A token that no member confirms within WAIT_S is refused. Otherwise, while a member is down, a client with an expired token
-would never be told to log in again.
+A token is queued, then sent in a batch, and then confirmed or missing. It is missing if no member confirms it within WAIT_S.
+Otherwise, while a member is down, a client with an expired token would never be told to log in again.
 
 Invariant: a lookup never revives a revoked token. The other member catches up before it confirms the token, so it has
 applied every change that this member had applied when it asked. After a further change here, the response is discarded.
@@ -10,6 +10,7 @@ applied every change that this member had applied when it asked. After a further
 from __future__ import annotations
 
 import re
+import struct
 from collections.abc import Generator
 from functools import partial
 from typing import Any, Final
@@ -17,99 +18,119 @@ from typing import Any, Final
 from trimaran.api.errors import ApiError, TokenPending
 from trimaran.member.access.authorization import AccessControl
 from trimaran.member.base.steps import Resume, Steps, Wait, start
+from trimaran.member.broadcast import ask_each, linked_peers
 from trimaran.member.parts.peer_rpc_codec import PeerMethod
 from trimaran.member.waits import current, serve_peers
 from trimaran_users.token_sharing import WAIT_S
 
 #: Anything else, such as a JWT or a Basic credential, may be another system's secret, and is not sent to other members.
 _TOKEN: Final = re.compile(r"[A-Za-z0-9_-]{1,256}")
-#: Anyone can cause lookups, so they must leave room for other peer RPCs. Over a shared log, each one is a write.
-LOOKUPS_PER_S: Final = 50
-_REVISION_BYTES: Final = 8
+#: Anyone can cause lookups, so only one batch is sent per tick. Over a shared log, each one is a write.
+BATCH_MAX: Final = 1000
+#: A missing token is remembered for this long, so that the requests of a stream do not each wait for a batch.
+_MISSING_S: Final = 1.0
+#: A request has one token per line. For each one that it confirms, a response has this head, the token and the user.
+_HEAD: Final = struct.Struct(">QHH")  # auth revision, lengths of token and user
 
 
 class TokenLookup:
+    """It registers as an OpenCall, because a stopped member has no next tick for the queued tokens."""
+
+    needs_state = False
+
     def __init__(self, access: AccessControl) -> None:
         self._member = access.member
         self._callers = access.callers
         self._port = access.callers.port
-        #: The requests that wait for each token.
+        #: The requests that wait for each queued or sent token.
         self._waiting: dict[str, list[Resume]] = {}
-        #: The end of the current second, its number of lookups, and the tokens that were not found in it.
-        self._window_end = 0.0
-        self._lookups = 0
+        #: The next batch. None while idle, when a token is sent immediately.
+        self._queued: list[str] | None = None
         self._missing: set[str] = set()
         serve_peers(access.member, PeerMethod.TOKEN_LOOKUP, self._confirm)
+        access.member.register(self, needs_leader=False)
 
     def find(self, token: str, resume: Resume) -> None:
         """Adopt the token if another member has it. `resume` gets None, or an ApiError that invites a retry."""
-        self._advance_window()
         is_shared = self._port.tokens_local and _TOKEN.fullmatch(token) is not None
         if token in self._waiting:
             self._waiting[token].append(resume)
-        elif is_shared and token not in self._missing and self._lookups < LOOKUPS_PER_S:
-            self._lookups += 1
-            self._waiting[token] = [resume]
-            start(self._look_up(token))
-        else:
+        elif not is_shared or token in self._missing or not linked_peers(self._member):
             resume(None)
-
-    def _advance_window(self) -> None:
-        now = self._member.timers.now
-        if now >= self._window_end:
-            self._window_end, self._lookups, self._missing = now + 1.0, 0, set()
-
-    def _look_up(self, token: str) -> Steps:
-        generation = self._callers.generation
-        # After a pause of the process, an old response may arrive before the timer runs.
-        deadline = self._member.host.now() + 2 * WAIT_S
-        bearer: tuple[str, int] | None = yield partial(self._ask_peers, token)
-        error = self._member.stopped
-        if bearer is None:
-            self._advance_window()
-            self._missing.add(token)
-        elif generation == self._callers.generation and self._member.host.now() < deadline:
-            self._port.adopt(token, *bearer)
+        elif self._queued is None:
+            self._waiting[token], self._queued = [resume], [token]
+            self._send_queued()
+        elif len(self._queued) < BATCH_MAX:
+            self._waiting[token] = [resume]
+            self._queued.append(token)
         else:
-            error = TokenPending()
+            resume(TokenPending())
+
+    def fail(self, error: ApiError) -> None:
+        while self._queued:
+            self._finish(self._queued.pop(), error)
+
+    def _send_queued(self) -> None:
+        batch, self._queued = self._queued, None
+        if batch:
+            self._queued = []
+            self._member.timers.call_after(0.0, self._send_queued)  # the next tick
+            start(self._look_up(batch))
+
+    def _look_up(self, batch: list[str]) -> Steps:
+        member, generation = self._member, self._callers.generation
+        unconfirmed = dict.fromkeys(batch)
+        # Only a pause of the process passes this. Then a response may be outdated, or still unread at the timeout.
+        deadline = member.host.now() + WAIT_S + member.config.election_s
+
+        def adopt(response: bytes) -> None:
+            for token, user, revision in _decode(response):
+                if token in unconfirmed:
+                    del unconfirmed[token]
+                    is_current = generation == self._callers.generation and member.host.now() < deadline
+                    if is_current:
+                        self._port.adopt(token, user, revision)
+                    self._finish(token, member.stopped if is_current else TokenPending())
+
+        body = "\n".join(batch).encode()
+        yield partial(ask_each, member, linked_peers(member), PeerMethod.TOKEN_LOOKUP, body, WAIT_S, on_response=adopt)
+        is_conclusive = member.host.now() < deadline
+        if is_conclusive:
+            self._missing.update(unconfirmed)
+            member.timers.call_after(_MISSING_S, partial(self._missing.difference_update, unconfirmed))
+        for token in unconfirmed:
+            self._finish(token, member.stopped if is_conclusive else TokenPending())
+
+    def _finish(self, token: str, error: ApiError | None) -> None:
         for resume in self._waiting.pop(token):
             resume(error)
 
-    def _ask_peers(self, token: str, resume: Resume) -> None:
-        """`resume` gets the first confirmation, or None."""
-        member = self._member
-        peers = [each.id for each in member.machine.members.all() if each.id in member.linked_since]
-        if not peers:
-            resume(None)
-            return
-        timer = member.timers.call_after(WAIT_S, partial(resume, None))
-
-        def responded(peer: int, response: bytes | ApiError) -> None:
-            peers.remove(peer)
-            bearer = _decode(response)
-            if bearer is not None or not peers:
-                timer.cancel()
-                resume(bearer)
-
-        for peer in list(peers):
-            member.peer_rpcs.call(peer, PeerMethod.TOKEN_LOOKUP, token.encode(), partial(responded, peer))
-
     def _confirm(self, body: bytes) -> Generator[Wait, Any, bytes]:
-        token = body.decode(errors="replace")
-        if self._port.resolve_local(token) is None:
+        resolve = self._port.resolve_local
+        known = [token for token in body.decode(errors="replace").split("\n") if resolve(token) is not None]
+        if not known:
             return b""
         failure: ApiError | None = yield current(self._member)
         if failure is not None:
             raise failure
-        bearer = self._port.resolve_local(token)
-        return b"" if bearer is None else bearer[1].to_bytes(_REVISION_BYTES) + bearer[0].encode()
+        return b"".join(_encode(token, *bearer) for token in known if (bearer := resolve(token)) is not None)
 
 
-def _decode(response: bytes | ApiError) -> tuple[str, int] | None:
-    """The user and the auth revision of a confirmed token."""
-    if isinstance(response, ApiError) or len(response) <= _REVISION_BYTES:
-        return None
+def _encode(token: str, user: str, revision: int) -> bytes:
+    text, name = token.encode(), user.encode()
+    return _HEAD.pack(revision, len(text), len(name)) + text + name
+
+
+def _decode(response: bytes) -> list[tuple[str, str, int]]:
+    """Each confirmed token, with its user and auth revision. A malformed response confirms none."""
+    confirmed, end = [], 0
     try:
-        return response[_REVISION_BYTES:].decode(), int.from_bytes(response[:_REVISION_BYTES])
-    except UnicodeDecodeError:
-        return None
+        while end < len(response):
+            revision, token_bytes, name_bytes = _HEAD.unpack_from(response, end)
+            token_at = end + _HEAD.size
+            name_at = token_at + token_bytes
+            end = name_at + name_bytes
+            confirmed.append((response[token_at:name_at].decode(), response[name_at:end].decode(), revision))
+    except (struct.error, UnicodeDecodeError):
+        return []
+    return confirmed if end == len(response) else []

@@ -12,13 +12,15 @@ was deleted, or auth was off in between.
 from __future__ import annotations
 
 from collections.abc import Generator
+from functools import partial
 from hashlib import sha256
 from struct import Struct, error
 from typing import Any
 
 from trimaran.api.errors import ApiError, AuthOldRevision, InvalidAuthToken
 from trimaran.member.access.authorization import AccessControl
-from trimaran.member.base.steps import Resume, Wait
+from trimaran.member.base.steps import Wait
+from trimaran.member.broadcast import ask_each, linked_peers
 from trimaran.member.parts.peer_rpc_codec import PeerMethod
 from trimaran.member.waits import current, serve_peers
 
@@ -41,26 +43,12 @@ class TokenSharing:
     def share(self, token: str, user: str, revision: int) -> Generator[Wait, Any, None]:
         """Send a new token to the other members, and wait for their responses."""
         member = self._member
-        others = [each.id for each in member.machine.members.all() if each.id in member.linked_since]
+        others = linked_peers(member)
         if not others or not self._port.tokens_local:
             return
         name, text = user.encode(), token.encode()
         body = _HEAD.pack(revision, self._digest(user), len(name), len(text)) + name + text
-        yield lambda resume: self._tell(others, body, resume)
-
-    def _tell(self, others: list[int], body: bytes, resume: Resume) -> None:
-        member = self._member
-        waiting = dict.fromkeys(others)
-        timer = member.timers.call_after(WAIT_S, lambda: resume(None))
-
-        def answered(other: int) -> None:
-            waiting.pop(other, None)
-            if not waiting:
-                timer.cancel()
-                resume(None)
-
-        for other in others:
-            member.peer_rpcs.call(other, PeerMethod.TOKEN_GIVEN, body, lambda _answer, other=other: answered(other))  # type: ignore[misc]
+        yield partial(ask_each, member, others, PeerMethod.TOKEN_GIVEN, body, WAIT_S)
 
     def _learn(self, body: bytes) -> Generator[Wait, Any, bytes]:
         """Accept a token from another member. Raises ApiError if it is void as far as this member knows."""

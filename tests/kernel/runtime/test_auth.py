@@ -306,6 +306,50 @@ def test_plugin_failure_is_not_a_wrong_password_and_its_text_is_not_leaked() -> 
     assert "secret" not in answer.text + str(log.__dict__)
 
 
+class SharedTokens(NoTokens):
+    def __init__(self):
+        self.adopted = []
+
+    def adopt(self, token, _user, _auth_revision):
+        self.adopted.append(token)
+
+    def resolve(self, token):
+        return Bearer("u", 1) if token in self.adopted else None
+
+
+def test_token_that_arrives_twice_is_adopted_once():
+    tokens = SharedTokens()
+
+    async def main():
+        made = AuthProviders(OpenedPlugins(SlowPasswords(), tokens, ()), Loop(), KeptLog(), PasswordChecks)
+        made.adopt("t", "u", 1)
+        made.adopt("t", "u", 1)
+        await made.close()
+
+    trio.run(main)
+    assert tokens.adopted == ["t"]
+
+
+def test_token_plugin_that_raises_adopts_and_confirms_nothing():
+    tokens, log = SharedTokens(), KeptLog()
+
+    def fail(*_):
+        raise RuntimeError
+
+    async def main():
+        made = AuthProviders(OpenedPlugins(SlowPasswords(), tokens, ()), Loop(), log, PasswordChecks)
+        tokens.adopt = fail
+        made.adopt("t", "u", 1)
+        assert made.resolve_local("t") is None
+        tokens.resolve = fail
+        with pytest.raises(errors.StatusError, match="the auth plugin failed"):
+            made.resolve_local("t")
+        await made.close()
+
+    trio.run(main)
+    assert [event for event, _ in log.lines] == ["auth_plugin_failed"] * 2
+
+
 def test_missing_private_key_is_reported() -> None:
     async def main() -> None:
         with pytest.raises(errors.ApiError, match="no private key") as refused:

@@ -6,7 +6,7 @@ from tests.kernel.member.guarded_cluster import LOCAL_REQUESTS, PUT, local_token
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.member.parts.peer_rpc_codec import PeerMethod, PeerRpc
-from trimaran_users.token_lookup import LOOKUPS_PER_S
+from trimaran_users.token_lookup import BATCH_MAX
 
 OK = (0, "")
 INVALID = (errors.InvalidAuthToken.code, errors.InvalidAuthToken.text)
@@ -101,15 +101,21 @@ def test_confirmation_from_before_a_revocation_is_discarded(scene):
 
 
 @pytest.mark.parametrize(
-    ("body", "refused"),
-    [(b"short", False), (bytes(8) + b"\xff", False), (b"ApiError member 1 does not support the peer RPC 20", True)],
-    ids=["truncated", "not text", "older release"],
+    ("change", "refused"),
+    [
+        (lambda body: body[:5], False),
+        (lambda body: body[:-1], False),
+        (lambda body: body[:-1] + b"\xff", False),
+        (lambda body: body.replace(b"missed", b"absent"), False),
+        (lambda _: b"ApiError member 1 does not support the peer RPC 20", True),
+    ],
+    ids=["truncated head", "truncated user", "not text", "another token", "older release"],
 )
-def test_unusable_response_confirms_nothing(scene, body, refused):
+def test_unusable_response_confirms_nothing(scene, change, refused):
     held = scene.hold_responses(scene.holder)
     call = scene.put()
     scene.cluster.settle()
-    scene.asker.member.receive_rpc(held[0]._replace(body=body, refused=refused))
+    scene.asker.member.receive_rpc(held[0]._replace(body=change(held[0].body), refused=refused))
     assert scene.status(call) == INVALID
 
 
@@ -122,20 +128,53 @@ def test_token_of_another_kind_is_not_sent(scene, token):
     assert not held
 
 
-@pytest.mark.parametrize("distinct", [1, LOOKUPS_PER_S + 10])
-def test_lookups_per_second_are_limited(scene, distinct):
+def test_missing_token_is_remembered_briefly(scene):
+    assert scene.status(scene.put("unknown")) == INVALID
     held = scene.hold_responses(scene.holder)
-    for number in range(LOOKUPS_PER_S + 10):
-        call = scene.put(f"unknown-{number % distinct}")
-        scene.cluster.settle()
-        scene.asker.member.receive_rpc(held[-1])
-        assert call.status == INVALID
-    assert len(held) == min(distinct, LOOKUPS_PER_S)
+    assert scene.status(scene.put("unknown")) == INVALID
+    assert not held
 
     scene.cluster.lost = lambda *_: False
-    scene.guarded.ports[scene.holder.id].given["unknown-0"] = ("u", 1)
+    scene.guarded.ports[scene.holder.id].given["unknown"] = ("u", 1)
     scene.cluster.run(1.5)
-    assert scene.status(scene.put("unknown-0")) == OK
+    assert scene.status(scene.put("unknown")) == OK
+
+
+def test_many_tokens_share_a_batch_and_no_valid_one_is_refused(scene):
+    tokens = [f"token-{number}" for number in range(BATCH_MAX)]
+    scene.guarded.ports[scene.holder.id].given.update(dict.fromkeys(tokens[::2], ("u", 1)))
+    held = scene.hold_responses(scene.cluster.leader)
+    first, *batch, excess = [scene.put(token) for token in ("first", *tokens, "missed")]
+    scene.cluster.run(0.3)
+    assert [call.status for call in batch] == [OK, None] * (BATCH_MAX // 2)
+    assert {scene.status(call) for call in (first, *batch[1::2])} == {INVALID}
+    assert len(held) == 2
+    assert excess.status == PENDING
+    assert scene.status(scene.put()) == OK
+
+
+def test_queued_token_that_is_revoked_is_refused(scene):
+    scene.put("first")
+    queued = scene.put()
+    scene.cluster.settle()
+    assert queued.status is None
+    scene.change_password()
+    assert scene.status(queued) == INVALID
+
+
+def test_confirmation_after_the_timeout_is_ignored(scene):
+    held = scene.hold_responses(scene.holder)
+    assert scene.status(scene.put()) == INVALID
+    scene.asker.member.receive_rpc(held[0])
+    assert "missed" not in scene.guarded.ports[scene.asker.id].given
+
+
+def test_stop_ends_sent_and_queued_lookups(scene):
+    scene.hold_responses(scene.holder)
+    calls = [scene.put(), scene.put("queued")]
+    scene.cluster.settle()
+    scene.asker.member.stop(errors.Stopped())
+    assert [call.status for call in calls] == [(errors.Stopped.code, errors.Stopped.text)] * 2
 
 
 def test_read_is_retried_if_a_snapshot_drops_its_token(scene):
@@ -152,10 +191,26 @@ def test_read_is_refused_if_its_token_is_revoked(scene):
 
 
 @pytest.mark.source
-def test_confirmation_from_before_a_pause_is_discarded(scene, monkeypatch):
+@pytest.mark.parametrize("first", ["response", "timeout"])
+def test_lookup_that_spans_a_pause_invites_a_retry(scene, monkeypatch, first):
     held, member = scene.hold_responses(scene.holder), scene.asker.member
     call = scene.put()
     scene.cluster.settle()
     monkeypatch.setattr(member.host, "now", lambda: member.timers.now + 600)
+    if first == "timeout":
+        member.timers.run(member.host.now())
     member.receive_rpc(held[0])
     assert call.status == PENDING
+
+
+@pytest.mark.source
+def test_lookup_just_before_a_late_tick_gets_its_full_time(scene, monkeypatch):
+    held, member = scene.hold_responses(scene.holder), scene.asker.member
+    now = member.timers.now + 0.9
+    monkeypatch.setattr(member.host, "now", lambda: now)
+    call = scene.put()
+    scene.cluster.settle()
+    member.timers.run(now)
+    member.receive_rpc(held[0])
+    scene.cluster.settle()
+    assert call.status == OK

@@ -8,11 +8,14 @@ from google.protobuf.struct_pb2 import Struct
 from tests.plugins.auth.keys import key_files
 from tests.system.durability.nodes import QUIET, Waiting
 from trimaran.api import messages as pb
+from trimaran.api.errors import InvalidAuthToken
 from trimaran_can_i import PATH as CAN_I
 from trimaran_client import open_node
+from trimaran_users import token_lookup
 
+RANGE = "/etcdserverpb.KV/Range"
 REQUESTS = {
-    "/etcdserverpb.KV/Range": pb.RangeRequest(key=b"k", serializable=True),
+    RANGE: pb.RangeRequest(key=b"k", serializable=True),
     CAN_I: ParseDict({"verb": "admin"}, Struct()),
 }
 
@@ -22,9 +25,17 @@ async def add_user(node, name):
     await node.auth.user_grant_role(name, "root")
 
 
+def ask(client, path, token):
+    call = Waiting(path)
+    call.metadata = {"token": token}
+    client.node.methods[path].start(call, REQUESTS[path].SerializeToString())
+    return call
+
+
 @pytest.mark.source
 @pytest.mark.parametrize("tokens", ["simple", "jwt"])
 def test_lagging_member_accepts_the_token_of_a_new_user(postgres, tmp_path, monkeypatch, tokens):
+    monkeypatch.setattr(token_lookup, "WAIT_S", 60)
     settings = {
         "order": "postgresql",
         "plugin_options": {"order.postgresql": {"dsn": postgres.dsn(), "schema": tokens}},
@@ -37,16 +48,13 @@ def test_lagging_member_accepts_the_token_of_a_new_user(postgres, tmp_path, monk
             await add_user(ahead, "root")
             await behind.auth.enable()
             member = behind.node.member
-            calls = {path: Waiting(path) for path in REQUESTS}
             with monkeypatch.context() as patch:
                 patch.setattr(member.applier, "run", lambda: None)
                 await add_user(ahead, "new")
                 token = await ahead.auth.authenticate("new", "password")
                 assert member.machine.auth.user("new") is None
-                for path, call in calls.items():
-                    call.metadata = {"token": token}
-                    behind.node.methods[path].start(call, REQUESTS[path].SerializeToString())
-                    assert call.status is None
+                calls = {path: ask(behind, path, token) for path in REQUESTS}
+                assert all(call.status is None for call in calls.values())
             await behind.put("k", b"v")
             for call in calls.values():
                 await call.over.wait()
@@ -55,10 +63,11 @@ def test_lagging_member_accepts_the_token_of_a_new_user(postgres, tmp_path, monk
             assert (verdict["user"], verdict["allowed"]) == ("new", True)
 
             async with open_node(name="late", **settings) as late:  # it has missed the login
-                call = Waiting(CAN_I)
-                call.metadata = {"token": token}
-                late.node.methods[CAN_I].start(call, REQUESTS[CAN_I].SerializeToString())
-                await call.over.wait()
+                strangers = [ask(late, RANGE, f"{number:0256}") for number in range(token_lookup.BATCH_MAX)]
+                call = ask(late, CAN_I, token)
+                for each in (*strangers, call):
+                    await each.over.wait()
+                assert {each.status for each in strangers} == {(InvalidAuthToken.code, InvalidAuthToken.text)}
                 assert call.status == (0, "")
                 assert Struct.FromString(call.sent[0]) == verdict
 

@@ -42,7 +42,7 @@ class PeerMethod(IntEnum):
     WAITING_RENEWALS = 17  # nothing -> the ids of the leases whose renewals wait at the member
     REACH = 18  # nothing -> the ids of the members that respond to the member, in hex, separated by spaces
     CONDITION = 19  # the caller's id, 64 bits, and the name of its condition -> nothing
-    TOKEN_LOOKUP = 20  # a token -> its auth revision, 64 bits, and its user; nothing if it is unknown (trimaran_users)
+    TOKEN_LOOKUP = 20  # tokens -> the user and auth revision of those that are known (trimaran_users)
 
 
 #: Calls on which leases and the quorum depend. They must not wait behind entries on a link.
