@@ -138,7 +138,7 @@ class Repairs:
 
     async def _fetch(self, repair: Repair, is_suspected: bool) -> FetchedState | None:
         """Asks the other members in turn, until one of them delivers. None if its own state proves intact first."""
-        pause_s, silence_s, disk_failures = _PAUSE_S, _SILENCE_S, 0
+        pause_s, silence_s, disk_failures, tried_bytes = _PAUSE_S, _SILENCE_S, 0, 0
         recheck_at, recheck_s = trio.current_time(), _RECHECK_S
         while True:
             sources, is_slow = await repair.sources(), False
@@ -157,7 +157,10 @@ class Repairs:
                     seconds = delay_s(_PROMPT_REPAIRS + disk_failures)
                     disk_failures += 1
                     self._log.warning("repair_waiting", reason=str(error), seconds=seconds, next_step=_DISK_ADVICE)
-                    await trio.sleep(seconds)
+                    if is_full and self._resources.stores.data_dir is not None:
+                        tried_bytes = await self._wait_for_space(seconds, tried_bytes)
+                    else:
+                        await trio.sleep(seconds)
                     break
                 except LinkError as error:
                     self._report(f"member {source:x}: {error}")
@@ -174,6 +177,20 @@ class Repairs:
             await trio.sleep(pause_s)
             pause_s = min(2 * pause_s, _PAUSE_MAX_S)
             silence_s = min(2 * silence_s, _SILENCE_MAX_S) if is_slow else silence_s
+
+    async def _wait_for_space(self, seconds: float, tried_bytes: int) -> int:
+        """Wait for `seconds`, or for clearly more free space than any attempt had. Returns the new `tried_bytes`.
+
+        That maximum keeps a disk whose usage fluctuates from causing a snapshot at each peak.
+        """
+        worker = self._resources.stores.state_worker
+        measure = partial(self._resources.host.system.free_bytes, self._path)
+        tried_bytes = max(tried_bytes, await worker.run(measure))
+        for _ in range(round(seconds)):
+            await trio.sleep(1)
+            if (free_bytes := await worker.run(measure)) >= tried_bytes + RESERVE_BYTES:
+                return free_bytes
+        return tried_bytes
 
     def _report(self, reason: str) -> None:
         now = trio.current_time()

@@ -1,7 +1,8 @@
-"""A member over a shared log repairs its damaged state cache, whatever else it is doing."""
+"""A member repairs its damaged state or state cache, whatever else it is doing."""
 
 import pytest
 
+from trimaran.disk.space import NoSpaceError
 from trimaran_client.requests import Put
 from trimaran_shared_log.core import SnapshotPace
 from trimaran_testing.sim.plan_types import SHARED_LOG, Features
@@ -72,3 +73,37 @@ def test_member_that_waits_for_its_repair_does_not_lead(monkeypatch, which):
         cluster.run(seconds=15)
         assert (damaged.member.is_leader, healthy.member.is_leader) == (False, True)
         cluster.run(seconds=30)
+
+
+@pytest.mark.parametrize("features", [Features(), Features(encrypted=True)], ids=str)
+def test_repair_backs_off_on_a_full_disk_until_space_is_freed(features):
+    with scripted(features=features) as cluster:
+        cluster.put(b"k", b"v")
+        host = cluster.followers()[0]
+        cluster.check_converged()
+        cluster.damage(host, "record value")
+        cluster.fault("nearly full", host, value=2000)
+        cluster.world.damage.read_everything()
+        cluster.run(seconds=45)
+        assert [each["seconds"] for each in cluster.events(host, "repair_waiting")] == [1, 2, 4, 8, 16, 32]
+        cluster.heal()
+        cluster.run(seconds=5)
+        assert cluster.events(host, "repair_finished")
+        assert cluster.get(b"k", host) == b"v"
+
+
+def test_fluctuating_space_that_never_suffices_does_not_defeat_the_backoff(monkeypatch):
+    async def fetch(*_):
+        raise NoSpaceError("the snapshot does not fit")
+
+    monkeypatch.setattr(repair_policy.Repair, "fetch", fetch)
+    with scripted() as cluster:
+        cluster.put(b"k", b"v")
+        host = cluster.followers()[0]
+        cluster.check_converged()
+        cluster.damage(host, "record value")
+        cluster.world.damage.read_everything()
+        for free_bytes in (1 << 30, 1 << 31) * 10:
+            host.volume.room_bytes = free_bytes
+            cluster.run(seconds=3)
+        assert len(cluster.events(host, "repair_waiting")) == 6
