@@ -1,5 +1,6 @@
 """Rare combinations of faults, which few seeds draw. No seed is pinned."""
 
+from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
 from itertools import count, islice
@@ -8,12 +9,15 @@ import pytest
 
 from tests.plugins.testing.sim.plans import changes_members_during, writes_during_an_outage
 from trimaran.api import errors
+from trimaran.api import messages as pb
 from trimaran_client.requests import Get
+from trimaran_testing.sim import lease_deadlines, shared_log
 from trimaran_testing.sim.administration import PROCEDURES
 from trimaran_testing.sim.plan import make_plan
-from trimaran_testing.sim.plan_types import Features, RunSettings
+from trimaran_testing.sim.plan_types import SHARED_LOG, Features, RunSettings
 from trimaran_testing.sim.run import run
 from trimaran_testing.sim.script import MILD, scripted
+from trimaran_testing.sim.violation import Violation
 
 SETTINGS = RunSettings(members=3, seconds=36, order="raft", backup=False, recipes=False)
 WITH_CALLBACKS = {"features": Features(policy=True), "weather": replace(MILD, has_limits=True)}
@@ -98,3 +102,25 @@ def test_procedure_reaches_its_end_without_faults(procedure):
         cluster.run(seconds=6)  # a new cluster refuses every membership change
         cluster.fault("administration", cluster.leader(), detail=procedure)
         cluster.run_until(lambda: any("has completed the procedure" in line for line in cluster.world.lines), 10)
+
+
+@pytest.mark.parametrize("is_excused", [True, False])
+def test_lease_expires_once_the_leader_has_replaced_a_silent_log_connection(monkeypatch, is_excused):
+    monkeypatch.setattr(shared_log, "_BROKEN_US", (1_500_000, 1_500_001))
+    monkeypatch.setattr(lease_deadlines, "_UNRESPONSIVE_ELECTIONS", 0)  # all members respond
+    with (
+        nullcontext() if is_excused else pytest.raises(Violation, match="still has lease"),
+        scripted(order=SHARED_LOG) as cluster,
+    ):
+        cluster.run(seconds=3)
+        leader = cluster.leader()
+        cluster.rpc("Lease/LeaseGrant", pb.LeaseGrantRequest(TTL=2))
+        cluster.run(seconds=1.9)
+        with monkeypatch.context() as patch:
+            patch.setattr(
+                shared_log.LogCalls, "_lost", lambda calls, **_: (calls._host, calls._purpose) == (leader, "read")
+            )
+            cluster.run_until(lambda: leader.log_silent_until_us)
+        if not is_excused:
+            leader.log_silent_until_us = 0
+        cluster.run_until(lambda: not list(leader.member.machine.lessor.all()))
