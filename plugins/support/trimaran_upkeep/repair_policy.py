@@ -152,12 +152,10 @@ class Repairs:
                     raise
                 except (NoSpaceError, OSError) as error:  # its own disk, so another source would not help
                     is_full = isinstance(error, NoSpaceError) or error.errno in (errno.ENOSPC, errno.EDQUOT)
-                    if is_full and (self._path / KEPT).exists():  # left by an interrupted installation
-                        await self._resources.stores.state_worker.run(self._give_up_kept)
                     seconds = delay_s(_PROMPT_REPAIRS + disk_failures)
                     disk_failures += 1
                     self._log.warning("repair_waiting", reason=str(error), seconds=seconds, next_step=_DISK_ADVICE)
-                    if is_full and self._resources.stores.data_dir is not None:
+                    if is_full:
                         tried_bytes = await self._wait_for_space(seconds, tried_bytes)
                     else:
                         await trio.sleep(seconds)
@@ -184,13 +182,20 @@ class Repairs:
         That maximum keeps a disk whose usage fluctuates from causing a snapshot at each peak.
         """
         worker = self._resources.stores.state_worker
-        measure = partial(self._resources.host.system.free_bytes, self._path)
-        tried_bytes = max(tried_bytes, await worker.run(measure))
+        tried_bytes = max(tried_bytes, await worker.run(self._free_bytes))
+        if (self._path / KEPT).exists():  # left by an interrupted installation
+            await worker.run(self._give_up_kept)
         for _ in range(round(seconds)):
             await trio.sleep(1)
-            if (free_bytes := await worker.run(measure)) >= tried_bytes + RESERVE_BYTES:
+            if (free_bytes := await worker.run(self._free_bytes)) >= tried_bytes + RESERVE_BYTES:
                 return free_bytes
         return tried_bytes
+
+    def _free_bytes(self) -> int:
+        try:
+            return self._resources.host.system.free_bytes(self._path)
+        except OSError:  # the backoff continues, and the next attempt reports what is wrong with the disk
+            return 0
 
     def _report(self, reason: str) -> None:
         now = trio.current_time()
