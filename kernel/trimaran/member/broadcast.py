@@ -8,6 +8,7 @@ from functools import partial
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
 from trimaran.member.base.steps import Resume
+from trimaran.member.base.timers import Timer
 from trimaran.member.member import Member
 from trimaran.member.parts.peer_rpc_codec import PeerMethod
 
@@ -33,6 +34,7 @@ def ask_each(
     """`resume` gets the response or the error of each peer. Before that, `on_response` gets responses as they arrive."""
     results: dict[int, bytes | ApiError] = {peer: errors.Timeout() for peer in peers}
     waiting = set(results)
+    timer: Timer
 
     def finish() -> None:
         timer.cancel()
@@ -49,8 +51,13 @@ def ask_each(
         if not waiting:
             finish()
 
-    # Timers count from the last tick, which may be longer ago than the whole timeout.
-    timer = member.timers.call_after(member.host.now() - member.timers.now + timeout_s, finish)
+    def finish_at_next_tick() -> None:
+        """After a pause of the process, timers may run before the responses have been read."""
+        nonlocal timer
+        timer = member.timers.call_after(0.0, finish)
+
+    since_tick_s = member.host.now() - member.timers.now  # timers count from the last tick
+    timer = member.timers.call_after(since_tick_s + timeout_s - member.config.heartbeat_s, finish_at_next_tick)
     if not waiting:
         finish()
     for peer in list(results):

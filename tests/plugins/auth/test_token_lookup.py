@@ -6,7 +6,7 @@ from tests.kernel.member.guarded_cluster import LOCAL_REQUESTS, PUT, local_token
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.member.parts.peer_rpc_codec import PeerMethod, PeerRpc
-from trimaran_users.token_lookup import BATCH_MAX
+from trimaran_users.token_lookup import BATCH_BYTES
 
 OK = (0, "")
 INVALID = (errors.InvalidAuthToken.code, errors.InvalidAuthToken.text)
@@ -141,12 +141,12 @@ def test_missing_token_is_remembered_briefly(scene):
 
 
 def test_many_tokens_share_a_batch_and_no_valid_one_is_refused(scene):
-    tokens = [f"token-{number}" for number in range(BATCH_MAX)]
+    tokens = [f"{number:031}" for number in range(BATCH_BYTES // 32)]
     scene.guarded.ports[scene.holder.id].given.update(dict.fromkeys(tokens[::2], ("u", 1)))
     held = scene.hold_responses(scene.cluster.leader)
     first, *batch, excess = [scene.put(token) for token in ("first", *tokens, "missed")]
     scene.cluster.run(0.3)
-    assert [call.status for call in batch] == [OK, None] * (BATCH_MAX // 2)
+    assert [call.status for call in batch] == [OK, None] * (len(tokens) // 2)
     assert {scene.status(call) for call in (first, *batch[1::2])} == {INVALID}
     assert len(held) == 2
     assert excess.status == PENDING
@@ -198,7 +198,8 @@ def test_lookup_that_spans_a_pause_invites_a_retry(scene, monkeypatch, first):
     scene.cluster.settle()
     monkeypatch.setattr(member.host, "now", lambda: member.timers.now + 600)
     if first == "timeout":
-        member.timers.run(member.host.now())
+        for _ in range(2):
+            member.timers.run(member.host.now())
     member.receive_rpc(held[0])
     assert call.status == PENDING
 
@@ -211,6 +212,27 @@ def test_lookup_just_before_a_late_tick_gets_its_full_time(scene, monkeypatch):
     call = scene.put()
     scene.cluster.settle()
     member.timers.run(now)
+    member.timers.run(now + 0.1)
     member.receive_rpc(held[0])
     scene.cluster.settle()
     assert call.status == OK
+
+
+def test_response_that_arrived_during_a_short_pause_counts(scene):
+    held, member = scene.hold_responses(scene.holder), scene.asker.member
+    call = scene.put()
+    scene.cluster.settle()
+    member.timers.run(member.timers.now + 0.9)
+    member.receive_rpc(held[0])
+    scene.cluster.settle()
+    assert call.status == OK
+
+
+def test_lookup_that_an_election_interrupts_invites_a_retry(scene):
+    scene.hold_responses(scene.holder)
+    call = scene.put()
+    scene.cluster.settle()
+    scene.asker.member.peer_rpcs.leader_lost(scene.holder.id)
+    assert call.status == PENDING
+    scene.cluster.lost = lambda *_: False
+    assert scene.status(scene.put()) == OK

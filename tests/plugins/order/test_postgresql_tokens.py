@@ -63,7 +63,7 @@ def test_lagging_member_accepts_the_token_of_a_new_user(postgres, tmp_path, monk
             assert (verdict["user"], verdict["allowed"]) == ("new", True)
 
             async with open_node(name="late", **settings) as late:  # it has missed the login
-                strangers = [ask(late, RANGE, f"{number:0256}") for number in range(token_lookup.BATCH_MAX)]
+                strangers = [ask(late, RANGE, f"{number:0255}") for number in range(token_lookup.BATCH_BYTES // 256)]
                 call = ask(late, CAN_I, token)
                 for each in (*strangers, call):
                     await each.over.wait()

@@ -96,7 +96,7 @@ ROWS: dict[str, list[float]] = {
         applier.BACKLOG_ENTRIES_MAX,
         applier.BACKLOG_BYTES_MAX,
     ],
-    "lookups of unknown `simple` tokens at other members": [token_lookup.BATCH_MAX],
+    "lookups of unknown `simple` tokens at other members": [token_lookup.BATCH_BYTES / 1024],
     "unanswered peer RPCs": [peer_rpcs.CALLS_MAX],
     "peer RPCs and responses for a member that cannot be reached": [peer_rpcs.HELD_MAX],
     "a message between members": [peers.MESSAGE_BYTES_MAX],
