@@ -1,4 +1,4 @@
-"""A member repairs its damaged state or state cache, whatever else it is doing."""
+"""A member repairs its damaged state or state cache, even during a partition, a snapshot or a lack of disk space."""
 
 import pytest
 
