@@ -1169,18 +1169,22 @@ class LeaseCheckpoint(_message.Message):
 
     ID_FIELD_NUMBER: _builtins.int
     REMAINING_TTL_FIELD_NUMBER: _builtins.int
+    DEADLINE_FIELD_NUMBER: _builtins.int
     ID: _builtins.int
     remaining_TTL: _builtins.int
     """Seconds left when the checkpoint was made."""
+    deadline: _builtins.bytes
+    """Not in etcd: when the lease ends (state/deadline.py). Empty removes a stored deadline."""
     def __init__(
         self,
         *,
         ID: _builtins.int = ...,
         remaining_TTL: _builtins.int = ...,
+        deadline: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ID", b"ID", "remaining_TTL", b"remaining_TTL"]
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ID", b"ID", "deadline", b"deadline", "remaining_TTL", b"remaining_TTL"]
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

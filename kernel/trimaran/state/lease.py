@@ -24,6 +24,8 @@ from __future__ import annotations
 import math
 from enum import Enum, auto
 
+from trimaran.state.deadline import Deadline
+
 
 class Phase(Enum):
     RUNNING = auto()
@@ -39,6 +41,7 @@ class Lease:
         "checkpoint_due",
         "checkpoint_sequence",
         "client",
+        "deadline",
         "expiry",
         "expiry_due",
         "generation",
@@ -59,6 +62,7 @@ class Lease:
         #: The seconds in its checkpoint; 0 without one.
         self.remaining = remaining
         self.generation = generation
+        self.deadline: Deadline | None = None
         self.keys: set[bytes] | None = None
         #: The keys in order, once they were asked for, and until one is detached.
         self.sorted: list[bytes] | None = None

@@ -27,6 +27,7 @@ from trimaran.api import messages as pb
 from trimaran.api.errors import LeaseExist, LeaseNotFound, LeaseTTLTooLarge
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.order.types import Entry, EntryKind
+from trimaran.state.deadline import Deadline, decode_deadline, encode_deadline
 from trimaran.state.entry import Kind, decided_at, decode_entry, decode_expiry, decode_leader_only, kind_of
 from trimaran.state.lease import Lease as Lease
 from trimaran.state.lease import Phase
@@ -47,7 +48,8 @@ _CHECKPOINT_MAX_S: Final = 300.0
 
 _KEY: Final = Struct(">Q")  # the id as an unsigned number; clients may use negative ids
 _VALUE: Final = Struct(">qq")  # granted TTL, remaining TTL (0: not checkpointed), seconds
-_GENERATION: Final = Struct(">Q")  # follows in the value, unless it is 0
+_GENERATION: Final = Struct(">Q")  # follows in the value, unless it is 0 and there is no deadline
+_DEADLINE_AT: Final = _VALUE.size + _GENERATION.size
 _ID_MASK: Final = (1 << 64) - 1
 _POSITIVE_MASK: Final = (1 << 63) - 1
 _CHANGING_KINDS: Final = frozenset(
@@ -68,6 +70,7 @@ class Checkpoint(NamedTuple):
 
     lease: int
     remaining_s: int
+    deadline: Deadline | None = None
 
 
 def digest(keys: Iterable[bytes]) -> bytes:
@@ -96,7 +99,7 @@ def changed_by(entries: Iterable[Entry]) -> set[int]:
 
 def without_generations(pairs: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
     """The bucket's pairs for a new cluster, whose log has other indexes."""
-    return [(key, value[: _VALUE.size]) for key, value in pairs]
+    return [(key, value[: _VALUE.size] + _suffix(0, value[_DEADLINE_AT:])) for key, value in pairs]
 
 
 def prepare_grant(request: pb.LeaseGrantRequest, min_ttl_s: int, random_id: int) -> pb.LeaseGrantRequest:
@@ -157,10 +160,14 @@ class Lessor:
         for key, value in pairs:
             lease = _signed(_KEY.unpack(key)[0])
             ttl, remaining = _VALUE.unpack_from(value)
-            generation = _GENERATION.unpack(value[_VALUE.size :])[0] if len(value) > _VALUE.size else 0
-            self._leases[lease] = Lease(lease, ttl, remaining, generation)
+            generation = _GENERATION.unpack_from(value, _VALUE.size)[0] if len(value) > _VALUE.size else 0
+            loaded = self._leases[lease] = Lease(lease, ttl, remaining, generation)
+            if len(value) > _DEADLINE_AT:
+                loaded.deadline = decode_deadline(value[_DEADLINE_AT:])
 
-    def grant(self, lease: int, ttl: int, batch: WriteBatch, generation: int = 0) -> Lease:
+    def grant(
+        self, lease: int, ttl: int, batch: WriteBatch, generation: int = 0, deadline: Deadline | None = None
+    ) -> Lease:
         """Raises LeaseNotFound (id 0, as in etcd), LeaseTTLTooLarge, LeaseExist; nothing changed."""
         if lease == 0:
             raise LeaseNotFound
@@ -169,6 +176,7 @@ class Lessor:
         if lease in self._leases:
             raise LeaseExist
         granted = self._leases[lease] = Lease(lease, ttl, 0, generation)
+        granted.deadline = deadline
         _store(granted, batch)
         if self.primary:
             self._refresh(granted)
@@ -192,12 +200,21 @@ class Lessor:
                 lease.generation = 0
                 _store(lease, batch)
 
-    def checkpoint(self, lease: int, remaining: int, batch: WriteBatch, sequence: int = 0) -> None:
+    def forget_deadlines(self, batch: WriteBatch) -> None:
+        """For a downgrade."""
+        for lease in self._leases.values():
+            if lease.deadline is not None:
+                lease.deadline = None
+                _store(lease, batch)
+
+    def checkpoint(
+        self, lease: int, remaining: int, batch: WriteBatch, sequence: int = 0, deadline: Deadline | None = None
+    ) -> None:
         """Store a remaining TTL, from the entry with this sequence number, if any. Ignored for an unknown lease."""
         found = self.target_of(lease, sequence)
         if found is None:
             return
-        found.remaining = remaining
+        found.remaining, found.deadline = remaining, deadline
         if remaining:
             found.checkpointed(sequence)
         else:
@@ -452,7 +469,10 @@ class Lessor:
 
 def checkpoint_request(checkpoints: Sequence[Checkpoint]) -> bytes:
     """Body of LEASE_CHECKPOINT."""
-    made = [pb.LeaseCheckpoint(ID=lease, remaining_TTL=remaining) for lease, remaining in checkpoints]
+    made = [
+        pb.LeaseCheckpoint(ID=lease, remaining_TTL=remaining, deadline=_encoded(deadline))
+        for lease, remaining, deadline in checkpoints
+    ]
     return pb.LeaseCheckpointRequest(checkpoints=made).SerializeToString()
 
 
@@ -461,8 +481,16 @@ def _checkpoint_interval(lease: Lease) -> float:
 
 
 def _store(lease: Lease, batch: WriteBatch) -> None:
-    generation = _GENERATION.pack(lease.generation) if lease.generation else b""
-    batch.put(BUCKET, _KEY.pack(lease.id & _ID_MASK), _VALUE.pack(lease.ttl, lease.remaining) + generation)
+    suffix = _suffix(lease.generation, _encoded(lease.deadline))
+    batch.put(BUCKET, _KEY.pack(lease.id & _ID_MASK), _VALUE.pack(lease.ttl, lease.remaining) + suffix)
+
+
+def _suffix(generation: int, deadline: bytes) -> bytes:
+    return _GENERATION.pack(generation) + deadline if generation or deadline else b""
+
+
+def _encoded(deadline: Deadline | None) -> bytes:
+    return b"" if deadline is None else encode_deadline(deadline)
 
 
 def _signed(number: int) -> int:

@@ -42,6 +42,7 @@ from trimaran.state.auth import MEMBER_AT, NOBODY, AuthState, Who
 from trimaran.state.auth_checks import check_needs
 from trimaran.state.cluster_version import NO_VERSION, ClusterVersion, decode_step, decode_version
 from trimaran.state.cost import txn_cost
+from trimaran.state.deadline import DEADLINES_SINCE, decode_deadline
 from trimaran.state.entry import EntryError, Kind, LoggedRequest, decode_entry, decode_expiry, decode_leader_only
 from trimaran.state.lease_condition import LeaseKeysChanged, decode_conditional
 from trimaran.state.leases import Lessor
@@ -520,8 +521,10 @@ class Machine:
         return keys
 
     def _lease_checkpoint(self, logged: LoggedRequest, _answered: bool, sequence: int = 0) -> bytes:
+        has_deadlines = self.version.current >= DEADLINES_SINCE  # a downgrade may have overtaken it
         for checkpoint in pb.LeaseCheckpointRequest.FromString(logged.body).checkpoints:
-            self.lessor.checkpoint(checkpoint.ID, checkpoint.remaining_TTL, self.store.batch, sequence)
+            deadline = decode_deadline(checkpoint.deadline) if has_deadlines and checkpoint.deadline else None
+            self.lessor.checkpoint(checkpoint.ID, checkpoint.remaining_TTL, self.store.batch, sequence, deadline)
         return b""
 
     def _leader_only(self, logged: LoggedRequest, answered: bool) -> Body:
@@ -597,6 +600,8 @@ class Machine:
         # After a downgrade, the state must have nothing that older builds do not know.
         if not self.version.allows(Kind.INCARNATION):
             self.members.forget_incarnations(self.store.batch)
+        if self.version.current < DEADLINES_SINCE:
+            self.lessor.forget_deadlines(self.store.batch)
         if self.version.current < leases.GENERATIONS_SINCE:
             self.lessor.forget_generations(self.store.batch)
         if self.version.current < times.SETBACKS_SINCE:

@@ -32,7 +32,7 @@ class Version(NamedTuple):
 
 
 #: The versions that this build supports, ascending. Several founding members begin at the first one.
-VERSIONS: Final = tuple(Version(3, 7, level) for level in range(6))
+VERSIONS: Final = tuple(Version(3, 7, level) for level in range(7))
 
 
 def parse_version(text: str) -> Version | None:

@@ -1,19 +1,16 @@
-"""`put(ttl_s=...)`: gives the key a new lease, and revokes the one that an earlier such put gave it.
-
-The ID of such a lease ends with a hash of its other bits. So any client recognises it, and none revokes a program's own lease.
-"""
+"""`put(ttl_s=...)`: gives the key a new lease, and revokes the one that an earlier such put gave it."""
 
 from __future__ import annotations
 
 import logging
 from contextlib import suppress
 from functools import partial
-from hashlib import sha256
 from typing import Final
 
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, LeaseExist, LeaseNotFound, PermissionDenied
+from trimaran.api.ttl_lease import RANDOM_BITS, is_ttl_lease, ttl_lease_id
 from trimaran_client.backend import Backend
 from trimaran_client.detached import check_not_abandoned, cleaning_up, detached, start_clean_up
 from trimaran_client.log_relay import log
@@ -23,19 +20,8 @@ from trimaran_client.timeouts import one_call
 from trimaran_client.values import PutResult
 
 _LOG: Final = logging.getLogger("trimaran.client")
-#: A positive lease ID has 63 bits.
-_RANDOM_BITS: Final = 31
-_HASH_BITS: Final = 32
 #: How many keys a client remembers.
 _KEYS_MAX: Final = 1024
-
-
-def _lease_id(number: int) -> int:
-    return number << _HASH_BITS | int.from_bytes(sha256(b"ttl %d" % number).digest()[: _HASH_BITS // 8])
-
-
-def is_ttl_lease(lease_id: int) -> bool:
-    return lease_id == _lease_id(lease_id >> _HASH_BITS)
 
 
 class ExpiringPuts:
@@ -64,7 +50,7 @@ class ExpiringPuts:
 
     async def _grant(self, ttl_s: int) -> int:
         while True:
-            lease_id = _lease_id(SYSTEM.random.getrandbits(_RANDOM_BITS))
+            lease_id = ttl_lease_id(SYSTEM.random.getrandbits(RANDOM_BITS))
             try:
                 return (await self._backend.lease_grant(ttl_s, lease_id)).id
             except LeaseExist:

@@ -9,17 +9,13 @@ from __future__ import annotations
 import itertools
 import random
 import socket
-import sys
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Final
 
 from trimaran import clock
 
-#: `time.monotonic` stops during a suspension on Linux and macOS; these do not (clock_gettime in their manuals).
-_BOOT_CLOCK: Final = getattr(time, "CLOCK_MONOTONIC" if sys.platform == "darwin" else "CLOCK_BOOTTIME", None)
 #: A flag for `send`: a program may have restored the default action for SIGPIPE.
 NO_SIGNAL: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 
@@ -41,9 +37,7 @@ class System:
 
     monotonic: Callable[[], float] = clock.monotonic
     #: A monotonic clock that continues while the machine is suspended.
-    boot_time: Callable[[], float] = (
-        clock.monotonic if _BOOT_CLOCK is None else partial(time.clock_gettime, _BOOT_CLOCK)
-    )
+    boot_time: Callable[[], float] = clock.boot_time
     unix_time_ns: Callable[[], int] = _unix_time_ns
     #: It has no state, so forked processes do not repeat each other's numbers.
     random: random.Random = field(default_factory=random.SystemRandom)

@@ -62,6 +62,7 @@ BEYOND_ETCD = {
     "field etcdserverpb.Member.learnerPolicy 1001 etcdserverpb.LearnerPolicy",
     "field etcdserverpb.Member.published 1002 bool",
     "field etcdserverpb.Member.incarnation 1003 uint64",
+    "field etcdserverpb.LeaseCheckpoint.deadline 1000 bytes",
     "field etcdserverpb.LearnerPolicy.mode 1 etcdserverpb.LearnerPolicy.Mode",
     "field etcdserverpb.LearnerPolicy.lagMax 2 int64",
     "field etcdserverpb.LearnerPolicy.waitMs 3 int64",

@@ -232,7 +232,7 @@ def test_lease_outlives_its_ttl_by_a_small_factor_across_elections() -> None:
             lessor.promote(1.0)
         seconds += 1.0
         lessor.now = start + seconds
-        for lease, remaining in lessor.due_checkpoints(10):
+        for lease, remaining, _ in lessor.due_checkpoints(10):
             lessor.checkpoint(lease, remaining, WriteBatch())
         assert seconds < 3 * 60, "the lease never dies"
     assert seconds >= 60

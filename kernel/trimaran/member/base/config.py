@@ -37,6 +37,8 @@ class SharedSettings:
 
     #: A Watch stream ends after this time, so that its client presents new credentials; 0 for never.
     stream_max_age_s: float = 0.0
+    #: An embedded or shared store, which has no operator and is often closed. No setting changes this.
+    is_embedded: bool = False
 
 
 @dataclass(frozen=True, slots=True)

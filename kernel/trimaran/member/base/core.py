@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from math import ceil
 from typing import Protocol
 
 from trimaran.api.errors import ApiError, NoLeader, Stopped
@@ -15,6 +16,7 @@ from trimaran.member.base.steps import Resume
 from trimaran.member.base.timers import Timers
 from trimaran.metrics.member import MemberMetrics
 from trimaran.order import Entry, Order, Role
+from trimaran.state.deadline import Deadline
 from trimaran.state.machine import Machine
 
 
@@ -72,6 +74,15 @@ class MemberCore:
     def deadline(self) -> float:
         """When a request that begins now times out."""
         return self.host.now() + self._timeout_s
+
+    def lease_deadline(self, left_s: float) -> Deadline:
+        """The deadline to store for a lease that has this much time left."""
+        return Deadline(ceil((self.host.unix_time() + left_s) * 1000), ceil((self.host.boot_time() + left_s) * 1000))
+
+    @property
+    def is_alone(self) -> bool:
+        """Whether this is the only member, with a log of its own."""
+        return len(self.machine.members) == 1 and self.order.consensus is not None
 
     @property
     def has_leader(self) -> bool:

@@ -17,6 +17,14 @@ class MemberHost(Protocol):
         """The current monotonic time. `Member.timers.now` is that of the last tick, which is long ago after a pause."""
         ...
 
+    def boot_time(self) -> float:
+        """Seconds since the machine was started, including those in which it slept. Callable from any thread."""
+        ...
+
+    def unix_time(self) -> float:
+        """The time of day, for the deadlines of leases."""
+        ...
+
     def stopwatch(self) -> float:
         """Seconds of any clock, to measure durations only: no decision depends on it. Callable from any thread."""
         ...
@@ -42,6 +50,12 @@ class ManualHost:
 
     def now(self) -> float:
         return self._timers.now
+
+    def boot_time(self) -> float:
+        return self.now()
+
+    def unix_time(self) -> float:
+        return self.now()
 
     def stopwatch(self) -> float:
         return 0.0

@@ -42,6 +42,10 @@ class TrioHost:
         self.now = trio.lowlevel.current_clock().current_time
         self.system = SYSTEM.get()
         self.stopwatch = self.system.stopwatch
+        self.boot_time = self.system.boot_time
+
+    def unix_time(self) -> float:
+        return self.system.unix_time()
 
     def unix_time_s(self) -> int:
         return int(self.system.unix_time())

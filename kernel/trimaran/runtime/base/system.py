@@ -16,7 +16,7 @@ from typing import TypeVar
 
 import trio
 
-from trimaran.clock import monotonic
+from trimaran.clock import boot_time, monotonic
 from trimaran.disk.space import free_bytes
 from trimaran.runtime.base.memory import memory_bytes
 from trimaran.runtime.base.worker import Arrivals, Worker
@@ -30,6 +30,7 @@ class System:
     def __init__(self) -> None:
         self.random: random.Random = random.SystemRandom()
         self.monotonic: Callable[[], float] = monotonic
+        self.boot_time: Callable[[], float] = boot_time
         self.unix_time: Callable[[], float] = time.time
         #: For durations in metrics; no decision depends on it.
         self.stopwatch: Callable[[], float] = monotonic

@@ -120,7 +120,7 @@ async def run_node(
     if advice := unitless_retention(values):
         logger.warning("retention_without_unit", next_step=advice)
     config = replace(config, data_dir=config.data_dir.absolute())  # the program may change its working directory
-    config = await discovery.settled(config, logger)
+    config = await discovery.settled(replace(config, is_embedded=True), logger)
     if config.listen_client_urls:
         # The frontend would import it in the background. A fork at that moment leaves the child with half a module.
         import_module("prometheus_client")

@@ -12,8 +12,8 @@ from typing import Final, NamedTuple, TypeAlias
 
 from trimaran.api.errors import PermissionDenied
 from trimaran.api.keyrange import KeyRange
+from trimaran.api.ttl_lease import is_ttl_lease
 from trimaran_client.backend import Backend
-from trimaran_client.expiring import is_ttl_lease
 from trimaran_client.scanning import PAGE_BYTES
 from trimaran_client.values import KeyValue
 

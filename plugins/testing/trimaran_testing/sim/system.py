@@ -31,7 +31,7 @@ class SimulatedSystem(System):
     def __init__(self, host: Host) -> None:
         self._host = host
         self.random = host.random
-        self.monotonic = host.clock.current_time
+        self.monotonic = self.boot_time = host.clock.current_time
         self.unix_time = lambda: EPOCH_S + host.world.loop.now_us / SECOND_US + host.wall_offset_s
         self.stopwatch = float
 

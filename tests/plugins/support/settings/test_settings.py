@@ -137,7 +137,8 @@ def test_no_setting_exists_in_one_form_only():
     node_fields = {field.name for field in fields(NodeConfig)}
     targets = {setting.target.name for setting in SETTINGS.values() if isinstance(setting.target, Field)}
     # The first two are computed from several settings. `transports` holds objects, which only Python can give.
-    assert node_fields - targets == {"learner_policy", "plugin_options", "transports"}
+    # `is_embedded` follows from how the node is opened.
+    assert node_fields - targets == {"learner_policy", "plugin_options", "transports", "is_embedded"}
     assert PYTHON_ONLY - node_fields == {"config_file"}
 
 
