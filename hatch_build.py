@@ -72,6 +72,7 @@ HOT = (
     "trimaran/member/parts/peer_rpcs.py",
     "trimaran/member/base/core.py",
     "trimaran/member/parts/peer_rpc_codec.py",
+    "trimaran/member/parts/lease_timers.py",
     "trimaran/member/parts/log_write.py",
     "trimaran/member/member.py",
     "trimaran/member/access/authorization.py",

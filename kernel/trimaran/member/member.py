@@ -34,6 +34,7 @@ from trimaran.member.base.steps import Resume, Wait
 from trimaran.member.parts.applier import Applier
 from trimaran.member.parts.leader_requests import LeaderRequests
 from trimaran.member.parts.lease_expiry import LeaseExpiry
+from trimaran.member.parts.lease_timers import LeaseTimers
 from trimaran.member.parts.log_write import LogWrite
 from trimaran.member.parts.peer_conditions import PeerConditions
 from trimaran.member.parts.peer_rpc_codec import PeerRpc
@@ -137,16 +138,22 @@ class Member(MemberCore):
         self.value_reads = ValueReads(self)
         self._write: LogWrite | None = None
         self._messages: list[Message] = []
-        self.applier = Applier(
-            self, self.hub, self.proposals, self.reads, self.leader_requests, self._apply_config, self._auth_changed
-        )
         self._leader_before = 0
         self._leader_term = 0
         self._leaderless_ticks = 0
         self.peer_rpcs = PeerRpcs(self, serial)
         self.peer_conditions = PeerConditions(self, self.peer_rpcs, self.heard_at)
-        self._expiry = LeaseExpiry(
-            self.leader_requests, self.peer_rpcs, self.confirm_leadership, self.next_turn, self._leases_expired
+        self.lease_timers = LeaseTimers(machine.lessor, now)
+        self.lease_expiry = LeaseExpiry(
+            self.leader_requests,
+            self.lease_timers,
+            self.peer_rpcs,
+            self.confirm_leadership,
+            self.next_turn,
+            self._leases_expired,
+        )
+        self.applier = Applier(
+            self, self.hub, self.proposals, self.reads, self.lease_expiry, self._apply_config, self._auth_changed
         )
         self._next_turn: deque[Callable[[None], None]] = deque()
         self.watches = FairQuota(WATCHES_MAX)
@@ -166,7 +173,6 @@ class Member(MemberCore):
         self._batches_taken = 0
         #: Number of batches that the state store has committed; see `save_mark`.
         self.batches_saved = 0
-        machine.lessor.now = now
         machine.store.pending.on_failure = self.fail
         self._update_own_status()
 
@@ -427,9 +433,9 @@ class Member(MemberCore):
         """
         if stalled_s > self.config.election_s:
             self._resumed_at = now
-        self.machine.lessor.tick(now, stalled_s)
+        self.lease_timers.tick(now, stalled_s)
         if self.is_leader and self.allows(Use.STATE):
-            self._expiry.tick()
+            self.lease_expiry.tick()
         self.host.wake()
 
     @property
@@ -538,7 +544,7 @@ class Member(MemberCore):
         self.machine.retire()
         machine.count_on(self.metrics)
         machine.pace = self.machine.pace
-        machine.lessor.now = self.timers.now
+        self.lease_timers.follow(machine.lessor)
         machine.store.pending.on_failure = self.fail
         self.machine, self.store = machine, machine.store
         self.hub.restore(machine.store)
@@ -558,7 +564,7 @@ class Member(MemberCore):
         self.handle(Event.REPAIR)
         self.store.retire()
         self.applier.abandon()
-        self.machine.lessor.demote()
+        self.lease_timers.demote()
         self._end_leadership(errors.NoLeader())
         self.proposals.stop(errors.TimeoutDueToLeaderFail())  # they may still be applied by the others
         self.reads.stop(errors.NoLeader())
@@ -626,7 +632,7 @@ class Member(MemberCore):
     def _role_changed(self, role: Role, leader: int) -> None:
         now = self.host.now()
         if role is not Role.LEADER:
-            self.machine.lessor.demote()
+            self.lease_timers.demote()
             self._end_leadership(errors.LeaderChanged())
         if leader != self._leader_before:
             if self._leader_before:

@@ -396,7 +396,7 @@ class Node(Failures):
     async def stop(self) -> None:
         """Save the remaining time of leases and everything applied, then end waiting requests with "server stopped"."""
         with trio.move_on_after(_STOP_S):
-            await wait_for(partial(checkpoint_leases, self.member.leader_requests))
+            await wait_for(partial(checkpoint_leases, self.member.lease_expiry))
             await self._exchange.hand_over(self.config.election_timeout_s)
             self.member.end_streams(errors.Stopped())  # while their services can still undo their writes
             while self.member.proposals.has_undoable and self.member.expects_leader:

@@ -56,7 +56,7 @@ def _declarations(files: FileDescriptorSet) -> Iterator[str]:
         yield from _rpcs(file)
 
 
-#: trimaran's additions; their field numbers begin at 1001, and etcd's clients ignore them.
+#: trimaran's additions; their field numbers begin at 1000, and etcd's clients ignore them.
 BEYOND_ETCD = {
     "message etcdserverpb.LearnerPolicy",
     "field etcdserverpb.Member.learnerPolicy 1001 etcdserverpb.LearnerPolicy",

@@ -45,7 +45,7 @@ def test_a_checkpoint_that_a_deposed_leader_forwards_is_ignored():
     cluster.run(10.0)
     old.member.consensus.transfer_leader(new.id)  # from here on, its proposals wait for the next leader
     outcomes = []
-    checkpoint_leases(old.member.leader_requests, outcomes.append)
+    checkpoint_leases(old.member.lease_expiry, outcomes.append)
     cluster.run(1.0)
     assert cluster.leader is new
     assert [type(outcome.error) for outcome in outcomes] == [errors.LeaderChanged]
@@ -82,13 +82,12 @@ def test_a_renewal_waits_for_a_checkpoint_that_an_older_entry_cannot_clear():
     plain = PlainMember()
     plain.call(GRANT, LeaseGrantRequest(ID=1, TTL=30))
     plain.run(10.0)
-    lessor = plain.machine.lessor
-    assert lessor.checkpoint_all(sequence=7)  # still on its way to the log
+    assert plain.member.lease_timers.checkpoint_all(sequence=7)  # still on its way to the log
     clear = checkpoint_request([Checkpoint(1, 0)])
     late(plain, Kind.LEASE_CHECKPOINT, clear, sequence=6)
-    assert lessor.renew(1) is None
+    assert plain.member.lease_timers.renew(1) is None
     late(plain, Kind.LEASE_CHECKPOINT, clear, sequence=8)
-    assert lessor.renew(1) == 30
+    assert plain.member.lease_timers.renew(1) == 30
 
 
 def test_a_leader_that_resumes_its_term_first_overtakes_its_outstanding_expiry():
@@ -98,11 +97,11 @@ def test_a_leader_that_resumes_its_term_first_overtakes_its_outstanding_expiry()
     member = plain.member
     member.leader_requests.propose(Kind.LEASE_EXPIRE, encode_expiry(plain.raft.term, [1]), lambda _: None)
     _, delayed = member.proposals.entries.popitem()
-    plain.machine.lessor.demote()
+    plain.member.lease_timers.demote()
     plain.call(PUT, PutRequest(key=b"k"))
-    assert not plain.machine.lessor.primary
+    assert not plain.member.lease_timers.primary
     plain.run(0.1)
-    assert plain.machine.lessor.renew(1) == 30
+    assert plain.member.lease_timers.renew(1) == 30
     plain.raft.propose([delayed])
     plain.settle()
     assert 1 in plain.machine.lessor

@@ -36,6 +36,6 @@ def test_leases_expire_without_a_write_when_a_leader_resumes_its_term() -> None:
     """As over a shared log that was unreachable: the term is the same, so no new entry starts it."""
     plain = PlainMember()
     plain.call("/etcdserverpb.Lease/LeaseGrant", LeaseGrantRequest(ID=1, TTL=5))
-    plain.machine.lessor.demote()
+    plain.member.lease_timers.demote()
     plain.run(10.0)
     assert 1 not in plain.machine.lessor

@@ -177,7 +177,7 @@ def test_graceful_stop_checkpoints_every_lease() -> None:
     plain = PlainMember()
     lease = granted(plain, 100)
     plain.run(30)
-    checkpoint_leases(plain.member.leader_requests, lambda _: None)
+    checkpoint_leases(plain.member.lease_expiry, lambda _: None)
     plain.settle()
     found = plain.machine.lessor.get(lease)
     assert found is not None
@@ -192,7 +192,7 @@ def test_the_checkpoints_of_a_stop_are_written_in_parts_that_fit_a_request() -> 
     plain.settle()
     plain.run(1.2)
     outcomes: list[ApplyResult] = []
-    checkpoint_leases(plain.member.leader_requests, outcomes.append)
+    checkpoint_leases(plain.member.lease_expiry, outcomes.append)
     plain.settle()
     assert [outcome.error for outcome in outcomes] == [None]
     lessor = plain.machine.lessor

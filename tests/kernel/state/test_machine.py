@@ -17,6 +17,7 @@ from trimaran.api.errors import (
     NoSpace,
     PeerURLExist,
 )
+from trimaran.member.parts.lease_timers import LeaseTimers
 from trimaran.order import ConfState
 from trimaran.state.entry import EntryError, Kind, encode_entry, encode_expiry
 from trimaran.state.machine import ApplyResult
@@ -153,10 +154,11 @@ def test_expiry_proposed_by_the_leader_of_an_earlier_term_is_void() -> None:
 
 def test_granted_lease_ticks_on_the_primary_alone() -> None:
     world = World()
-    world.machine.lessor.promote(0.0)
+    timers = LeaseTimers(world.machine.lessor)
+    timers.promote(0.0)
     world.grant(1, 10)
-    world.machine.lessor.now = 10.0
-    assert world.machine.lessor.expired(10) == [1]
+    timers.now = 10.0
+    assert timers.expired(10) == [1]
 
 
 # Alarms.

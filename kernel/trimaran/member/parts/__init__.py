@@ -10,6 +10,7 @@ peer_rpc_codec.py   the methods and the encoding of calls between members
 peer_rpcs.py        makes and serves those calls
 peer_conditions.py  which members a membership change may count on
 leader_requests.py  entries that only the leader may propose
+lease_timers.py     when leases expire, and when their time is saved
 lease_expiry.py     the leader's work on leases
 applier.py          applies committed entries
 """

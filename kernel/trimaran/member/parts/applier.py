@@ -15,8 +15,7 @@ from trimaran.api import errors
 from trimaran.member.base.condition import Use
 from trimaran.member.base.core import MemberCore
 from trimaran.member.base.request_trace import APPLY
-from trimaran.member.parts.leader_requests import LeaderRequests
-from trimaran.member.parts.lease_expiry import take_over_leases
+from trimaran.member.parts.lease_expiry import LeaseExpiry
 from trimaran.member.parts.proposals import Proposals
 from trimaran.member.parts.reads import Reads
 from trimaran.metrics.member import SLOW_APPLY_S
@@ -42,7 +41,7 @@ class Applier:
         hub: WatchHub,
         proposals: Proposals,
         reads: Reads,
-        requests: LeaderRequests,
+        leases: LeaseExpiry,
         apply_config: Callable[[Entry], ApplyResult],
         auth_changed: Callable[[Sequence[str | None]], None],
     ) -> None:
@@ -50,7 +49,7 @@ class Applier:
         self._hub = hub
         self._proposals = proposals
         self._reads = reads
-        self._requests = requests
+        self._leases, self._lease_timers = leases, leases.timers
         self._apply_config = apply_config
         self._auth_changed = auth_changed
         self.backlog: deque[Entry] = deque()
@@ -194,8 +193,8 @@ class Applier:
         member.order.applied_to(entries[-1].index)
         if member.on_applied is not None:
             member.on_applied(entries)
-        if not machine.lessor.primary and member.is_leader:
-            take_over_leases(self._requests)
+        if not self._lease_timers.primary and member.is_leader:
+            self._leases.take_over()
         changes = machine.take_changes()
         if changes:
             yield from self._hub.publish_slices(changes, machine.pace)

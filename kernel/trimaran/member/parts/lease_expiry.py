@@ -16,8 +16,9 @@ from typing import Final
 
 from trimaran.api.errors import ApiError
 from trimaran.member.base.condition import Use
-from trimaran.member.base.steps import Wait
+from trimaran.member.base.steps import Future, Steps, Wait, run
 from trimaran.member.parts.leader_requests import LeaderRequests
+from trimaran.member.parts.lease_timers import LeaseTimers
 from trimaran.member.parts.peer_rpc_codec import PeerMethod, decode_numbers
 from trimaran.member.parts.peer_rpcs import PeerRpcs
 from trimaran.state.entry import Kind, encode_expiry
@@ -36,90 +37,98 @@ CHECKPOINTS_PER_TICK: Final = 1_000
 _REDIAL_ELECTIONS: Final = 2
 
 
-class _Inquiry:
-    """Asks for the renewals that had arrived by `began_at`. Times are the lessor's."""
-
-    def __init__(self, began_at: float) -> None:
-        self.began_at = began_at
-        self.waiting_for: set[int] = set()
-        self.gives_up_at = inf
-
-
 class LeaseExpiry:
     """`confirm_leadership` and `next_turn` are the member's. `expired` gets the outcome of each entry that it proposes."""
 
     def __init__(
         self,
         requests: LeaderRequests,
+        timers: LeaseTimers,
         peer_rpcs: PeerRpcs,
         confirm_leadership: Wait,
         next_turn: Wait,
         expired: Callable[[ApplyResult], None],
     ) -> None:
         self._member = requests.member
-        self._requests = requests
+        self.requests = requests
+        self.timers = timers
         self._peer_rpcs = peer_rpcs
         self._confirm_leadership = confirm_leadership
         self._next_turn = next_turn
         self._expired = expired
-        self._inquiry: _Inquiry | None = None
+        #: Ends the inquiry in progress, at the latest when the timers show `_gives_up_at`.
+        self._inquiry: Future | None = None
+        self._gives_up_at = inf
         #: Leases that were due by this time may be revoked.
         self._cleared_until = -inf
         #: The entries in flight, and whether one has ended since the last tick.
         self._in_flight = 0
         self._has_moved = False
 
+    def take_over(self) -> bool:
+        """Let a leader start the lease timers as soon as that is safe. Returns whether they are running.
+
+        It is safe once no older checkpoint or expiry can still take effect: neither one of an earlier term, nor its own
+        from before it lost contact with a shared log.
+        """
+        member, timers = self._member, self.timers
+        if not timers.primary and member.machine.applied_term == member.order.term and self.requests.settled:
+            # Each lease gets an extra election timeout: its client could not renew it during the election.
+            timers.promote(member.config.election_s, member.last_term_s)
+        return timers.primary
+
     def tick(self) -> None:
         """Revoke expired leases and save checkpoints. Call it at every tick of a leader's leases."""
-        requests, lessor = self._requests, self._member.machine.lessor
-        if not take_over_leases(requests):
+        requests, timers = self.requests, self.timers
+        if not self.take_over():
             requests.settle()
             return
-        if self._inquiry is not None and lessor.now >= self._inquiry.gives_up_at:
-            self._conclude(self._inquiry)
+        if self._inquiry is not None and timers.now >= self._gives_up_at:
+            self._inquiry.set()
         elif not (self._in_flight and self._has_moved):
             self._expire()
         self._has_moved = False
-        if self._inquiry is None and lessor.has_expired():
-            self._inquiry = _Inquiry(lessor.now)
-            self._confirm_leadership(partial(self._ask, self._inquiry))
-        checkpoints = lessor.due_checkpoints(CHECKPOINTS_PER_TICK, requests.next_sequence) if requests.fenced else []
+        if self._inquiry is None and timers.has_expired():
+            run(self._inquire())
+        checkpoints = timers.due_checkpoints(CHECKPOINTS_PER_TICK, requests.next_sequence) if requests.fenced else []
         if checkpoints := _safe(requests, checkpoints):
             requests.propose(Kind.LEASE_CHECKPOINT, checkpoint_request(checkpoints), _ignore_outcome)
 
-    def _ask(self, inquiry: _Inquiry, error: ApiError | None) -> None:
+    def _inquire(self) -> Steps:
+        """Ask for the renewals that have arrived by now, and then revoke the leases that are still due."""
+        began_at, ended = self.timers.now, Future()
+        self._inquiry, self._gives_up_at = ended, inf
+        if (yield self._confirm_leadership) is None:
+            # A member that is paused or has just died must not keep leases alive for long.
+            self._gives_up_at = self.timers.now + self._member.config.election_s
+            self._collect_renewals(ended)
+            yield ended.wait
+            self._cleared_until = began_at
+            if not self._in_flight:
+                self._expire()
+        self._inquiry = None
+
+    def _collect_renewals(self, ended: Future) -> None:
         member = self._member
-        if error is not None:
-            self._inquiry = None
-            return
-        # A member that is paused or has just died must not keep leases alive for long.
-        inquiry.gives_up_at = member.machine.lessor.now + member.config.election_s
         recently = member.timers.now - _REDIAL_ELECTIONS * member.config.election_s
         peers = {*member.linked_since, *[peer for peer, at in member.link_lost_at.items() if at > recently]}
-        inquiry.waiting_for = {member.id, *peers}
+        waiting_for = {member.id, *peers}
+
+        def heard(peer: int, response: bytes | ApiError | None) -> None:
+            if isinstance(response, bytes):  # an older release refuses the call, after it has forwarded its renewals
+                self.timers.spare(decode_numbers(response))
+            waiting_for.discard(peer)
+            if not waiting_for:
+                ended.set()
+
         for peer in sorted(peers):
-            self._peer_rpcs.call(peer, PeerMethod.WAITING_RENEWALS, b"", partial(self._responded, inquiry, peer))
-        self._next_turn(partial(self._heard, inquiry, member.id))  # its own sockets are read first
-
-    def _responded(self, inquiry: _Inquiry, peer: int, response: bytes | ApiError) -> None:
-        """An older release refuses the call, after it has forwarded its renewals."""
-        if isinstance(response, bytes):
-            self._member.machine.lessor.spare(decode_numbers(response))
-        self._heard(inquiry, peer, None)
-
-    def _heard(self, inquiry: _Inquiry, peer: int, _: None) -> None:
-        inquiry.waiting_for.discard(peer)
-        if not inquiry.waiting_for and inquiry is self._inquiry:
-            self._conclude(inquiry)
-
-    def _conclude(self, inquiry: _Inquiry) -> None:
-        self._inquiry, self._cleared_until = None, inquiry.began_at
-        if not self._in_flight:
-            self._expire()
+            self._peer_rpcs.call(peer, PeerMethod.WAITING_RENEWALS, b"", partial(heard, peer))
+        self._next_turn(partial(heard, member.id))  # its own sockets are read first
 
     def _expire(self) -> None:
         if self._member.is_leader and self._member.allows(Use.STATE):
-            proposed = expire_leases(self._requests, self._applied, self._cleared_until)
+            expired = self.timers.expired(EXPIRIES_PER_TICK, self._cleared_until)
+            proposed = expire_leases(self.requests, expired, self._applied)
             self._in_flight += proposed
 
     def _applied(self, outcome: ApplyResult) -> None:
@@ -129,25 +138,10 @@ class LeaseExpiry:
             self._expire()
 
 
-def take_over_leases(requests: LeaderRequests) -> bool:
-    """Let a leader start the lease timers as soon as that is safe. Returns whether they are running.
-
-    It is safe once no older checkpoint or expiry can still take effect: neither one of an earlier term, nor its own
-    from before it lost contact with a shared log.
-    """
-    member = requests.member
-    machine = member.machine
-    if not machine.lessor.primary and machine.applied_term == member.order.term and requests.settled:
-        # Each lease gets an extra election timeout: its client could not renew it during the election.
-        machine.lessor.promote(member.config.election_s, member.last_term_s)
-    return machine.lessor.primary
-
-
-def expire_leases(requests: LeaderRequests, expired_done: Callable[[ApplyResult], None], until: float = inf) -> int:
-    """Propose to revoke the next leases that were due by `until`. Returns the number of entries."""
+def expire_leases(requests: LeaderRequests, expired: list[int], expired_done: Callable[[ApplyResult], None]) -> int:
+    """Propose to revoke these leases. Returns the number of entries."""
     member = requests.member
     lessor = member.machine.lessor
-    expired = lessor.expired(EXPIRIES_PER_TICK, until)
     if expired and (unsafe := requests.unsafe_leases()):
         expired = [lease for lease in expired if lease not in unsafe]
     member.metrics.leases_expired += len(expired)
@@ -159,11 +153,11 @@ def expire_leases(requests: LeaderRequests, expired_done: Callable[[ApplyResult]
     return len(entries)
 
 
-def checkpoint_leases(requests: LeaderRequests, done: Callable[[ApplyResult], None]) -> None:
+def checkpoint_leases(leases: LeaseExpiry, done: Callable[[ApplyResult], None]) -> None:
     """Save the remaining time of every lease before a planned stop. Calls `done` with the outcome of the last entry."""
-    member = requests.member
+    requests, member = leases.requests, leases.requests.member
     saves = member.is_leader and requests.fenced
-    checkpoints = member.machine.lessor.checkpoint_all(requests.next_sequence) if saves else []
+    checkpoints = leases.timers.checkpoint_all(requests.next_sequence) if saves else []
     if not (checkpoints := _safe(requests, checkpoints)):
         done(ApplyResult(member.store.revision, b"", None))
     # Split: one entry with a hundred thousand leases would delay all others.

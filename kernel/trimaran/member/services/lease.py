@@ -91,7 +91,7 @@ class LeaseService:
         member = self._member
         if call.is_identified:
             yield from call.require_readable(member.machine.lessor.leased_keys)
-        call.reply(member.header(member.store.revision) + member.machine.lessor.leases_body())
+        call.reply(member.header(member.store.revision) + member.lease_timers.leases_body())
 
 
 def _granted(call: ServedCall, lease_id: int, result: ApplyResult) -> None:
@@ -109,10 +109,10 @@ def _note_client(call: ServedCall, lease_id: int, is_renewal: bool) -> None:
 def _time_to_live_at_leader(member: Member, body: bytes) -> Generator[Wait, Any, bytes]:
     request = LeaseTimeToLiveRequest.FromString(body)
     yield from lead(member)
-    while not member.machine.lessor.primary:  # newly elected: its first entry is not applied yet
+    while not member.lease_timers.primary:  # newly elected: its first entry is not applied yet
         yield later(member, 0.0)
         yield from lead(member)
-    return member.machine.lessor.time_to_live_body(request)
+    return member.lease_timers.time_to_live_body(request)
 
 
 class _Renewal:

@@ -19,10 +19,11 @@ from trimaran.member.base.condition import Use
 from trimaran.member.base.steps import Resume, Steps, Wait, run
 from trimaran.member.member import Member
 from trimaran.member.parts.lease_expiry import CHECKPOINTS_PER_TICK, LEASE_TICK_S
+from trimaran.member.parts.lease_timers import LeaseExpiringError, NotPrimaryError
 from trimaran.member.parts.peer_rpc_codec import PeerMethod, decode_numbers, encode_numbers
 from trimaran.member.waits import ask_any_leader, current, later, serve_peers
 from trimaran.state.entry import Kind
-from trimaran.state.leases import Checkpoint, LeaseExpiringError, NotPrimaryError, changed_by, checkpoint_request
+from trimaran.state.leases import Checkpoint, changed_by, checkpoint_request
 from trimaran.state.version import Version
 
 #: Leases in one peer RPC.
@@ -103,7 +104,7 @@ class Primary:
     def renew_at_once(self, lease_id: int) -> int | None:
         """The new TTL, if this member can respond without contacting others or waiting; otherwise None."""
         member = self._member
-        if not (member.is_current and member.machine.lessor.primary):
+        if not (member.is_current and member.lease_timers.primary):
             return None
         ttl = self._renew(lease_id)
         return None if ttl == _NEEDS_LOG else ttl
@@ -111,12 +112,12 @@ class Primary:
     def _serve(
         self, renew: Callable[[list[int]], Generator[Wait, Any, list[int]]], body: bytes
     ) -> Generator[Wait, Any, bytes]:
-        leases, lessor = decode_numbers(body), self._member.machine.lessor
-        held = lessor.hold(leases)
+        leases, timers = decode_numbers(body), self._member.lease_timers
+        held = timers.hold(leases)
         try:
             ttls = yield from renew(leases)
         finally:
-            lessor.release(held)
+            timers.release(held)
         return encode_numbers(ttls)
 
     def _renew_promptly(self, leases: list[int]) -> Generator[Wait, Any, list[int]]:
@@ -143,8 +144,8 @@ class Primary:
                 return ttls
             if member.timers.now >= deadline:
                 raise errors.Timeout
-            lessor = member.machine.lessor
-            saved = [lease for lease in leases if lessor.is_checkpointed(lease)]
+            timers = member.lease_timers
+            saved = [lease for lease in leases if timers.is_checkpointed(lease)]
             if not saved:  # an expiry is on its way, or this leader does not keep the time yet
                 yield later(member, LEASE_TICK_S)
                 continue
@@ -155,7 +156,7 @@ class Primary:
 
     def _renew(self, lease_id: int) -> int:
         try:
-            ttl = self._member.machine.lessor.renew(lease_id)
+            ttl = self._member.lease_timers.renew(lease_id)
         except errors.LeaseNotFound:
             return 0
         except (NotPrimaryError, LeaseExpiringError):

@@ -219,10 +219,10 @@ class InvariantObserver:
         """A successor gives each lease its checkpointed time. That must not be less than this leader has promised."""
         member = host.member
         lessor = member.machine.lessor
-        if not lessor.primary or member.machine.applied_term != member.order.term:
+        if not member.lease_timers.primary or member.machine.applied_term != member.order.term:
             return
         for lease in lessor.all():
-            promised_s = lease.expiry - lessor.now
+            promised_s = lease.expiry - member.lease_timers.now
             if 0 < lease.remaining < promised_s - member.config.election_s - _CHECKPOINT_SLACK_S:
                 raise Violation(
                     "lease: checkpoint",

@@ -55,12 +55,14 @@ class LeaseDeadlines:
     def turned(self) -> None:
         """Over a shared log, a leader may take the leases over several times."""
         lessor = self._member.machine.lessor
-        if lessor.primary != self._is_primary:
-            self._is_primary = lessor.primary
+        if self._member.lease_timers.primary != self._is_primary:
+            self._is_primary = self._member.lease_timers.primary
             self._steady_since_s = now_s = self._reign.served_s
             for lease in lessor.all():
                 at_s = now_s + self._member.config.election_s + (lease.remaining or lease.ttl)
-                spared_s = now_s + lease.spared_until - lessor.now  # by a renewal that has arrived before the takeover
+                spared_s = (
+                    now_s + lease.spared_until - self._member.lease_timers.now
+                )  # by a renewal that has arrived before the takeover
                 self._deadlines[lease.id] = _Deadline(lease, _renewal(lease), max(at_s, spared_s))
 
     def ticked(self) -> None:

@@ -161,7 +161,9 @@ class Stalls:
     def check_leases(self, host: Host) -> None:
         """Called in each turn."""
         lessor, now_us = host.member.machine.lessor, self._world.loop.now_us
-        for lease in lessor.all() if self._promises and lessor.primary and host is self._world.leader() else ():
+        for lease in (
+            lessor.all() if self._promises and host.member.lease_timers.primary and host is self._world.leader() else ()
+        ):
             promised_us = self._promises.get(lease.id, (0, None))[0]
             if lease.phase is Phase.EXPIRING and now_us < promised_us:
                 raise Violation(

@@ -25,6 +25,6 @@ def test_leases_are_taken_over_before_a_request_times_out(monkeypatch, fate):
         monkeypatch.setattr(member.order.appender, "add", add_unreliably)
         leader.enter(leader.life, lambda: member.leader_requests.propose(Kind.LEASE_CHECKPOINT, b"", lambda _: None))
         leader.enter(leader.life, leader.lose_patience)
-        cluster.run_until(lambda: not member.machine.lessor.primary)
-        cluster.run_until(lambda: member.machine.lessor.primary, within_s=2.5)
+        cluster.run_until(lambda: not member.lease_timers.primary)
+        cluster.run_until(lambda: member.lease_timers.primary, within_s=2.5)
         monkeypatch.undo()

@@ -146,7 +146,7 @@ BUGS = [
     (
         Mutation(
             "a lease expires while its renewal waits",
-            "trimaran.state.leases:Lessor._next_expired",
+            "trimaran.member.parts.lease_timers:LeaseTimers._next_expired",
             "or ends_at <= until",
             "or lease.expiry <= until",
         ),
@@ -166,7 +166,7 @@ BUGS = [
     (
         Mutation(
             "the remaining time of a lease is not saved",
-            "trimaran.state.leases:Lessor._take_checkpoint",
+            "trimaran.member.parts.lease_timers:LeaseTimers._take_checkpoint",
             "remaining >= (lease.remaining or lease.ttl)",
             "True",
         ),
@@ -177,8 +177,8 @@ BUGS = [
         Mutation(
             "leases expire only while all members are connected",
             "trimaran.member.parts.lease_expiry:LeaseExpiry.tick",
-            "lessor.has_expired()",
-            "lessor.has_expired() and len(self._member.linked_since) >= 2",
+            "timers.has_expired()",
+            "timers.has_expired() and len(self._member.linked_since) >= 2",
         ),
         lambda plan: plan.clients[0].role == "holder" and changes_members_during("outage")(plan),
         "lease: expires in time.*after its end",
@@ -186,7 +186,7 @@ BUGS = [
     (
         Mutation(
             "leases expire a little late",
-            "trimaran.state.leases:Lessor.has_expired",
+            "trimaran.member.parts.lease_timers:LeaseTimers.has_expired",
             "self._next_expired(self.now)",
             "self._next_expired(self.now - 1.5)",
         ),
