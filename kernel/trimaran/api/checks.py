@@ -28,6 +28,7 @@ from trimaran.api.errors import (
     TooManyOps,
     ValueProvided,
 )
+from trimaran.api.expiring_put import ExpiringPutFields
 from trimaran.api.put import PutFields
 from trimaran.api.range import RangeFields, has_revision_filters, is_default_order
 from trimaran.api.transaction import Operation, TxnFields
@@ -66,6 +67,15 @@ def check_put(request: PutFields, _limits: object = None) -> None:
         raise ValueProvided
     if request.ignore_lease and request.lease:
         raise LeaseProvided
+
+
+def check_expiring_put(request: ExpiringPutFields, _limits: object = None) -> None:
+    check_put(request.put)
+    if request.put.lease or request.put.ignore_lease:
+        raise LeaseProvided
+    if request.ttl_s <= 0:
+        text = f"trimaran: the TTL must be at least 1 second, got {request.ttl_s}"
+        raise StatusError(StatusCode.INVALID_ARGUMENT, text, retry_safe=True)
 
 
 def check_delete_range(request: pb.DeleteRangeRequest, _limits: object = None) -> None:

@@ -3613,6 +3613,64 @@ class ProclaimResponse(_message.Message):
 Global___ProclaimResponse: _TypeAlias = ProclaimResponse
 
 @_typing.final
+class ExpiringPutRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TTL_FIELD_NUMBER: _builtins.int
+    PUT_FIELD_NUMBER: _builtins.int
+    IF_MISSING_FIELD_NUMBER: _builtins.int
+    TTL: _builtins.int
+    """Seconds; at least 1."""
+    if_missing: _builtins.bool
+    """Change nothing if the key exists."""
+    @_builtins.property
+    def put(self) -> Global___PutRequest:
+        """Without `lease` and `ignore_lease`."""
+
+    def __init__(
+        self,
+        *,
+        TTL: _builtins.int = ...,
+        put: Global___PutRequest | None = ...,
+        if_missing: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["put", b"put"]
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["TTL", b"TTL", "if_missing", b"if_missing", "put", b"put"]
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ExpiringPutRequest: _TypeAlias = ExpiringPutRequest
+
+@_typing.final
+class ExpiringPutResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PREV_KV_FIELD_NUMBER: _builtins.int
+    SKIPPED_FIELD_NUMBER: _builtins.int
+    skipped: _builtins.bool
+    """Nothing was written, because the request has `if_missing` and the key exists."""
+    @_builtins.property
+    def header(self) -> Global___ResponseHeader: ...
+    @_builtins.property
+    def prev_kv(self) -> Global___KeyValue: ...
+    def __init__(
+        self,
+        *,
+        header: Global___ResponseHeader | None = ...,
+        prev_kv: Global___KeyValue | None = ...,
+        skipped: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "prev_kv", b"prev_kv"]
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "prev_kv", b"prev_kv", "skipped", b"skipped"]
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ExpiringPutResponse: _TypeAlias = ExpiringPutResponse
+
+@_typing.final
 class HealthCheckRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
 from trimaran.api import messages as pb
+from trimaran.api.expiring_put import ExpiringPutFields
 from trimaran.api.keyrange import KeyRange
 from trimaran.api.policy import Action, Put, Verb
 from trimaran.api.put import PutFields
@@ -24,6 +25,7 @@ CALL: Final = Verb.CALL
 ADMIN: Final = Verb.ADMIN
 #: Makes a NamedTuple in a third of the time that its class takes.
 new_tuple: Final[Any] = tuple.__new__
+GRANT_ACTION: Final = Action(CALL, "/etcdserverpb.Lease/LeaseGrant")
 KeyLists = Callable[[], Iterable[Sequence[bytes]]]
 
 
@@ -32,6 +34,7 @@ class Needs:
 
     Attributes:
         leases: those that it attaches keys to, renews or revokes. The caller must be allowed to write all their keys.
+        expiring: the request, if it is a put with a TTL. The first action is then GRANT_ACTION.
         listed_keys: gives sorted lists of keys that it reveals. The caller must be allowed to read them.
         needs_user: the stored roles allow it only to an existing user, whatever its actions are.
         is_local: this member's state decides, unless the token is newer. Otherwise it catches up before any denial.
@@ -42,6 +45,7 @@ class Needs:
         self.path = path
         self.actions: list[Action] = []
         self.leases: dict[int, None] | None = None
+        self.expiring: ExpiringPutFields | None = None
         self.listed_keys: KeyLists | None = None
         self.is_write = False
         self.is_local = False
@@ -86,6 +90,16 @@ class Needs:
             if op.prev_kv:
                 self.add(READ, op.key, op.range_end)
 
+    def add_expiring(self, request: ExpiringPutFields) -> None:
+        """The actions are those of the requests that have the same effect on etcd. The new lease has no keys to check."""
+        self.path = "/etcdserverpb.KV/Txn" if request.if_missing else "/etcdserverpb.KV/Put"
+        self.expiring, self.needs_user = request, True
+        self.actions.append(GRANT_ACTION)
+        self.add(WRITE, request.put.key)
+        self._puts.append(request.put)
+        if request.if_missing or request.put.prev_kv:
+            self.add(READ, request.put.key)
+
     def identify(self, user: str, has_own_role: bool) -> None:
         """Set the action of a request with `own_user` or `own_role`, now that its caller is known."""
         self.actions, self.is_write = [], False
@@ -117,6 +131,10 @@ def admin(needs: Needs, _request: Any) -> None:
 
 def write(needs: Needs, request: Operation) -> None:
     needs.add_operation(request)
+
+
+def expiring_put(needs: Needs, request: ExpiringPutFields) -> None:
+    needs.add_expiring(request)
 
 
 def read(needs: Needs, request: RangeFields) -> None:

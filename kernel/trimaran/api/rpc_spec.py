@@ -10,6 +10,7 @@ from google.protobuf.message import DecodeError
 from trimaran.api import needs as rules
 from trimaran.api.call import Access, OnLearners
 from trimaran.api.errors import bad_message
+from trimaran.api.expiring_put import EXPIRING_PUT
 from trimaran.api.needs import Needs
 
 
@@ -81,8 +82,8 @@ class RpcSpec:
         #: Whether a token that is sent must be valid. A service's own requests check it in any case.
         self.checks_token = access is not Access.OPEN and access is not Access.SERVICE
         #: Whether the kernel serves it. Other RPCs may have effects that their needs do not show.
-        self.is_builtin = path.startswith("/etcdserverpb.")
-        self.has_keys = self.needs in (rules.read, rules.write, rules.transaction)
+        self.is_builtin = path.startswith("/etcdserverpb.") or path == EXPIRING_PUT
+        self.has_keys = self.needs in (rules.read, rules.write, rules.transaction, rules.expiring_put)
 
     @property
     def may_need_admin(self) -> bool:

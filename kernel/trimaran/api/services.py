@@ -17,6 +17,7 @@ from google.protobuf.message import Message
 from trimaran.api import checks, messages, needs
 from trimaran.api.call import Access, OnLearners
 from trimaran.api.descriptors import FILE_SET
+from trimaran.api.expiring_put import parse_expiring_put
 from trimaran.api.put import parse_put
 from trimaran.api.range import RangeFields, parse_range
 from trimaran.api.renewal import parse_renewal
@@ -75,7 +76,7 @@ def _row(name: str, access: Access, since: int | None, routes: str = "", **colum
     return RpcSpec(rpc.path, access=access, since=since, routes=tuple(routes.split()), **columns)
 
 
-def _keyed(name: str, since: int, routes: str, **columns: Any) -> RpcSpec:
+def _keyed(name: str, since: int | None, routes: str, **columns: Any) -> RpcSpec:
     """An RPC whose needs name its keys. Plugins get those instead of its fields."""
     return _row(name, Access.ANYBODY, since, routes, secrets=None, **columns)
 
@@ -150,6 +151,7 @@ _ROWS = (
     _row("Auth/RoleGrantPermission", _ROOT, 0, "auth/role/grant"),
     _row("Auth/RoleRevokePermission", _ROOT, 0, "auth/role/revoke"),
 
+    _keyed("Expiring/Put", None, "", parse=parse_expiring_put, validate=checks.check_expiring_put, needs=needs.expiring_put),
     _row("History/Times", _USER, None, "history/times", on_learners=_READ_ONLY, retryable=True),
 
     # Services plugins serve these. A member takes their access and their learners from the plugin's declaration.

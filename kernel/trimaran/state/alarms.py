@@ -27,6 +27,7 @@ _KEY: Final = Struct(">iQ")  # alarm type, member id: the order of the responses
 _REFUSED_WHEN_CORRUPT: Final = frozenset(
     {
         Kind.PUT,
+        Kind.EXPIRING_PUT,
         Kind.DELETE_RANGE,
         Kind.TXN,
         Kind.COMPACT,

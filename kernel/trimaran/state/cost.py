@@ -9,9 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from trimaran.api.expiring_put import ExpiringPutFields
 from trimaran.api.put import PutFields, parse_put
 from trimaran.api.transaction import Operation, TxnFields, parse_transaction
 from trimaran.state.entry import Kind
+from trimaran.state.expiring_entry import ExpiringEntry
 
 #: Bytes added for each key or lease besides its own bytes.
 KV_OVERHEAD: Final = 256
@@ -24,11 +26,17 @@ def cost(kind: Kind, body: bytes) -> int:
         return put_cost(parse_put(body))
     if kind == Kind.TXN:
         return txn_cost(parse_transaction(body))
+    if kind == Kind.EXPIRING_PUT:
+        return expiring_put_cost(ExpiringEntry(body).request)
     return LEASE_OVERHEAD if kind == Kind.LEASE_GRANT else 0
 
 
 def put_cost(request: PutFields) -> int:
     return KV_OVERHEAD + len(request.key) + len(request.value)
+
+
+def expiring_put_cost(request: ExpiringPutFields) -> int:
+    return put_cost(request.put) + LEASE_OVERHEAD
 
 
 def txn_cost(request: TxnFields) -> int:

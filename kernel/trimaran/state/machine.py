@@ -36,7 +36,7 @@ from trimaran.mvcc.txn import WriteTxn
 from trimaran.mvcc.values import UNLIMITED
 from trimaran.mvcc.view import RevisionView
 from trimaran.order.types import ConfState
-from trimaran.state import alarms, auth, cluster_version, kv, leases, membership, meta, times, txn
+from trimaran.state import alarms, auth, cluster_version, expiring, kv, leases, membership, meta, times, txn
 from trimaran.state.alarms import Alarms
 from trimaran.state.auth import MEMBER_AT, NOBODY, AuthState, Who
 from trimaran.state.auth_checks import check_needs
@@ -44,6 +44,7 @@ from trimaran.state.cluster_version import NO_VERSION, ClusterVersion, decode_st
 from trimaran.state.cost import txn_cost
 from trimaran.state.deadline import DEADLINES_SINCE, decode_deadline
 from trimaran.state.entry import EntryError, Kind, LoggedRequest, decode_entry, decode_expiry, decode_leader_only
+from trimaran.state.expiring_entry import ExpiringEntry
 from trimaran.state.lease_condition import LeaseKeysChanged, decode_conditional
 from trimaran.state.leases import Lessor
 from trimaran.state.mark import MARKS_MAX, Mark, take_mark
@@ -114,6 +115,7 @@ class Machine:
         self._compactions: deque[Compaction] = deque()
         self._handlers: dict[Kind, Callable[[LoggedRequest, bool], Body]] = {
             Kind.PUT: self._put,
+            Kind.EXPIRING_PUT: self._expiring_put,
             Kind.DELETE_RANGE: self._delete_range,
             Kind.TXN: self._txn,
             Kind.COMPACT: self._compact,
@@ -413,6 +415,16 @@ class Machine:
             kv.check_put_state(self.store, self.lessor, request)
         writing = self.store.write()
         body = kv.put(writing, request, answered)
+        self._commit(writing)
+        return body
+
+    def _expiring_put(self, logged: LoggedRequest, answered: bool) -> bytes:
+        self._refuse(Kind.EXPIRING_PUT, adds_data=True)
+        entry = ExpiringEntry(logged.body)
+        if self.auth.enabled:
+            self._authorize(logged, needs.expiring_put, entry.request)
+        writing = self.store.write()
+        body = expiring.put(writing, self.lessor, entry, self.version.current, self.applied_index, answered)
         self._commit(writing)
         return body
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import TypeVar, overload
 
 from google.protobuf.message import Message
@@ -21,7 +21,10 @@ from trimaran_client.backend import Backend, CallOptions
 from trimaran_client.cluster import Cluster
 from trimaran_client.codec import Codec
 from trimaran_client.counting import Counters
-from trimaran_client.expiring import ExpiringPuts
+from trimaran_client.expiring import ExpiringPuts, checked_ttl
+from trimaran_client.expiring_rpc import (
+    ExpiringPut,
+)
 from trimaran_client.leasing import HeldLease, grant_lease, revoke_lease
 from trimaran_client.maintenance import Maintenance
 from trimaran_client.recipes.election import Election
@@ -40,6 +43,7 @@ from trimaran_client.requests import (
     SortBy,
     Txn,
     WatchFrom,
+    creation,
     encode_key,
     prefix_bounds,
     range_bounds,
@@ -187,7 +191,7 @@ class Client:
     # -- writes
 
     async def put(
-        self, key: KeyLike, value: bytes, *, lease: int = 0, prev_kv: bool = False, ttl_s: int | None = None
+        self, key: KeyLike, value: bytes, *, lease: int = 0, prev_kv: bool = False, ttl_s: int | timedelta | None = None
     ) -> PutResult:
         """With `ttl_s`, the key gets a new lease, and is deleted after that many seconds unless it is put again.
 
@@ -195,18 +199,27 @@ class Client:
         """
         if ttl_s is None:
             return await self.backend.put(Put(key, value, lease, prev_kv))
-        if lease:
-            raise ValueError("pass either `lease` or `ttl_s`, not both")
-        return await self._expiring.put(Put(key, value, prev_kv=prev_kv), ttl_s)
+        result, _ = await self._expiring.put(ExpiringPut(Put(key, value, 0, prev_kv), checked_ttl(ttl_s, lease)))
+        return result
 
-    async def increment(self, key: KeyLike, by: int = 1) -> int:
+    async def put_if_missing(
+        self, key: KeyLike, value: bytes, *, lease: int = 0, ttl_s: int | timedelta | None = None
+    ) -> bool:
+        """Like `put`, but an existing key keeps its value and its TTL. Returns whether the key was written."""
+        if ttl_s is None:
+            return (await self.backend.txn(creation(Put(key, value, lease)))).succeeded
+        _, is_written = await self._expiring.put(ExpiringPut(Put(key, value), checked_ttl(ttl_s, lease), True))
+        return is_written
+
+    async def increment(self, key: KeyLike, by: int = 1, *, ttl_s: int | timedelta | None = None) -> int:
         """Atomically add `by` to a counter, and return its new value. The key keeps its lease.
 
         The value is a decimal integer, and a missing key counts as 0. Raises ValueError for any other value.
+        `ttl_s` applies only if this call creates the key, so later increments do not extend it.
         """
-        self._counters = self._counters or Counters(self.backend)
+        self._counters = self._counters or Counters(self.backend, self._expiring)
         with one_call(self.backend, "increment"):
-            return await self._counters.increment(encode_key(key), by)
+            return await self._counters.increment(encode_key(key), by, ttl_s)
 
     async def delete(self, key: KeyLike, *, prev_kv: bool = False) -> DeleteResult:
         """Delete one key; `deleted` is 0 if it did not exist."""

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
+from datetime import timedelta
 from typing import Final
 
 import anyio
@@ -19,6 +20,10 @@ import anyio.lowlevel
 
 from trimaran_client.backend import Backend
 from trimaran_client.closed import ClientClosed, running_loop
+from trimaran_client.expiring import ExpiringPuts, checked_ttl
+from trimaran_client.expiring_rpc import (
+    ExpiringPut,
+)
 from trimaran_client.requests import Key, Put, Txn, replacement
 from trimaran_client.system import SYSTEM
 from trimaran_client.tasks import Tasks
@@ -34,6 +39,7 @@ _KEYS_MAX: Final = 1024
 @dataclass(eq=False, slots=True)
 class _Increment:
     by: int
+    ttl_s: int | None
     outcome: int | Exception = 0
     done: anyio.Event = field(default_factory=anyio.Event)
 
@@ -45,16 +51,18 @@ class _Increment:
 class Counters:
     """The increments of one client that have not ended. A task for each busy key writes them."""
 
-    def __init__(self, backend: Backend) -> None:
+    def __init__(self, backend: Backend, expiring: ExpiringPuts) -> None:
+        self._expiring = expiring
         self._backend = backend
         self._tasks = Tasks()
         #: By key and event loop, in order of arrival.
         self._waiting: dict[Hashable, dict[_Increment, None]] = {}
 
-    async def increment(self, key: bytes, by: int) -> int:
+    async def increment(self, key: bytes, by: int, ttl_s: int | timedelta | None) -> int:
         _check_step(by)
+        ttl_s = None if ttl_s is None else checked_ttl(ttl_s)
         await anyio.lowlevel.checkpoint_if_cancelled()
-        increment, slot = _Increment(by), (key, running_loop())
+        increment, slot = _Increment(by, ttl_s), (key, running_loop())
         if slot not in self._waiting:
             self._tasks.start_soon(self._write_all, key, slot)
         waiting = self._waiting.setdefault(slot, {})
@@ -87,8 +95,10 @@ class Counters:
         try:
             kv = await self._backend.get(key)
             value, batch = _number(kv), list(waiting)
+            if kv is None and batch and batch[0].ttl_s is not None:
+                del batch[1:]  # the other calls need no lease, so they must not fail if it is refused
             total = value + sum(each.by for each in batch)
-            if batch and not await self._backend.txn(replacement(key, kv, b"%d" % total)):
+            if batch and not await self._write(key, kv, total, batch[0].ttl_s):
                 return False
         except Exception as error:  # raised in the callers' tasks
             outcomes: list[int | Exception] = [error] * len(batch)
@@ -98,6 +108,11 @@ class Counters:
             waiting.pop(each, None)
             each.end(outcome)
         return True
+
+    async def _write(self, key: bytes, read: KeyValue | None, total: int, ttl_s: int | None) -> bool:
+        if read is None and ttl_s is not None:
+            return await _create(self._expiring, key, total, ttl_s)
+        return (await self._backend.txn(replacement(key, read, b"%d" % total))).succeeded
 
 
 class UncontendedCounters:
@@ -110,12 +125,20 @@ class UncontendedCounters:
         #: What the last increment has written, and whether no other write came before it.
         self._last: dict[bytes, tuple[KeyValue, bool]] = {}
 
-    async def try_to_increment(self, backend: Callable[[], Backend], key: bytes, by: int) -> int | None:
-        """One attempt. None if another call has changed the key first. `backend` returns one with the remaining time."""
+    async def try_to_increment(
+        self, backend: Callable[[], Backend], key: bytes, by: int, ttl_s: int | timedelta | None
+    ) -> int | None:
+        """One attempt. None if another call has changed the key first. Raises NeedsLoop.
+
+        `backend` returns one with the remaining time.
+        """
         _check_step(by)
+        ttl_s = None if ttl_s is None else checked_ttl(ttl_s)
         last, is_only_writer = self._last.pop(key, (None, False))
         kv = last if is_only_writer else await backend().get(key)
         value = _number(kv) + by
+        if kv is None and ttl_s is not None:
+            return value if await _create(ExpiringPuts(backend()), key, value, ttl_s) else None
         # By value, because a remembered revision can have another value after a restore.
         unchanged = Key(key).missing if kv is None else Key(key).value == kv.value
         request = Txn((unchanged,), (Put(key, b"%d" % value, keep_lease=kv is not None),))
@@ -126,6 +149,11 @@ class UncontendedCounters:
         is_only_writer = kv is not None and last is not None and kv.mod_revision == last.mod_revision
         self._last[key] = (KeyValue(key, b"%d" % value, mod_revision=result.revision), is_only_writer)
         return value
+
+
+async def _create(expiring: ExpiringPuts, key: bytes, value: int, ttl_s: int) -> bool:
+    _, is_written = await expiring.put(ExpiringPut(Put(key, b"%d" % value), ttl_s, if_missing=True))
+    return is_written
 
 
 def _check_step(by: object) -> None:

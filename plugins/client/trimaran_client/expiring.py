@@ -1,97 +1,64 @@
-"""`put(ttl_s=...)`: gives the key a new lease, and revokes the one that an earlier such put gave it."""
+"""Writes with `ttl_s`: one request if the server supports that (expiring_rpc.py), otherwise several (expiring_fallback.py).
+
+Until it falls back, a call uses no event loop, so the blocking client can run it on the calling thread.
+"""
 
 from __future__ import annotations
 
-import logging
-from contextlib import suppress
-from functools import partial
+from datetime import timedelta
+from math import inf
 from typing import Final
 
-import anyio.lowlevel
-
-from trimaran.api.errors import ApiError, LeaseExist, LeaseNotFound, PermissionDenied
-from trimaran.api.ttl_lease import RANDOM_BITS, is_ttl_lease, ttl_lease_id
+from trimaran.api.errors import ApiError, DeadlineExceeded, LeaseExist, StatusCode
 from trimaran_client.backend import Backend
-from trimaran_client.detached import check_not_abandoned, cleaning_up, detached, start_clean_up
-from trimaran_client.log_relay import log
-from trimaran_client.requests import Put, encode_key
+from trimaran_client.durations import seconds
+from trimaran_client.expiring_fallback import LeasedPuts
+from trimaran_client.expiring_rpc import ExpiringPut, ExpiringResult, put_expiring
 from trimaran_client.system import SYSTEM
-from trimaran_client.timeouts import one_call
-from trimaran_client.values import PutResult
+from trimaran_client.timeouts import CALL_DEADLINE, CallTimeout, ending_at
 
-_LOG: Final = logging.getLogger("trimaran.client")
-#: How many keys a client remembers.
-_KEYS_MAX: Final = 1024
+#: How long a client uses the fallback before it tries the RPC again. The cluster may have been upgraded meanwhile.
+_FALLBACK_S: Final = 10.0
+_INT64_MAX: Final = (1 << 63) - 1
+
+
+def checked_ttl(ttl_s: int | timedelta, lease: int = 0) -> int:
+    """A key's TTL in seconds. Raises ValueError."""
+    if lease:
+        raise ValueError("pass either `lease` or `ttl_s`, not both")
+    number = seconds(ttl_s)
+    if not isinstance(number, int | float) or not 0 < number <= _INT64_MAX or number % 1:
+        raise ValueError(f"ttl_s must be a positive whole number of seconds, got {ttl_s!r}")
+    return int(number)
 
 
 class ExpiringPuts:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        #: The last lease by key, for when no response names it: the key was deleted, or may not be read.
-        self._recent: dict[bytes, int] = {}
+        self._fallback = LeasedPuts(backend)
+        self._falls_back_until = -inf
 
-    async def put(self, request: Put, ttl_s: int) -> PutResult:
-        """If the put is rejected, its lease is revoked. If its outcome is unknown, the lease is left to expire.
-
-        That put may still be applied, and revoking its lease would then delete the key.
-        """
-        if not isinstance(ttl_s, int | float) or not ttl_s > 0 or ttl_s % 1:
-            raise ValueError(f"ttl_s must be a positive whole number of seconds, got {ttl_s!r}")
-        key = encode_key(request.key)
-        await anyio.lowlevel.checkpoint_if_cancelled()
-        with one_call(self._backend, "put"):
-            return await detached(self._backend, partial(self._put_with_lease, key, request, int(ttl_s)))
-
-    async def _put_with_lease(self, key: bytes, request: Put, ttl_s: int) -> PutResult:
-        # The lease can expire while the put waits, as a leasing client's does for a dead owner. Nothing is written then.
-        with suppress(LeaseNotFound):
-            return await self._replace(key, request._replace(lease=await self._grant(ttl_s)))
-        return await self._replace(key, request._replace(lease=await self._grant(ttl_s)))
-
-    async def _grant(self, ttl_s: int) -> int:
-        while True:
-            lease_id = ttl_lease_id(SYSTEM.random.getrandbits(RANDOM_BITS))
-            try:
-                return (await self._backend.lease_grant(ttl_s, lease_id)).id
-            except LeaseExist:
-                continue
-            except ApiError as error:
-                if not error.retry_safe:
-                    start_clean_up(self._backend, partial(self._revoke_unused, [lease_id]))
-                raise
-
-    async def _replace(self, key: bytes, request: Put) -> PutResult:
+    async def put(self, request: ExpiringPut) -> ExpiringResult:
+        began = SYSTEM.monotonic()
         try:
-            check_not_abandoned()
-            result = await self._put(request)
-        except (ApiError, TypeError) as error:
-            if isinstance(error, TypeError) or error.retry_safe:
-                await self._revoke_unused([request.lease])
+            if began >= self._falls_back_until and (result := await self._in_one_request(request)) is not None:
+                return result
+            with ending_at(min(began + (self._backend.call_timeout_s or inf), CALL_DEADLINE.get())):
+                return await self._fallback.put(request)
+        except CallTimeout:
             raise
-        earlier = dict.fromkeys((self._recent.pop(key, 0), result.prev_kv.lease if result.prev_kv else 0))
-        self._recent[key] = request.lease
-        if len(self._recent) > _KEYS_MAX:
-            del self._recent[next(iter(self._recent))]
-        await self._revoke_unused(list(filter(is_ttl_lease, earlier)))
-        return result if request.prev_kv else result._replace(prev_kv=None)
+        except DeadlineExceeded as error:
+            raise CallTimeout(f"put has timed out ({error})") from error
 
-    async def _put(self, request: Put) -> PutResult:
-        try:
-            return await self._backend.put(request._replace(prev_kv=True))
-        except PermissionDenied:  # `prev_kv` needs the permission to read
-            if request.prev_kv:
-                raise
-        return await self._backend.put(request)
-
-    async def _revoke_unused(self, leases: list[int]) -> None:
-        for lease_id in leases:
+    async def _in_one_request(self, request: ExpiringPut) -> ExpiringResult | None:
+        """None if the RPC is not supported."""
+        while True:
             try:
-                with cleaning_up():
-                    # Not the view's own method: a namespace hides the keys outside it.
-                    lease = await Backend.lease_time_to_live(self._backend, lease_id, keys=True)
-                    if lease.exists and not lease.keys:
-                        await self._backend.lease_revoke(lease_id)
-            except LeaseNotFound:
+                return await put_expiring(self._backend, request)
+            except LeaseExist:  # a concurrent request has drawn the same ID
                 continue
             except ApiError as error:
-                log(_LOG, logging.INFO, "lease %x could not be revoked, and is left to expire: %s", lease_id, error)
+                if error.code is not StatusCode.UNIMPLEMENTED:
+                    raise
+                self._falls_back_until = SYSTEM.monotonic() + _FALLBACK_S
+                return None

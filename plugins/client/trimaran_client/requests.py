@@ -245,6 +245,11 @@ class Txn:
 Op: TypeAlias = Put | Get | Delete | Txn
 
 
+def creation(put: Put) -> Txn:
+    """Run `put` if its key does not exist."""
+    return Txn((Key(put.key).missing,), (put,))
+
+
 def replacement(key: KeyLike, read: KeyValue | None, value: bytes) -> Txn:
     """Write `value` if the key has not changed since it was `read`. The key keeps its lease."""
     unchanged = Key(key).mod_revision == (0 if read is None else read.mod_revision)

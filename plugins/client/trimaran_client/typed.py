@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from datetime import timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Generic, TypeVar
 
@@ -74,8 +75,18 @@ class CodecView(Generic[V]):
         page = await self._client.get_prefix(prefix)
         return {kv.key: decoded(self._codec, kv) for kv in page}
 
-    async def put(self, key: KeyLike, value: V, *, lease: int = 0, ttl_s: int | None = None) -> PutResult:
+    async def put(self, key: KeyLike, value: V, *, lease: int = 0, ttl_s: int | timedelta | None = None) -> PutResult:
         return await self._client.put(key, self._codec.encode(value), lease=lease, ttl_s=ttl_s)
+
+    async def put_if_missing(
+        self, key: KeyLike, value: V, *, lease: int = 0, ttl_s: int | timedelta | None = None
+    ) -> bool:
+        """Same as Client.put_if_missing."""
+        return await self._client.put_if_missing(key, self._codec.encode(value), lease=lease, ttl_s=ttl_s)
+
+    async def increment(self, key: KeyLike, by: int = 1, *, ttl_s: int | timedelta | None = None) -> int:
+        """Same as Client.increment. The codec is not used: a counter is a decimal integer, which is also valid JSON."""
+        return await self._client.increment(key, by, ttl_s=ttl_s)
 
     async def compare_and_set(self, key: KeyLike, expected: V | None, value: V) -> bool:
         """Write `value` if the key's value equals `expected`; None stands for a missing key. Returns whether it did.

@@ -233,7 +233,7 @@ def _key_values(kvs: Iterable[pb.KeyValue]) -> tuple[KeyValue, ...]:
     return tuple([key_value(kv) for kv in kvs])
 
 
-def put_result(response: pb.PutResponse) -> PutResult:
+def put_result(response: pb.PutResponse | pb.ExpiringPutResponse) -> PutResult:
     prev = key_value(response.prev_kv) if response.HasField("prev_kv") else None
     return PutResult(response.header.revision, prev)
 

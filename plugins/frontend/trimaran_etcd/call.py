@@ -64,7 +64,7 @@ PREFIX: Final = Struct(">BI")
 _LENGTH: Final = Struct(">I")
 
 #: The calls that may carry large values. They end within the request timeout unless the member's queue moves.
-_WRITES: Final = ("/etcdserverpb.KV/Put", "/etcdserverpb.KV/Txn")
+_WRITES: Final = ("/etcdserverpb.KV/Put", "/etcdserverpb.KV/Txn", "/trimaran.Expiring/Put")
 
 #: HEADERS with the constant block of every response, then the header of a DATA frame and the message prefix.
 _REPLY_START: Final = Struct(f">IBI{len(RESPONSE_BLOCK)}sIBIBI")

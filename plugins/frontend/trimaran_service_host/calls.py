@@ -52,7 +52,7 @@ _UNDO_PAUSE_S: Final = 0.5
 _UNARY: Final = {
     rpc.request: rpc
     for rpc in RPCS.values()
-    if rpc.service.startswith("etcdserverpb.") and not rpc.client_streaming and not rpc.server_streaming
+    if SPECS[rpc.path].is_builtin and not rpc.client_streaming and not rpc.server_streaming
 }
 
 

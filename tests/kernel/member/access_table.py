@@ -96,6 +96,13 @@ TABLE: list[tuple[str, Any, tuple[str, ...]]] = [
     ),
     (AUTH + "RoleRevokePermission", pb.AuthRoleRevokePermissionRequest(role="read", key=b"y"), ROOT),
     ("/etcdserverpb.Watch/Watch", pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"k1")), READ),
+    ("/trimaran.Expiring/Put", pb.ExpiringPutRequest(TTL=9, put=PUT), WRITE),
+    ("/trimaran.Expiring/Put", pb.ExpiringPutRequest(TTL=9, put=PUT, if_missing=True), READ_AND_WRITE),
+    (
+        "/trimaran.Expiring/Put",
+        pb.ExpiringPutRequest(TTL=9, put=pb.PutRequest(key=b"k1", prev_kv=True)),
+        READ_AND_WRITE,
+    ),
     ("/trimaran.History/Times", pb.TimesRequest(second=1, revisions=[1]), USER),
     ("/trimaran.Diagnostics/Top", pb.TopRequest(milliseconds=1), ROOT),
     ("/trimaran.Diagnostics/Connections", pb.ConnectionsRequest(), ROOT),

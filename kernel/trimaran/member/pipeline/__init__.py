@@ -2,6 +2,7 @@
 
 version.py      the API level that the served RPCs amount to
 report.py       a finished call, for the slow-request log and `top`
+own_lease.py    the lease of a put with a TTL, and how plugins see it
 call.py         a call as its service sees it, and the event at its end
 admission.py    runs the admission checks
 stages.py       the sequence of stages, for all kinds of request

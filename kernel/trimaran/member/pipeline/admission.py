@@ -44,8 +44,9 @@ class Admission:
     def __init__(self, port: PolicyPort, checks: list[Check], request: Request, call: ServedCall) -> None:
         self.plugin = ""
         self._port = port
-        self._checks = [check for check in checks if check.wants(request)]
-        self._request = request
+        self._checks = [(check, request) for check in checks if check.wants(request)]
+        if call.record is not None and (grant := call.record.grant()) is not None:
+            self._checks += [(check, grant) for check in checks if check.wants(grant)]
         self._call = call
         self._accepted = 0
 
@@ -55,11 +56,12 @@ class Admission:
         while self._accepted < len(self._checks):
             if self._call.ended:
                 return Canceled()
-            check, began = self._checks[self._accepted], activity.stopwatch()
+            check, request = self._checks[self._accepted]
+            began = activity.stopwatch()
             if check.inline:
-                result = _ask_inline(check, self._request)
+                result = _ask_inline(check, request)
             else:
-                result = yield partial(self._port.run, check.name, partial(_ask, check, self._request), check.timeout_s)
+                result = yield partial(self._port.run, check.name, partial(_ask, check, request), check.timeout_s)
             activity.plugin_called(check.name, began, check.inline)
             opinion = self._failed(check, result) if isinstance(result, BaseException) else result[0]
             if opinion is None:
@@ -83,10 +85,10 @@ class Admission:
 
     def finish(self) -> None:
         """The request has ended: tell the checks that accepted it."""
-        for check in self._checks[: self._accepted]:
+        for check, request in self._checks[: self._accepted]:
             if check.finished is not None:
                 try:
-                    check.finished(self._request)
+                    check.finished(request)
                 except BaseException as failure:
                     self._port.failed(check.name, failure)
 

@@ -27,6 +27,7 @@ from trimaran.member.base.condition import Use
 from trimaran.member.base.steps import Wait
 from trimaran.member.member import Member
 from trimaran.member.parts.proposals import Done, Undoable
+from trimaran.member.pipeline.own_lease import grant_request
 from trimaran.member.pipeline.report import CallReport
 from trimaran.mvcc.txn import WriteTxn
 from trimaran.state.auth import MEMBER, MEMBER_AT, NOBODY, Who
@@ -256,18 +257,20 @@ class ServedCall:
         added_bytes: int = 0,
         done: Callable[[ApplyResult], None] | None = None,
         keys: int = 0,
+        head: bytes = b"",
     ) -> None:
         """Put a request in the log on behalf of the caller. By default, its result is the response.
 
-        `keys` estimates how many keys applying it will visit, if that may be many.
+        `keys` estimates how many keys applying it will visit, if that may be many. `head` precedes the body in the entry,
+        and does not count against the size limit.
         """
-        head = b""
         if not self._has_proposed:
             self._count_for_origin(1)
         self._has_proposed = True
         self.timer.wait_for_cluster()
         if self.wrap is not None:
-            kind, head = self.wrap(kind)
+            kind, condition = self.wrap(kind)
+            head = condition + head
         respond: Done = self.respond if done is None else done
         if isinstance(self.outer, OnBehalf) and self.outer.on_applied is not None:
             respond = Undoable(respond, partial(self._applied, self.outer.on_applied))
@@ -433,9 +436,17 @@ class CallRecord:
         if needs is None:
             return Request(self.principal, path, via=via)
         deletes = needs.deletes() if self.revoked is None else [KeyRange(key) for key in self.revoked]
-        fields = (self.principal, path, needs.actions, needs.puts(), deletes, self.details, via, needs.is_write)
+        actions = needs.actions
+        if needs.expiring is not None:  # the grant is shown as a separate request
+            path, actions = needs.path, actions[1:]
+        fields = (self.principal, path, actions, needs.puts(), deletes, self.details, via, needs.is_write)
         made: Request = new_tuple(Request, fields)
         return made
+
+    def grant(self) -> Request | None:
+        """The LeaseGrant that is part of the request, if that is a put with a TTL."""
+        expiring = None if self.needs is None else self.needs.expiring
+        return None if expiring is None else grant_request(self.principal, expiring)
 
     def decided(self, plugin: str, reason: str, failure: Outcome | None = None) -> None:
         """If the call fails now, its outcome is `failure`: a service may pass the error on in another form."""
@@ -453,9 +464,13 @@ class CallRecord:
         observers, path = self.observers, call.spec.path
         if observers is None:
             return False
-        revision, body_at = _read_header(response) if call.spec.since is not None else (0, 0)
+        revision, body_at = _read_header(response) if call.spec.is_builtin or call.spec.since is not None else (0, 0)
         succeeded = response[body_at : body_at + 2] == _SUCCEEDED if response and path == _TXN else None
         request = self.request(path)
+        if response and (grant := self.grant()) is not None:
+            succeeded = self.written is not None if request.rpc == _TXN else None
+            if self.written is not None:
+                observers.observe(Event(observers.unix_time(), grant, outcome, revision), 0)
         fields = (observers.unix_time(), request, outcome, revision, error, self.plugin, self.reason, succeeded)
         records = () if self.written is None else self.written.records
         is_put = bool(records) and path == _PUT

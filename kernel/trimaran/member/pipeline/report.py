@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from trimaran.api.expiring_put import ExpiringPutFields
 from trimaran.api.messages import WatchRequest
 from trimaran.api.put import PutFields
 from trimaran.api.range import RangeFields
@@ -12,7 +13,7 @@ from trimaran.member.base.activity import CallTimer, MemberActivity, Waits
 
 
 class CallReport:
-    """Implements hooks.activity.FinishedCall. `request` is None unless it is one of etcd's."""
+    """Implements hooks.activity.FinishedCall. `request` is None unless the kernel serves it."""
 
     def __init__(self, rpc: str, address: str, user: str, request: Any, request_bytes: int) -> None:
         self.rpc = rpc
@@ -42,6 +43,8 @@ def first_range(request: Any) -> tuple[bytes, bytes]:
     if isinstance(request, TxnFields):
         parts: Any = request.compare or request.success or request.failure
         return first_range(parts[0] if parts else None)
+    if isinstance(request, ExpiringPutFields):
+        return request.put.key, b""
     if isinstance(request, WatchRequest):
         request = request.create_request
     return getattr(request, "key", b""), getattr(request, "range_end", b"")

@@ -17,6 +17,7 @@ from trimaran.member.access.authorization import Query, Ruling
 from trimaran.member.base.steps import Resume, Wait
 from trimaran.member.pipeline.admission import Admission
 from trimaran.member.pipeline.call import ServedCall
+from trimaran.member.pipeline.own_lease import choose_lease
 from trimaran.member.pipeline.stages import Incoming, Stage
 from trimaran.state.auth import MEMBER_AT_SINCE
 from trimaran.state.entry import Kind
@@ -41,6 +42,8 @@ class SingleRequest(Incoming):
         if record is not None:
             record.needs, call.awaits_plugins = needs, self._asks_plugins
             call.access.personalize(needs, record.principal.name)
+            if needs.expiring is not None:  # plugins see the lease's ID
+                choose_lease(call.member, needs.expiring)
         return needs
 
     def query(self, needs: Needs) -> Query:

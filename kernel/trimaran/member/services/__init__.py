@@ -1,6 +1,7 @@
 """The core services of the etcd v3 API. They turn authorized calls into proposals, reads and watches.
 
 base.py      calls that stay open
+expiring.py  puts with a TTL
 kv.py        ranges, puts, deletes, transactions, compaction
 watch.py     many watches on one stream
 renewals.py  lease renewals between members

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Final
 
 from trimaran.api.errors import ApiError, StatusCode, StatusError
+from trimaran.api.expiring_put import EXPIRING_PUT
 from trimaran.api.long_message import LongMessage
 from trimaran.api.messages import CompactionRequest, DeleteRangeRequest
 from trimaran.api.put import PutFields
@@ -22,6 +23,7 @@ from trimaran.member.member import Member
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.pipeline import Handler
 from trimaran.member.services.base import next_slice, run_for, run_slices, when_current, writable
+from trimaran.member.services.expiring import ExpiringService
 from trimaran.member.waits import compacted, installed
 from trimaran.mvcc.errors import StoreReplaced
 from trimaran.mvcc.pace import KEYS_PER_DELETION
@@ -58,7 +60,7 @@ def handlers(member: Member) -> Mapping[str, Handler]:
         "RangeStream": service.range_stream,
         "Compact": service.compact,
     }
-    return {SERVICE + name: handle for name, handle in named.items()}
+    return {SERVICE + name: handle for name, handle in named.items()} | {EXPIRING_PUT: ExpiringService(member).put}
 
 
 class KvService:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from datetime import timedelta
 from functools import partial
 from math import inf
 from types import TracebackType
@@ -32,6 +33,9 @@ from trimaran_client.blocking.watching import BlockingHeldLease, BlockingScan, B
 from trimaran_client.client import Client
 from trimaran_client.codec import Codec
 from trimaran_client.counting import UncontendedCounters
+from trimaran_client.expiring_rpc import (
+    NeedsLoop,
+)
 from trimaran_client.portal import Portal
 from trimaran_client.recipes.namespace import NamespaceBackend
 from trimaran_client.requests import Delete, Get, KeyLike, Op, Put, Txn, encode_key
@@ -66,10 +70,18 @@ class BlockingClient(Adapter[Client]):
         self, method: Callable[Concatenate[Client, P], Coroutine[Any, Any, T]], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         here = self.binding.current().here
-        makes_several_requests = kwargs and (kwargs.get("ttl_s") is not None or kwargs.get("at") is not None)
+        makes_several_requests = kwargs and kwargs.get("at") is not None
         if here is None or may_be_lost() or makes_several_requests:
             return super().run(method, *args, **kwargs)
-        return _complete_here(method(here, *args, **kwargs))
+        if "ttl_s" not in kwargs:
+            return _complete_here(method(here, *args, **kwargs))
+        began = monotonic()
+        try:
+            return _complete_here(method(here, *args, **kwargs))
+        except NeedsLoop:
+            ends_at = began + (self.inner.backend.call_timeout_s or inf)
+        result: T = call_in(self.portal, _call_until, partial(method, self.inner, *args, **kwargs), ends_at)
+        return result
 
     @property
     def backend(self) -> BlockingBackend:
@@ -113,31 +125,36 @@ class BlockingClient(Adapter[Client]):
     # -- writes
 
     put = blocking(Client.put)
+    put_if_missing = blocking(Client.put_if_missing)
     delete = blocking(Client.delete)
     delete_range = blocking(Client.delete_range)
     delete_prefix = blocking(Client.delete_prefix)
     txn = blocking(Client.txn)
     compact = blocking(Client.compact)
 
-    def increment(self, key: KeyLike, by: int = 1) -> int:
+    def increment(self, key: KeyLike, by: int = 1, *, ttl_s: int | timedelta | None = None) -> int:
         """Same as Client.increment: atomically adds `by` to a counter, and returns its new value."""
         try:
             self._counting.append(key)
-            return self._increment(key, by)
+            return self._increment(key, by, ttl_s)
         finally:
             with suppress(ValueError):  # it was interrupted before the key was added
                 self._counting.remove(key)
 
-    def _increment(self, key: KeyLike, by: int) -> int:
+    def _increment(self, key: KeyLike, by: int, ttl_s: int | timedelta | None) -> int:
         """Without contention, the calling thread tries once. The client's thread combines concurrent calls."""
         bound = self.binding.current()
+        in_task = partial(bound.inner.increment, key, by, ttl_s=ttl_s)
         if bound.here is None or may_be_lost() or self._counting.count(key) > 1:
-            return call_in(bound.portal, bound.inner.increment, key, by)
+            return call_in(bound.portal, in_task)
         ends_at = monotonic() + (bound.inner.backend.call_timeout_s or inf)
         try:
             backend = partial(_until, bound.here.backend, ends_at)
-            value = _complete_here(self._uncontended.try_to_increment(backend, encode_key(key), by))
-            return call_in(bound.portal, _increment_until, bound.inner, key, by, ends_at) if value is None else value
+            try:
+                value = _complete_here(self._uncontended.try_to_increment(backend, encode_key(key), by, ttl_s))
+            except NeedsLoop:
+                value = None
+            return call_in(bound.portal, _call_until, in_task, ends_at) if value is None else value
         except DeadlineExceeded as error:
             raise CallTimeout(f"increment has timed out ({error})") from error
 
@@ -233,9 +250,9 @@ def _until(here: Any, ends_at: float) -> Backend:
     return cast(Backend, here)
 
 
-async def _increment_until(client: Client, key: KeyLike, by: int, ends_at: float) -> int:
+async def _call_until(call: Callable[[], Coroutine[Any, Any, T]], ends_at: float) -> T:
     with ending_at(ends_at):
-        return await client.increment(key, by)
+        return await call()
 
 
 async def _do(client: Client, op: Op) -> OpResult:

@@ -17,6 +17,11 @@ from trimaran_client.backend import CALL_METADATA, LEASE_KEEP_ALIVE, CallOptions
 from trimaran_client.blocking.pool import Pool
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.closed import ClientClosed
+from trimaran_client.expiring_rpc import (
+    ExpiringPut,
+    ExpiringResult,
+    send_expiring_without_loop,
+)
 from trimaran_client.portal import ForkedClient, Portal
 from trimaran_client.remote.backend import RemoteBackend
 from trimaran_client.remote.retrying import READ_ONLY, RetryVerdict, adjust_retry_safe, classify_error
@@ -53,6 +58,9 @@ class DirectBackend(View):
         if endpoint is not None or (isinstance(op, Get) and op.response_bytes_max):
             return call_in(self._portal, self._remote.do, op, endpoint=endpoint)
         return wire.decode(op, self._unary(*wire.encode(op), read_only=reads_only(op)))
+
+    async def put_expiring(self, request: ExpiringPut) -> ExpiringResult:
+        return await send_expiring_without_loop(self.call, request)
 
     def _unary(self, path: str, request: bytes, *, read_only: bool) -> bytes:
         portal, caller, options, began = self._portal, self._remote.caller, self._remote.options, monotonic()

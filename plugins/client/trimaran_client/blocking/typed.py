@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -77,8 +78,16 @@ class BlockingCodecView(Adapter[CodecView[V]]):
     def get_prefix(self, prefix: KeyLike) -> dict[bytes, V]:
         return call_in(self.portal, self.inner.get_prefix, prefix)
 
-    def put(self, key: KeyLike, value: V, *, lease: int = 0, ttl_s: int | None = None) -> PutResult:
+    def put(self, key: KeyLike, value: V, *, lease: int = 0, ttl_s: int | timedelta | None = None) -> PutResult:
         return call_in(self.portal, self.inner.put, key, value, lease=lease, ttl_s=ttl_s)
+
+    def put_if_missing(self, key: KeyLike, value: V, *, lease: int = 0, ttl_s: int | timedelta | None = None) -> bool:
+        """Same as CodecView.put_if_missing."""
+        return call_in(self.portal, self.inner.put_if_missing, key, value, lease=lease, ttl_s=ttl_s)
+
+    def increment(self, key: KeyLike, by: int = 1, *, ttl_s: int | timedelta | None = None) -> int:
+        """Same as CodecView.increment."""
+        return call_in(self.portal, self.inner.increment, key, by, ttl_s=ttl_s)
 
     def compare_and_set(self, key: KeyLike, expected: V | None, value: V) -> bool:
         """Same as CodecView.compare_and_set."""

@@ -9,6 +9,7 @@ Everything runs in the node's trio thread; calls.py tracks the running calls.
 from __future__ import annotations
 
 from collections.abc import Coroutine, Mapping
+from functools import partial
 from types import MappingProxyType
 from typing import Any, Final, TypeVar
 
@@ -25,6 +26,11 @@ from trimaran_client.embedded.responses import EmbeddedResponses
 from trimaran_client.embedded.task_calls import NO_METADATA, LocalStreamCall
 from trimaran_client.embedded.tracing import followed
 from trimaran_client.embedded.watch import EmbeddedWatch, open_watch
+from trimaran_client.expiring_rpc import (
+    ExpiringPut,
+    ExpiringResult,
+    send_expiring,
+)
 from trimaran_client.renewals import RenewedLease
 from trimaran_client.requests import Op, Put, WatchFrom
 from trimaran_client.values import KeyValue, LeaseGrant, OpResult
@@ -120,6 +126,9 @@ class EmbeddedBackend(Backend):
         path, body = wire.encode(op)
         send = self.calls.write if isinstance(op, Put) else self.calls.unary
         return wire.decode(op, await send(path, body, self.metadata))
+
+    async def put_expiring(self, request: ExpiringPut) -> ExpiringResult:
+        return await send_expiring(partial(self.calls.write, metadata=self.metadata), request)
 
     # -- watches
 

@@ -20,6 +20,11 @@ from trimaran_client.embedded.deadlines import bounded
 from trimaran_client.embedded.opening import EmbeddedNode, NodeSettings, open_node
 from trimaran_client.embedded.posted import PostedBackend, PostedCalls
 from trimaran_client.embedded.threaded import open_for_threads
+from trimaran_client.expiring_rpc import (
+    ExpiringPut,
+    ExpiringResult,
+    send_expiring_without_loop,
+)
 from trimaran_client.portal import Portal
 from trimaran_client.requests import WatchFrom
 from trimaran_client.values import KeyValue, LeaseGrant
@@ -49,6 +54,9 @@ class ThreadBackend(PostedBackend):
     async def get(self, key: bytes) -> KeyValue | None:
         self._portal.check_may_wait()  # also for a direct read, or the mistake would show only now and then
         return await super().get(key)
+
+    async def put_expiring(self, request: ExpiringPut) -> ExpiringResult:
+        return await send_expiring_without_loop(self.round_trip, request)
 
     async def round_trip(self, path: str, request: bytes) -> bytes:
         self._portal.check_may_wait()

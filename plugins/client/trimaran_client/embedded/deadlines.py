@@ -14,6 +14,11 @@ import anyio
 from trimaran.api import errors
 from trimaran_client.backend import Backend, CallOptions, View
 from trimaran_client.detached import DETACHMENT
+from trimaran_client.expiring_rpc import (
+    ExpiringPut,
+    ExpiringResult,
+    put_expiring,
+)
 from trimaran_client.requests import Op
 from trimaran_client.timeouts import limit_s
 from trimaran_client.values import KeyValue, OpResult
@@ -51,6 +56,9 @@ class BoundedBackend(View):
 
     async def get(self, key: bytes) -> KeyValue | None:
         return await self._within(self.inner.get(key))
+
+    async def put_expiring(self, request: ExpiringPut) -> ExpiringResult:
+        return await self._within(put_expiring(self.inner, request))
 
     async def do(self, op: Op, *, endpoint: str | None = None) -> OpResult:
         return await self._within(self.inner.do(op, endpoint=endpoint))

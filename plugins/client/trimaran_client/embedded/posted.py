@@ -21,6 +21,11 @@ from trimaran_client.detached import DetachedCalls
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.embedded.calls import EmbeddedCalls
 from trimaran_client.embedded.task_calls import LocalUnaryCall
+from trimaran_client.expiring_rpc import (
+    ExpiringPut,
+    ExpiringResult,
+    send_expiring,
+)
 from trimaran_client.mailbox import Mailbox
 from trimaran_client.portal import Portal
 from trimaran_client.requests import Op
@@ -155,6 +160,9 @@ class PostedBackend(Backend):
         if (found := self._posted.read_directly(key)) is not None:
             return wire.key_value(pb.KeyValue.FromString(found)) if found else None
         return wire.first_key_value(await self.call(wire.RANGE, wire.get_request(key)))
+
+    async def put_expiring(self, request: ExpiringPut) -> ExpiringResult:
+        return await send_expiring(self.call, request)
 
     async def do(self, op: Op, *, endpoint: str | None = None) -> OpResult:
         path, request = wire.encode(op)

@@ -17,6 +17,11 @@ from typing import TypeVar
 from trimaran.api import errors
 from trimaran.api.keyrange import END_OF_KEYS, prefix_end
 from trimaran_client.backend import Backend, View, WatchStream
+from trimaran_client.expiring_rpc import (
+    ExpiringPut,
+    ExpiringResult,
+    put_expiring,
+)
 from trimaran_client.requests import Compare, Delete, Get, KeyLike, Op, Put, Txn, WatchFrom, encode_key, no_operation
 from trimaran_client.values import (
     DeleteResult,
@@ -87,9 +92,12 @@ class Prefix:
     def kvs(self, kvs: tuple[KeyValue, ...]) -> tuple[KeyValue, ...]:
         return tuple([self.kv(kv) for kv in kvs])
 
+    def put_result(self, result: PutResult) -> PutResult:
+        return result if result.prev_kv is None else result._replace(prev_kv=self.kv(result.prev_kv))
+
     def result(self, result: OpResult) -> OpResult:
         if isinstance(result, PutResult):
-            return result if result.prev_kv is None else result._replace(prev_kv=self.kv(result.prev_kv))
+            return self.put_result(result)
         if isinstance(result, RangePage):
             return replace(result, kvs=self.kvs(result.kvs))
         if isinstance(result, DeleteResult):
@@ -126,6 +134,11 @@ class NamespaceBackend(View):
 
     async def do(self, op: Op, *, endpoint: str | None = None) -> OpResult:
         return self._prefix.result(await self.inner.do(self._prefix.op(op), endpoint=endpoint))
+
+    async def put_expiring(self, request: ExpiringPut) -> ExpiringResult:
+        put = request.put._replace(key=self._prefix.key(request.put.key))
+        result, is_written = await put_expiring(self.inner, request._replace(put=put))
+        return self._prefix.put_result(result), is_written
 
     async def watch(self, request: WatchFrom) -> WatchStream:
         return NamespaceWatch(self._prefix, await self.inner.watch(self._prefix.watch(request)))

@@ -19,6 +19,11 @@ from typing import TYPE_CHECKING
 
 from trimaran.api.errors import ApiError, FutureRev, StatusCode
 from trimaran_client.backend import Backend, View, WatchStream
+from trimaran_client.expiring_rpc import (
+    ExpiringPut,
+    ExpiringResult,
+    put_expiring,
+)
 from trimaran_client.requests import Get, Op, Txn, WatchFrom, reads_only
 from trimaran_client.timeouts import one_call
 from trimaran_client.values import OpResult, WatchBatch
@@ -85,11 +90,21 @@ class OrderedBackend(View):
                 return await self._read(op)
         bound = self.seen.revision
         result = await self.inner.do(op, endpoint=endpoint)
-        if isinstance(op, Txn) and result.revision < bound:
-            self.seen.reset(result.revision)
-            raise _rollback_error(bound, result.revision)
-        self.seen.note(result.revision)
+        self._note(result.revision, bound if isinstance(op, Txn) else 0)
         return result
+
+    async def put_expiring(self, request: ExpiringPut) -> ExpiringResult:
+        bound = self.seen.revision if request.if_missing else 0
+        result, is_written = await put_expiring(self.inner, request)
+        self._note(result.revision, bound)
+        return result, is_written
+
+    def _note(self, revision: int, bound: int) -> None:
+        """Raises OrderingViolation if the revision of a write's response is below `bound`."""
+        if revision < bound:
+            self.seen.reset(revision)
+            raise _rollback_error(bound, revision)
+        self.seen.note(revision)
 
     async def watch(self, request: WatchFrom) -> WatchStream:
         return OrderedWatch(self.seen, await self.inner.watch(request))

@@ -14,8 +14,14 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 import anyio
 
 from trimaran.api.errors import ApiError
+from trimaran.api.expiring_put import EXPIRING_PUT
 from trimaran_client import wire
 from trimaran_client.backend import CALL_METADATA, Backend, ResponseStream, Stage, View, WatchStream
+from trimaran_client.expiring_rpc import (
+    ExpiringPut,
+    ExpiringResult,
+    put_expiring,
+)
 from trimaran_client.requests import Get, Op, WatchFrom
 from trimaran_client.values import KeyValue, OpResult, WatchBatch
 
@@ -82,6 +88,9 @@ class TracedBackend(View):
 
     async def do(self, op: Op, *, endpoint: str | None = None) -> OpResult:
         return await self._traced(wire.path(op), self.inner.do(op, endpoint=endpoint))
+
+    async def put_expiring(self, request: ExpiringPut) -> ExpiringResult:
+        return await self._traced(EXPIRING_PUT, put_expiring(self.inner, request))
 
     async def stream(self, path: str, request: bytes, *, endpoint: str | None = None) -> ResponseStream:
         span = self._begin(path)

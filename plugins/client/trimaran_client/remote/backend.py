@@ -9,6 +9,11 @@ import anyio
 from trimaran_client import wire
 from trimaran_client.backend import LEASE_KEEP_ALIVE, Backend, CallOptions, ResponseStream
 from trimaran_client.detached import DetachedCalls
+from trimaran_client.expiring_rpc import (
+    ExpiringPut,
+    ExpiringResult,
+    send_expiring,
+)
 from trimaran_client.forking import Process
 from trimaran_client.remote.caller import RemoteCaller
 from trimaran_client.remote.channel import Channel, ChannelStream, Metadata
@@ -90,6 +95,9 @@ class RemoteBackend(Backend):
             return await (await self._in_child()).get(key)
         response = await self.caller.unary(wire.RANGE, wire.get_request(key), self.options)
         return wire.first_key_value(response)
+
+    async def put_expiring(self, request: ExpiringPut) -> ExpiringResult:
+        return await send_expiring(self.call, request)
 
     async def do(self, op: Op, *, endpoint: str | None = None) -> OpResult:
         if self._owner.is_ancestor:

@@ -18,6 +18,7 @@ from trimaran.order import Entry, EntryKind
 from trimaran.state import meta
 from trimaran.state.cluster_version import decode_step
 from trimaran.state.entry import Kind, decode_entry, decode_leader_only
+from trimaran.state.expiring_entry import ExpiringEntry
 from trimaran.state.lease_condition import decode_conditional
 from trimaran.state.version import Version
 from trimaran_tools.salvage.stores import PART_BYTES, PART_RECORDS
@@ -93,6 +94,9 @@ def _operations(kind: Kind, body: bytes) -> Iterator[pb.RequestOp]:
     """A request's operations on keys, in any branch."""
     if kind is Kind.PUT:
         yield pb.RequestOp(request_put=pb.PutRequest.FromString(body))
+    elif kind is Kind.EXPIRING_PUT:
+        put = ExpiringEntry(body).request.put
+        yield pb.RequestOp(request_put=pb.PutRequest(key=put.key, value=put.value))
     elif kind is Kind.DELETE_RANGE:
         yield pb.RequestOp(request_delete_range=pb.DeleteRangeRequest.FromString(body))
     elif kind is Kind.TXN:
