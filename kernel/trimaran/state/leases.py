@@ -15,10 +15,12 @@ from typing import Final, NamedTuple
 
 from trimaran.api import messages as pb
 from trimaran.api.errors import LeaseExist, LeaseNotFound, LeaseTTLTooLarge
+from trimaran.api.ttl_lease import is_ttl_lease
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.order.types import Entry, EntryKind
 from trimaran.state.deadline import Deadline, decode_deadline, encode_deadline
 from trimaran.state.entry import Kind, decided_at, decode_entry, decode_expiry, decode_leader_only, kind_of
+from trimaran.state.expiring_entry import ExpiringEntry
 from trimaran.state.lease import Lease as Lease
 from trimaran.state.version import Version
 
@@ -36,7 +38,17 @@ _DEADLINE_AT: Final = _VALUE.size + _GENERATION.size
 _ID_MASK: Final = (1 << 64) - 1
 _POSITIVE_MASK: Final = (1 << 63) - 1
 _CHANGING_KINDS: Final = frozenset(
-    map(int, (Kind.LEASE_GRANT, Kind.LEASE_REVOKE, Kind.LEASE_REVOKE_IF, Kind.LEASE_EXPIRE, Kind.LEADER_ONLY))
+    map(
+        int,
+        (
+            Kind.LEASE_GRANT,
+            Kind.LEASE_REVOKE,
+            Kind.LEASE_REVOKE_IF,
+            Kind.LEASE_EXPIRE,
+            Kind.LEADER_ONLY,
+            Kind.EXPIRING_PUT,
+        ),
+    )
 )
 
 
@@ -53,8 +65,8 @@ def digest(keys: Iterable[bytes]) -> bytes:
     return sha256(b"".join([_KEY.pack(len(key)) + key for key in sorted(keys)])).digest()
 
 
-def changed_by(entries: Iterable[Entry]) -> set[int]:
-    """The leases that these entries may grant, revoke or expire."""
+def changed_by(entries: Iterable[Entry], lessor: Lessor) -> set[int]:
+    """The leases that these entries may grant, revoke or expire. `lessor` has the state before them."""
     changed: set[int] = set()
     for entry in entries:
         if entry.kind is not EntryKind.NORMAL or kind_of(entry.data) not in _CHANGING_KINDS:
@@ -67,6 +79,10 @@ def changed_by(entries: Iterable[Entry]) -> set[int]:
             changed.update(decode_expiry(body)[1])
         elif kind is Kind.LEASE_GRANT:
             changed.add(pb.LeaseGrantRequest.FromString(body).ID)
+        elif kind is Kind.EXPIRING_PUT:
+            expiring = ExpiringEntry(body)
+            put = expiring.request.put
+            changed.update(filter(is_ttl_lease, (put.lease, expiring.earlier_lease, lessor.lease_of(put.key))))
         elif kind in (Kind.LEASE_REVOKE, Kind.LEASE_REVOKE_IF):
             changed.add(pb.LeaseRevokeRequest.FromString(body if kind is Kind.LEASE_REVOKE else body[DIGEST_BYTES:]).ID)
     return changed

@@ -43,7 +43,8 @@ class LeaderRequests:
 
     def unsafe_leases(self) -> set[int]:
         """Until leases have generations: those whose IDs may belong to new leases when a request is applied."""
-        return set() if self.member.machine.version.current >= GENERATIONS_SINCE else changed_by(self._unapplied())
+        machine = self.member.machine
+        return set() if machine.version.current >= GENERATIONS_SINCE else changed_by(self._unapplied(), machine.lessor)
 
     def propose(self, kind: Kind, body: bytes, done: Callable[[ApplyResult], None]) -> None:
         """Like `Member.propose`, for a leader. The outcome of a request that came too late is LeaderChanged."""

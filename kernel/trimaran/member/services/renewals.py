@@ -130,7 +130,7 @@ class Primary:
         entries = member.unapplied(index)
         if entries is None:
             return [_NEEDS_LOG] * len(leases)
-        changed = changed_by(entries)
+        changed = changed_by(entries, member.machine.lessor)
         return [_NEEDS_LOG if lease in changed else self._renew(lease) for lease in leases]
 
     def _renew_all(self, leases: list[int]) -> Generator[Wait, Any, list[int]]:
