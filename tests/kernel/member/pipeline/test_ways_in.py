@@ -18,7 +18,9 @@ from tests.kernel.member.access_table import OPEN, TABLE
 from tests.plugins.order.server import one_postgres
 from trimaran.api import errors, needs
 from trimaran.api.call import Access
+from trimaran.api.expiring_put import EXPIRING_PUT
 from trimaran.api.services import RPCS, SPECS
+from trimaran.api.ttl_lease import is_ttl_lease
 from trimaran.hooks.policy import Action, AdmissionCheck, Outcome, Verb, allow, deny
 from trimaran.hooks.services import ServiceMethod, ServicesPlugin
 from trimaran_client.embedded.task_calls import LocalStreamCall, LocalUnaryCall
@@ -137,6 +139,10 @@ def test_every_row_is_admitted_or_served_and_observed_alike_on_every_way(tmp_pat
     events, ways = [], Counter()
     trio.run(main, events)
     assert set(ways) == set(SPECS)
+    # Observers see a put with a TTL as a Put or Txn with its new lease.
+    expiring = [event for event in events if any(is_ttl_lease(put.lease) for put in event.request.puts)]
+    events = [event for event in events if event not in expiring]
+    events += [event._replace(request=event.request._replace(rpc=EXPIRING_PUT)) for event in expiring]
     for path, count in ways.items():
         seen = [
             event
