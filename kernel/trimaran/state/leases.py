@@ -18,7 +18,7 @@ from trimaran.api.errors import LeaseExist, LeaseNotFound, LeaseTTLTooLarge
 from trimaran.api.ttl_lease import is_ttl_lease
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.order.types import Entry, EntryKind
-from trimaran.state.deadline import Deadline, decode_deadline, encode_deadline
+from trimaran.state.deadline import DEADLINE_BYTES, Deadline, decode_deadline, encode_deadline
 from trimaran.state.entry import Kind, decided_at, decode_entry, decode_expiry, decode_leader_only, kind_of
 from trimaran.state.expiring_entry import ExpiringEntry
 from trimaran.state.lease import Lease as Lease
@@ -35,6 +35,8 @@ _KEY: Final = Struct(">Q")  # the id as an unsigned number; clients may use nega
 _VALUE: Final = Struct(">qq")  # granted TTL, remaining TTL (0: not checkpointed), seconds
 _GENERATION: Final = Struct(">Q")  # follows in the value, unless it is 0 and there is no deadline
 _DEADLINE_AT: Final = _VALUE.size + _GENERATION.size
+#: The valid lengths of a value in the bucket.
+VALUE_SIZES: Final[tuple[int, ...]] = (_VALUE.size, _DEADLINE_AT, _DEADLINE_AT + DEADLINE_BYTES)
 _ID_MASK: Final = (1 << 64) - 1
 _POSITIVE_MASK: Final = (1 << 63) - 1
 _CHANGING_KINDS: Final = frozenset(
@@ -90,7 +92,17 @@ def changed_by(entries: Iterable[Entry], lessor: Lessor) -> set[int]:
 
 def without_generations(pairs: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
     """The bucket's pairs for a new cluster, whose log has other indexes."""
-    return [(key, value[: _VALUE.size] + _suffix(0, value[_DEADLINE_AT:])) for key, value in pairs]
+    return [(key, restored_value(value, stored_deadline(value))) for key, value in pairs]
+
+
+def stored_deadline(value: bytes) -> bytes:
+    """The encoded deadline in a value of the bucket; empty if it has none."""
+    return value[_DEADLINE_AT:]
+
+
+def restored_value(value: bytes, deadline: bytes) -> bytes:
+    """A value of the bucket without its generation, and with this encoded deadline, which may be empty."""
+    return value[: _VALUE.size] + _suffix(0, deadline)
 
 
 def prepare_grant(request: pb.LeaseGrantRequest, min_ttl_s: int, random_id: int) -> pb.LeaseGrantRequest:

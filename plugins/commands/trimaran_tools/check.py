@@ -45,8 +45,6 @@ Progress = Callable[[int, int], None]
 
 _REVISION_KEY = Struct(">QcQ")
 _LEASE_ID = Struct(">Q")
-#: Without and with a generation.
-_LEASE_BYTES = (16, 24)
 #: Size of a record in a store besides its key and KeyValue; used for progress only.
 _RECORD_BYTES = 32
 _PROGRESS_RECORDS = 10_000
@@ -362,7 +360,7 @@ def _compact_revision(state: StateStore, key: bytes, problems: Problems) -> int:
 def _check_leases(state: StateStore, history: HistoryCheck, report: CheckReport, problems: Problems) -> None:
     known = set()
     for key, value in state.scan(leases.BUCKET):
-        if len(key) != _LEASE_ID.size or len(value) not in _LEASE_BYTES:
+        if len(key) != _LEASE_ID.size or len(value) not in leases.VALUE_SIZES:
             problems.add("lease", f"lease {key.hex()}", f"{value.hex()} cannot be decoded")
             continue
         known.add(_LEASE_ID.unpack(key)[0])

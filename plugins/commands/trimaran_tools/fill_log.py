@@ -73,7 +73,8 @@ class _ExportedState:
 
     def scan(self, bucket: str) -> Iterator[tuple[bytes, bytes]]:
         if bucket == leases.BUCKET:
-            return iter(leases.without_generations(self._snapshot.scan(bucket)))
+            # Only a lone member with a log of its own uses deadlines, and older releases could not load them.
+            return ((key, leases.restored_value(value, b"")) for key, value in self._snapshot.scan(bucket))
         if bucket != meta.BUCKET:
             return self._snapshot.scan(bucket)
         kept = {key: value for key, value in self._snapshot.scan(bucket) if key not in OWN_META}

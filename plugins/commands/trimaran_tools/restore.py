@@ -27,8 +27,10 @@ from trimaran.runtime.cluster.initial_cluster import checked_initial_cluster
 from trimaran.runtime.storage.identity import Identity, write_identity
 from trimaran.runtime.storage.stores import Stores, open_stores
 from trimaran.state import cluster_version, leases, membership, meta, times
+from trimaran.state.deadline import DEADLINES_SINCE
 from trimaran.state.dump import DumpError
 from trimaran.state.entry import SINCE, Kind
+from trimaran.state.version import Version
 from trimaran_encrypted.files import Decrypter
 from trimaran_snapshot.bolt import BoltError
 from trimaran_tools.new_directory import NewDirectory, check_target
@@ -182,12 +184,20 @@ def _buckets(pairs: Pairs, initial: Sequence[membership.MemberInfo]) -> Pairs:
     conf = ConfState(voters=tuple(sorted(member.id for member in initial)))
     batch.put(meta.BUCKET, meta.CONF_STATE_KEY, meta.encode_conf_state(conf))
     batch.put(meta.BUCKET, meta.APPLIED_KEY, meta.encode_applied(RESTORED_INDEX, _ENTRY_TERM))
-    if kept.get(times.BUCKET):  # older releases must refuse this state
-        version = times.SETBACKS_SINCE if times.SETBACKS_KEY in dict(kept[meta.BUCKET]) else SINCE[Kind.TIMED]
+    if (version := _required_version(kept)) is not None:  # older releases must refuse this state
         batch.put(meta.BUCKET, cluster_version.VERSION_KEY, cluster_version.encode_version(version))
     for bucket, changed in batch.pairs.items():
         kept.setdefault(bucket, []).extend((key, value) for key, value in changed.items() if value is not None)
     return {bucket: sorted(held) for bucket, held in kept.items()}
+
+
+def _required_version(pairs: Pairs) -> Version | None:
+    """The first cluster version that can have these buckets; None if all can."""
+    if any(leases.stored_deadline(value) for _, value in pairs.get(leases.BUCKET, ())):
+        return DEADLINES_SINCE
+    if pairs.get(times.BUCKET):
+        return times.SETBACKS_SINCE if times.SETBACKS_KEY in dict(pairs[meta.BUCKET]) else SINCE[Kind.TIMED]
+    return None
 
 
 class _Counted:

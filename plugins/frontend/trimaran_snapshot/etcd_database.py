@@ -25,6 +25,7 @@ from trimaran.state import alarms, auth, leases, times
 from trimaran.state.auth import AuthState
 from trimaran.state.dump import DumpError
 from trimaran_snapshot.bolt import BoltFile
+from trimaran_snapshot.etcd_deadlines import with_deadlines
 
 KEY_BUCKET: Final = b"key"
 #: Begins the keys in etcd's bucket "meta" that hold the times of revisions. etcd and older releases ignore them there.
@@ -59,6 +60,8 @@ def read_parts(database: BoltFile) -> tuple[Pairs, Iterator[Revision]]:
             raise DumpError(f"bucket {name!r} does not exist in etcd 3.1 to 3.6: copy the keys with a mirror instead")
     if b"meta" in database.buckets and (pages := list(_converted(database, b"meta", _times))):
         pairs[times.BUCKET] = pages
+    if b"meta" in database.buckets and leases.BUCKET in pairs:
+        pairs[leases.BUCKET] = with_deadlines(pairs[leases.BUCKET], dict(database.pairs(b"meta")))
     _check_auth(pairs)
     known = {_LEASE_KEY.unpack(key)[0] for key, _ in pairs.get(leases.BUCKET, ())}
     return pairs, _records(database, known)

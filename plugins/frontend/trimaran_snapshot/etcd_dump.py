@@ -31,9 +31,10 @@ from trimaran.state.dump import DumpError, DumpSource
 from trimaran_snapshot.bolt import BoltError
 from trimaran_snapshot.bolt_writer import BoltWriter, Piece
 from trimaran_snapshot.etcd_database import KEY_BUCKET, TIMES_PREFIX
+from trimaran_snapshot.etcd_deadlines import deadline_pages
 
 _ID = Struct(">Q")
-_LEASE = Struct(">qq")  # as stored by trimaran.state.leases: granted, remaining; a generation may follow
+_LEASE = Struct(">qq")  # as stored by trimaran.state.leases: granted, remaining; more fields may follow
 _ALARM_KEY = Struct(">iQ")
 #: Pieces are collected to this size: each write lets other threads take the interpreter's lock.
 _WRITE_BYTES: Final = 256 * 1024
@@ -90,7 +91,8 @@ def _meta(source: DumpSource, last_revision: int) -> Iterator[_Pair]:
     # etcd keeps these keys, so revisions that it adds must not appear to have the last time.
     pages = times.interrupted(list(source.scan(times.BUCKET)), max(last_revision, compacted))
     own = [(TIMES_PREFIX + key, page) for key, page in pages]
-    return iter(sorted(chain(_VERSION, own, *(_meta_pairs(key, value) for key, value in stored.items()))))
+    pairs = dict(chain(_VERSION, own, *(_meta_pairs(key, value) for key, value in stored.items())))
+    return iter(sorted(chain(pairs.items(), deadline_pages(source.scan(leases.BUCKET), pairs))))
 
 
 def _meta_pairs(key: bytes, value: bytes) -> Iterator[_Pair]:

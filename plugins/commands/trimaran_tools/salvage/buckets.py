@@ -25,7 +25,6 @@ LOST_LEASE_TTL_S: Final = 3600
 _KNOWN: Final = (meta.BUCKET, leases.BUCKET, alarms.BUCKET, times.BUCKET, membership.MEMBERS_BUCKET, *AUTH_BUCKETS)
 #: The granted and the remaining TTL. A generation may follow.
 _LEASE: Final = Struct(">qq")
-_LEASE_SIZES: Final = (16, 24)
 _ID_BYTES: Final = 8
 _APPLIED_BYTES: Final = 16
 #: A higher revision in a damaged bucket is not believed.
@@ -128,7 +127,7 @@ def kept_leases(buckets: Buckets, leased: Iterable[tuple[bytes, int]], report: R
 
 
 def _is_lease(key: bytes, value: bytes) -> bool:
-    if len(key) != _ID_BYTES or not any(key) or len(value) not in _LEASE_SIZES:
+    if len(key) != _ID_BYTES or not any(key) or len(value) not in leases.VALUE_SIZES:
         return False
     ttl, remaining = _LEASE.unpack_from(value)
     return bool(0 <= remaining <= leases.MAX_TTL_S and 0 < ttl <= leases.MAX_TTL_S)
