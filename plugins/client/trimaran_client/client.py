@@ -21,6 +21,7 @@ from trimaran_client.backend import Backend, CallOptions
 from trimaran_client.cluster import Cluster
 from trimaran_client.codec import Codec
 from trimaran_client.counting import Counters
+from trimaran_client.durations import seconds, whole_seconds
 from trimaran_client.expiring import ExpiringPuts, checked_ttl
 from trimaran_client.expiring_rpc import (
     ExpiringPut,
@@ -88,11 +89,12 @@ class Client:
             )
         await self.closing()
 
-    def using(self, *, timeout_s: float | None = None, require_leader: bool = False) -> Client:
+    def using(self, *, timeout_s: float | timedelta | None = None, require_leader: bool = False) -> Client:
         """Return a client that uses these options for all its calls, instead of the current ones.
 
         It works until this client is closed. Raises ValueError if `timeout_s` is not positive.
         """
+        timeout_s = seconds(timeout_s)
         if timeout_s is not None and not timeout_s > 0:
             raise ValueError(f"timeout_s={timeout_s}: must be positive, or None for no timeout")
         return Client(self.backend.using(CallOptions(timeout_s, require_leader)))
@@ -357,16 +359,16 @@ class Client:
 
     # -- leases
 
-    def lease(self, ttl_s: int, *, lease_id: int = 0, revoke: bool = True) -> HeldLease:
+    def lease(self, ttl_s: int | timedelta, *, lease_id: int = 0, revoke: bool = True) -> HeldLease:
         """Hold a lease during a block: `async with client.lease(10) as lease: put(..., lease=lease.id)`.
 
         Exiting the block revokes the lease. If `revoke` is False, the lease is left to expire.
         """
         return HeldLease(self.backend, ttl_s, lease_id, revoke=revoke)
 
-    async def lease_grant(self, ttl_s: int, *, lease_id: int = 0) -> LeaseGrant:
+    async def lease_grant(self, ttl_s: int | timedelta, *, lease_id: int = 0) -> LeaseGrant:
         """Create a lease that is not renewed automatically. With `lease_id` 0, the server chooses the id."""
-        return await grant_lease(self.backend, ttl_s, lease_id)
+        return await grant_lease(self.backend, whole_seconds(ttl_s), lease_id)
 
     async def lease_revoke(self, lease_id: int) -> None:
         """End the lease, which deletes its keys. The request is sent even if the call is cancelled."""
@@ -384,21 +386,25 @@ class Client:
 
     # -- recipes
 
-    def session(self, *, ttl_s: int = TTL_S, lease_id: int = 0) -> Session:
+    def session(self, *, ttl_s: int | timedelta = TTL_S, lease_id: int = 0) -> Session:
         """A lease for locks and elections: `async with client.session() as session:`, then `session.lock("jobs")`.
 
         With `lease_id`, the session uses this existing lease.
         """
         return Session(self, ttl_s=ttl_s, lease_id=lease_id)
 
-    def lock(self, name: KeyLike, *, ttl_s: int = TTL_S, timeout_s: float | None = None) -> OwnSessionMutex:
+    def lock(
+        self, name: KeyLike, *, ttl_s: int | timedelta = TTL_S, timeout_s: float | timedelta | None = None
+    ) -> OwnSessionMutex:
         """A lock with its own session: `async with client.lock("jobs") as lock:`.
 
         Raises TimeoutError after `timeout_s`; with 0, it tries once.
         """
         return OwnSessionMutex(self, name, ttl_s=ttl_s, timeout_s=timeout_s)
 
-    def semaphore(self, name: KeyLike, limit: int, *, ttl_s: int = TTL_S, timeout_s: float | None = None) -> Permit:
+    def semaphore(
+        self, name: KeyLike, limit: int, *, ttl_s: int | timedelta = TTL_S, timeout_s: float | timedelta | None = None
+    ) -> Permit:
         """One of `limit` permits, with its own session: `async with client.semaphore("exports", 3) as permit:`.
 
         Raises TimeoutError after `timeout_s`; with 0, it tries once.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from datetime import timedelta
 from functools import partial
 from math import inf
 from types import TracebackType
@@ -14,6 +15,7 @@ from trimaran.api.errors import ApiError, LeaseNotFound, Stopped
 from trimaran_client import lease_expiry
 from trimaran_client.backend import Backend, LeaseHold
 from trimaran_client.detached import clean_up, cleaning_up, detached, start_clean_up, undo_if_missed
+from trimaran_client.durations import whole_seconds
 from trimaran_client.lease_expiry import TimedGrant
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.outage import until_known
@@ -56,9 +58,11 @@ class HeldLease:
     its TTL.
     """
 
-    def __init__(self, backend: Backend, ttl_s: int, lease_id: int, *, revoke: bool, existing: bool = False) -> None:
+    def __init__(
+        self, backend: Backend, ttl_s: int | timedelta, lease_id: int, *, revoke: bool, existing: bool = False
+    ) -> None:
         self._backend = backend
-        self._asked = (ttl_s, lease_id)
+        self._asked = (whole_seconds(ttl_s), lease_id)
         self._revoke = revoke
         self._existing = existing
         self._orphaned = self._was_lost = False

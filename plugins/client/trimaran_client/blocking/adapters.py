@@ -15,6 +15,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
+from datetime import timedelta
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar
 
@@ -23,6 +24,7 @@ from trimaran_client.blocking.holding import BlockManager, EnteredBlock, Enterin
 from trimaran_client.blocking.pulling import Pull
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.closed import ClientClosed
+from trimaran_client.durations import seconds
 from trimaran_client.portal import Portal
 
 B = TypeVar("B")
@@ -139,14 +141,14 @@ class IteratorAdapter(Generic[T]):
         _LOG.warning("%s stopped: the client is closed", type(self).__name__)
         raise StopIteration
 
-    def next(self, timeout_s: float | None = None) -> T:
+    def next(self, timeout_s: float | timedelta | None = None) -> T:
         """Raises TimeoutError after `timeout_s`, without losing an item; StopIteration at the end.
 
         With 0, it returns only an item that has already arrived.
         """
         taken: list[Any] = []
         try:
-            return self._take(taken, timeout_s)
+            return self._take(taken, seconds(timeout_s))
         except BaseException:
             self._items.put_back(taken)
             raise

@@ -99,7 +99,7 @@ class BlockingClient(Adapter[Client]):
     def auth(self) -> BlockingAuth:
         return BlockingAuth.of(self.binding.view(lambda client: client.auth))
 
-    def using(self, *, timeout_s: float | None = None, require_leader: bool = False) -> BlockingClient:
+    def using(self, *, timeout_s: float | timedelta | None = None, require_leader: bool = False) -> BlockingClient:
         """Same as Client.using: returns a client with other options for all its calls."""
         return self._view(lambda client: client.using(timeout_s=timeout_s, require_leader=require_leader))
 

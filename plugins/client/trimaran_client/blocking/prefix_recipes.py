@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from datetime import timedelta
 from functools import partial
 from typing import Any
 
@@ -236,6 +237,8 @@ class BlockingLeasingClient(BlockingClient):
         return run_on_thread(self.portal, partial(self._leasing.owns, key))
 
 
-def leasing_blocking(client: BlockingClient, prefix: KeyLike, *, ttl_s: int = TTL_S) -> Entering[BlockingLeasingClient]:
+def leasing_blocking(
+    client: BlockingClient, prefix: KeyLike, *, ttl_s: int | timedelta = TTL_S
+) -> Entering[BlockingLeasingClient]:
     """The blocking form of `leasing`. A read of an owned key calls into the client's thread but not the server."""
     return Entering(client.portal, partial(leasing, client.inner, prefix, ttl_s=ttl_s), BlockingLeasingClient)

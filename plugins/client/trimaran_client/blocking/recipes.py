@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
+from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
@@ -105,9 +106,9 @@ class BlockingWorkQueue(Adapter[WorkQueue]):
         client: BlockingClient,
         name: KeyLike,
         *,
-        ttl_s: int = JOB_TTL_S,
-        retry_delay_s: float | None = None,
-        retry_delay_max_s: float | None = None,
+        ttl_s: int | timedelta = JOB_TTL_S,
+        retry_delay_s: float | timedelta | None = None,
+        retry_delay_max_s: float | timedelta | None = None,
         attempts_max: int | None = None,
     ) -> None:
         make = partial(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import Any
 
 from trimaran_client.blocking.acquiring import releasing
@@ -14,6 +15,7 @@ from trimaran_client.blocking.adapters import (
     on_thread,
 )
 from trimaran_client.blocking.pulling import Pull, PullEvents, PullSeveral
+from trimaran_client.durations import seconds
 from trimaran_client.leasing import HeldLease
 from trimaran_client.portal import Portal
 from trimaran_client.scanning import Scan
@@ -55,11 +57,11 @@ class BlockingWatch(IteratorAdapter[Event], Adapter[Watch]):
     def next_revision(self) -> int:
         return self._events.next_revision if self._reads_events else self.inner.next_revision
 
-    def next_batch(self, timeout_s: float | None = None) -> WatchBatch:
+    def next_batch(self, timeout_s: float | timedelta | None = None) -> WatchBatch:
         """Raises TimeoutError after `timeout_s`, without losing a batch."""
         taken: list[WatchBatch] = []
         try:
-            self._batches.take(taken, timeout_s)
+            self._batches.take(taken, seconds(timeout_s))
             return taken[0]
         except BaseException:
             self._batches.put_back(taken)

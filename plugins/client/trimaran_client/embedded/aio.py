@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from contextvars import ContextVar
+from datetime import timedelta
 from functools import partial
 from typing import Any, TypeVar, Unpack
 
@@ -22,6 +23,7 @@ from trimaran_client.backend import Backend, CallOptions, LeaseHold, ResponseStr
 from trimaran_client.client import Client
 from trimaran_client.crossing import PortalCall
 from trimaran_client.detached import finish_detached
+from trimaran_client.durations import seconds
 from trimaran_client.embedded.aio_tasks import in_running_loop
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.embedded.deadlines import bounded
@@ -222,7 +224,7 @@ def open_node_asyncio(
     *,
     plugins: Plugins | None = None,
     log: Logger | None = None,
-    open_timeout_s: float | None = None,
+    open_timeout_s: float | timedelta | None = None,
     **settings: Unpack[NodeSettings],
 ) -> Opening[AsyncioNode]:
     """`open_node` for asyncio. If a store fails, calls raise Stopped, and exiting the block raises NodeError.
@@ -231,7 +233,7 @@ def open_node_asyncio(
     timeout, it also waits for another process to release the directory.
     Functions in `tasks` run in the calling loop.
     """
-    return OpeningBlock(_run_node(partial(open_node, plugins=plugins, log=log), settings, open_timeout_s))
+    return OpeningBlock(_run_node(partial(open_node, plugins=plugins, log=log), settings, seconds(open_timeout_s)))
 
 
 def _backend(portal: Portal[Any], client: Client) -> AsyncioBackend:

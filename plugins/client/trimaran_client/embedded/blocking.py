@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Coroutine
+from datetime import timedelta
 from functools import partial
 from typing import Any, NoReturn, TypeVar, Unpack
 
@@ -15,6 +16,7 @@ from trimaran_client.backend import CallOptions
 from trimaran_client.blocking.client import OpenClient
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.client import Client
+from trimaran_client.durations import seconds
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.embedded.deadlines import bounded
 from trimaran_client.embedded.opening import EmbeddedNode, NodeSettings, open_node
@@ -97,7 +99,7 @@ def open_node_blocking(
     *,
     plugins: Plugins | None = None,
     log: Logger | None = None,
-    open_timeout_s: float | None = None,
+    open_timeout_s: float | timedelta | None = None,
     **settings: Unpack[NodeSettings],
 ) -> BlockingNode:
     """`open_node` for threads: `with trimaran.open_node_blocking(data_dir="data") as node:`, or until `node.close()`.
@@ -106,6 +108,7 @@ def open_node_blocking(
     timeout, it also waits for another process to release the directory, before it raises StorageLockedError.
     If a store fails, calls raise ClientClosed, and closing the node raises NodeError.
     """
+    open_timeout_s = seconds(open_timeout_s)
     opening = partial(open_for_threads, partial(open_node, plugins=plugins, log=log), settings, open_timeout_s)
     portal = Portal(opening, settings.get("name", "default"))
     return BlockingNode(portal, portal.open(open_timeout_s))

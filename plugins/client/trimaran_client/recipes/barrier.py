@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import timedelta
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final, cast
@@ -27,6 +28,7 @@ from trimaran_client.detached import (
     start_clean_up,
     undo_if_missed,
 )
+from trimaran_client.durations import seconds
 from trimaran_client.outage import until_known
 from trimaran_client.recipes.deadline import waiting_for
 from trimaran_client.recipes.waiting import until_deleted
@@ -142,13 +144,13 @@ class Barrier:
         delete = partial(self._client.txn, compare=compare, success=[Delete(self._key)], failure=[Get(self._key)])
         return await until_known(self._client.backend, delete, repeats)
 
-    async def wait(self, *, timeout_s: float | None = None) -> None:
+    async def wait(self, *, timeout_s: float | timedelta | None = None) -> None:
         """Wait until the barrier is released; returns immediately if it is not held.
 
         Raises TimeoutError after `timeout_s`; with 0, it checks once.
         """
         what = f"{self._what} was not released"
-        async with waiting_for(timeout_s, what, self._client, self._key) as ends_at:
+        async with waiting_for(seconds(timeout_s), what, self._client, self._key) as ends_at:
             page = await self._client.request(Get(self._key))
             if page.kvs:
                 await until_deleted(self._client, page.kvs[0], page.revision, ends_at)

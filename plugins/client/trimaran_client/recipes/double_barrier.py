@@ -11,10 +11,12 @@ Source: etcd client/v3/experimental/recipes/double_barrier.go.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from datetime import timedelta
 from types import TracebackType
 
 from trimaran.api.errors import ApiError, Compacted, TooManyOps
 from trimaran_client.detached import undo_if_missed
+from trimaran_client.durations import seconds
 from trimaran_client.recipes.claim import Claim, enter_unique_and_read
 from trimaran_client.recipes.deadline import waiting_for
 from trimaran_client.recipes.session import Session
@@ -62,7 +64,7 @@ class DoubleBarrier:
             claim, self._claim = self._claim, None
             await self._abandon(claim, error)
 
-    async def enter(self, *, timeout_s: float | None = None) -> None:
+    async def enter(self, *, timeout_s: float | timedelta | None = None) -> None:
         """Wait until `count` clients have entered. Raises BarrierFull if they already have.
 
         A failed call leaves no key. Raises TimeoutError after `timeout_s`.
@@ -70,7 +72,7 @@ class DoubleBarrier:
         if self._claim is not None:
             raise RuntimeError(f"the {self._what} is already taken: leave it first, or use another DoubleBarrier")
         what = f"{self._what}: fewer than {self.count} clients entered"
-        async with waiting_for(timeout_s, what, self.session.client, self._waiters) as ends_at:
+        async with waiting_for(seconds(timeout_s), what, self.session.client, self._waiters) as ends_at:
             await self._enter(ends_at)
         undo_if_missed(self.leave)
 

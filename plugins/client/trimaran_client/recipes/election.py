@@ -12,12 +12,14 @@ from __future__ import annotations
 from collections import deque
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
+from datetime import timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING
 
 import anyio
 
 from trimaran.api.errors import Compacted, ElectionNoLeader, ElectionNotLeader
+from trimaran_client.durations import seconds, whole_seconds
 from trimaran_client.recipes.claim import Claim, enter
 from trimaran_client.recipes.deadline import first_of, responding_within, waiting_for
 from trimaran_client.recipes.session import TTL_S, Session
@@ -59,14 +61,16 @@ class Election:
         self.session = session
         self.prefix = encode_key(name) + b"/"
 
-    def campaign(self, value: bytes, *, ttl_s: int = TTL_S, timeout_s: float | None = None) -> Campaign:
+    def campaign(
+        self, value: bytes, *, ttl_s: int | timedelta = TTL_S, timeout_s: float | timedelta | None = None
+    ) -> Campaign:
         """Wait to become the leader, lead during the block, then resign.
 
         Without a session, one is created with `ttl_s`. Entering raises TimeoutError after `timeout_s`, and SessionLost
         or LeadershipLost if it can no longer become the leader. If the session already has a key in the election, it
         keeps its place, and proclaims `value` if the old value differs.
         """
-        return Campaign(self, value, ttl_s, timeout_s)
+        return Campaign(self, value, whole_seconds(ttl_s), seconds(timeout_s))
 
     def resume(self, fencing_token: int = 0) -> Campaign:
         """Continue a leadership after a restart, with a session on the old lease: `Session(client, lease_id=...)`.

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
+from datetime import timedelta
 from types import TracebackType
 
 import anyio
@@ -31,6 +32,7 @@ from trimaran.api.keyrange import KeyRange
 from trimaran_client.backend import Backend, View
 from trimaran_client.batching import Batcher
 from trimaran_client.client import Client
+from trimaran_client.durations import whole_seconds
 from trimaran_client.recipes.leasing_owned import OwnedKeys, is_cacheable, page_of, spans_of
 from trimaran_client.recipes.leasing_session import GIVE_UP_MAX, REVOKE, LeasingSession
 from trimaran_client.recipes.namespace import Prefix
@@ -282,14 +284,14 @@ class LeasingClient(Client):
     one; reads and writes then go to the server. Use it only inside its block.
     """
 
-    def __init__(self, client: Client, prefix: KeyLike, *, ttl_s: int = TTL_S) -> None:
+    def __init__(self, client: Client, prefix: KeyLike, *, ttl_s: int | timedelta = TTL_S) -> None:
         leasing_prefix = encode_key(prefix)
         if not leasing_prefix:
             raise ValueError(
                 "the leasing prefix must not be empty, or leasing keys would overwrite data: use one like '_leasing/'"
             )
         self._owned = OwnedKeys()
-        self._session = LeasingSession(client, leasing_prefix, self._owned, ttl_s)
+        self._session = LeasingSession(client, leasing_prefix, self._owned, whole_seconds(ttl_s))
         super().__init__(LeasingBackend(client.backend, leasing_prefix, self._owned, self._session))
 
     async def __aenter__(self) -> LeasingClient:
@@ -314,6 +316,6 @@ class LeasingClient(Client):
         return self._session.lease_id
 
 
-def leasing(client: Client, prefix: KeyLike, *, ttl_s: int = TTL_S) -> LeasingClient:
+def leasing(client: Client, prefix: KeyLike, *, ttl_s: int | timedelta = TTL_S) -> LeasingClient:
     """See LeasingClient. If this client dies, others wait up to `ttl_s` to write its keys."""
     return LeasingClient(client, prefix, ttl_s=ttl_s)

@@ -12,6 +12,7 @@ Source: etcd client/v3/concurrency/mutex.go.
 from __future__ import annotations
 
 from contextlib import AbstractContextManager
+from datetime import timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING
 
@@ -19,6 +20,7 @@ import anyio
 
 from trimaran.api.errors import ApiError
 from trimaran_client.detached import undo_if_missed
+from trimaran_client.durations import seconds
 from trimaran_client.lifetime import NotOpen
 from trimaran_client.recipes.claim import Claim, enter
 from trimaran_client.recipes.deadline import responding_within, waiting_for
@@ -61,7 +63,7 @@ class Mutex:
             claim, self._claim = self._claim, None
             await claim.abandon(error)
 
-    async def acquire(self, *, timeout_s: float | None = None) -> None:
+    async def acquire(self, *, timeout_s: float | timedelta | None = None) -> None:
         """Wait until the lock is held.
 
         Raises TimeoutError after `timeout_s`; with 0, it tries once. Raises SessionLost or LockLost if it cannot be
@@ -69,7 +71,7 @@ class Mutex:
         """
         self._check_not_held()
         what = f"{self._what} was not acquired"
-        async with waiting_for(timeout_s, what, self.session.client, self._prefix) as ends_at:
+        async with waiting_for(seconds(timeout_s), what, self.session.client, self._prefix) as ends_at:
             entered = await enter(self.session, self._prefix, b"", LockLost, self._what)
             assert entered is not None
             if entered.first.create_revision != entered.claim.create_revision:
@@ -167,10 +169,17 @@ class OwnSessionMutex:
     Exiting the block releases the lock and revokes the session's lease. Raises the same errors as `Mutex.acquire`.
     """
 
-    def __init__(self, client: Client, name: KeyLike, *, ttl_s: int = TTL_S, timeout_s: float | None = None) -> None:
+    def __init__(
+        self,
+        client: Client,
+        name: KeyLike,
+        *,
+        ttl_s: int | timedelta = TTL_S,
+        timeout_s: float | timedelta | None = None,
+    ) -> None:
         self._session = Session(client, ttl_s=ttl_s)
         self._mutex = self._session.lock(name)
-        self._timeout_s = timeout_s
+        self._timeout_s = seconds(timeout_s)
 
     async def __aenter__(self) -> Mutex:
         with responding_within(self._timeout_s, f"{self._mutex._what} was not acquired"):

@@ -9,8 +9,10 @@ Source: etcd client/v3/experimental/recipes/priority_queue.go, key.go.
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import TYPE_CHECKING
 
+from trimaran_client.durations import seconds
 from trimaran_client.recipes.taking import QueuedValues
 from trimaran_client.requests import Get, Key, KeyLike, Put, encode_key, prefix_bounds
 from trimaran_client.timeouts import one_call
@@ -47,9 +49,9 @@ class PriorityQueue:
                 if await self._client.txn(compare=[unchanged], success=[Put(base), Put(key, value)]):
                     return key
 
-    async def dequeue(self, *, timeout_s: float | None = None) -> bytes:
+    async def dequeue(self, *, timeout_s: float | timedelta | None = None) -> bytes:
         """Take the value with the lowest priority number; waits for one if the queue is empty.
 
         Raises as `Queue.dequeue`.
         """
-        return (await self._values.take(timeout_s)).value
+        return (await self._values.take(seconds(timeout_s))).value

@@ -7,8 +7,10 @@ Source: etcd client/v3/experimental/recipes/queue.go, key.go.
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import TYPE_CHECKING
 
+from trimaran_client.durations import seconds
 from trimaran_client.recipes.taking import QueuedValues
 from trimaran_client.recipes.taking import QueueEmpty as QueueEmpty
 from trimaran_client.requests import Key, KeyLike, Put, encode_key
@@ -35,10 +37,10 @@ class Queue:
                 if await self._client.txn(compare=[Key(key).version == 0], success=[Put(key, value)]):
                     return key
 
-    async def dequeue(self, *, timeout_s: float | None = None) -> bytes:
+    async def dequeue(self, *, timeout_s: float | timedelta | None = None) -> bytes:
         """Take the oldest value; waits for one if the queue is empty. An interrupted call takes none.
 
         Raises QueueEmpty after `timeout_s`; with 0, it tries once. Raises another ApiError if the server did not confirm
         whether a value was taken. That value is put back if the response still arrives, and is lost if it does not.
         """
-        return (await self._values.take(timeout_s)).value
+        return (await self._values.take(seconds(timeout_s))).value

@@ -8,8 +8,10 @@ Source: etcd client/v3/experimental/recipes/rwmutex.go.
 
 from __future__ import annotations
 
+from datetime import timedelta
 from types import TracebackType
 
+from trimaran_client.durations import seconds
 from trimaran_client.recipes.claim import Claim, enter_unique
 from trimaran_client.recipes.deadline import waiting_for
 from trimaran_client.recipes.mutex import LockLost
@@ -27,13 +29,13 @@ class RWMutex:
         self.session = session
         self._prefix = encode_key(name) + b"/"
 
-    def read(self, *, timeout_s: float | None = None) -> Hold:
+    def read(self, *, timeout_s: float | timedelta | None = None) -> Hold:
         """Entering raises TimeoutError after `timeout_s`, SessionLost or LockLost, and then leaves no key."""
-        return Hold(self.session, self._prefix, "read", timeout_s)
+        return Hold(self.session, self._prefix, "read", seconds(timeout_s))
 
-    def write(self, *, timeout_s: float | None = None) -> Hold:
+    def write(self, *, timeout_s: float | timedelta | None = None) -> Hold:
         """Entering raises the same errors as `read`."""
-        return Hold(self.session, self._prefix, "write", timeout_s)
+        return Hold(self.session, self._prefix, "write", seconds(timeout_s))
 
 
 class Hold:

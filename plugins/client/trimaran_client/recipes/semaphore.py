@@ -9,9 +9,11 @@ Invariant: an attempt that does not get a permit leaves no key.
 from __future__ import annotations
 
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
+from datetime import timedelta
 from functools import partial
 from types import TracebackType
 
+from trimaran_client.durations import seconds
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.recipes.claim import Claim, enter_unique
 from trimaran_client.recipes.deadline import responding_within, wait_end, waiting_until
@@ -31,14 +33,18 @@ class Permit:
     """
 
     def __init__(
-        self, session: AbstractAsyncContextManager[Session], name: KeyLike, limit: int, timeout_s: float | None
+        self,
+        session: AbstractAsyncContextManager[Session],
+        name: KeyLike,
+        limit: int,
+        timeout_s: float | timedelta | None,
     ) -> None:
         if limit <= 0:
             raise ValueError(f"limit must be positive, got {limit}")
         self._session = session
         self._name = encode_key(name)
         self._limit = limit
-        self._timeout_s = timeout_s
+        self._timeout_s = seconds(timeout_s)
         self._what = f"semaphore {self._name.decode(errors='backslashreplace')}"
         self._lifetime = Lifetime("permit", "client.semaphore(...)")
         self._held = AsyncExitStack()

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractContextManager, nullcontext, suppress
+from datetime import timedelta
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
@@ -58,7 +59,7 @@ class Session:
     and leaderships notice immediately. A lost session stays lost, even after the cluster recovers: see `restart`.
     """
 
-    def __init__(self, client: Client, *, ttl_s: int = TTL_S, lease_id: int = 0) -> None:
+    def __init__(self, client: Client, *, ttl_s: int | timedelta = TTL_S, lease_id: int = 0) -> None:
         self._client = client
         self.orphaned = False
         self._lease = HeldLease(client.backend, ttl_s, lease_id, revoke=True, existing=lease_id != 0)
@@ -189,7 +190,7 @@ class Session:
 
         return Mutex(self, name)
 
-    def semaphore(self, name: KeyLike, limit: int, *, timeout_s: float | None = None) -> Permit:
+    def semaphore(self, name: KeyLike, limit: int, *, timeout_s: float | timedelta | None = None) -> Permit:
         """One of `limit` permits, for a block: `async with session.semaphore("exports", 3):`. A session may hold several."""
         from trimaran_client.recipes.semaphore import Permit
 

@@ -12,6 +12,7 @@ import heapq
 import math
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import timedelta
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
@@ -21,6 +22,7 @@ import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, LeaseNotFound
 from trimaran_client.detached import Missed, check_not_abandoned, clean_up, detached, start_clean_up
+from trimaran_client.durations import seconds, whole_seconds
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.outage import is_outage, retry_during_outage
 from trimaran_client.recipes.deadline import responding_within
@@ -65,17 +67,18 @@ class WorkQueue:
         client: Client,
         name: KeyLike,
         *,
-        ttl_s: int = JOB_TTL_S,
-        retry_delay_s: float | None = None,
-        retry_delay_max_s: float | None = None,
+        ttl_s: int | timedelta = JOB_TTL_S,
+        retry_delay_s: float | timedelta | None = None,
+        retry_delay_max_s: float | timedelta | None = None,
         attempts_max: int | None = None,
     ) -> None:
+        ttl_s = whole_seconds(ttl_s)
         if ttl_s <= 0:
             raise ValueError(f"ttl_s must be positive, got {ttl_s}")
         self._client = client
         self._keys = QueueKeys(encode_key(name))
         self._ttl_s = ttl_s
-        self._policy = RetryPolicy.of(ttl_s, retry_delay_s, retry_delay_max_s, attempts_max)
+        self._policy = RetryPolicy.of(ttl_s, seconds(retry_delay_s), seconds(retry_delay_max_s), attempts_max)
 
     async def enqueue(self, value: bytes) -> str:
         """Add a job; returns its ID. If the call fails or is cancelled, the job may or may not have been added."""
@@ -93,14 +96,14 @@ class WorkQueue:
         new, retried, claims = await _read(self._client, [*counts, Get(*prefix_bounds(self._keys.claims))])
         return max(0, new.count + retried.count - sum(map(self._keys.is_parked, claims)))
 
-    def take(self, *, timeout_s: float | None = None) -> Delivery:
+    def take(self, *, timeout_s: float | timedelta | None = None) -> Delivery:
         """Wait for a job, and hold it during a block. If the block ends normally, the job is acknowledged.
 
         If the block raises an exception or its own `ack` has failed, the job is retried after a delay; if it is
         cancelled, without one. Entering waits out an outage. After `timeout_s` it raises QueueEmpty, or the outage's
         error; with 0 it tries once. Exiting raises JobLost if it is too late for the acknowledgement.
         """
-        return Delivery(self._client, self._keys, self._policy, self._ttl_s, timeout_s)
+        return Delivery(self._client, self._keys, self._policy, self._ttl_s, seconds(timeout_s))
 
     async def dead_letters(self, *, limit: int = 0, after: str = "") -> list[DeadLetter]:
         """The dead letters in order of their IDs. To read them in pages, pass a `limit`, and the last ID as `after`."""

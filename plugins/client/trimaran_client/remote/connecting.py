@@ -5,6 +5,7 @@ from __future__ import annotations
 import ssl
 from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
+from datetime import timedelta
 from functools import partial
 from types import TracebackType
 from typing import Self
@@ -16,6 +17,7 @@ from trimaran.api.errors import ApiError
 from trimaran_client.backend import CallOptions
 from trimaran_client.client import Client
 from trimaran_client.closed import ClientClosed
+from trimaran_client.durations import seconds
 from trimaran_client.loop_clock import keep_loop_running
 from trimaran_client.opening import Opening
 from trimaran_client.remote.backend import RemoteBackend
@@ -146,19 +148,25 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
         key_file: FilePath | None = None,
         verify: bool = True,
         tls: ssl.SSLContext | None = None,
-        timeout_s: float | None = TIMEOUT_S,
+        timeout_s: float | timedelta | None = TIMEOUT_S,
         require_leader: bool = False,
-        dial_timeout_s: float = 5.0,
-        keepalive_interval_s: float = 6.0,
-        keepalive_timeout_s: float = 4.0,
-        probe_interval_s: float = 5.0,
-        auto_sync_interval_s: float | None = None,
+        dial_timeout_s: float | timedelta = 5.0,
+        keepalive_interval_s: float | timedelta = 6.0,
+        keepalive_timeout_s: float | timedelta = 4.0,
+        probe_interval_s: float | timedelta = 5.0,
+        auto_sync_interval_s: float | timedelta | None = None,
         send_bytes_max: int = 2 * _MIB,
         receive_bytes_max: int = 2**31 - 1,
         gzip: bool = False,
         reject_old_cluster: bool = False,
         metadata: Sequence[tuple[str, str]] = (),
     ) -> None:
+        timeout_s = seconds(timeout_s)
+        dial_timeout_s = seconds(dial_timeout_s)
+        keepalive_interval_s = seconds(keepalive_interval_s)
+        keepalive_timeout_s = seconds(keepalive_timeout_s)
+        probe_interval_s = seconds(probe_interval_s)
+        auto_sync_interval_s = seconds(auto_sync_interval_s)
         for name, value in {
             "dial_timeout_s": dial_timeout_s,
             "keepalive_interval_s": keepalive_interval_s,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Unpack
 
 from trimaran_client.blocking.opening import BlockingRemoteClient, open_in_thread
@@ -17,8 +18,8 @@ if TYPE_CHECKING:
 def open_store_blocking(
     location: str | os.PathLike[str] | None = None,
     *,
-    timeout_s: float | None = TIMEOUT_S,
-    open_timeout_s: float | None = OPEN_TIMEOUT_S,
+    timeout_s: float | timedelta | None = TIMEOUT_S,
+    open_timeout_s: float | timedelta | None = OPEN_TIMEOUT_S,
     client_options: Mapping[str, Any] | None = None,
     **settings: Unpack[NodeSettings],
 ) -> BlockingRemoteClient:

@@ -7,10 +7,12 @@ import os
 import re
 from collections.abc import Mapping
 from dataclasses import replace
+from datetime import timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Unpack
 
 import trimaran
+from trimaran_client.durations import seconds
 from trimaran_client.loop_clock import keep_loop_running
 from trimaran_client.remote.connecting import RemoteClient, connect
 from trimaran_client.remote.endpoint import parse_endpoint
@@ -32,8 +34,8 @@ _LOG: Final = logging.getLogger("trimaran.client")
 def open_store(
     location: str | os.PathLike[str] | None = None,
     *,
-    timeout_s: float | None = TIMEOUT_S,
-    open_timeout_s: float | None = OPEN_TIMEOUT_S,
+    timeout_s: float | timedelta | None = TIMEOUT_S,
+    open_timeout_s: float | timedelta | None = OPEN_TIMEOUT_S,
     client_options: Mapping[str, Any] | None = None,
     **settings: Unpack[NodeSettings],
 ) -> connect:
@@ -50,7 +52,7 @@ def open_store(
 
     Raises a StartupError, such as StoreConflictError, or TimeoutError.
     """
-    options = {"timeout_s": timeout_s, **(client_options or {})}
+    options = {"timeout_s": seconds(timeout_s), **(client_options or {})}
     given = {name: value for name, value in settings.items() if value is not None}
     if isinstance(location, str) and _URL.match(location):
         if given:
@@ -62,7 +64,7 @@ def open_store(
             "a plugin's module opens the store when the store's host process imports it: move the plugin to a module "
             "of its own"
         )
-    return _SharedStore(plan, open_timeout_s, options)
+    return _SharedStore(plan, seconds(open_timeout_s), options)
 
 
 def _check_unused(settings: Mapping[str, Any]) -> None:
