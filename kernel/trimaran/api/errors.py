@@ -16,6 +16,7 @@ from collections.abc import Mapping
 from enum import IntEnum
 from types import MappingProxyType
 
+from trimaran.api.advice import AdvisedText
 from trimaran.api.gotext import quote
 
 
@@ -158,6 +159,9 @@ class NoSpace(ApiError):
 
     code = StatusCode.RESOURCE_EXHAUSTED
     text = "etcdserver: mvcc: database space exceeded"
+
+    def __str__(self) -> str:
+        return f"{self.text}: {self.text.advice}" if isinstance(self.text, AdvisedText) else self.text
 
 
 class LeaseNotFound(ApiError):
@@ -587,7 +591,7 @@ def from_status(code: int, text: str) -> ApiError:
     A code that gRPC does not define is treated as UNKNOWN, as the gRPC specification requires.
     """
     if known := ERRORS.get(text):
-        return known()
+        return NoSpace(text) if known is NoSpace else known()
     if code == StatusCode.UNAVAILABLE and text.endswith(NotRecording.SUFFIX):
         return NotRecording(text)
     return StatusError(StatusCode(code) if 0 <= code <= max(StatusCode) else StatusCode.UNKNOWN, text)

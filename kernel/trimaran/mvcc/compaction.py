@@ -11,11 +11,16 @@ Source: etcd server/storage/mvcc/kvstore_compaction.go, key_index.go compact (be
 from __future__ import annotations
 
 from bisect import insort
+from typing import Final
 
 from trimaran.mvcc.hash import HASHES_MAX
 from trimaran.mvcc.hash_blocks import CompactionHash
 from trimaran.mvcc.index import Position
 from trimaran.mvcc.store import Store
+
+#: A compaction in order reads this many more records for each unsaved one, so that it outruns a burst of writes.
+_RECORDS_PER_WRITE: Final = 4
+_PAGES_MAX: Final = 8
 
 
 class Compaction:
@@ -36,7 +41,7 @@ class Compaction:
         complete = store.finished_compact_revision == previous
         store.schedule_compaction(revision)
         # A hash that does not include everything since the previous compaction would be wrong (etcd issue 15919).
-        covers = hashed and complete
+        covers = hashed and complete and revision != store.unhashed_revision
         self._set_up(store, revision, CompactionHash(store, previous, revision, blocks) if covers else None)
 
     def _set_up(self, store: Store, revision: int, work: CompactionHash | None) -> None:
@@ -46,6 +51,8 @@ class Compaction:
         self._hash = work
         self._hashed: CompactionHash | None = None
         self._keys: list[bytes] | None = None
+        #: Where reading in order continues; None after its end.
+        self._next: Position | None = (max(0, store.finished_compact_revision), 0)
 
     @classmethod
     def _scheduled(cls, store: Store) -> Compaction:
@@ -59,6 +66,9 @@ class Compaction:
             return True
         if self._hash is not None:
             self._step_hash(self._hash, records_max)
+        elif self._next is not None and self._store.compacts_in_order:
+            for _ in range(min(_PAGES_MAX, 1 + _RECORDS_PER_WRITE * len(self._store.pending) // records_max)):
+                self._step_in_order(records_max)
         else:
             self._step_drop(records_max)
         return self.done
@@ -69,6 +79,25 @@ class Compaction:
         elif work.step(records_max):
             self._hash = None
             self._hashed = work
+
+    def _step_in_order(self, records_max: int) -> None:
+        """Remove what the next records have replaced. `_step_drop` then finds the few that are left.
+
+        Neighbours are removed together, so a page of the store is written once instead of once for each of its keys,
+        and is free long before the compaction ends.
+        """
+        if self._next is None:
+            return
+        store = self._store
+        store.dropping_revision = max(store.dropping_revision, self.revision)
+        records, more = store.pending.page(self._next, records_max)
+        more = more and records[-1].main <= self.revision
+        self._next = (records[-1].main, records[-1].sub + 1) if more else None
+        reached = min(self.revision, records[-1].main + 1) if more else self.revision
+        positions: list[Position] = []
+        for key in dict.fromkeys(record.key for record in records):
+            positions += store.index.drop(key, reached, records_max)[0]
+        store.drop(positions)
 
     def _step_drop(self, records_max: int) -> None:
         store = self._store

@@ -22,6 +22,7 @@ from sortedcontainers import SortedList
 from trimaran.api.wire import mod_revision
 from trimaran.mvcc import history
 from trimaran.mvcc.key_counts import KeyCounts
+from trimaran.mvcc.old_versions import OldVersions
 from trimaran.mvcc.revision import Revision
 from trimaran.mvcc.sorted_keys import add_all, remove_all, sorted_steps
 from trimaran.mvcc.values import UNLIMITED, ValueCache, encode_stub
@@ -37,7 +38,7 @@ _NEW_KEYS: Final = 2_048
 class KeyIndex:
     """Live keys, their current records, and the positions of older records."""
 
-    __slots__ = ("_keys", "_new_keys", "ghosts", "key_counts", "live", "older", "subs", "values")
+    __slots__ = ("_keys", "_new_keys", "ghosts", "key_counts", "live", "old_versions", "older", "subs", "values")
 
     def __init__(self, value_cache_bytes: int = UNLIMITED) -> None:
         self.live: dict[bytes, bytes] = {}
@@ -49,6 +50,7 @@ class KeyIndex:
         self.older: dict[bytes, bytearray] = {}
         self.ghosts: SortedList[bytes] = SortedList()
         self.key_counts = KeyCounts()
+        self.old_versions = OldVersions()
 
     @property
     def keys(self) -> SortedList[bytes]:
@@ -243,6 +245,7 @@ class KeyIndex:
                 prev = live.pop(key, None)
                 if prev is not None:
                     self._retire(key, mod_revision(prev))
+                    self.old_versions.add(record, prev)
                     values.replaced(key, prev, None)
                 past = older.get(key)
                 if past is None:
@@ -253,6 +256,7 @@ class KeyIndex:
             prev = live.setdefault(key, wire)  # nearly every key is new, so this saves a second lookup in a large dict
             if prev is not wire:
                 self._retire(key, mod_revision(prev))
+                self.old_versions.add(record, prev)
                 live[key] = wire
             values.replaced(key, None if prev is wire else prev, wire)
             if sub:

@@ -97,6 +97,8 @@ class Store:
         batch: the recorded changes.
         hashes: those of finished compactions, newest last (see compaction.py).
         hash_blocks: those of the latest compaction, if it has finished with a hash (see hash_blocks.py).
+        unhashed_revision: a compaction at this revision computes no hash.
+        compacts_in_order: compactions remove the oldest records first, for which they read them.
         leased: lease by key after `load`; the owner takes it and sets it to an empty dict.
         retired: see `retire`.
         is_hiding: the open transaction is paused, and has changed the index. Reads then find `revision` in the history.
@@ -120,6 +122,8 @@ class Store:
         self.dropping_revision = -1
         self.hashes: list[KeyValueHash] = []
         self.hash_blocks: list[HashBlock] = []
+        self.unhashed_revision = -1
+        self.compacts_in_order = False
         self.leased: dict[bytes, int] = {}
         self.retired = False
         self.is_hiding = False
@@ -164,6 +168,7 @@ class Store:
             last = records[-1]
             start, done = (last.main, last.sub + 1), done + len(records)
             yield done
+        self.index.old_versions.compact(self.compact_revision)
         for _ in self.index.load_sorted(self.revision, in_steps=self._load_values):
             yield done
 
@@ -514,6 +519,9 @@ class Store:
             self.revision = txn.main
             self.batch.add(records)
             self.pending.add(records)
+            for number, prev in enumerate(txn.prevs):
+                if prev is not None:
+                    self.index.old_versions.add(records[number], prev)
         self.values.trim()
 
     def committed(self, batch: WriteBatch) -> None:
@@ -539,6 +547,7 @@ class Store:
             raise FutureRevision(revision, self.revision)
         self.compact_revision = revision
         self.hash_blocks = []
+        self.index.old_versions.compact(revision)
         self.batch.put(META_BUCKET, SCHEDULED_COMPACT_KEY, revision_key(revision, 0, False))
 
     def drop(self, positions: list[Position]) -> None:

@@ -64,6 +64,9 @@ from trimaran.state.membership import MemberInfo, Membership
 
 #: How long a stop waits until the last proposals (lease checkpoints) are written, in seconds.
 _STOP_S = 5.0
+#: How long opening and closing an embedded store wait for a compaction, which short runs would otherwise never finish.
+_COMPACT_AT_OPEN_S = 2.0
+_COMPACT_AT_CLOSE_S = 5.0
 #: A tick of a busy member may be this late. Any further delay does not count against leases.
 _USUAL_LATENESS_S = 0.1
 _REPAIRING = "the member is repairing its state"
@@ -117,6 +120,7 @@ class Node(Failures):
         self.recovery: Recovery = parts.recovery(self, resources, self._persistence, store_work.files)
         self._exchange = engine.connect(self, resources, store_work)
         self.reclaimer = parts.reclaimer(member, stores, store_work, self.in_turn)
+        self.space = parts.space_keeper(member, stores, store_work)
         self.disk = DiskMonitor(member, stores.data_dir, store_work.files, self._files_lost)
         self._policies = policies
         self.pipeline = policies.make_pipeline(member, self._auth, self.arrive)
@@ -395,6 +399,9 @@ class Node(Failures):
 
     async def stop(self) -> None:
         """Save the remaining time of leases and everything applied, then end waiting requests with "server stopped"."""
+        if self.config.is_embedded:
+            with trio.move_on_after(_COMPACT_AT_CLOSE_S):
+                await wait_for(self.space.when_idle)
         with trio.move_on_after(_STOP_S):
             await wait_for(partial(checkpoint_leases, self.member.lease_expiry))
             await self._exchange.hand_over(self.config.election_timeout_s)
@@ -487,6 +494,7 @@ async def _running(
             parts.duties(member, node.corruption, node.versions, resources.stores)
             node.progress.start()
             node.reclaimer.start()
+            node.space.start()
             node.disk.start()
             if peers.incarnation:
                 record_incarnation(member, peers.incarnation, lambda: log.info("incarnation_recorded"))
@@ -504,6 +512,10 @@ async def _running(
                         await node.check_own_hash()
                 while not member.allows(Use.CALL):
                     await wait_for(member.next_condition)
+                if config.is_embedded:
+                    node.space.check()
+                    with trio.move_on_after(_COMPACT_AT_OPEN_S):
+                        await wait_for(node.space.when_idle)
                 for frontend in node.frontends:
                     nursery.start_soon(frontend.serve)
                 if node.tasks is not None:

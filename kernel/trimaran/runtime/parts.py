@@ -14,7 +14,7 @@ import trio
 
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
-from trimaran.member.base.steps import Steps
+from trimaran.member.base.steps import Resume, Steps
 from trimaran.member.duties.version_keeper import VersionKeeper
 from trimaran.member.member import Member
 from trimaran.member.pipeline.pipeline import Handler, Pipeline
@@ -54,6 +54,16 @@ class CorruptionCheck(Duty, Protocol):
     def require_confirmed(self) -> Steps: ...
 
 
+class SpaceKeeper(Duty, Protocol):
+    """Keeps an embedded store from filling up."""
+
+    def check(self) -> None:
+        """Begin the work that is due, without waiting for a tick."""
+        ...
+
+    def when_idle(self, resume: Resume) -> None: ...
+
+
 class ServingNode(Node, Protocol):
     def start_soon(self, task: Callable[..., Awaitable[None]], *args: object) -> None: ...
 
@@ -88,6 +98,7 @@ class Parts(Generic[N]):
     # Upkeep.
     duties: Callable[[Member, Duty, VersionKeeper, Stores], None]
     reclaimer: Callable[[Member, Stores, StoreWork, Callable[[Callable[[], None]], None]], Duty]
+    space_keeper: Callable[[Member, Stores, StoreWork], SpaceKeeper]
     corruption_check: Callable[[Member, Logger, bool], CorruptionCheck]
     recovery: Callable[[N, Resources, Persistence, Spool], Recovery]
     repairs: Callable[[Resources], Repairs]

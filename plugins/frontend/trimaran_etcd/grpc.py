@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from trimaran.api import errors
+from trimaran.api.advice import ADVICE_FIELD, AdvisedText
 from trimaran.api.call import Method
 from trimaran.api.errors import ApiError, StatusCode, StatusError
 from trimaran.api.gotext import quote
@@ -195,6 +196,8 @@ def percent_encoded(text: str) -> bytes:
 def status_block(code: int, text: str) -> bytes:
     """The trailers after a response."""
     block = literal(b"grpc-status", str(int(code)).encode())
+    if isinstance(text, AdvisedText):
+        block += literal(ADVICE_FIELD, percent_encoded(text.advice))
     return block + literal(b"grpc-message", percent_encoded(text)) if text else block
 
 

@@ -90,6 +90,8 @@ class MaintenanceService:
         if request.action == AlarmRequest.GET:
             when_current(call, partial(self._reply_alarms, call, request.alarm))
         else:
+            if request.action == AlarmRequest.ACTIVATE and request.alarm == AlarmType.NOSPACE:
+                self._member.proposals.is_alarm_manual = True
             call.propose(Kind.ALARM, request.SerializeToString())
 
     def _reply_alarms(self, call: ServedCall, alarm: int) -> None:

@@ -19,7 +19,7 @@ from trimaran.runtime.storage.stores import StoreWork
 from trimaran_metrics import debug_vars, node_metrics, slowness
 from trimaran_observers.observers import ObserverQueues
 from trimaran_service_host.host import ServiceHost
-from trimaran_upkeep import duties, reclaim, recovery, repair_link, repair_policy
+from trimaran_upkeep import duties, reclaim, recovery, repair_link, repair_policy, space_keeper
 from trimaran_users.passwords import PasswordChecks
 
 
@@ -66,6 +66,7 @@ PARTS: Final = Parts[Node](
     auto_join=_auto_join,
     duties=duties.begin_duties,
     reclaimer=reclaim.Reclaimer,
+    space_keeper=space_keeper.SpaceKeeper,
     corruption_check=duties.open_corruption_check,
     recovery=recovery.Recovery,
     repairs=repair_policy.Repairs,

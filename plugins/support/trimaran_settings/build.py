@@ -53,6 +53,8 @@ def node_config(
     _check_paths(values)
     arguments = _fields(values | _computed(values, default_peer_urls))
     arguments["learner_policy"] = _learner_policy(*(values[name] for name in LEARNER_SETTINGS))
+    arguments["keeps_history"] = arguments.get("auto_compaction_retention") == 0
+    arguments["keeps_alarm"] = arguments.get("auto_disarm_nospace") is False
     arguments["plugin_options"] = _all_plugin_options(checked_tables(plugin_options), values)
     config = NodeConfig(**(arguments | dict(overrides or {})))
     _check_backup(values, config)
@@ -128,7 +130,7 @@ def _is_default_cluster(values: Mapping[str, Any]) -> bool:
     return bool(values["initial_cluster"] == f"{values['name']}={DEFAULT_PEER_URL}")
 
 
-def _retention(value: str | float, mode: str) -> float:
+def _retention(value: str | float | None, mode: str) -> float | None:
     try:
         return parse_retention(value, revisions=mode == "revision") if isinstance(value, str) else value
     except ValueError as error:

@@ -237,13 +237,22 @@ class NodeSettings(_PythonOnly, total=False):
     auto_compaction_retention: Annotated[
         float | str | timedelta,
         RETENTION,
-        Help("History to keep: 30m, 1h or a number of hours, or a number of revisions. 0 disables compaction."),
+        Help(
+            "History to keep: 30m, 1h or a number of hours, or a number of revisions. 0 disables compaction.",
+            None,
+            shown="0, but an embedded store drops history before it fills up",
+        ),
     ]
     auto_defragment: Annotated[
         Boolean, Help("Defragment a small, mostly empty store automatically if it cannot shrink in steps.")
     ]
     auto_disarm_nospace: Annotated[
-        Boolean, Help("Clear the NOSPACE alarm automatically once less than 90 % of the quota is in use.")
+        Boolean,
+        Help(
+            "Clear the NOSPACE alarm automatically once less than 90 % of the quota is in use.",
+            None,
+            shown="false, but true for an embedded store",
+        ),
     ]
     watch_progress_notify_interval: Annotated[Duration, Help("Interval of progress notifications for idle watches.")]
     pre_vote: Annotated[

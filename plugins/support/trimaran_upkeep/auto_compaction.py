@@ -8,7 +8,6 @@ minutes).
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
 from functools import partial
 from math import ceil
 from typing import TYPE_CHECKING
@@ -16,13 +15,14 @@ from typing import TYPE_CHECKING
 from trimaran.api.errors import Compacted
 from trimaran.api.messages import CompactionRequest
 from trimaran.member.base.config import AutoCompactionMode
+from trimaran.member.base.steps import Steps, run
+from trimaran.member.duties.progress import NOTHING
 from trimaran.state.entry import Kind
 from trimaran_upkeep.history_age import Sample, revision_older_than, with_start
 from trimaran_upkeep.schedule import Schedule, once_led
 
 if TYPE_CHECKING:
     from trimaran.member.member import Member
-    from trimaran.state.machine import ApplyResult
 
 _HOUR_S = 3600.0
 #: Interval of checks when compacting by revision; etcd's revInterval.
@@ -35,9 +35,13 @@ def start(member: Member, schedule: Schedule | None = None) -> None:
     if config.auto_compaction_retention <= 0:
         return
     if config.auto_compaction_mode is AutoCompactionMode.REVISION:
-        once_led(member, ByRevision(member, int(config.auto_compaction_retention)).check)
+        begin = ByRevision(member, int(config.auto_compaction_retention)).check
     else:
-        once_led(member, Periodic(member, config.auto_compaction_retention, schedule).begin)
+        begin = Periodic(member, config.auto_compaction_retention, schedule).begin
+    if config.is_embedded and member.is_alone:  # its run may end before the first tick, which `once_led` would wait for
+        member.propose(*NOTHING, lambda _: once_led(member, begin))
+    else:
+        once_led(member, begin)
 
 
 class ByRevision:
@@ -53,7 +57,7 @@ class ByRevision:
     def check(self) -> None:
         revision = self._member.store.revision - self._retention
         if revision > max(0, self._member.store.compact_revision) and self._member.is_leader:
-            _compact(self._member, revision, lambda _: None)
+            run(compact(self._member, revision))
         self.schedule()
 
 
@@ -97,14 +101,17 @@ class Periodic:
         due = now >= self._next_at - self._look_s / 2
         revision = self._expired_revision() if due and self._member.is_leader else 0
         if revision > max(1, self._member.store.compact_revision):
-            _compact(self._member, revision, partial(self._done, now))
+            run(self._compact(revision, now))
         self.schedule()
 
-    def _done(self, asked_at: float, outcome: ApplyResult) -> None:
+    def _compact(self, revision: int, asked_at: float) -> Steps:
         """After a failure, the next check tries again."""
+        outcome = yield from compact(self._member, revision)
         if outcome.error is None or isinstance(outcome.error, Compacted):
             self._next_at = asked_at + self._period_s
 
 
-def _compact(member: Member, revision: int, done: Callable[[ApplyResult], None]) -> None:
-    member.leader_requests.propose(Kind.COMPACT, CompactionRequest(revision=revision).SerializeToString(), done)
+def compact(member: Member, revision: int) -> Steps:
+    """Returns the ApplyResult."""
+    request = CompactionRequest(revision=revision).SerializeToString()
+    return (yield partial(member.leader_requests.propose, Kind.COMPACT, request))

@@ -1,8 +1,8 @@
-"""Clears the NOSPACE alarm once there is enough space again, if the configuration asks for that.
+"""Clears the NOSPACE alarm once there is enough space again, if the configuration asks for that or the store is embedded.
 
 Each member decides about its own alarm, because stores differ in size. The leader also decides about those of members
 that have left the cluster or are down, so that a minority cannot block writes. If one returns full, the next write
-through it raises its alarm again.
+through it raises its alarm again. Without the setting, an embedded leader leaves the alarm of a member that is down.
 """
 
 from __future__ import annotations
@@ -23,23 +23,40 @@ _INTERVAL_S: Final = 1.0
 
 
 def start(member: Member) -> None:
-    if member.config.auto_disarm_nospace:
+    if is_automatic(member):
         run(_watch(member))
+
+
+def is_automatic(member: Member) -> bool:
+    """By default, an alarm that a program has raised on purpose stays until its embedded store is closed."""
+    config = member.config
+    is_kept = config.keeps_alarm or member.proposals.is_alarm_manual
+    return config.auto_disarm_nospace or (config.is_embedded and not is_kept)
 
 
 def _watch(member: Member) -> Steps:
     while member.stopped is None:
         yield later(member, _INTERVAL_S)
-        for alarm, owner in member.machine.alarms.active(AlarmType.NOSPACE):
-            if _may_clear(member, owner):
-                request = AlarmRequest(action=AlarmRequest.DEACTIVATE, memberID=owner, alarm=alarm)
-                outcome = yield proposal(member, Kind.ALARM, request.SerializeToString())
-                if outcome.error is None:  # otherwise the next round tries again
-                    member.host.warn("no_space_cleared", alarm_of=f"{owner:x}", used_bytes=member.used_bytes)
+        for _, owner in member.machine.alarms.active(AlarmType.NOSPACE):
+            if is_automatic(member) and _is_responsible(member, owner) and has_space(member):
+                yield from clear(member, owner)  # after an error, the next round tries again
 
 
-def _may_clear(member: Member, owner: int) -> bool:
+def clear(member: Member, owner: int) -> Steps:
+    """Returns an ApiError, or None."""
+    request = AlarmRequest(action=AlarmRequest.DEACTIVATE, memberID=owner, alarm=AlarmType.NOSPACE)
+    outcome = yield proposal(member, Kind.ALARM, request.SerializeToString())
+    if outcome.error is None:
+        member.host.warn("no_space_cleared", alarm_of=f"{owner:x}", used_bytes=member.used_bytes)
+    return outcome.error
+
+
+def has_space(member: Member) -> bool:
     quota = member.config.quota_bytes
+    return quota <= 0 or member.used_bytes < CLEARED_BELOW * quota
+
+
+def _is_responsible(member: Member, owner: int) -> bool:
     is_down = member.order.consensus is not None and owner not in member.linked_since
-    responsible = owner == member.id or (member.is_leader and (is_down or owner not in member.machine.members))
-    return responsible and (quota <= 0 or member.used_bytes < CLEARED_BELOW * quota)
+    is_absent = owner not in member.machine.members or (is_down and member.config.auto_disarm_nospace)
+    return owner == member.id or (member.is_leader and is_absent)

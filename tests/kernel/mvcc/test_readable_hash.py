@@ -19,7 +19,7 @@ def readable_hash(store, revision):
     return work.result.hash
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(60))
 def test_hash_covers_every_remaining_record_at_any_stage_of_a_compaction(seed):
     rng, store, finished = random.Random(seed), new_store(), new_store()
     while store.revision < 30:
@@ -35,6 +35,7 @@ def test_hash_covers_every_remaining_record_at_any_stage_of_a_compaction(seed):
     compaction, committer = Compaction(store, compacted), Committer(store)
     while compaction is not None and not compaction.done:
         assert readable_hash(store, revision) == expected
+        store.compacts_in_order = seed >= 40
         compaction.step(2)
         committer.step(rng)
         if rng.random() < 0.05:

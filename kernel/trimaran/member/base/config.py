@@ -39,11 +39,15 @@ class SharedSettings:
     stream_max_age_s: float = 0.0
     #: An embedded or shared store, which has no operator and is often closed. No setting changes this.
     is_embedded: bool = False
+    #: The retention was set to 0, so even an embedded store never compacts.
+    keeps_history: bool = False
+    #: `auto_disarm_nospace` was set to false, so even an embedded store leaves the alarm raised.
+    keeps_alarm: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class MemberConfig(SharedSettings):
-    """Times are seconds, sizes bytes. `auto_compaction_retention` 0 means never."""
+    """Times are seconds, sizes bytes. `auto_compaction_retention` 0 means none."""
 
     name: str = "default"
     heartbeat_s: float = 0.1
@@ -68,6 +72,11 @@ class MemberConfig(SharedSettings):
     auto_defragment: bool = True
     #: Clear the NOSPACE alarm when there is enough space again.
     auto_disarm_nospace: bool = False
+
+    @property
+    def has_retention(self) -> bool:
+        """Whether a retention was set, even if it is 0."""
+        return self.keeps_history or self.auto_compaction_retention > 0
 
     @property
     def request_timeout_s(self) -> float:

@@ -1,6 +1,7 @@
 """Waiting proposals: those not yet given to the order, and those that wait for the outcome of their entries.
 
-Owns their limits and deadlines, and raises the alarm when the space quota is reached.
+Owns their limits and deadlines, and raises the alarm when the space quota is reached. A lone embedded member first
+holds a write that does not fit, while its `SpaceMaker` tries to free space.
 
 Every entry delays those behind it in the log. So only a window of clients' requests is in flight, and the others wait here,
 where connections take turns. Small and large requests have a window each: a client that sends little stays fast.
@@ -11,10 +12,12 @@ Source: etcd server/etcdserver/v3_server.go (processInternalRaftRequestOnce, par
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from typing import Final, Protocol
 
 from trimaran.api import errors
+from trimaran.api.advice import with_advice
 from trimaran.api.errors import ApiError
 from trimaran.api.messages import AlarmRequest, AlarmType
 from trimaran.member.base.condition import Use
@@ -49,6 +52,9 @@ _UNSAVED_BYTES_MAX: Final = 8 * 1024 * 1024
 _WARNING_INTERVAL_S = 600.0
 #: Failed `Undoable` requests whose entries are still expected. Beyond this, the oldest is forgotten.
 _LATE_MAX: Final = 4096
+_NO_SPACE_ADVICE: Final = (
+    "see what fills the store (`trimaran usage`), delete keys or compact, then `trimaran alarm disarm`"
+)
 
 Done = Callable[[ApplyResult], None]
 
@@ -64,6 +70,16 @@ class Source(Protocol):
 
     @property
     def is_outdated(self) -> bool: ...
+
+
+class SpaceMaker(Protocol):
+    def make_space(self) -> None:
+        """A write is held. Free space, and then call `refuse_held`. Called at each turn until then."""
+        ...
+
+    def advice(self) -> str:
+        """What fills the store, and what to do."""
+        ...
 
 
 class Undoable:
@@ -113,7 +129,11 @@ class Proposals:
         self.pending_bytes = 0
         #: What all of them would add to the store. A request counts here until it ends, however it does.
         self._reserved_bytes = 0
+        #: Includes the held requests.
         self.queued = 0
+        self.space: SpaceMaker | None = None
+        #: Requests that wait for space, in order of arrival. They have reserved none.
+        self._held: deque[_Queued] = deque()
         self._small, self._large = _Window(SMALL_WINDOW_BYTES), _Window(LARGE_WINDOW_BYTES)
         self.windows = (self._small, self._large)
         #: Requests up to this id no longer count in a window.
@@ -122,6 +142,8 @@ class Proposals:
         #: How many of this member's proposals have been applied.
         self.applied = 0
         self._alarm_asked = False
+        #: Whether a client has raised the last NOSPACE alarm through this member.
+        self.is_alarm_manual = False
         #: The time for new entries. It is read for the first entry of a turn, and at each tick.
         self._second = 0
         self._next_warning_at = 0.0
@@ -142,7 +164,12 @@ class Proposals:
         A request without a `source` is the member's own, and never waits for a window.
         """
         cost = 0 if source is None else len(body) + _OVERHEAD_BYTES + keys * _BYTES_PER_KEY
-        error = self._refusal(kind, body, added_bytes, source, cost)
+        error = self._refusal(kind, body, source, cost)
+        if error is None and added_bytes and (self._held or not self._fits(added_bytes)):
+            if self.space is not None and source is not None and self._member.is_alone:
+                self._hold(_Queued(kind, head + body, done, who, source, cost, added_bytes))
+                return
+            error = self._quota_refusal(added_bytes)
         if error is not None:
             done(ApplyResult(self._member.store.revision, b"", error))
             return
@@ -150,11 +177,54 @@ class Proposals:
         if source is None or not ((self.queued and len(window.queue)) or self._is_full(window)):
             self._propose(kind, body, done, who, added_bytes, cost, window)
         else:
-            share = min(cost, window.limit)  # otherwise a mass delete would wait for gigabytes of other writes
-            window.queue.push(source.connection, share, _Queued(kind, body, done, who, source, cost, added_bytes))
-            self.queued += 1
-            self.pending_bytes += len(body)
-            self._reserved_bytes += added_bytes
+            self._enqueue(_Queued(kind, body, done, who, source, cost, added_bytes))
+
+    def _enqueue(self, queued: _Queued) -> None:
+        window = self._large if queued.cost > _SMALL_BYTES else self._small
+        share = min(queued.cost, window.limit)  # otherwise a mass delete would wait for gigabytes of other writes
+        window.queue.push(queued.source.connection, share, queued)
+        self.queued += 1
+        self.pending_bytes += len(queued.body)
+        self._reserved_bytes += queued.added_bytes
+
+    def _fits(self, added_bytes: int) -> bool:
+        member = self._member
+        is_over = 0 < member.config.quota_bytes <= member.used_bytes + self._reserved_bytes + added_bytes
+        return not (is_over or self._alarm_asked or member.machine.alarms.no_space)
+
+    def _hold(self, queued: _Queued) -> None:
+        self._held.append(queued)
+        self.queued += 1
+        self.pending_bytes += len(queued.body)
+        self._member.host.wake()
+
+    def _take_held(self) -> _Queued:
+        queued = self._held.popleft()
+        self.queued -= 1
+        self.pending_bytes -= len(queued.body)
+        return queued
+
+    @property
+    def held_bytes(self) -> int:
+        """What the first held request would add to the store; 0 if there is none."""
+        return self._held[0].added_bytes if self._held else 0
+
+    def _admit_held(self) -> None:
+        while self._held and (self._fits(self.held_bytes) or self._held[0].source.is_abandoned):
+            self._enqueue(self._take_held())
+        if self._is_stuck and self.space is not None:
+            self.space.make_space()
+
+    @property
+    def _is_stuck(self) -> bool:
+        """Whether the first held request does not fit, and no entry in flight has a bearing on that."""
+        return bool(self._held) and not (self._reserved_bytes or self._alarm_asked or self._fits(self.held_bytes))
+
+    def refuse_held(self) -> None:
+        """No more space can be freed for the first held request, so it fails if it is stuck."""
+        if self._is_stuck:
+            queued = self._take_held()
+            queued.done(ApplyResult(self._member.store.revision, b"", self._no_space()))
 
     def _is_full(self, window: _Window) -> bool:
         if window.in_flight >= window.limit:
@@ -165,6 +235,8 @@ class Proposals:
 
     def admit(self) -> None:
         """Propose the queued requests that fit now. One whose client has given up is never proposed."""
+        if self._held:
+            self._admit_held()
         for window in self.windows:
             while len(window.queue) and not self._is_full(window):
                 queued = self._dequeue(window)
@@ -229,7 +301,7 @@ class Proposals:
             )
         return second
 
-    def _refusal(self, kind: Kind, body: bytes, added_bytes: int, source: Source | None, cost: int) -> ApiError | None:
+    def _refusal(self, kind: Kind, body: bytes, source: Source | None, cost: int) -> ApiError | None:
         member = self._member
         error = member.refusal(Use.OWN_WRITE if source is None else Use.WRITE)
         if error is not None:
@@ -242,11 +314,14 @@ class Proposals:
         size = len(body)
         if size > ENTRY_BYTES_MAX or (size > member.config.max_request_bytes and kind not in _INTERNAL):
             return errors.RequestTooLarge()
-        if added_bytes and member.config.quota_bytes > 0:
+        return None
+
+    def _quota_refusal(self, added_bytes: int) -> ApiError | None:
+        member = self._member
+        if member.config.quota_bytes > 0:
             free_bytes = member.config.quota_bytes - member.used_bytes
             if added_bytes >= free_bytes:
-                self._raise_quota_alarm()
-                return errors.NoSpace()
+                return self._no_space()
             if added_bytes + self._reserved_bytes >= free_bytes:  # no alarm: the waiting requests may yet fail
                 return errors.RequestTooManyRequests()
         return None
@@ -257,16 +332,21 @@ class Proposals:
         fits = len(self.pending) + self.queued < 2 * PROPOSALS_MAX and self.pending_bytes < 2 * PROPOSAL_BYTES_MAX
         return is_small and fits and self.queued > 0
 
+    def _no_space(self) -> ApiError:
+        self._raise_quota_alarm()
+        advice = "" if self.space is None else self.space.advice()
+        return errors.NoSpace(with_advice(errors.NoSpace.text, advice))
+
     def _raise_quota_alarm(self) -> None:
         member = self._member
         if self._alarm_asked or member.machine.alarms.no_space:
             return
-        self._alarm_asked = True
+        self._alarm_asked, self.is_alarm_manual = True, False
         member.host.warn(
             "no_space",
             used_bytes=member.used_bytes,
             quota_bytes=member.config.quota_bytes,
-            next_step="see what fills the store (`trimaran usage`), delete keys or compact, then `trimaran alarm disarm`",
+            next_step=_NO_SPACE_ADVICE if self.space is None else self.space.advice(),
         )
 
         def raised(_: ApplyResult) -> None:
@@ -385,6 +465,8 @@ class Proposals:
         }
 
     def stop(self, error: ApiError) -> None:
+        while self._held:
+            self._enqueue(self._take_held())
         self._end_queued(self._small, error)
         self._end_queued(self._large, error)
         pending, self.pending, self.pending_bytes, self._reserved_bytes = self.pending, {}, 0, 0

@@ -311,6 +311,20 @@ class StoreWork:
         #: The number of snapshots that are being written to their files.
         self.spooling = 0
 
+    def measure(self, done: Callable[[Exception | None], None]) -> None:
+        """Save everything applied so far, and give the member the resulting size."""
+        turns = self._turns
+
+        def finished(result: StoreSize | Exception) -> None:
+            if not isinstance(result, Exception):
+                turns.measured(result)
+            done(result if isinstance(result, Exception) else None)
+
+        turns.flush_state()
+        self._stores.state_worker.submit(
+            self._stores.state.size, lambda result: turns.in_turn(partial(finished, result))
+        )
+
     def defragment_state(self, done: Callable[[Exception | None], None]) -> None:
         state, turns = self._stores.state, self._turns
         metrics = turns.metrics

@@ -14,6 +14,7 @@ from struct import Struct
 from typing import Final
 from urllib.parse import unquote_to_bytes
 
+from trimaran.api.advice import ADVICE_FIELD, with_advice
 from trimaran.api.errors import (
     ApiError,
     StatusCode,
@@ -80,8 +81,12 @@ def parse_head(fields: Fields) -> Head:
         content_type=values.get(b"content-type", b"").decode("latin-1").lower(),
         encoding=values.get(b"grpc-encoding", b"").decode("latin-1"),
         code=int(code) if code.isdigit() and len(code) < 10 else NO_STATUS,
-        text=unquote_to_bytes(values.get(b"grpc-message", b"")).decode("utf-8", "replace"),
+        text=with_advice(_decoded(values.get(b"grpc-message", b"")), _decoded(values.get(ADVICE_FIELD, b""))),
     )
+
+
+def _decoded(value: bytes) -> str:
+    return unquote_to_bytes(value).decode("utf-8", "replace")
 
 
 def refusal(head: Head, url: str) -> ApiError | None:

@@ -42,6 +42,8 @@ def comparable(given: Mapping[str, Any], plugin_options: PluginOptions) -> dict[
     """The settings that differ from their defaults, as text. Values that may contain a secret are hashed."""
     defaults = complete({"listen_client_urls": ()})
     values = {**given, **complete({"listen_client_urls": (), **given})}
+    if values["auto_compaction_retention"] in (0, "", "0s"):
+        values["auto_compaction_retention"] = "0"
     found = {
         name: _setting_text(name, value)
         for name, value in values.items()

@@ -9,11 +9,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Mapping
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from trimaran.disk.fsync import replace_file
 from trimaran.failures import StartupError
 from trimaran_client.shared.run_directory import RunDirectory
+
+#: A server behaves as if it had these settings, and a background host does not.
+_SERVER_DEFAULTS: Final = {"auto_compaction_retention": "'0'", "auto_disarm_nospace": "False"}
 
 
 class StoreConflictError(StartupError):
@@ -32,7 +35,9 @@ class Terms(NamedTuple):
         if not running.is_server and series(running.version) != series(self.version):
             return [f"trimaran is {running.version} there and {self.version} here"]
         names = {*self.settings, *(named if running.is_server else running.settings)}
-        pairs = {name: [each.settings.get(name, "the default") for each in (running, self)] for name in sorted(names)}
+        defaults = _SERVER_DEFAULTS if running.is_server else {}
+        sides = [{**defaults, **each.settings} for each in (running, self)]
+        pairs = {name: [side.get(name, "the default") for side in sides] for name in sorted(names)}
         return [f"{name} is {there} there and {here} here" for name, (there, here) in pairs.items() if there != here]
 
     def may_replace(self, left: Terms) -> bool:
