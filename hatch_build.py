@@ -75,6 +75,8 @@ HOT = (
     "trimaran/member/base/core.py",
     "trimaran/member/parts/peer_rpc_codec.py",
     "trimaran/member/parts/lease_timers.py",
+    "trimaran/member/parts/overdue_leases.py",
+    "trimaran/member/parts/elapsed_time.py",
     "trimaran/member/parts/log_write.py",
     "trimaran/member/member.py",
     "trimaran/member/access/authorization.py",

@@ -56,8 +56,7 @@ def ask_each(
         nonlocal timer
         timer = member.timers.call_after(0.0, finish)
 
-    since_tick_s = member.host.now() - member.timers.now  # timers count from the last tick
-    timer = member.timers.call_after(since_tick_s + timeout_s - member.config.heartbeat_s, finish_at_next_tick)
+    timer = member.timers.call_after(timeout_s - member.config.heartbeat_s, finish_at_next_tick)
     if not waiting:
         finish()
     for peer in list(results):

@@ -32,10 +32,12 @@ from trimaran.member.base.quota import FairQuota, Semaphore
 from trimaran.member.base.request_trace import COMMIT, PERSIST, RequestTraces
 from trimaran.member.base.steps import Resume, Wait
 from trimaran.member.parts.applier import Applier
+from trimaran.member.parts.elapsed_time import ElapsedTime
 from trimaran.member.parts.leader_requests import LeaderRequests
 from trimaran.member.parts.lease_expiry import LeaseExpiry
 from trimaran.member.parts.lease_timers import LeaseTimers
 from trimaran.member.parts.log_write import LogWrite
+from trimaran.member.parts.overdue_leases import OverdueLeases
 from trimaran.member.parts.peer_conditions import PeerConditions
 from trimaran.member.parts.peer_rpc_codec import PeerRpc
 from trimaran.member.parts.peer_rpcs import PeerRpcs
@@ -144,9 +146,11 @@ class Member(MemberCore):
         self.peer_rpcs = PeerRpcs(self, serial)
         self.peer_conditions = PeerConditions(self, self.peer_rpcs, self.heard_at)
         self.lease_timers = LeaseTimers(machine.lessor, now)
+        self.overdue_leases = OverdueLeases(self.leader_requests, self.next_turn, self._leases_expired)
+        self.elapsed_time = ElapsedTime(self.leader_requests, self.lease_timers, self.overdue_leases, self.in_this_turn)
         self.lease_expiry = LeaseExpiry(
             self.leader_requests,
-            self.lease_timers,
+            self.elapsed_time,
             self.peer_rpcs,
             self.confirm_leadership,
             self.next_turn,

@@ -47,7 +47,7 @@ class Timers(Protocol):
     now: float
 
     def call_after(self, delay_s: float, callback: Callable[[], None]) -> Timer:
-        """The callback must not block or raise."""
+        """The callback runs at the first heartbeat after the delay, and must not block or raise."""
         ...
 
 

@@ -387,6 +387,19 @@ class Node(Failures):
 
     lead = publish  # the name in earlier releases
 
+    async def settle_leases(self) -> None:
+        """End the leases whose time has run out since the last run, and store the deadlines of the others.
+
+        If an alarm prevents the expiry, the node starts anyway, so that it can be disarmed. Requests for their keys fail.
+        """
+        member, overdue = self.member, self.member.overdue_leases
+        if overdue.has_any() and (error := await wait_for(partial(overdue.wait, None))) is not None:
+            self.log.warning("leases_not_expired", reason=error.text)
+        if self.config.is_embedded and member.is_alone and member.lease_timers.primary:
+            # If one of these fails, the regular check of the version and the next checkpoint make up for it.
+            await wait_for(self.versions.raise_alone)
+            await wait_for(member.elapsed_time.save_all)
+
     async def check_own_hash(self) -> None:
         """Compare this member's data with the others' before it serves clients. If it differs, it is repaired or stops."""
         await run_steps(self.corruption.check_own())
@@ -503,6 +516,7 @@ async def _running(
                     frontends.open(node)
                 nursery.start_soon(node.run)
                 await node.publish()
+                await node.settle_leases()
                 node.disk.remember_files()
                 if config.initial_corrupt_check and len(member.machine.members) > 1 and has_old_data:
                     is_large = member.used_bytes > resources.stores.value_cache_bytes  # reading it may take minutes

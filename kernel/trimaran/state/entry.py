@@ -159,6 +159,13 @@ def kind_of(payload: bytes) -> int:
     )
 
 
+def second_of(payload: bytes) -> int:
+    """The time of a payload's proposal, even if its kind is unknown; 0 if it has none."""
+    is_timed = len(payload) >= _TIMED_HEADER_BYTES and payload[1] == _TIMED
+    second: int = _TIMED_HEADER.unpack_from(payload)[5] if is_timed else 0
+    return second
+
+
 def first_sequence(applied_index: int) -> int:
     """The sequence number of a leader's first request after it has applied this index."""
     return applied_index << _SEQUENCE_BITS | 1

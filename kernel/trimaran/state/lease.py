@@ -12,7 +12,8 @@ its whole TTL again, so the remaining time of a lease that is not renewed is sav
               any --take_over, by a new leader--> CHECKPOINTED if the state has a checkpoint, otherwise RUNNING
 
 An applied expiry or revocation ends the lease in any phase. While a renewal waits (`holds`), the leader neither takes a
-checkpoint nor begins an expiry. Only the leader's phases matter: apply never depends on them.
+checkpoint nor begins an expiry, except by elapsed time (overdue_leases.py).
+Only the leader's phases matter: apply never depends on them.
 
 Clients may choose IDs, so an expiry or a checkpoint can arrive when its ID belongs to a later lease. A lease's *generation* is
 the index of the entry that granted it; 0 if that was before cluster version 3.7.5, a downgrade or a restore. A leader's request
@@ -24,6 +25,7 @@ from __future__ import annotations
 import math
 from enum import Enum, auto
 
+from trimaran.api.ttl_lease import is_ttl_lease
 from trimaran.state.deadline import Deadline
 
 
@@ -42,11 +44,13 @@ class Lease:
         "checkpoint_sequence",
         "client",
         "deadline",
+        "ends_at",
         "expiry",
         "expiry_due",
         "generation",
         "holds",
         "id",
+        "is_ttl",
         "keys",
         "phase",
         "refreshed",
@@ -59,6 +63,8 @@ class Lease:
     def __init__(self, lease: int, ttl: int, remaining: int = 0, generation: int = 0) -> None:
         self.id = lease
         self.ttl = ttl
+        #: Whether it was made for one key with a TTL, and so has no holder that renews it.
+        self.is_ttl = is_ttl_lease(lease)
         #: The seconds in its checkpoint; 0 without one.
         self.remaining = remaining
         self.generation = generation
@@ -73,6 +79,8 @@ class Lease:
         self.expiry_due = math.inf
         self.checkpoint_at = math.inf
         self.checkpoint_due = math.inf
+        #: Its end by the primary's boot clock, if that is tracked (elapsed_time.py).
+        self.ends_at = math.inf
         #: The number of renewals that wait at this member.
         self.holds = 0
         #: It does not expire before this time, because of a renewal that has not been confirmed.

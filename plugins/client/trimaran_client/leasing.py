@@ -21,7 +21,7 @@ from trimaran_client.lifetime import Lifetime
 from trimaran_client.outage import until_known
 from trimaran_client.requests import checked_lease
 from trimaran_client.system import SYSTEM
-from trimaran_client.timeouts import one_call
+from trimaran_client.timeouts import GRACE_S, one_call
 from trimaran_client.values import LeaseGrant
 
 
@@ -84,7 +84,12 @@ class HeldLease:
         self._lifetime.close()
         if not self._orphaned:
             stop = partial(self._stop, self._held(), revoke=self._revoke)
-            await clean_up(self._backend, f"revoking lease {self.id:x}", stop, error=error, subject=self._asked[1])
+            end = partial(clean_up, self._backend, f"revoking lease {self.id:x}", stop, subject=self._asked[1])
+            if self._was_lost:  # the server is probably unreachable, and the lease expires there anyway
+                with suppress(ApiError):
+                    await end(timeout_s=GRACE_S)
+            else:
+                await end(error=error)
 
     @property
     def id(self) -> int:

@@ -53,7 +53,8 @@ class RenewedLease:
 
     def __init__(self, renewals: Renewals, grant: LeaseGrant) -> None:
         self.grant = grant
-        self._record = renewals.own if isinstance(grant, TimedGrant) and grant.is_own else None
+        self._is_own = isinstance(grant, TimedGrant) and grant.is_own
+        self._record = renewals.own if self._is_own else None
         if self._record is not None:
             self._record.add(grant.id)
         self.expiry = Expiry.of(grant)
@@ -84,7 +85,8 @@ class RenewedLease:
         if revoke and not self.lost:
             with suppress(LeaseNotFound) if self._record is not None else nullcontext():
                 await self._renewals.revoke(self.grant.id)
-        elif revoke and lease_expiry.now() < self.lingers_until:
+        elif revoke and (self._is_own or lease_expiry.now() < self.lingers_until):
+            # The server may still have it, after a sleep or an outage. An ID that the program chose may have been reused.
             with suppress(LeaseNotFound, ClientClosed):
                 await self._renewals.revoke(self.grant.id)
         if self._record is not None:

@@ -141,7 +141,7 @@ class NodeActivity:
         lease = lessor.get(lease_id)
         if lease is None:
             return None
-        ttl_s = max(int(lease.expiry - self._member.lease_timers.now), 0) if self._member.lease_timers.primary else -1
+        ttl_s = max(int(self._member.elapsed_time.left_s(lease)), 0) if self._member.lease_timers.primary else -1
         address, user, is_renewed, at = lease.client or ("", "", False, None)
         idle_s = -1.0 if at is None else self._member.timers.now - at
         return OpenLease(lease.id, lease.ttl, ttl_s, lease.keys or (), address, user, is_renewed, idle_s)

@@ -26,7 +26,7 @@ def primary(*leases: tuple[int, int], now: float = 100.0) -> LeaseTimers:
 
 
 def ttl(timers: LeaseTimers, lease: int) -> int:
-    body = timers.time_to_live_body(pb.LeaseTimeToLiveRequest(ID=lease))
+    body = timers.time_to_live_body(pb.LeaseTimeToLiveRequest(ID=lease), timers.left_s)
     return pb.LeaseTimeToLiveResponse.FromString(body).TTL
 
 
@@ -214,11 +214,11 @@ def test_time_to_live_counts_whole_seconds_left() -> None:
     assert (ttl(timers, 1), ttl(timers, 2)) == (9, -1)
     timers.now = 112.5
     assert ttl(timers, 1) == 0
-    body = timers.time_to_live_body(pb.LeaseTimeToLiveRequest(ID=1, keys=True))
+    body = timers.time_to_live_body(pb.LeaseTimeToLiveRequest(ID=1, keys=True), timers.left_s)
     response = pb.LeaseTimeToLiveResponse.FromString(body)
     assert (response.ID, response.grantedTTL, list(response.keys)) == (1, 10, [b"a", b"b"])
     missing = pb.LeaseTimeToLiveResponse.FromString(
-        timers.time_to_live_body(pb.LeaseTimeToLiveRequest(ID=2, keys=True))
+        timers.time_to_live_body(pb.LeaseTimeToLiveRequest(ID=2, keys=True), timers.left_s)
     )
     assert missing == pb.LeaseTimeToLiveResponse(ID=2, TTL=-1)
 

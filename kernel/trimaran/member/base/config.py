@@ -43,6 +43,8 @@ class SharedSettings:
     keeps_history: bool = False
     #: `auto_disarm_nospace` was set to false, so even an embedded store leaves the alarm raised.
     keeps_alarm: bool = False
+    #: A client of the directory's previous host is still running, and may hold a lock. No setting changes this.
+    has_earlier_clients: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +74,8 @@ class MemberConfig(SharedSettings):
     auto_defragment: bool = True
     #: Clear the NOSPACE alarm when there is enough space again.
     auto_disarm_nospace: bool = False
+    #: Whether it may have clients on other machines, directly or through other members.
+    has_network: bool = True
 
     @property
     def has_retention(self) -> bool:

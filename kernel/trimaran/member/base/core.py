@@ -46,7 +46,7 @@ class MemberCore:
         self.store = machine.store
         self.metrics: MemberMetrics = machine.metrics
         self.random = random
-        self.timers = Timers(now)
+        self.timers = Timers(now, None if host is None else host.now)
         self.host: MemberHost = host or ManualHost(self.timers)
         self.activity = MemberActivity(self.host.stopwatch)
         #: Called with the entries that have just been applied, for code that keeps a copy of the log.

@@ -33,10 +33,12 @@ class Timer:
 class Timers:
     """Callbacks by due time; those due at the same time run in the order of their creation."""
 
-    __slots__ = ("_cancelled", "_heap", "_serial", "now")
+    __slots__ = ("_cancelled", "_clock", "_heap", "_serial", "now")
 
-    def __init__(self, now: float) -> None:
+    def __init__(self, now: float, clock: Callable[[], float] | None = None) -> None:
+        """`clock` gives the time between two calls of `run`. Without it, none passes."""
         self.now = now
+        self._clock = clock
         self._heap: list[tuple[float, int, Timer]] = []
         self._serial = 0
         self._cancelled = 0
@@ -45,9 +47,11 @@ class Timers:
         return len(self._heap)
 
     def call_after(self, delay_s: float, callback: Callable[[], None]) -> Timer:
+        """The callback runs in the first `run` after the whole delay has passed."""
         timer = Timer(self, callback)
+        now = self.now if self._clock is None else self._clock()
         self._serial += 1
-        heappush(self._heap, (self.now + delay_s, self._serial, timer))
+        heappush(self._heap, (now + delay_s, self._serial, timer))
         return timer
 
     def run(self, now: float) -> None:

@@ -44,6 +44,16 @@ class VersionKeeper:
     def start(self) -> None:
         self._member.timers.call_after(0.0, self._check)  # at each tick: a new cluster must not wait
 
+    def raise_alone(self, done: Callable[[ApplyResult | None], None]) -> None:
+        """For a lone leader: step to its own version without waiting for a tick, unless a downgrade is in progress."""
+        version = self._member.machine.version
+        if version.target is None and version.current < version.own:
+            self._member.leader_requests.propose(
+                Kind.CLUSTER_VERSION, Step(version.current, version.own).encode(), done
+            )
+        else:
+            done(None)
+
     def _check(self) -> None:
         member = self._member
         if member.stopped is not None:

@@ -11,6 +11,10 @@ peer_rpcs.py        makes and serves those calls
 peer_conditions.py  which members a membership change may count on
 leader_requests.py  entries that only the leader may propose
 lease_timers.py     when leases expire, and when their time is saved
+lease_entries.py    the entries that do so
+closed_time.py      what a lease has left after a lone member was not running
+overdue_leases.py   ends leases by elapsed time, before a request can see their keys
+elapsed_time.py     which leases follow elapsed time, and their stored deadlines
 lease_expiry.py     the leader's work on leases
 applier.py          applies committed entries
 """

@@ -17,22 +17,21 @@ from typing import Final
 from trimaran.api.errors import ApiError
 from trimaran.member.base.condition import Use
 from trimaran.member.base.steps import Future, Steps, Wait, run
+from trimaran.member.parts.elapsed_time import ElapsedTime
 from trimaran.member.parts.leader_requests import LeaderRequests
-from trimaran.member.parts.lease_timers import LeaseTimers
+from trimaran.member.parts.lease_entries import (
+    CHECKPOINTS_PER_TICK,
+    EXPIRIES_PER_TICK,
+    expiry_entries,
+    propose_checkpoints,
+)
 from trimaran.member.parts.peer_rpc_codec import PeerMethod, decode_numbers
 from trimaran.member.parts.peer_rpcs import PeerRpcs
-from trimaran.state.entry import Kind, encode_expiry
-from trimaran.state.leases import Checkpoint, checkpoint_request
+from trimaran.state.entry import Kind
 from trimaran.state.machine import ApplyResult
 
 #: The longest time between two ticks of the leases, even if the heartbeat interval is longer.
 LEASE_TICK_S: Final = 0.1
-#: Expired leases revoked by one entry. Each entry that is applied proposes the next, and so does a tick without any.
-EXPIRIES_PER_TICK: Final = 100
-#: A lease with more keys expires in an entry of its own, which can be applied in slices.
-_SHARED_ENTRY_KEYS_MAX: Final = 100
-#: Checkpoints in one entry; etcd's maxLeaseCheckpointBatchSize.
-CHECKPOINTS_PER_TICK: Final = 1_000
 #: A member is still asked for this many election timeouts after its link broke. After that, it delays no expiry.
 _REDIAL_ELECTIONS: Final = 2
 
@@ -43,7 +42,7 @@ class LeaseExpiry:
     def __init__(
         self,
         requests: LeaderRequests,
-        timers: LeaseTimers,
+        elapsed: ElapsedTime,
         peer_rpcs: PeerRpcs,
         confirm_leadership: Wait,
         next_turn: Wait,
@@ -51,7 +50,8 @@ class LeaseExpiry:
     ) -> None:
         self._member = requests.member
         self.requests = requests
-        self.timers = timers
+        self.elapsed = elapsed
+        self.timers = elapsed.timers
         self._peer_rpcs = peer_rpcs
         self._confirm_leadership = confirm_leadership
         self._next_turn = next_turn
@@ -75,6 +75,7 @@ class LeaseExpiry:
         if not timers.primary and member.machine.applied_term == member.order.term and self.requests.settled:
             # Each lease gets an extra election timeout: its client could not renew it during the election.
             timers.promote(member.config.election_s, member.last_term_s)
+            self.elapsed.take_over()
         return timers.primary
 
     def tick(self) -> None:
@@ -83,6 +84,7 @@ class LeaseExpiry:
         if not self.take_over():
             requests.settle()
             return
+        self.elapsed.tick()
         if self._inquiry is not None and timers.now >= self._gives_up_at:
             self._inquiry.set()
         elif not (self._in_flight and self._has_moved):
@@ -91,8 +93,8 @@ class LeaseExpiry:
         if self._inquiry is None and timers.has_expired():
             run(self._inquire())
         checkpoints = timers.due_checkpoints(CHECKPOINTS_PER_TICK, requests.next_sequence) if requests.fenced else []
-        if checkpoints := _safe(requests, checkpoints):
-            requests.propose(Kind.LEASE_CHECKPOINT, checkpoint_request(checkpoints), _ignore_outcome)
+        if checkpoints:
+            propose_checkpoints(requests, self.elapsed.with_deadlines(checkpoints))
 
     def _inquire(self) -> Steps:
         """Ask for the renewals that have arrived by now, and then revoke the leases that are still due."""
@@ -138,39 +140,16 @@ class LeaseExpiry:
             self._expire()
 
 
-def expire_leases(requests: LeaderRequests, expired: list[int], expired_done: Callable[[ApplyResult], None]) -> int:
+def expire_leases(requests: LeaderRequests, expired: list[int], done: Callable[[ApplyResult], None]) -> int:
     """Propose to revoke these leases. Returns the number of entries."""
-    member = requests.member
-    lessor = member.machine.lessor
-    if expired and (unsafe := requests.unsafe_leases()):
-        expired = [lease for lease in expired if lease not in unsafe]
-    member.metrics.leases_expired += len(expired)
-    small = [lease for lease in expired if lessor.key_count(lease) <= _SHARED_ENTRY_KEYS_MAX]
-    large = [[lease] for lease in expired if lessor.key_count(lease) > _SHARED_ENTRY_KEYS_MAX]
-    entries = [small, *large] if small else large
-    for leases in entries:
-        requests.propose(Kind.LEASE_EXPIRE, encode_expiry(member.order.term, leases), expired_done)
+    entries = expiry_entries(requests, expired)
+    for body in entries:
+        requests.propose(Kind.LEASE_EXPIRE, body, done)
     return len(entries)
 
 
 def checkpoint_leases(leases: LeaseExpiry, done: Callable[[ApplyResult], None]) -> None:
     """Save the remaining time of every lease before a planned stop. Calls `done` with the outcome of the last entry."""
-    requests, member = leases.requests, leases.requests.member
-    saves = member.is_leader and requests.fenced
-    checkpoints = leases.timers.checkpoint_all(requests.next_sequence) if saves else []
-    if not (checkpoints := _safe(requests, checkpoints)):
-        done(ApplyResult(member.store.revision, b"", None))
-    # Split: one entry with a hundred thousand leases would delay all others.
-    for start in range(0, len(checkpoints), CHECKPOINTS_PER_TICK):
-        part = checkpoints[start : start + CHECKPOINTS_PER_TICK]
-        last = start + len(part) == len(checkpoints)
-        requests.propose(Kind.LEASE_CHECKPOINT, checkpoint_request(part), done if last else _ignore_outcome)
-
-
-def _safe(requests: LeaderRequests, checkpoints: list[Checkpoint]) -> list[Checkpoint]:
-    unsafe = requests.unsafe_leases() if checkpoints else set()
-    return [each for each in checkpoints if each.lease not in unsafe]
-
-
-def _ignore_outcome(_: ApplyResult) -> None:
-    """Ignored: a later checkpoint replaces one that has failed."""
+    requests = leases.requests
+    saves = requests.member.is_leader and requests.fenced
+    propose_checkpoints(requests, leases.elapsed.final_checkpoints() if saves else [], done)

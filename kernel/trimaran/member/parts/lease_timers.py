@@ -13,7 +13,7 @@ shorter than 5 minutes that is never renewed still expires despite elections (et
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from heapq import heapify, heappop, heappush, heapreplace
 from typing import Final
 
@@ -25,6 +25,8 @@ from trimaran.state.leases import Checkpoint, Lessor
 #: Seconds until `expired` returns a lease again, in case its revocation was lost.
 EXPIRED_RETRY_S: Final = 3.0
 
+#: Fewer outdated entries in a heap are not worth a clean-up.
+_OUTDATED_KEPT_MAX: Final = 1_024
 _CHECKPOINT_MIN_S: Final = 1.0
 _CHECKPOINT_MAX_S: Final = 300.0
 
@@ -51,6 +53,10 @@ class LeaseTimers:
         self._refreshes = 0
         #: How far `now` is behind the member's clock.
         self._stalled_s = 0.0
+        # For elapsed_time.py.
+        self.on_grant: Callable[[Lease], None] = _ignore
+        self.on_renewal: Callable[[Lease], None] = _ignore
+        self.on_demotion: Callable[[], None] = _ignore
 
     def follow(self, lessor: Lessor) -> None:
         """A snapshot has replaced the state."""
@@ -65,26 +71,22 @@ class LeaseTimers:
         """
         early_s = max(last_term_s / 2, extend_s + 2 * _CHECKPOINT_MIN_S)
         self.primary, self._promoted_at = True, self.now
-        self.lessor.on_grant = self._refresh
-        self._expiries = []
-        self._checkpoints = []
+        self.lessor.on_grant = self._granted
         for lease in self.lessor.all():
             lease.take_over()
             lease.expiry = lease.expiry_due = self.now + extend_s + (lease.remaining or lease.ttl)
-            wait_s = _checkpoint_interval(lease)
+            wait_s = checkpoint_interval(lease)
             if last_term_s < wait_s + 2 * extend_s:  # a follower notices the end of a term late
                 wait_s = min(wait_s, early_s)
             lease.checkpoint_at = lease.checkpoint_due = self.now + wait_s
-            self._expiries.append((lease.expiry, lease.id))
-            self._checkpoints.append((lease.checkpoint_at, lease.id))
-        heapify(self._expiries)
-        heapify(self._checkpoints)
+        self._build_heaps()
         self._fresh = {lease.id: lease for lease in self.lessor.all()}
 
     def demote(self) -> None:
         """Stop keeping time. Nothing expires until the next promotion."""
         self.primary = False
         self.lessor.on_grant = None
+        self.on_demotion()
         self._expiries = []
         self._checkpoints = []
         self._fresh = {}
@@ -103,6 +105,20 @@ class LeaseTimers:
             for lease in self._fresh.values():
                 lease.expiry += passed_s
             self._fresh = {}
+        if is_mostly_outdated(self._expiries, self.lessor):
+            self._build_heaps()
+
+    def _build_heaps(self) -> None:
+        self._expiries = [(lease.expiry_due, lease.id) for lease in self.lessor.all()]
+        self._checkpoints = [(lease.checkpoint_due, lease.id) for lease in self.lessor.all()]
+        heapify(self._expiries)
+        heapify(self._checkpoints)
+
+    def shorten(self, lease: Lease, left_s: float) -> None:
+        """Let the lease expire after this time at the latest. Call it only at a tick or a promotion."""
+        lease.expiry = min(lease.expiry, self.now + left_s)
+        lease.spared_until = min(lease.spared_until, self.now + left_s)
+        self._schedule_expiry(lease)
 
     def renew(self, lease: int) -> int | None:
         """Renew the lease and return its TTL; None if the log must be used first.
@@ -121,6 +137,7 @@ class LeaseTimers:
         if found.phase is Phase.CHECKPOINTED:
             return None
         self._refresh(found)
+        self.on_renewal(found)
         return found.ttl
 
     def is_checkpointed(self, lease: int) -> bool:
@@ -192,7 +209,7 @@ class LeaseTimers:
                 checkpoint = self._take_checkpoint(lease, sequence)
                 if checkpoint is not None:
                     found.append(checkpoint)
-                interval_s = _checkpoint_interval(lease)
+                interval_s = checkpoint_interval(lease)
                 was_early = self.now < self._promoted_at + interval_s  # it does not replace the regular one
                 lease.checkpoint_at = (self._promoted_at if was_early else self.now) + interval_s
             lease.checkpoint_due = lease.checkpoint_at
@@ -215,23 +232,32 @@ class LeaseTimers:
         lease.checkpointed(sequence)
         return Checkpoint(lease.id, remaining)
 
+    def _granted(self, lease: Lease) -> None:
+        self._refresh(lease)
+        self.on_grant(lease)
+
     def _refresh(self, lease: Lease) -> None:
         lease.expiry = self.now + lease.ttl
         self._fresh[lease.id] = lease
         lease.refreshed = self._refreshes = self._refreshes + 1
-        # An entry that is too early is moved when it reaches the top. One that is too late needs a new entry
-        # now.
-        if lease.expiry < lease.expiry_due:
-            lease.expiry_due = lease.expiry
-            heappush(self._expiries, (lease.expiry, lease.id))
-        lease.checkpoint_at = self.now + _checkpoint_interval(lease)
+        self._schedule_expiry(lease)
+        lease.checkpoint_at = self.now + checkpoint_interval(lease)
         if lease.checkpoint_at < lease.checkpoint_due:
             lease.checkpoint_due = lease.checkpoint_at
             heappush(self._checkpoints, (lease.checkpoint_at, lease.id))
 
+    def _schedule_expiry(self, lease: Lease) -> None:
+        """An entry that is too early is moved when it reaches the top. One that is too late needs a new entry now."""
+        if lease.expiry < lease.expiry_due:
+            lease.expiry_due = lease.expiry
+            heappush(self._expiries, (lease.expiry, lease.id))
+
     # -- responses
 
-    def time_to_live_body(self, request: pb.LeaseTimeToLiveRequest) -> bytes:
+    def left_s(self, lease: Lease) -> float:
+        return lease.expiry - self.now
+
+    def time_to_live_body(self, request: pb.LeaseTimeToLiveRequest, left_s: Callable[[Lease], float]) -> bytes:
         """LeaseTimeToLiveResponse without its header. For an unknown lease, the TTL is -1.
 
         Raises NotPrimaryError.
@@ -244,7 +270,7 @@ class LeaseTimers:
         keys = lease.sorted_keys() if request.keys else []
         # Some time has passed since the last tick, so a lease that was just granted for 60 s has 59 left, as in etcd.
         # One that is overdue has 0 until it is revoked, because clients take -1 for a lease that is gone.
-        left = max(0, math.trunc(lease.expiry - self.now - 0.001))
+        left = max(0, math.trunc(left_s(lease) - 0.001))
         response = pb.LeaseTimeToLiveResponse(ID=lease.id, TTL=left, grantedTTL=lease.ttl, keys=keys)
         return response.SerializeToString()
 
@@ -257,5 +283,14 @@ class LeaseTimers:
         return (round(lease.expiry - self.now, 6), lease.refreshed, lease.id) if self.primary else (0.0, 0, lease.id)
 
 
-def _checkpoint_interval(lease: Lease) -> float:
+def is_mostly_outdated(heap: list[tuple[float, int]], lessor: Lessor) -> bool:
+    """A lease that ends early leaves its entry, and a key that is rewritten with a TTL of a year would leave millions."""
+    return len(heap) > 3 * len(lessor) + _OUTDATED_KEPT_MAX
+
+
+def _ignore(*_: Lease) -> None:
+    """Stands in for a callback that is not set."""
+
+
+def checkpoint_interval(lease: Lease) -> float:
     return min(max(_CHECKPOINT_MIN_S, lease.ttl / 2), _CHECKPOINT_MAX_S)

@@ -11,8 +11,10 @@ classes are not, so this module must stay interpreted.
 from __future__ import annotations
 
 from itertools import count
+from math import inf
 from typing import Final
 
+from trimaran.api.wire import lease_of
 from trimaran.member.base.activity import SPAN_MIN_S
 from trimaran.member.base.condition import Use
 from trimaran.member.member import Member
@@ -28,12 +30,16 @@ class DirectReads:
         self._pipeline = pipeline
         self._published = pipeline.member.published
         self._attempts, self._served, self._counted = count(1), count(), 0
+        self._boot_time = pipeline.member.host.boot_time
+        #: From this time on, a key with a lease may be overdue.
+        self._next_end = inf
 
     def publish(self) -> None:
         """Call this at the end of each turn."""
         member, served = self._pipeline.member, next(self._served)
         member.metrics.ranges += served - self._counted
         self._counted = served + 1
+        self._next_end = member.overdue_leases.next_end
         is_observed = self._pipeline.has_plugins or member.activity.longer_than_s < SPAN_MIN_S
         if is_observed or member.store.values.has_stubs:  # a full cache has to know what is read
             self._published.clear()
@@ -46,6 +52,8 @@ class DirectReads:
         if not (before and key and next(self._attempts) % READS_PER_WAIT):
             return None
         wire = before[0][0].get(key, b"")
+        if self._next_end != inf and self._boot_time() >= self._next_end and wire and lease_of(wire):
+            return None
         after = self._published[:]
         if not after or after[0] is not before[0] or (wire and is_stub(wire)):
             return None

@@ -6,6 +6,7 @@ A row of the table of RPCs (api/services.py) describes each stage for one RPC, a
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from trimaran.api import errors
@@ -131,19 +132,44 @@ class _Route:
         call = self._new_call(outer, data)
         try:
             _require_leader(call)
-            request = call.request = self.spec.decode(data)
+            call.request = self.spec.decode(data)
             if pipeline.member.is_learner:
                 _check_learner(call)
-            if can_skip_stages(call):
-                validate(call, request)
-                call.authorized_without_check()
-                self.handle(call, request)
+            if self.spec.has_keys and pipeline.member.overdue_leases.has_any():
+                keys = [KeyRange(action.key, action.range_end) for action in call.needs.actions]
+                pipeline.member.overdue_leases.wait(keys, partial(self._resume, call))
             else:
-                start(pipeline.stages.serve(SingleRequest(call, self.handle, pipeline.asks_plugins)))
-                if call.record is not None:
-                    call.follow_client()
+                self._serve(call)
         except ApiError as error:
             call.fail(error)
+        self._pause(call)
+
+    def _resume(self, call: ServedCall, error: ApiError | None) -> None:
+        """The call's keys have no overdue lease any more, or its expiry has failed."""
+        is_resumed = call.timer.resume()
+        try:
+            if error is not None:
+                raise error
+            if is_resumed and call.is_abandoned:
+                raise errors.ContextCanceled
+            _require_leader(call)
+            self._serve(call)
+        except ApiError as failure:
+            call.fail(failure)
+        if is_resumed:
+            self._pause(call)
+
+    def _serve(self, call: ServedCall) -> None:
+        if can_skip_stages(call):
+            validate(call, call.request)
+            call.authorized_without_check()
+            self.handle(call, call.request)
+        else:
+            start(self.pipeline.stages.serve(SingleRequest(call, self.handle, self.pipeline.asks_plugins)))
+            if call.record is not None:
+                call.follow_client()
+
+    def _pause(self, call: ServedCall) -> None:
         if call.awaits_plugins:
             call.timer.plugins_done()
         call.timer.pause(call)

@@ -246,7 +246,7 @@ class Reconfiguration:
             if member.timers.now >= deadline:
                 raise errors.Timeout
             yield later(member, 0.0)
-        ends_at = member.timers.now + 2 * member.config.election_s
+        ends_at = member.host.now() + 2 * member.config.election_s
         while member.timers.now < ends_at and any(
             each.match <= index and self._problem(each.id) in ("", _JUST_CONNECTED)
             for each in member.order.status().progress

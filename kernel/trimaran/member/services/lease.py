@@ -112,7 +112,7 @@ def _time_to_live_at_leader(member: Member, body: bytes) -> Generator[Wait, Any,
     while not member.lease_timers.primary:  # newly elected: its first entry is not applied yet
         yield later(member, 0.0)
         yield from lead(member)
-    return member.lease_timers.time_to_live_body(request)
+    return member.lease_timers.time_to_live_body(request, member.elapsed_time.left_s)
 
 
 class _Renewal:

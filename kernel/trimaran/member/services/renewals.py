@@ -18,7 +18,8 @@ from trimaran.api.errors import ApiError
 from trimaran.member.base.condition import Use
 from trimaran.member.base.steps import Resume, Steps, Wait, run
 from trimaran.member.member import Member
-from trimaran.member.parts.lease_expiry import CHECKPOINTS_PER_TICK, LEASE_TICK_S
+from trimaran.member.parts.lease_entries import CHECKPOINTS_PER_TICK
+from trimaran.member.parts.lease_expiry import LEASE_TICK_S
 from trimaran.member.parts.lease_timers import LeaseExpiringError, NotPrimaryError
 from trimaran.member.parts.peer_rpc_codec import PeerMethod, decode_numbers, encode_numbers
 from trimaran.member.waits import ask_any_leader, current, later, serve_peers
@@ -149,12 +150,15 @@ class Primary:
             if not saved:  # an expiry is on its way, or this leader does not keep the time yet
                 yield later(member, LEASE_TICK_S)
                 continue
-            clear = checkpoint_request([Checkpoint(lease, 0) for lease in saved[:CHECKPOINTS_PER_TICK]])
+            cleared = [Checkpoint(lease, 0) for lease in saved[:CHECKPOINTS_PER_TICK]]
+            clear = checkpoint_request(member.elapsed_time.with_deadlines(cleared))
             error: ApiError | None = yield partial(member.while_leading, partial(_propose_clearing, member, clear))
             if error is not None:
                 raise error
 
     def _renew(self, lease_id: int) -> int:
+        if self._member.overdue_leases.includes(lease_id):
+            return _NEEDS_LOG
         try:
             ttl = self._member.lease_timers.renew(lease_id)
         except errors.LeaseNotFound:

@@ -232,6 +232,11 @@ class NodeConfig(SharedSettings):
         """Whether there are other members, or may be later."""
         return bool(self.listen_peer_urls) or self.initial_cluster_state != NEW
 
+    @property
+    def has_network(self) -> bool:
+        """Whether it may have clients on other machines, directly or through present or former members."""
+        return bool(self.listen_client_urls) or len(self.frontends) > 1 or self.clustered or self.force_new_cluster
+
     def initial_peer_urls(self) -> dict[str, list[str]]:
         """`initial_cluster` parsed: {member name: its peer URLs}. Raises ConfigError if it is malformed."""
         if not self.initial_cluster:

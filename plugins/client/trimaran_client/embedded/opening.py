@@ -27,6 +27,7 @@ from trimaran_client.detached import finish_detached
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.embedded.discovery import Discovery
 from trimaran_client.opening import Opening, OpeningBlock
+from trimaran_client.shared.visits import has_visitors
 from trimaran_settings.keywords import Resolved, resolve, unitless_retention
 from trimaran_settings.model import LOG_LEVELS
 from trimaran_settings.model import NodeSettings as NodeSettings
@@ -120,7 +121,8 @@ async def run_node(
     if advice := unitless_retention(values):
         logger.warning("retention_without_unit", next_step=advice)
     config = replace(config, data_dir=config.data_dir.absolute())  # the program may change its working directory
-    config = await discovery.settled(replace(config, is_embedded=True), logger)
+    config = replace(config, is_embedded=True, has_earlier_clients=has_visitors(config.data_dir))
+    config = await discovery.settled(config, logger)
     if config.listen_client_urls:
         # The frontend would import it in the background. A fork at that moment leaves the child with half a module.
         import_module("prometheus_client")

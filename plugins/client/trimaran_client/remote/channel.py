@@ -68,6 +68,8 @@ class ChannelSettings:
     certificates: CertificateFiles = field(default_factory=CertificateFiles)
     #: Waits until the server has started, which `dial_timeout_s` does not limit. Raises DialFailed.
     before_dial: Callable[[ServerEndpoint], Awaitable[None]] | None = None
+    #: Called when a server has responded, before any call is sent to it. It may raise DialFailed.
+    after_dial: Callable[[ServerEndpoint], None] | None = None
 
     def __post_init__(self) -> None:
         names = ("dial_timeout_s", "keepalive_interval_s", "keepalive_timeout_s", "send_bytes_max", "receive_bytes_max")
@@ -356,6 +358,8 @@ class Channel:
         self._links[link] = None
         try:
             await link.ready.wait()
+            if self.settings.after_dial is not None and not link.lost:
+                self.settings.after_dial(self.endpoint)
         except BaseException:
             link.close("dialling was cancelled")
             raise

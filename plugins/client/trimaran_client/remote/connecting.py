@@ -5,6 +5,7 @@ from __future__ import annotations
 import ssl
 from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
+from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from types import TracebackType
@@ -29,6 +30,7 @@ from trimaran_client.remote.renewals import RemoteRenewals
 from trimaran_client.remote.reopening import Reopening
 from trimaran_client.remote.tokens import ClientToken
 from trimaran_client.remote.watches import Watches
+from trimaran_client.shared.visits import Visits
 from trimaran_client.system import SYSTEM
 from trimaran_client.tasks import Tasks
 from trimaran_client.timeouts import TIMEOUT_S
@@ -218,9 +220,10 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
             raise RuntimeError("a client can be entered only once; call connect again")
         keep_loop_running()
         self._tasks, self._reopening = Tasks(self._fail_watches), Reopening(self.for_child)
+        self._visits = Visits()
         self._caller = RemoteCaller(
             self._endpoints,
-            self._settings,
+            replace(self._settings, after_dial=self._visits.add),
             ClientToken(*self._credentials),
             self._tasks,
             SYSTEM.random,
@@ -257,6 +260,7 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
             self._watches.on_failed(ClientClosed())
             self._renewals.close()
             self._caller.close()
+            self._visits.close()
             await self._tasks.close()
 
     def _fail_watches(self, error: ApiError) -> None:

@@ -101,7 +101,7 @@ class Host:
         self.hung: set[str] = set()
         self.after_hang: list[Callable[[], None]] = []
         self.log_silent_until_us = 0
-        self.wall_offset_s = 0
+        self.wall_offset_s = self.slept_s = 0
         self.seen_applied = 0
         self.conf_before = ConfState()
         self.machine_before: Machine | None = None

@@ -31,7 +31,8 @@ class SimulatedSystem(System):
     def __init__(self, host: Host) -> None:
         self._host = host
         self.random = host.random
-        self.monotonic = self.boot_time = host.clock.current_time
+        self.monotonic = host.clock.current_time
+        self.boot_time = lambda: host.clock.current_time() + host.slept_s
         self.unix_time = lambda: EPOCH_S + host.world.loop.now_us / SECOND_US + host.wall_offset_s
         self.stopwatch = float
 

@@ -137,8 +137,8 @@ def test_no_setting_exists_in_one_form_only():
     node_fields = {field.name for field in fields(NodeConfig)}
     targets = {setting.target.name for setting in SETTINGS.values() if isinstance(setting.target, Field)}
     # The first two are computed from several settings. `transports` holds objects, which only Python can give.
-    # `is_embedded` follows from how the node is opened, and the `keeps_` fields from whether a setting is given.
-    derived = {"is_embedded", "keeps_history", "keeps_alarm"}
+    # `is_embedded` and `has_earlier_clients` follow from how the node is opened, and the `keeps_` fields from whether a setting is given.
+    derived = {"is_embedded", "has_earlier_clients", "keeps_history", "keeps_alarm"}
     assert node_fields - targets == {"learner_policy", "plugin_options", "transports", *derived}
     assert PYTHON_ONLY - node_fields == {"config_file"}
 
@@ -160,7 +160,7 @@ def test_every_field_of_the_member_is_changed_by_one_setting():
     assert {field: names for field, names in changed_by.items() if len(names) != 1} == {
         "election_ticks": ["heartbeat_interval", "election_timeout"],
         "peer_schemes": [],  # those of the installed transports
-        "is_embedded": [],
+        "is_embedded", "has_earlier_clients": [],
         "keeps_history": [],  # only by the value 0
         "keeps_alarm": [],  # only by false
     }

@@ -36,13 +36,23 @@ def simulated_environment(world: World) -> Iterator[None]:
         serial_numbers=count(),
         open_socket=lambda _family: cast(socket.socket, OPEN_SOCKET.get()()),
     )
-    real, logger, log = dict(vars(SYSTEM)), logging.getLogger("trimaran.client"), _ClientLog(world)
-    vars(SYSTEM).update(vars(simulated))
+    logger, log = logging.getLogger("trimaran.client"), _ClientLog(world)
     logger.addFilter(log)
+    try:
+        with client_system(simulated):
+            yield
+    finally:
+        logger.removeFilter(log)
+
+
+@contextmanager
+def client_system(simulated: System) -> Iterator[None]:
+    """Every client in this process uses `simulated` during the block."""
+    real = dict(vars(SYSTEM))
+    vars(SYSTEM).update(vars(simulated))
     try:
         yield
     finally:
-        logger.removeFilter(log)
         vars(SYSTEM).update(real)
 
 

@@ -1,0 +1,70 @@
+"""How much of its TTL a lease has left when a lone member starts. Pure.
+
+Only the time of day spans a reboot or a restore, but it can jump. That may end a key early, but it must not end a lock whose
+holder is still running. So if there may be such a holder, time counts only as far as the boot clock confirms it: that clock
+never advances by more than the time that has passed, with or without a reboot.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from math import inf
+from typing import NamedTuple
+
+from trimaran.api.wire import mod_revision
+from trimaran.order import Entry, EntryKind
+from trimaran.state.deadline import Deadline
+from trimaran.state.entry import second_of
+from trimaran.state.lease import Lease
+from trimaran.state.machine import Machine
+
+
+class LastRun(NamedTuple):
+    """What a starting member knows about the run before it.
+
+    Attributes:
+        logged_second: the time of its last entry; 0 if that is unknown, as after a restore.
+        has_local_clients: a process that used the directory's socket is still running.
+        had_network: it may have had clients on other machines, whose fate is unknown.
+    """
+
+    logged_second: int
+    has_local_clients: bool
+    had_network: bool
+
+
+def last_second(entries: Sequence[Entry]) -> int:
+    """The time of the last entry that has one; 0 if none has."""
+    seconds = (second_of(entry.data) for entry in reversed(entries) if entry.kind is EntryKind.NORMAL)
+    return next(filter(None, seconds), 0)
+
+
+def time_left_s(lease: Lease, machine: Machine, last_run: LastRun, now: Deadline) -> float:
+    """Negative if the lease is overdue, and infinite if that cannot be told safely."""
+    # A lock that shares the lease of a key with a TTL adds a key of its own.
+    may_be_lock = not lease.is_ttl or len(lease.keys or ()) > 1
+    may_be_held = last_run.has_local_clients or (may_be_lock and last_run.had_network)
+    deadline = lease.deadline
+    if deadline is None:
+        return inf if may_be_held else _estimated_end(lease, machine, last_run.logged_second) - now.unix_ms / 1000
+    if not may_be_held:
+        return (deadline.unix_ms - now.unix_ms) / 1000
+    if may_be_lock and not lease.remaining:  # without a checkpoint, a crash may have lost the last renewal
+        return inf
+    return max(deadline.unix_ms - now.unix_ms, deadline.boot_ms - now.boot_ms) / 1000
+
+
+def _estimated_end(lease: Lease, machine: Machine, logged_second: int) -> float:
+    """The Unix time at which a lease without a deadline ends: one from an earlier release, or granted just before a crash."""
+    # A checkpoint may be much newer than the last revision, so only the whole TTL can count from that.
+    end = (
+        _after(logged_second, lease.remaining or lease.ttl) if logged_second else _after(machine.times.last, lease.ttl)
+    )
+    if lease.is_ttl and len(lease.keys or ()) == 1 and (wire := machine.store.peek(lease.sorted_keys()[0])):
+        return min(end, _after(machine.times.second_of(mod_revision(wire)), lease.ttl))
+    return end
+
+
+def _after(second: int | None, duration_s: int) -> float:
+    """Recorded seconds are rounded down, so the duration counts from the end of the second."""
+    return second + 1 + duration_s if second else inf
