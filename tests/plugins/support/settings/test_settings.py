@@ -160,7 +160,8 @@ def test_every_field_of_the_member_is_changed_by_one_setting():
     assert {field: names for field, names in changed_by.items() if len(names) != 1} == {
         "election_ticks": ["heartbeat_interval", "election_timeout"],
         "peer_schemes": [],  # those of the installed transports
-        "is_embedded", "has_earlier_clients": [],
+        "is_embedded": [],
+        "has_earlier_clients": [],
         "keeps_history": [],  # only by the value 0
         "keeps_alarm": [],  # only by false
     }
