@@ -57,7 +57,7 @@ WORK = {
     "double barrier": ("enter", "leave"),
     "work queue": ("enqueue job", "take", "ack"),
     "queue": ("enqueue", "dequeue"),
-    "counter": ("increment", "stm"),
+    "counter": ("increment", "stm", "put with a TTL", "put_if_missing", "increment with a TTL"),
     "leasing": ("leasing read", "leasing write"),
     "writer": ("put with a TTL", "add endpoint", "txn"),
     "cache": ("get from cache", "wait for revision"),

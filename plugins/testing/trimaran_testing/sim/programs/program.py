@@ -13,6 +13,7 @@ import trio
 from trimaran.api.errors import ApiError, NoSpace
 from trimaran_client.backend import Backend, View
 from trimaran_client.client import Client
+from trimaran_client.expiring_rpc import ExpiringPut, ExpiringResult, put_expiring
 from trimaran_client.requests import Op, reads_only
 from trimaran_client.values import KeyValue, OpResult
 from trimaran_testing.sim.loop import SECOND_US
@@ -278,10 +279,17 @@ class _NotingUnsure(View):
         return await self.inner.get(key)
 
     async def do(self, op: Op, *, endpoint: str | None = None) -> OpResult:
+        call = self.inner.do(op, endpoint=endpoint)
+        return await (call if reads_only(op) else self._write(call))
+
+    async def put_expiring(self, request: ExpiringPut) -> ExpiringResult:
+        return await self._write(put_expiring(self.inner, request))
+
+    async def _write(self, call: Awaitable[T]) -> T:
         try:
-            return await self.inner.do(op, endpoint=endpoint)
+            return await call
         except BaseException as error:
-            if not reads_only(op) and not (isinstance(error, ApiError) and error.retry_safe):
+            if not (isinstance(error, ApiError) and error.retry_safe):
                 self._unsure()
             raise
 

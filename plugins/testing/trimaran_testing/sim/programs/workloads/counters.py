@@ -1,4 +1,4 @@
-"""`increment` and `stm` add to the same counter, and lose no update."""
+"""`increment` and `stm` add to the same counter, and lose no update. The same programs also write keys with a TTL."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from trimaran.api.errors import ApiError
 from trimaran_client.recipes.transactional import Isolation, TooManyConflicts, Transaction, stm
 from trimaran_testing.sim.programs.program import Program
 from trimaran_testing.sim.programs.truth import Truth, value_of
+from trimaran_testing.sim.programs.workloads.expiring import write_with_ttl
 from trimaran_testing.sim.programs.workloads.sessions import within
 from trimaran_testing.sim.violation import Violation
 
@@ -48,6 +49,9 @@ async def count(program: Program) -> None:
         return number
 
     while await program.continues():
+        if random.random() < 0.4:
+            await write_with_ttl(program)
+            continue
         updates.possible += 1
         if random.random() < 0.5:
             outcome = await program.attempt("increment", partial(client.increment, _COUNTER))
