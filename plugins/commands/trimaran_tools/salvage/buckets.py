@@ -113,6 +113,8 @@ def kept_leases(buckets: Buckets, leased: Iterable[tuple[bytes, int]], report: R
     is_damaged = leases.BUCKET in buckets.damaged
     if is_damaged:
         report.changes.append("the leases are damaged: some may be missing, or have a wrong TTL")
+        # A wrong deadline could delete the keys before anyone has looked at them.
+        kept = {key: leases.restored_value(value, b"") for key, value in kept.items()}
     made: dict[bytes, bytes] = {}
     for key, lease in leased:
         stored = lease.to_bytes(_ID_BYTES, signed=True)
