@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import json
+import os
 import re
+import subprocess
+import sys
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.compatibility.released.released_build import released_build
+import trimaran
+from tests.compatibility.released.released_build import package_path, released_build
 from tests.evidence import real_disk
 from tests.system.cluster.harness import wait_for
 from tests.system.cluster.history import eventually
@@ -21,7 +25,7 @@ pytestmark = pytest.mark.long
 
 PAGE = "docs/upgrading.md"
 THREE = HOSTS[:3]
-NEWER = "3.7.5"
+NEWER = "3.7.6"
 
 
 @pytest.fixture
@@ -53,14 +57,23 @@ def a_lease_expires(world: World) -> None:
         wait_for(f"the expiry at {host}", lambda host=host: not world.client(host).range(b"leased").kvs)
 
 
+def write_with_ttls(client, stage: str) -> None:
+    client.put(f"ttl/{stage}/put", b"1", ttl_s=3600)
+    assert client.put_if_missing(f"ttl/{stage}/missing", b"1", ttl_s=3600)
+    assert client.increment(f"ttl/{stage}/counter", ttl_s=3600) == 1
+
+
 @pytest.mark.parametrize(
-    ("release", "older"), [("43178cb", "3.7.4"), ("8697483", "3.7.3"), ("401bb02", "3.7.1"), ("5aff342", "3.7.0")]
+    ("release", "older"),
+    [("2e27791", "3.7.5"), ("43178cb", "3.7.4"), ("8697483", "3.7.3"), ("401bb02", "3.7.1"), ("5aff342", "3.7.0")],
 )
 def test_three_members_upgrade_and_downgrade_under_load_without_data_loss(world: World, older: str) -> None:
     world.start()
     wait_for("the older version", lambda: cluster_versions(world) == {older})
-    with Load(world) as load:
+    urls = [f"http://127.0.0.1:{world.ports[host][0]}" for host in THREE]
+    with Load(world) as load, trimaran.connect_blocking(urls) as client:
         load.progress()
+        write_with_ttls(client, "before")
         _one_goes_up_and_back(world, load, older)
 
         world.run(PAGE, "upgrade")
@@ -70,20 +83,50 @@ def test_three_members_upgrade_and_downgrade_under_load_without_data_loss(world:
         for host in THREE:
             wait_for(f"the incarnation of {host}", lambda host=host: "incarnation_recorded" in world.journal(host))
 
+        # Before any lease has a deadline: older builds fail on that before they check the version.
         _the_older_build_is_refused(world, older)
         _the_older_build_does_not_join(world, older)
 
-        world.run(PAGE, "downgrade", lambda block: block.replace("3.7.4", older).replace("0.4.1", "0.2.0"))
+        write_with_ttls(client.using(timeout_s=30), "upgraded")  # a new view has not seen the RPC fail
+        client.using(timeout_s=30).put("short", b"", ttl_s=10)
+        world.run(PAGE, "downgrade", lambda block: block.replace("3.7.5", older).replace("0.5.0", "0.2.0"))
         assert cluster_versions(world) == {older}
         assert {told(world, host)["etcdserver"] for host in THREE} == {older}
         wait_for("the end of the downgrade", lambda: not world.client("m1").status().downgradeInfo.enabled)
         load.progress()
         a_lease_expires(world)
+        write_with_ttls(client, "downgraded")
+        kept = [(kv.value, client.lease_time_to_live(kv.lease).granted_ttl_s) for kv in client.get_prefix("ttl/")]
+        assert kept == [(b"1", 3600)] * 12
+        wait_for("the expiry of a key from before the downgrade", lambda: client.get("short") is None)
     verify(world, load.acknowledged)
     world.shell("trimaran snapshot save after.db --endpoints http://10.0.0.1:2379")  # it rejects unknown state
     # The log of m1 still has entries of the newer build, but the older build knows that they are already applied.
     world.shell("ssh m1 systemctl stop trimaran; ssh m1 trimaran check /var/lib/trimaran/data")
     assert "Traceback" not in world.journals()
+
+
+@pytest.mark.parametrize("opening", ["open_node_blocking", "open_store_blocking"])
+def test_store_goes_back_to_the_last_release_with_its_expiring_keys(tmp_path: Path, opening: str) -> None:
+    def run_older(code: str) -> subprocess.CompletedProcess[str]:
+        program = f"import trimaran\nwith trimaran.{opening}(data_dir='data') as store: {code}"
+        command = [sys.executable, "-c", program]
+        return subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+
+    environment = os.environ | {"PYTHONPATH": package_path(released_build(tmp_path / "older", "2e27791"))}
+    run_older("store.put('ttl/before', b'1', ttl_s=3600)").check_returncode()
+    with getattr(trimaran, opening)(data_dir=tmp_path / "data") as store:
+        wait_for("the newer version", lambda: store.maintenance.status().storage_version == NEWER)
+        write_with_ttls(store, "upgraded")
+    refused = run_older("pass")
+    # 0.5.0 loads the leases before it checks the version. The manual lists this error.
+    assert "unpack requires a buffer of 8 bytes" in refused.stderr, refused.stderr
+
+    with getattr(trimaran, opening)(data_dir=tmp_path / "data") as store:
+        store.maintenance.downgrade_enable("3.7.5")
+        wait_for("the older version", lambda: store.maintenance.status().storage_version == "3.7.5")
+    read = run_older("print([store.lease_time_to_live(kv.lease).granted_ttl_s for kv in store.get_prefix('ttl/')])")
+    assert read.stdout.strip() == str([3600] * 4), read.stderr
 
 
 def _one_goes_up_and_back(world: World, load: Load, older: str) -> None:
@@ -95,6 +138,8 @@ def _one_goes_up_and_back(world: World, load: Load, older: str) -> None:
     assert world.leader() == "m1"
     assert told(world, "m1") | {"storage": ""} == {"etcdserver": NEWER, "etcdcluster": older, "storage": ""}
     load.progress()
+    with trimaran.connect_blocking(f"http://127.0.0.1:{world.ports['m1'][0]}") as client:
+        write_with_ttls(client, "mixed")
     a_lease_expires(world)
     world.shell(
         "ssh m1 /opt/trimaran/bin/pip install /usr/src/trimaran-0.2.0 && ssh m1 systemctl restart trimaran; "

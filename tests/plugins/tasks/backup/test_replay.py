@@ -8,7 +8,10 @@ import pytest
 
 from tests.plugins.tasks.backup.made import NOON, Made, contents, inspector, loaded, rebuilt_from, replayed
 from trimaran.api import messages as pb
+from trimaran.api.ttl_lease import ttl_lease_id
+from trimaran.state.deadline import Deadline
 from trimaran.state.entry import Kind
+from trimaran.state.expiring_entry import expiring_head
 from trimaran_backup.catalog import Catalog, Target
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.names import FileKind
@@ -47,6 +50,20 @@ def random_archive(path, chance):
     made.tick()
     made.changes()
     return made
+
+
+def test_puts_with_a_ttl_are_restored_with_their_leases(tmp_path):
+    made = Made(tmp_path)
+    for number in range(4):
+        request = pb.ExpiringPutRequest(TTL=9, put=pb.PutRequest(key=b"k"), if_missing=number == 2)
+        made.log(
+            Kind.EXPIRING_PUT, expiring_head(ttl_lease_id(number), 0, Deadline(9, 9)) + request.SerializeToString()
+        )
+    made.tick()
+    made.changes()
+    assert [lease.deadline for lease in made.machine.lessor.all()] == [Deadline(9, 9)]
+    for revision, state in made.by_revision.items():
+        assert contents(replayed(tmp_path, Target(revision=revision))) == state, revision
 
 
 @pytest.mark.parametrize("seed", range(8))
