@@ -99,6 +99,7 @@ class Store:
         hash_blocks: those of the latest compaction, if it has finished with a hash (see hash_blocks.py).
         unhashed_revision: a compaction at this revision computes no hash.
         compacts_in_order: compactions remove the oldest records first, for which they read them.
+        on_compaction: called when one has been scheduled.
         leased: lease by key after `load`; the owner takes it and sets it to an empty dict.
         retired: see `retire`.
         is_hiding: the open transaction is paused, and has changed the index. Reads then find `revision` in the history.
@@ -124,6 +125,7 @@ class Store:
         self.hash_blocks: list[HashBlock] = []
         self.unhashed_revision = -1
         self.compacts_in_order = False
+        self.on_compaction: Callable[[], None] | None = None
         self.leased: dict[bytes, int] = {}
         self.retired = False
         self.is_hiding = False
@@ -549,6 +551,8 @@ class Store:
         self.hash_blocks = []
         self.index.old_versions.compact(revision)
         self.batch.put(META_BUCKET, SCHEDULED_COMPACT_KEY, revision_key(revision, 0, False))
+        if self.on_compaction is not None:
+            self.on_compaction()
 
     def drop(self, positions: list[Position]) -> None:
         """Remove records from the view that the index has dropped."""

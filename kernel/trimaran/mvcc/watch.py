@@ -12,7 +12,7 @@ Source: etcd server/storage/mvcc/watchable_store.go, watcher_group.go (behaviour
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from itertools import islice
 from typing import Final
 
@@ -57,6 +57,9 @@ class WatchHub:
         self.pace = Pace(APPLY_SLICE_KEYS)
         #: A step of catching up that has not fitted in one slice, and its first revision.
         self._unfinished: tuple[Iterator[None], int] | None = None
+        #: For each sink that wants it: how to tell its client the progress of its watchers.
+        self.position_reports: dict[WatchSink, Callable[[], None]] = {}
+        store.on_compaction = self.report_positions
 
     # -- watchers
 
@@ -174,6 +177,10 @@ class WatchHub:
         if watcher.state is State.SYNCED and watcher.next_revision <= self.revision + 1:
             return self.revision
         return None
+
+    def report_positions(self) -> None:
+        for report in list(self.position_reports.values()):
+            report()
 
     # -- new changes
 
@@ -328,6 +335,7 @@ class WatchHub:
         """
         assert store.revision >= self.revision or not list(self._index.groups()), "watchers have seen later revisions"
         self._store = store
+        store.on_compaction = self.report_positions
         self._reaching = store.revision
         self._unfinished = None
         self._waiting_sinks.clear()

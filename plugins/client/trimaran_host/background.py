@@ -26,6 +26,7 @@ from trimaran.node import ConfigError, NodeConfig
 from trimaran_client.embedded.opening import run_node
 from trimaran_client.shared.launch import HOSTED
 from trimaran_client.shared.locks import LockFile
+from trimaran_client.shared.notices import NoticeWriter
 from trimaran_client.shared.run_directory import RunDirectory
 from trimaran_client.shared.terms import StoreConflictError, series
 from trimaran_host.process import tune_process
@@ -52,6 +53,7 @@ def main(directory: str, *, version: str, lock: int, settings: bytes) -> NoRetur
     host, code = _Host(run, LockFile(run.host_lock, lock)), 0
     try:
         threading.Thread(target=host.watch, name="trimaran-clients", daemon=True).start()
+        _LOG.addHandler(NoticeWriter(run))
         trio.run(host.run, _resolved(run.data_dir, version, settings))
     except BaseException as group:
         error, code = failures_of(group)[0], 1

@@ -12,12 +12,14 @@ from functools import partial
 from math import ceil
 from typing import TYPE_CHECKING
 
-from trimaran.api.errors import Compacted
+from trimaran.api.errors import Compacted, LeaderChanged
 from trimaran.api.messages import CompactionRequest
 from trimaran.member.base.config import AutoCompactionMode
 from trimaran.member.base.steps import Steps, run
 from trimaran.member.duties.progress import NOTHING
+from trimaran.member.waits import later
 from trimaran.state.entry import Kind
+from trimaran.state.machine import ApplyResult
 from trimaran_upkeep.history_age import Sample, revision_older_than, with_start
 from trimaran_upkeep.schedule import Schedule, once_led
 
@@ -27,6 +29,9 @@ if TYPE_CHECKING:
 _HOUR_S = 3600.0
 #: Interval of checks when compacting by revision; etcd's revInterval.
 _REVISION_INTERVAL_S = 300.0
+#: How long a compaction of an embedded store waits for watches to resume after a takeover, and then to catch up.
+_RESUME_S = 2.0
+_CATCH_UP_S = 1.0
 
 
 def start(member: Member, schedule: Schedule | None = None) -> None:
@@ -113,5 +118,25 @@ class Periodic:
 
 def compact(member: Member, revision: int) -> Steps:
     """Returns the ApplyResult."""
+    if member.config.is_embedded:
+        yield from _spare_watches(member)
+    if not member.is_leader:
+        return ApplyResult(member.store.revision, b"", LeaderChanged())
     request = CompactionRequest(revision=revision).SerializeToString()
     return (yield partial(member.leader_requests.propose, Kind.COMPACT, request))
+
+
+def awaits_watches(member: Member) -> bool:
+    return member.config.has_earlier_clients and member.timers.now < member.leader_since + _RESUME_S
+
+
+def _spare_watches(member: Member) -> Steps:
+    while awaits_watches(member):
+        yield later(member, 0.0)
+    deadline = member.timers.now + _CATCH_UP_S
+    while member.hub.behind and member.timers.now < deadline:
+        yield member.next_turn
+    if member.hub.position_reports:
+        member.hub.report_positions()
+        # Responses are flushed before the entry is written: the process may be killed before it applies that.
+        yield member.next_turn

@@ -22,7 +22,7 @@ from trimaran.member.base.steps import Resume, Steps, run
 from trimaran.member.member import Member
 from trimaran.runtime.storage.stores import Stores, StoreWork
 from trimaran_upkeep import space_alarm
-from trimaran_upkeep.auto_compaction import compact
+from trimaran_upkeep.auto_compaction import awaits_watches, compact
 from trimaran_upkeep.history_policy import Stage, history_to_keep, needs_warning
 from trimaran_upkeep.history_stage import StageFile
 from trimaran_upkeep.space_usage import RETENTION_ADVICE, advice_when_full, revision_keeping, usage_of
@@ -30,6 +30,8 @@ from trimaran_upkeep.space_usage import RETENTION_ADVICE, advice_when_full, revi
 #: A defragmentation rewrites the whole store, so compactions must have removed this share of its records before.
 _DEFRAGMENT_SHARE: Final = 1 / 16
 _RETRY_S: Final = 10.0
+#: After a takeover, a quiet watch has to read at most this much of the history.
+_POSITIONS_S: Final = 1.0
 
 
 class SpaceKeeper:
@@ -54,6 +56,11 @@ class SpaceKeeper:
             member.proposals.space = self
             member.store.compacts_in_order = member.is_alone
             member.timers.call_after(0.0, self._tick)
+            self._report_positions()
+
+    def _report_positions(self) -> None:
+        self._member.hub.report_positions()
+        self._member.timers.call_after(_POSITIONS_S, self._report_positions)
 
     @property
     def _is_responsible(self) -> bool:
@@ -76,7 +83,7 @@ class SpaceKeeper:
         self._warn()
         if self._is_responsible and self._member.machine.compacting:
             self.make_space()
-        if self._round is None:
+        if self._round is None or awaits_watches(self._member):  # they cannot resume until the store is open
             resume(None)
         else:
             self._round.append(resume)

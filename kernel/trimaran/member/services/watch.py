@@ -18,6 +18,7 @@ from trimaran.api.errors import (
     RequestTooManyRequests,
 )
 from trimaran.api.messages import WatchCreateRequest, WatchRequest
+from trimaran.api.watch_position import POSITIONS_FIELD
 from trimaran.api.wire import read_varint, varint
 from trimaran.member.base.activity import OpenWatch
 from trimaran.member.base.timers import Timer
@@ -71,6 +72,9 @@ class ServedWatch:
         self._held = self._blocked = self._paused = False
         # Control responses since the client stopped reading.
         self._controls_held = 0
+        self._reported_revision = 0
+        if POSITIONS_FIELD in call.metadata:
+            self._hub.position_reports[self] = self._report_positions
         self._open = Open(call, self._close)
         member.metrics.watch_streams += 1
         call.when_writable(self._writable)
@@ -126,6 +130,7 @@ class ServedWatch:
             sink=self,
         )
         self._watchers[watch_id] = watcher
+        self._reported_revision = 0
         self._member.activity.watch_serial += 1
         watcher.serial, self._user = self._member.activity.watch_serial, self._call.user
         self._count(_units(key, end))
@@ -235,6 +240,17 @@ class ServedWatch:
             self._progress_asked = False
             self._send(self._member.header(revision) + _watch_id(NO_WATCH))
 
+    def _report_positions(self) -> None:
+        """See api/watch_position.py."""
+        revision = self._hub.revision
+        if revision == self._reported_revision:
+            return
+        ids = [watcher.id for watcher in self._watchers.values() if self._hub.synced(watcher)]
+        if ids and len(ids) == len(self._watchers):
+            ids, self._reported_revision = [NO_WATCH], revision
+        for watch_id in ids:
+            self._send(self._member.header(revision) + _watch_id(watch_id) + _COMPACT_REVISION + varint(revision))
+
     def _is_synced(self, watcher: Watcher, revision: int) -> bool:
         """Whether the watcher has all events up to `revision`.
 
@@ -320,6 +336,7 @@ class ServedWatch:
 
     def _close(self) -> None:
         self._member.metrics.watch_streams -= 1
+        self._hub.position_reports.pop(self, None)
         if self._progress_timer is not None:
             self._progress_timer.cancel()
         for watcher in self._watchers.values():

@@ -186,13 +186,15 @@ class RemoteCaller:
 
     # -- streams
 
-    async def open(self, path: str, *, require_leader: bool) -> tuple[Subchannel, ChannelStream]:
+    async def open(
+        self, path: str, *, require_leader: bool, metadata: Metadata = ()
+    ) -> tuple[Subchannel, ChannelStream]:
         """Open a stream at the next connected endpoint; the caller handles its later errors. Raises ApiError."""
         if self.tokens.missing:
             await self.renew_token(self.tokens.current)
         sub = await self.balancer.pick()
         try:
-            return sub, await sub.channel.open(path, self.metadata(require_leader=require_leader))
+            return sub, await sub.channel.open(path, (*self.metadata(require_leader=require_leader), *metadata))
         except ApiError as error:
             self.balancer.report(sub, error)
             raise

@@ -17,7 +17,7 @@ import anyio
 from trimaran.api.errors import ApiError
 from trimaran_client.remote.balancer import Subchannel
 from trimaran_client.remote.caller import RemoteCaller
-from trimaran_client.remote.channel import ChannelStream
+from trimaran_client.remote.channel import ChannelStream, Metadata
 from trimaran_client.remote.failures import ConnectionLost, NotSent
 from trimaran_client.remote.retrying import Backoff, RetryVerdict, classify_error
 
@@ -47,7 +47,9 @@ class StreamHandler(Protocol):
 class PersistentStream:
     """Call `start` whenever a stream is wanted; it stops automatically when it is no longer wanted."""
 
-    def __init__(self, caller: RemoteCaller, path: str, handler: StreamHandler, *, require_leader: bool) -> None:
+    def __init__(
+        self, caller: RemoteCaller, path: str, handler: StreamHandler, *, require_leader: bool, metadata: Metadata = ()
+    ) -> None:
         self.open = False
         #: The token of the current or last stream.
         self.token = ""
@@ -55,6 +57,7 @@ class PersistentStream:
         self._path = path
         self._handler = handler
         self._require_leader = require_leader
+        self._metadata = metadata
         self._outgoing: deque[bytes] = deque()
         self._work = anyio.Event()
         self._running = False
@@ -114,7 +117,9 @@ class PersistentStream:
     async def _once(self) -> ApiError | None:
         """Open a stream and use it until it ends. Returns the reason; None if it was no longer wanted."""
         try:
-            sub, stream = await self._caller.open(self._path, require_leader=self._require_leader)
+            sub, stream = await self._caller.open(
+                self._path, require_leader=self._require_leader, metadata=self._metadata
+            )
         except ApiError as error:
             return error
         failure: ApiError | None = None

@@ -20,6 +20,7 @@ import anyio.lowlevel
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
+from trimaran.api.watch_position import POSITIONS_FIELD
 from trimaran_client import wire
 from trimaran_client.remote.caller import RemoteCaller
 from trimaran_client.remote.persistent_stream import PersistentStream
@@ -197,7 +198,7 @@ class Watches:
     def __init__(self, caller: RemoteCaller) -> None:
         self._caller = caller
         self._tokens = caller.tokens
-        self._stream = PersistentStream(caller, _PATH, self, require_leader=True)
+        self._stream = PersistentStream(caller, _PATH, self, require_leader=True, metadata=((POSITIONS_FIELD, "true"),))
         self._all: dict[RemoteWatch, None] = {}
         self._by_id: dict[int, RemoteWatch] = {}
         self._to_begin: deque[PendingCreation] = deque()
@@ -311,6 +312,8 @@ class Watches:
             watch = self._by_id.get(response.watch_id)
             if watch is not None:
                 self._on_canceled(watch, response)
+        elif response.compact_revision:
+            self._on_position(response.watch_id, response.compact_revision)
         elif response.watch_id == _ALL:
             for watch in list(self._by_id.values()):
                 if watch.wants_progress:
@@ -321,6 +324,12 @@ class Watches:
                 watch.take(response, len(message))
                 if watch.full:
                     self._take_off_stream(watch)
+
+    def _on_position(self, watch_id: int, revision: int) -> None:
+        """See trimaran.api.watch_position."""
+        for watch in self._by_id.values() if watch_id == _ALL else [self._by_id.get(watch_id)]:
+            if watch is not None:
+                watch.next_revision = max(watch.next_revision, revision + 1)
 
     def _on_created(self, response: pb.WatchResponse) -> None:
         """Handles the response for a new watch. If the watch was rejected, the response has no id."""

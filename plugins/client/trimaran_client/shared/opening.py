@@ -18,7 +18,9 @@ from trimaran_client.remote.connecting import RemoteClient, connect
 from trimaran_client.remote.endpoint import parse_endpoint
 from trimaran_client.shared.attachment import Attachment
 from trimaran_client.shared.launch import HOSTED
+from trimaran_client.shared.notices import NoticeReader
 from trimaran_client.shared.plan import Plan, make_plan
+from trimaran_client.shared.run_directory import RunDirectory
 from trimaran_client.timeouts import GRACE_S, TIMEOUT_S
 
 if TYPE_CHECKING:
@@ -84,6 +86,7 @@ class _SharedStore(connect):
         super().__init__("/", **{"send_bytes_max": 2**31 - 1, **options})  # the node's own limit applies
         self._endpoints = [parse_endpoint(str(plan.data_dir))]  # directly, because it may contain a comma
         self._attachment = Attachment(plan)
+        self._notices = NoticeReader(RunDirectory(plan.data_dir))
         self._open_timeout_s = open_timeout_s
 
     async def __aenter__(self) -> RemoteClient:
@@ -99,6 +102,8 @@ class _SharedStore(connect):
             await self._attachment.leave(GRACE_S)
             raise
         self._renewals.own = file
+        self._notices.log_new()
+        self._caller.tasks.start_soon(self._notices.follow)
         return client
 
     async def __aexit__(
@@ -109,3 +114,4 @@ class _SharedStore(connect):
         finally:
             if not self._reopening.owner.is_ancestor:
                 await self._attachment.leave()
+                self._notices.log_new()

@@ -7,6 +7,7 @@
     terms      see terms.py; replaced only under join.lock
     client-*   one for each client, locked while that is open; lists the leases that end with it
     host.log   the output of a background host
+    notices    see notices.py
 
 Invariant: a client's file gets its name only after it is locked, so one that is not locked has ended for good.
 Methods raise OSError.
