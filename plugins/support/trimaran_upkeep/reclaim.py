@@ -39,7 +39,11 @@ class Reclaimer:
         #: The unused bytes that the last defragmentation left. Another one would not free them either.
         self._left_bytes = 0
 
-    def start(self, delay_s: float = _INTERVAL_S) -> None:
+    def start(self) -> None:
+        """An embedded store may never be open for a whole interval."""
+        self._wait(0.0 if self._member.config.is_embedded else _INTERVAL_S)
+
+    def _wait(self, delay_s: float = _INTERVAL_S) -> None:
         self._member.timers.call_after(delay_s, self._step)
 
     @property
@@ -51,7 +55,7 @@ class Reclaimer:
         if member.stopped is not None:
             return
         if self._unused_bytes < _UNUSED_BYTES_MIN or member.machine.compacting or member.store.retired:
-            self.start()
+            self._wait()
             return
         self._stores.state_worker.submit(
             lambda: (reclaim(state), state.size()), lambda result: self._in_turn(partial(self._stepped, result))
@@ -68,7 +72,7 @@ class Reclaimer:
         elif self._is_defragmentation_due(size):
             self._work.defragment_state(self._defragmented)
         else:
-            self.start()
+            self._wait()
 
     def _is_defragmentation_due(self, size: StoreSize) -> bool:
         member = self._member
@@ -89,9 +93,9 @@ class Reclaimer:
             self._failed(error)
             return
         self._left_bytes = max(0, self._unused_bytes)
-        self.start()
+        self._wait()
 
     def _failed(self, error: Exception) -> None:
         self._member.host.warn("reclaim_failed", error=str(error), retry_s=_RETRY_S, next_step="fix the cause")
         propose_nothing(self._member)  # after a failed sync, the store rejects its commit, which stops the member
-        self.start(_RETRY_S)
+        self._wait(_RETRY_S)

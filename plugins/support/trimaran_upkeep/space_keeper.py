@@ -43,6 +43,8 @@ class SpaceKeeper:
         self._file = StageFile(member, stores)
         #: Those that wait for the end of the round; None while idle.
         self._round: list[Resume] | None = None
+        #: The last compaction whose result has been saved and measured.
+        self._measured_revision = member.store.finished_compact_revision
         self._has_warned = False
         self._retry_at = member.timers.now
         #: The number of compacted records when the store last had space, or was defragmented.
@@ -67,6 +69,10 @@ class SpaceKeeper:
         member = self._member
         return member.config.is_embedded and member.is_alone and member.allows(Use.OWN_WRITE)
 
+    @property
+    def _is_compacting(self) -> bool:
+        return self._measured_revision < self._member.store.compact_revision
+
     def _tick(self) -> None:
         if self._member.stopped is None:
             self._member.timers.call_after(0.0, self._tick)
@@ -76,12 +82,12 @@ class SpaceKeeper:
         member = self._member
         self._warn()
         is_ready = self._is_responsible and member.is_current and member.timers.now >= self._retry_at
-        if is_ready and (member.machine.compacting or self._revision_due() or self._is_defragmentation_due):
+        if is_ready and (self._is_compacting or self._revision_due() or self._is_defragmentation_due):
             self.make_space()
 
     def when_idle(self, resume: Resume) -> None:
         self._warn()
-        if self._is_responsible and self._member.machine.compacting:
+        if self._is_responsible and self._is_compacting:
             self.make_space()
         if self._round is None or awaits_watches(self._member):  # they cannot resume until the store is open
             resume(None)
@@ -128,18 +134,19 @@ class SpaceKeeper:
     def _step(self) -> Steps:
         """Returns whether another step may apply. Raises ApiError."""
         member = self._member
-        measured_revision = member.store.finished_compact_revision
+        finished_revision = member.store.finished_compact_revision
         if (error := (yield self._work.measure)) is not None:
             raise ApiError(f"the store cannot be measured: {error}")
         if not self._is_responsible:
             return False
+        self._measured_revision = finished_revision
         if self._has_space:
             self._packed_at = member.metrics.compacted_records
         if self._may_clear_alarm:
             for _, owner in member.machine.alarms.active(AlarmType.NOSPACE):
                 if (error := (yield from space_alarm.clear(member, owner))) is not None:
                     raise error
-        elif measured_revision < member.store.compact_revision:
+        elif self._is_compacting:
             yield member.next_turn
         elif revision := self._revision_due():
             yield from self._compact(revision)

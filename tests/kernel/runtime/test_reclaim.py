@@ -120,6 +120,12 @@ def test_only_a_small_and_mostly_empty_store_is_defragmented_and_only_once(total
     assert rigid.defragmentations == expected
 
 
+def test_embedded_store_reclaims_space_in_a_run_of_less_than_a_second():
+    rigid = Rigid(100 * MB, MB, is_embedded=True)
+    rigid.plain.run(0.2)
+    assert rigid.defragmentations == 1
+
+
 def test_defragmentation_waits_for_a_snapshot():
     rigid = Rigid(100 * MB, MB)
     rigid.work.spooling = 1

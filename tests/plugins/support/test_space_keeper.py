@@ -9,6 +9,7 @@ import pytest
 import trio
 
 import trimaran
+from tests.servers import free_port
 from trimaran import errors
 from trimaran.runtime import node as runtime
 from trimaran.runtime.base.waiting import wait_for
@@ -233,3 +234,25 @@ async def test_alarm_stays_if_the_setting_says_so(opened):
     async with opened(quota_backend_bytes=2 * QUOTA, auto_disarm_nospace=False) as client:
         with pytest.raises(errors.NoSpace, match="alarm disarm"):
             await client.put("k", b"v")
+
+
+async def test_member_that_is_not_alone_only_warns(opened, caplog):
+    async with opened(listen_peer_urls=f"http://127.0.0.1:{free_port()}") as client:
+        await client.cluster.add([f"http://127.0.0.1:{free_port()}"], learner=True)
+        await write_versions(client, 1_200)
+        assert "Drop history" in str(await fill(client))
+        assert (await idle(client)).store.compact_revision < 0
+    assert "history_large" in caplog.text
+
+
+async def test_opening_finishes_a_compaction_that_the_last_run_has_left(opened):
+    with trio.CancelScope() as scope:
+        async with opened(auto_compaction_retention=0) as client:
+            await write_versions(client, 400)
+            store = client.node.member.store
+            store.schedule_compaction(store.revision)  # without the work of it, as after a kill
+            await wait_for(client.node.space._work.measure)
+            scope.cancel()
+            await trio.lowlevel.checkpoint()
+    async with opened(auto_compaction_retention=0) as client:
+        assert stored_records(client) == 20
