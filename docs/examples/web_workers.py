@@ -51,7 +51,7 @@ async def process_orders(store, orders, config):
 @asynccontextmanager
 async def lifespan(_app):
     async with (
-        trimaran.open_store(os.environ.get("STORE", "data")) as store,
+        trimaran.open_store(os.environ.get("STORE", "data"), auto_compaction_retention="1h") as store,
         store.typed(Config).live("config", default=Config()) as config,
         anyio.create_task_group() as tasks,
     ):
