@@ -50,6 +50,7 @@ INSIDERS = {
     "trimaran_settings.preflight": "opens the plugins as a starting node does",
     "trimaran_testing.sim": "the simulator replaces the node's clock, threads and disk, and checks its internal state",
     "trimaran_snapshot.etcd_database": _FORMATS,
+    "trimaran_snapshot.etcd_deadlines": _FORMATS,
     "trimaran_snapshot.etcd_dump": _FORMATS,
     "trimaran_tools.catch_up": _FORMATS,
     "trimaran_tools.check": _FORMATS,
