@@ -41,6 +41,8 @@ class OwnEnd:
             settings: dict[str, Any] = {"data_dir": self.folder / "data", "storage": "memory"}
             if quota_bytes:
                 settings["quota_backend_bytes"] = quota_bytes
+                # Like the other ends, it stays full until the test compacts it and disarms the alarm.
+                settings["auto_compaction_retention"], settings["auto_disarm_nospace"] = 0, False
             on_trio = sniffio.current_async_library() == "trio"
             async with open_node(**settings) if on_trio else open_node_asyncio(**settings) as node:
                 yield node

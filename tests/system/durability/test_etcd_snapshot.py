@@ -113,7 +113,7 @@ def test_alarm_is_restored_and_can_be_disarmed(disk: Path) -> None:
             assert [alarm.member_id for alarm in expected] == [4711]
         etcdctl(server.url, "snapshot", "save", str(disk / "snapshot"))
     assert run("restore", disk / "snapshot", "--data-dir", disk / "new").exit_code == 0
-    with open_node_blocking(data_dir=disk / "new") as client:
+    with open_node_blocking(data_dir=disk / "new", auto_disarm_nospace=False) as client:
         assert client.maintenance.alarms() == expected
         with pytest.raises(errors.NoSpace):
             client.put("k", b"w")
