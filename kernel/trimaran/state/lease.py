@@ -1,6 +1,6 @@
 """One lease, and its phase at the leader. Every phase and transition is in this file; lease_timers.py decides when.
 
-A renewal only moves a deadline in the leader's memory, so it needs no disk. But a later leader must not give an abandoned lease
+A renewal only moves a deadline in the leader's memory, so it waits for no disk. But a later leader must not give an abandoned lease
 its whole TTL again, so the remaining time of a lease that is not renewed is saved in the log: a *checkpoint*.
 
     RUNNING       the log has no checkpoint of it, and none is on its way. A renewal succeeds immediately

@@ -23,9 +23,7 @@ from trimaran_client.codec import Codec
 from trimaran_client.counting import Counters
 from trimaran_client.durations import seconds, whole_seconds
 from trimaran_client.expiring import ExpiringPuts, checked_ttl
-from trimaran_client.expiring_rpc import (
-    ExpiringPut,
-)
+from trimaran_client.expiring_rpc import ExpiringPut
 from trimaran_client.leasing import HeldLease, grant_lease, revoke_lease
 from trimaran_client.maintenance import Maintenance
 from trimaran_client.recipes.election import Election

@@ -21,9 +21,7 @@ import anyio.lowlevel
 from trimaran_client.backend import Backend
 from trimaran_client.closed import ClientClosed, running_loop
 from trimaran_client.expiring import ExpiringPuts, checked_ttl
-from trimaran_client.expiring_rpc import (
-    ExpiringPut,
-)
+from trimaran_client.expiring_rpc import ExpiringPut
 from trimaran_client.requests import Key, Put, Txn, replacement
 from trimaran_client.system import SYSTEM
 from trimaran_client.tasks import Tasks

@@ -45,6 +45,8 @@ class SharedSettings:
     keeps_alarm: bool = False
     #: A client of the directory's previous host is still running, and may hold a lock. No setting changes this.
     has_earlier_clients: bool = False
+    #: When the directory's files were last changed before this run; 0 if that is unknown. No setting changes this.
+    closed_second: int = 0
 
 
 @dataclass(frozen=True, slots=True)

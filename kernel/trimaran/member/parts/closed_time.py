@@ -17,6 +17,7 @@ from trimaran.state.deadline import Deadline
 from trimaran.state.entry import second_of
 from trimaran.state.lease import Lease
 from trimaran.state.machine import Machine
+from trimaran.state.times import SKEW_MAX_S
 
 
 class LastRun(NamedTuple):
@@ -24,11 +25,13 @@ class LastRun(NamedTuple):
 
     Attributes:
         logged_second: the time of its last entry; 0 if that is unknown, as after a restore.
+        renewed_second: until when it may have renewed leases without logging that, as older cluster versions do.
         has_local_clients: a process that used the directory's socket is still running.
         had_network: it may have had clients on other machines, whose fate is unknown.
     """
 
     logged_second: int
+    renewed_second: int
     has_local_clients: bool
     had_network: bool
 
@@ -40,26 +43,40 @@ def last_second(entries: Sequence[Entry]) -> int:
 
 
 def time_left_s(lease: Lease, machine: Machine, last_run: LastRun, now: Deadline) -> float:
-    """Negative if the lease is overdue, and infinite if that cannot be told safely."""
+    """Negative if the lease is overdue, and infinite if that cannot be determined safely."""
     # A lock that shares the lease of a key with a TTL adds a key of its own.
     may_be_lock = not lease.is_ttl or len(lease.keys or ()) > 1
     may_be_held = last_run.has_local_clients or (may_be_lock and last_run.had_network)
     deadline = lease.deadline
     if deadline is None:
-        return inf if may_be_held else _estimated_end(lease, machine, last_run.logged_second) - now.unix_ms / 1000
-    if not may_be_held:
-        return (deadline.unix_ms - now.unix_ms) / 1000
-    if may_be_lock and not lease.remaining:  # without a checkpoint, a crash may have lost the last renewal
+        return inf if may_be_held else _estimated_end(lease, machine, last_run) - now.unix_ms / 1000
+    if (
+        may_be_held and may_be_lock and not lease.remaining
+    ):  # without a checkpoint, a crash may have lost the last renewal
         return inf
-    return max(deadline.unix_ms - now.unix_ms, deadline.boot_ms - now.boot_ms) / 1000
+    by_date_s, by_uptime_s = (deadline.unix_ms - now.unix_ms) / 1000, (deadline.boot_ms - now.boot_ms) / 1000
+    if is_clock_behind(lease, now.unix_ms / 1000):
+        return by_uptime_s
+    return max(by_date_s, by_uptime_s) if may_be_held else by_date_s
 
 
-def _estimated_end(lease: Lease, machine: Machine, logged_second: int) -> float:
+def is_clock_behind(lease: Lease, unix_time: float) -> bool:
+    """Whether the time of day is well before the moment at which the lease's deadline was stored.
+
+    Such a time must not replace the stored one: a machine that boots in 1970 would lose the lease when its clock is corrected.
+    """
+    deadline = lease.deadline
+    return deadline is not None and deadline.unix_ms / 1000 - unix_time > (lease.remaining or lease.ttl) + SKEW_MAX_S
+
+
+def _estimated_end(lease: Lease, machine: Machine, last_run: LastRun) -> float:
     """The Unix time at which a lease without a deadline ends: one from an earlier release, or granted just before a crash."""
-    # A checkpoint may be much newer than the last revision, so only the whole TTL can count from that.
-    end = (
-        _after(logged_second, lease.remaining or lease.ttl) if logged_second else _after(machine.times.last, lease.ttl)
-    )
+    if not last_run.logged_second:  # a checkpoint may be much newer than the last revision, so the whole TTL counts
+        end = _after(machine.times.last, lease.ttl)
+    elif lease.remaining:
+        end = _after(last_run.logged_second, lease.remaining)
+    else:
+        end = _after(max(last_run.logged_second, last_run.renewed_second), lease.ttl)
     if lease.is_ttl and len(lease.keys or ()) == 1 and (wire := machine.store.peek(lease.sorted_keys()[0])):
         return min(end, _after(machine.times.second_of(mod_revision(wire)), lease.ttl))
     return end

@@ -20,7 +20,7 @@ from itertools import islice
 from math import ceil, inf
 from typing import Final
 
-from trimaran.member.parts.closed_time import LastRun, last_second, time_left_s
+from trimaran.member.parts.closed_time import LastRun, is_clock_behind, last_second, time_left_s
 from trimaran.member.parts.leader_requests import LeaderRequests
 from trimaran.member.parts.lease_entries import CHECKPOINTS_PER_TICK, propose_checkpoints
 from trimaran.member.parts.lease_timers import LeaseTimers, checkpoint_interval
@@ -34,6 +34,9 @@ from trimaran.state.machine import ApplyResult
 WAKE_GRACE_S: Final = 60.0
 #: Clocks that have moved apart by less than this count as agreeing.
 _TOLERANCE_S: Final = 1.0
+#: Only a cluster, or etcd, would continue from the checkpoint of a lease that has a deadline. So on a lone member it may
+#: lag by this share of the TTL. Otherwise a store with 100,000 long-lived keys would log a gigabyte a day.
+_CHECKPOINT_LAG: Final = 0.02
 
 
 class ElapsedTime:
@@ -58,7 +61,8 @@ class ElapsedTime:
         if consensus is not None and own is not None and member.is_alone:
             logged_second = last_second(consensus.tail(0, consensus.last_index))
             had_network = config.has_network or bool(own.client_urls)
-            self._last_run = LastRun(logged_second, config.has_earlier_clients, had_network)
+            renewed_second = 0 if self._allows_deadlines() else config.closed_second
+            self._last_run = LastRun(logged_second, renewed_second, config.has_earlier_clients, had_network)
         # What held at the last `_review`.
         self._is_alone = self._stores_deadlines = False
         self._slept_s = self._booted_at = 0.0
@@ -104,10 +108,14 @@ class ElapsedTime:
     def _woke(self, now: float) -> None:
         """The clocks of etcd's clients stop during a sleep, so a member that may have such clients spares their leases."""
         for lease in self.timers.lessor.all():
-            if lease.is_ttl and lease.ends_at > now:
-                self.timers.shorten(lease, lease.ends_at - now)
-            elif not (lease.is_ttl or self._member.config.has_network):
+            if lease.is_ttl:
+                if lease.ends_at > now:
+                    self.timers.shorten(lease, lease.ends_at - now)
+            elif self._tracks(lease) and not self._member.config.has_network:
                 self.timers.shorten(lease, max(lease.ends_at - now, WAKE_GRACE_S))
+            elif self._tracks(lease):
+                lease.ends_at = now + self.timers.left_s(lease)
+                self._unsaved[lease.id] = lease
 
     def _review(self) -> None:
         """Look at every lease again, because the members, the cluster version or the time of day have changed. O(n)."""
@@ -165,14 +173,16 @@ class ElapsedTime:
     def _deadline(self, lease: Lease) -> Deadline | None:
         if not (self._tracks(lease) and self._allows_deadlines()):
             return None
-        return self._member.lease_deadline(lease.ends_at - self._member.host.boot_time())
+        deadline = self._member.lease_deadline(lease.ends_at - self._member.host.boot_time())
+        if lease.deadline is not None and is_clock_behind(lease, self._member.host.unix_time()):
+            return Deadline(max(lease.deadline.unix_ms, deadline.unix_ms), deadline.boot_ms)
+        return deadline
 
     def _is_saved(self, lease: Lease) -> bool:
-        stored = lease.deadline
-        if stored is None or not self._tracks(lease):
-            return stored is None and not self._tracks(lease)
-        errors_s = (stored.boot_ms / 1000 - lease.ends_at, stored.unix_ms / 1000 - self._booted_at - lease.ends_at)
-        return max(abs(errors_s[0]), abs(errors_s[1])) <= _TOLERANCE_S
+        stored, wanted = lease.deadline, self._deadline(lease)
+        if stored is None or wanted is None:
+            return stored is None and wanted is None
+        return max(abs(stored.unix_ms - wanted.unix_ms), abs(stored.boot_ms - wanted.boot_ms)) <= 1000 * _TOLERANCE_S
 
     def with_deadlines(self, checkpoints: list[Checkpoint]) -> list[Checkpoint]:
         """Every checkpoint needs this, because one without a deadline removes the stored one."""
@@ -217,20 +227,34 @@ class ElapsedTime:
         elif self._unsaved:
             self._in_this_turn(self._save)
 
+    def due_checkpoints(self) -> list[Checkpoint]:
+        """Those of the timers, except where the stored deadline is enough."""
+        due = self.timers.due_checkpoints(CHECKPOINTS_PER_TICK, self._requests.next_sequence)
+        return self.with_deadlines(
+            [each for each in due if not self._is_current(self.timers.lessor.get(each.lease), 0.0)]
+        )
+
     def final_checkpoints(self) -> list[Checkpoint]:
         """What to save before a planned stop. A store that is opened every minute must not rewrite all its leases each time."""
         timers = self.timers
         if not (timers.primary and self._is_alone and self._allows_deadlines()):
             return self.with_deadlines(timers.checkpoint_all(self._requests.next_sequence))
         leases = timers.lessor.all()
-        self._booted_at = self._member.host.unix_time() - self._member.host.boot_time()
         return self.with_deadlines([self._checkpoint(lease) for lease in leases if self._needs_checkpoint(lease)])
 
     def _needs_checkpoint(self, lease: Lease) -> bool:
         if lease.holds or lease.phase is Phase.EXPIRING:
             return False
-        unsaved_s = (lease.remaining or lease.ttl) - self.left_s(lease)
         if not self._tracks(lease):
-            return unsaved_s >= 1
-        is_certain = lease.id not in self._unsaved and self._is_saved(lease) and (lease.is_ttl or lease.remaining > 0)
-        return not is_certain or unsaved_s > checkpoint_interval(lease)  # a cluster would continue from the checkpoint
+            return self._checkpoint_lag_s(lease) >= 1
+        return not self._is_current(lease, checkpoint_interval(lease))
+
+    def _is_current(self, lease: Lease | None, lag_s: float) -> bool:
+        """Whether the next start can rely on the lease's stored deadline, and its checkpoint is recent enough."""
+        if lease is None or lease.deadline is None or not self._is_alone or lease.id in self._unsaved:
+            return False
+        is_certain = self._is_saved(lease) and (lease.is_ttl or lease.remaining > 0)
+        return is_certain and self._checkpoint_lag_s(lease) <= max(lag_s, _CHECKPOINT_LAG * lease.ttl)
+
+    def _checkpoint_lag_s(self, lease: Lease) -> float:
+        return (lease.remaining or lease.ttl) - self.left_s(lease)

@@ -20,7 +20,6 @@ from trimaran.member.base.steps import Future, Steps, Wait, run
 from trimaran.member.parts.elapsed_time import ElapsedTime
 from trimaran.member.parts.leader_requests import LeaderRequests
 from trimaran.member.parts.lease_entries import (
-    CHECKPOINTS_PER_TICK,
     EXPIRIES_PER_TICK,
     expiry_entries,
     propose_checkpoints,
@@ -92,9 +91,8 @@ class LeaseExpiry:
         self._has_moved = False
         if self._inquiry is None and timers.has_expired():
             run(self._inquire())
-        checkpoints = timers.due_checkpoints(CHECKPOINTS_PER_TICK, requests.next_sequence) if requests.fenced else []
-        if checkpoints:
-            propose_checkpoints(requests, self.elapsed.with_deadlines(checkpoints))
+        if requests.fenced and (checkpoints := self.elapsed.due_checkpoints()):
+            propose_checkpoints(requests, checkpoints)
 
     def _inquire(self) -> Steps:
         """Ask for the renewals that have arrived by now, and then revoke the leases that are still due."""

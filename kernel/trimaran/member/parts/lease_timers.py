@@ -6,7 +6,7 @@ so members stay equal even if their clocks differ.
 Invariants: a lease does not expire while it is held for a renewal; a lease has at most one valid entry in each heap, so
 renewing costs O(1). Outdated entries are skipped when they reach the top.
 Source: etcd server/lease/lessor.go (behaviour). The checkpoint interval differs: a lease is checkpointed half its TTL
-after its last renewal (etcd: 5 minutes after the grant). So a live lease usually costs no entries, yet a lease
+after its last renewal (etcd: 5 minutes after the grant). So a live lease usually needs no checkpoint, yet a lease
 shorter than 5 minutes that is never renewed still expires despite elections (etcd issue 14253).
 """
 

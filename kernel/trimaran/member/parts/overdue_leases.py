@@ -18,7 +18,7 @@ from trimaran.api.spans import Spans
 from trimaran.member.base.steps import Future, Resume, Steps, Wait, run
 from trimaran.member.parts.leader_requests import LeaderRequests
 from trimaran.member.parts.lease_entries import expiry_entries
-from trimaran.member.parts.lease_timers import EXPIRED_RETRY_S, is_mostly_outdated
+from trimaran.member.parts.lease_timers import is_mostly_outdated
 from trimaran.state.entry import Kind
 from trimaran.state.lease import Lease
 from trimaran.state.machine import ApplyResult
@@ -40,7 +40,6 @@ class OverdueLeases:
         #: The keys of each waiting request, and when it arrived.
         self._waiting: list[tuple[Sequence[KeyRange] | None, float, Resume]] = []
         self._is_expiring = False
-        self._retry_at = -inf
 
     def schedule(self, lease: Lease) -> None:
         heappush(self._scheduled, (lease.ends_at, lease.id))
@@ -75,7 +74,7 @@ class OverdueLeases:
         if is_mostly_outdated(self._scheduled, self._member.machine.lessor):
             self._scheduled = [entry for entry in set(self._scheduled) if self._lease_of(entry) is not None]
             heapify(self._scheduled)
-        if self.has_any() and self._member.host.now() >= self._retry_at:
+        if self.has_any():
             self._expire()
 
     def _lease_of(self, entry: tuple[float, int]) -> Lease | None:
@@ -135,12 +134,13 @@ class OverdueLeases:
                     self._waiting.append((keys, arrived_at, resume))
                 else:
                     resume(error)
-            self._retry_at = -inf if error is None else self._member.host.now() + EXPIRED_RETRY_S
             self._is_expiring = bool(self._waiting) or (error is None and has_backlog and self.has_any())
 
     def _round(self) -> Steps:
         """Expire the overdue leases. Returns the error of a failed entry, or None."""
         self._forget_ended()
+        if (refusal := self._member.machine.alarms.refusal(Kind.LEASE_EXPIRE, False)) is not None:
+            return refusal
         outcomes: list[Future] = []
         for body in expiry_entries(self._requests, list(self._overdue)):
             outcomes.append(Future())

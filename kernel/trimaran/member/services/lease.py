@@ -77,6 +77,8 @@ class LeaseService:
 
     def _time_to_live(self, call: ServedCall, request: LeaseTimeToLiveRequest) -> Steps:
         member = self._member
+        if member.overdue_leases.includes(request.ID):
+            yield from _without_overdue(member)
         body = yield from ask_any_leader(member, PeerMethod.LEASE_TIME_TO_LIVE, request.SerializeToString())
         if request.keys and call.is_identified:
             # The keys as the leader knows them; this member may lag behind.
@@ -89,9 +91,18 @@ class LeaseService:
 
     def _leases(self, call: ServedCall) -> Steps:
         member = self._member
+        if member.overdue_leases.has_any():
+            yield from _without_overdue(member)
         if call.is_identified:
             yield from call.require_readable(member.machine.lessor.leased_keys)
         call.reply(member.header(member.store.revision) + member.lease_timers.leases_body())
+
+
+def _without_overdue(member: Member) -> Steps:
+    """Wait until the leases that are overdue now have ended. Raises ApiError."""
+    error: ApiError | None = yield partial(member.overdue_leases.wait, None)
+    if error is not None:
+        raise error
 
 
 def _granted(call: ServedCall, lease_id: int, result: ApplyResult) -> None:

@@ -17,11 +17,7 @@ from trimaran_client.backend import CALL_METADATA, LEASE_KEEP_ALIVE, CallOptions
 from trimaran_client.blocking.pool import Pool
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.closed import ClientClosed
-from trimaran_client.expiring_rpc import (
-    ExpiringPut,
-    ExpiringResult,
-    send_expiring_without_loop,
-)
+from trimaran_client.expiring_rpc import ExpiringPut, ExpiringResult, send_expiring_without_loop
 from trimaran_client.portal import ForkedClient, Portal
 from trimaran_client.remote.backend import RemoteBackend
 from trimaran_client.remote.retrying import READ_ONLY, RetryVerdict, adjust_retry_safe, classify_error

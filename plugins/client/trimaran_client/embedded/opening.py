@@ -12,6 +12,7 @@ from contextlib import asynccontextmanager, contextmanager
 from dataclasses import replace
 from functools import partial
 from importlib import import_module
+from pathlib import Path
 from typing import Any, Unpack
 
 import trio
@@ -28,6 +29,7 @@ from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.embedded.discovery import Discovery
 from trimaran_client.opening import Opening, OpeningBlock
 from trimaran_client.shared.visits import has_visitors
+from trimaran_client.system import SYSTEM
 from trimaran_settings.keywords import Resolved, resolve, unitless_retention
 from trimaran_settings.model import LOG_LEVELS
 from trimaran_settings.model import NodeSettings as NodeSettings
@@ -121,7 +123,12 @@ async def run_node(
     if advice := unitless_retention(values):
         logger.warning("retention_without_unit", next_step=advice)
     config = replace(config, data_dir=config.data_dir.absolute())  # the program may change its working directory
-    config = replace(config, is_embedded=True, has_earlier_clients=has_visitors(config.data_dir))
+    config = replace(
+        config,
+        is_embedded=True,
+        has_earlier_clients=has_visitors(config.data_dir),
+        closed_second=_closed_second(config.data_dir),
+    )
     config = await discovery.settled(config, logger)
     if config.listen_client_urls:
         # The frontend would import it in the background. A fork at that moment leaves the child with half a module.
@@ -138,6 +145,15 @@ async def run_node(
             if "backup" in config.tasks and _is_running():
                 with trio.CancelScope(shield=True):
                     await drain_all(node.frontends)
+
+
+def _closed_second(data_dir: Path) -> int:
+    """A clean stop writes the state's file. Times in the future are ignored."""
+    try:
+        times = [each.stat().st_mtime for each in data_dir.iterdir() if each.is_file()]
+    except OSError:  # the store is new, or opening it reports the error
+        return 0
+    return int(max((each for each in times if each <= SYSTEM.unix_time()), default=0))
 
 
 def _is_running() -> bool:

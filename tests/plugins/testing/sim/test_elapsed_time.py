@@ -1,5 +1,6 @@
 """Which clock a TTL follows (docs/guarantees.md), on a computer that closes its store, sleeps and reboots."""
 
+import os
 from contextlib import asynccontextmanager, closing
 from functools import partial, wraps
 
@@ -122,6 +123,15 @@ async def sees_by_increment(store):
     return await store.increment("k", ttl_s=5) > 1
 
 
+async def sees_by_lease(store):
+    lease = store.node.member.machine.lessor.lease_of(b"k")
+    return bool((await store.lease_time_to_live(lease, keys=True)).keys)
+
+
+async def sees_by_listing(store):
+    return bool(await store.leases())
+
+
 async def sees_from_a_thread(store):
     return bool(store.node.direct_reader()(b"k"))
 
@@ -136,6 +146,8 @@ async def sees_from_a_thread(store):
         sees_by_put,
         sees_by_creation,
         sees_by_increment,
+        sees_by_lease,
+        sees_by_listing,
         sees_from_a_thread,
     ],
 )
@@ -177,9 +189,11 @@ async def test_read_fails_while_an_alarm_prevents_the_expiry(computer):
         await store.backend.call("/etcdserverpb.Maintenance/Alarm", alarm.SerializeToString())
     computer.skip(61)
     async with computer.open() as store:
+        index = store.node.status().applied_index
         for key in ("expiring", "leased"):
             with pytest.raises(errors.Corrupt):
                 await store.get(key)
+        assert store.node.status().applied_index == index
         await store.maintenance.disarm_all()
         assert await present(store) == []
 
@@ -229,13 +243,28 @@ async def test_closed_time_counts_for_leases_of_an_older_cluster_version(compute
 
 
 @simulated
-async def test_short_run_does_not_rewrite_its_leases(computer):
+async def test_lease_that_an_older_version_has_renewed_counts_from_the_stop(computer):
+    async with computer.open() as store:
+        await store.maintenance.downgrade_enable("3.7.5")
+        lease = await put_both(store, 10)
+        for _ in range(12):
+            await trio.sleep(2)
+            await store.lease_renew(lease)
+    for file in computer.data_dir.iterdir():
+        os.utime(file, (computer.unix_time(),) * 2)
+    computer.skip(9)
+    assert await present_after_opening(computer) == ["leased"]
+
+
+@pytest.mark.parametrize("open_s", [3, 310])
+@simulated
+async def test_run_does_not_rewrite_long_leases(computer, open_s):
     async with computer.open() as store:
         await put_many(store, 100, DAY_S)
         await put_both(store, DAY_S)
     computer.skip(60)
     async with computer.open() as store:
-        await trio.sleep(3)
+        await trio.sleep(open_s)
     assert store.node.metrics.log_bytes < 100
 
 
@@ -261,7 +290,7 @@ async def test_clock_jump_while_the_store_is_open_changes_no_ttl(computer, dies,
         await trio.sleep(1)
         computer.set_clock(jump_s)
         await trio.sleep(1)
-    computer.reboot(597)
+    computer.skip(597)
     assert await present_after_opening(computer) == ["expiring", "leased"]
     computer.skip(2)
     assert await present_after_opening(computer) == []
@@ -269,12 +298,26 @@ async def test_clock_jump_while_the_store_is_open_changes_no_ttl(computer, dies,
 
 @either_end
 @simulated
-async def test_clock_that_was_set_back_between_runs_adds_at_most_one_ttl(computer, dies):
+async def test_uptime_counts_if_the_clock_was_set_back_between_runs(computer, dies):
     async with computer.open() as store:
         await put_both(store, 600)
     computer.set_clock(-DAY_S)
+    computer.skip(599)
     assert await present_after_opening(computer, dies=dies) == ["expiring", "leased"]
-    computer.skip(601)
+    computer.skip(2)
+    assert await present_after_opening(computer) == []
+
+
+@simulated
+async def test_run_before_the_clock_is_corrected_changes_no_ttl(computer):
+    computer.skip(DAY_S)
+    async with computer.open() as store:
+        await put_both(store, 600)
+    computer.reboot(599)
+    for jump_s in (-400 * DAY_S, 400 * DAY_S):
+        computer.set_clock(jump_s)
+        assert await present_after_opening(computer) == ["expiring", "leased"]
+    computer.skip(2)
     assert await present_after_opening(computer) == []
 
 
@@ -330,6 +373,7 @@ async def test_sleep_leaves_a_holder_time_to_finish(computer, settings, keys):
         assert await present(store) == ["leased"]
         await trio.sleep(0.5)
         assert await present(store) == keys
+    assert await present_after_opening(computer, **settings) == keys
 
 
 @pytest.mark.parametrize(("lease_id", "remaining"), [(0, []), (7, [7])])

@@ -6,6 +6,7 @@ its default plugins and policies, but its limits for the history and the log are
 
 import gc
 import os
+import sys
 from random import Random
 
 import pytest
@@ -57,6 +58,8 @@ class Application:
         self.ends[key] = self.computer.now_s + ttl_s
         if await store.increment("codes/rate", ttl_s=HOUR_S) == 1:
             self.ends["codes/rate"] = self.computer.now_s + HOUR_S
+        await store.put(f"logins/{self.visits}", b"", ttl_s=HOUR_S)
+        await store.delete(f"logins/{self.visits}")
         await store.put("remember-me", b"", ttl_s=YEAR_S)
 
     async def use_leases(self, store, late_s):
@@ -85,7 +88,8 @@ class Application:
             "leases": len(member.machine.lessor),
             "state_bytes": member.stored_bytes,
             "files": len(files),
-            "objects": len(gc.get_objects()),
+            "disk_bytes": sum(each.stat().st_size for each in files),
+            "memory_blocks": sys.getallocatedblocks(),
         }
         self.samples.append(sample)
 
@@ -147,5 +151,6 @@ def test_store_stays_bounded_and_every_ttl_ends_on_time_for_a_year(tmp_path, mon
     assert peaks["entries"] < 1.5 * sum(SETTINGS.values())
     assert peaks["leases"] < 20
     assert peaks["state_bytes"] < 2 << 20
-    assert peaks["files"] <= app.samples[0]["files"] + 2  # log segments, which have a limited size
-    assert peaks["objects"] < late[0]["objects"] + 1_000
+    assert peaks["files"] <= app.samples[0]["files"] + 2
+    assert peaks["disk_bytes"] < 8 << 20  # with two log segments, which have not reached their full size
+    assert peaks["memory_blocks"] < late[0]["memory_blocks"] + 12_000  # caches of a fixed size are still filling
