@@ -60,9 +60,7 @@ def history_to_keep(stage: Stage, usage: Usage, write_bytes: int) -> Kept | None
     room_bytes = max(0, usage.quota_bytes - usage.live_bytes - write_bytes)
     bytes_max = min(room_bytes, max(usage.quota_bytes / 2 - usage.live_bytes, _SHARE_MIN * room_bytes))
     is_large = usage.history_bytes > bytes_max or usage.blocks(write_bytes)
-    if write_bytes >= usage.quota_bytes:
-        is_due = False
-    elif stage is Stage.GROWING:
+    if stage is Stage.GROWING:
         is_due = usage.old_versions >= VERSIONS_MAX or (is_large and usage.used_bytes >= usage.quota_bytes * 3 / 4)
     else:
         is_due = stage is Stage.BOUNDED and (is_large or usage.old_versions > (1 + _SLACK) * VERSIONS_KEPT)

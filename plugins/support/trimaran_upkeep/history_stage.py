@@ -19,7 +19,7 @@ FILE: Final = "trimaran.history"
 
 
 class StageFile:
-    """Make it before the member applies an entry."""
+    """Create it before the member applies an entry."""
 
     def __init__(self, member: Member, stores: Stores) -> None:
         self._member = member

@@ -25,7 +25,14 @@ from trimaran_upkeep import space_alarm
 from trimaran_upkeep.auto_compaction import awaits_watches, compact
 from trimaran_upkeep.history_policy import Stage, history_to_keep, needs_warning
 from trimaran_upkeep.history_stage import StageFile
-from trimaran_upkeep.space_usage import RETENTION_ADVICE, advice_when_full, revision_keeping, usage_of
+from trimaran_upkeep.space_usage import (
+    RETENTION_ADVICE,
+    advice_when_full,
+    live_bytes_min,
+    revision_keeping,
+    tombstone_bytes,
+    usage_of,
+)
 
 #: A defragmentation rewrites the whole store, so compactions must have removed this share of its records before.
 _DEFRAGMENT_SHARE: Final = 1 / 16
@@ -49,6 +56,8 @@ class SpaceKeeper:
         self._retry_at = member.timers.now
         #: The number of compacted records when the store last had space, or was defragmented.
         self._packed_at = 0
+        #: The last compaction that was at the current revision, and the size of the tombstones that it had to keep.
+        self._pinned_revision = self._pinned_bytes = 0
 
     def start(self) -> None:
         member = self._member
@@ -81,6 +90,8 @@ class SpaceKeeper:
     def check(self) -> None:
         member = self._member
         self._warn()
+        if self._file.stage is Stage.BOUNDED and member.machine.version.target is not None:
+            self._file.change(Stage.GROWING)  # the older release keeps all history
         is_ready = self._is_responsible and member.is_current and member.timers.now >= self._retry_at
         if is_ready and (self._is_compacting or self._revision_due() or self._is_defragmentation_due):
             self.make_space()
@@ -105,6 +116,11 @@ class SpaceKeeper:
             member.host.warn(
                 "history_large", old_versions=usage.old_versions, reason=reason, next_step=RETENTION_ADVICE
             )
+
+    def counted_bytes(self) -> int:
+        """A compaction keeps the tombstones of its own revision. They must not block the write that makes them removable."""
+        member = self._member
+        return member.used_bytes - (self._pinned_bytes if self._pinned_revision == member.store.revision else 0)
 
     def advice(self) -> str:
         return advice_when_full(self._member)
@@ -140,6 +156,8 @@ class SpaceKeeper:
         if not self._is_responsible:
             return False
         self._measured_revision = finished_revision
+        if self._pinned_revision != finished_revision == member.store.revision:
+            self._pinned_revision, self._pinned_bytes = finished_revision, tombstone_bytes(member)
         if self._has_space:
             self._packed_at = member.metrics.compacted_records
         if self._may_clear_alarm:
@@ -163,7 +181,7 @@ class SpaceKeeper:
         """For the held write, if there is one."""
         member = self._member
         if write_bytes := member.proposals.held_bytes:
-            return not 0 < member.config.quota_bytes <= member.used_bytes + write_bytes
+            return not 0 < member.config.quota_bytes <= self.counted_bytes() + write_bytes
         return space_alarm.has_space(member)
 
     @property
@@ -178,10 +196,19 @@ class SpaceKeeper:
         dropped = member.metrics.compacted_records - self._packed_at
         return is_full and member.config.auto_defragment and dropped > _DEFRAGMENT_SHARE * len(member.store.index.live)
 
+    @property
+    def _wanted_bytes(self) -> int:
+        """The size of the held write; 0 if it would be refused even without any history."""
+        member, write_bytes = self._member, self._member.proposals.held_bytes
+        is_alarm_kept = member.machine.alarms.no_space and not space_alarm.is_automatic(member)
+        return (
+            0 if is_alarm_kept or 0 < member.config.quota_bytes <= live_bytes_min(member) + write_bytes else write_bytes
+        )
+
     def _revision_due(self) -> int:
         """The revision to compact at; 0 for none."""
         member, config, store = self._member, self._member.config, self._member.store
-        usage, write_bytes, revision = usage_of(member), member.proposals.held_bytes, 0
+        usage, write_bytes, revision = usage_of(member), self._wanted_bytes, 0
         if config.has_retention:
             counts_revisions = config.auto_compaction_mode is AutoCompactionMode.REVISION and not config.keeps_history
             if counts_revisions and usage.blocks(write_bytes):  # the regular check may be five minutes away

@@ -1,4 +1,4 @@
-"""Estimates what fills a member's store, without reading it, and puts that into words."""
+"""Estimates what fills a member's store, without reading it, and describes it."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from math import inf
 from typing import Final
 
 from trimaran.member.member import Member
+from trimaran.mvcc.values import ENTRY_BYTES
 from trimaran_support.sizes import size
 from trimaran_upkeep.history_policy import Kept, Usage
 from trimaran_upkeep.space_alarm import is_automatic
@@ -24,6 +25,18 @@ def usage_of(member: Member) -> Usage:
     if history and not store.values.has_stubs:
         history = min(_OVERHEAD_MAX * history, used * history // (history + store.values.size_bytes))
     return Usage(old.count, min(history, used), used, quota if quota > 0 else inf)
+
+
+def live_bytes_min(member: Member) -> int:
+    """A lower bound for the current keys: their cached values, unless the store evidently compresses them."""
+    cached_bytes = member.store.values.size_bytes - ENTRY_BYTES * len(member.store.index.live)
+    return cached_bytes if 0 < cached_bytes <= member.used_bytes else 0
+
+
+def tombstone_bytes(member: Member) -> int:
+    """An upper bound for the history that is left after a compaction at the current revision. O(n) in deleted keys."""
+    size_bytes = _OVERHEAD_MAX * sum(len(key) + ENTRY_BYTES for key in member.store.index.older)
+    return min(size_bytes, member.used_bytes - live_bytes_min(member))
 
 
 def _stub_bytes(member: Member) -> int:
@@ -46,13 +59,16 @@ def advice_when_full(member: Member) -> str:
     usage, config = usage_of(member), member.config
     quota = size(config.quota_bytes) if config.quota_bytes > 0 else "unlimited"
     remedy = "Delete keys (`trimaran usage` shows the largest prefixes)"
-    if usage.history_bytes > usage.live_bytes:
+    about = "very roughly" if member.store.values.has_stubs else "about"
+    if member.store.values.has_stubs and usage.old_versions:  # the estimate assumes values of equal size
+        remedy += ", drop history with compact() or a short auto_compaction_retention"
+    elif usage.history_bytes > usage.live_bytes:
         remedy = "Drop history with compact() or a short auto_compaction_retention"
     elif config.has_retention or not member.is_alone:
         remedy += " and compact()"
     afterwards = "writes then resume automatically" if is_automatic(member) else "then run `trimaran alarm disarm`"
     return (
-        f"the quota is {quota}; current keys ({len(member.store.index.live):,}) and leases take about "
-        f"{size(usage.live_bytes)}, and the history ({usage.old_versions:,} old versions) about "
+        f"the quota is {quota}; current keys ({len(member.store.index.live):,}) and leases take {about} "
+        f"{size(usage.live_bytes)}, and the history ({usage.old_versions:,} old versions) {about} "
         f"{size(usage.history_bytes)}. {remedy}, or raise quota_backend_bytes; {afterwards}"
     )

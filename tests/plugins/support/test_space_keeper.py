@@ -11,6 +11,7 @@ import trio
 import trimaran
 from tests.servers import free_port
 from trimaran import errors
+from trimaran.member.waits import later
 from trimaran.runtime import node as runtime
 from trimaran.runtime.base.waiting import wait_for
 from trimaran_client.embedded.opening import client_of, make_config
@@ -228,6 +229,54 @@ async def test_write_larger_than_the_quota_costs_no_history_and_stops_no_other_w
         assert (await idle(client)).store.compact_revision < 0
 
 
+async def test_write_that_cannot_fit_beside_the_current_keys_costs_no_history(opened):
+    async with opened() as client:
+        await client.put("live", VALUE * 26)
+        await write_versions(client, 400)
+        with pytest.raises(errors.NoSpace):
+            await client.put("k", VALUE * 26)
+        assert (await idle(client)).store.compact_revision < 0
+
+
+async def test_write_that_a_kept_alarm_refuses_costs_no_history(opened, tmp_path):
+    async with opened(auto_compaction_retention=0) as client:
+        await fill(client)
+    (tmp_path / history_stage.FILE).unlink()
+    async with opened(auto_disarm_nospace=False) as client:
+        with pytest.raises(errors.NoSpace):
+            await client.put("k", VALUE)
+        assert (await idle(client)).store.compact_revision < 0
+
+
+@pytest.mark.parametrize("storage", ["sqlite", "lmdb"])
+async def test_store_recovers_although_the_tombstones_of_its_last_delete_fill_it(opened, storage):
+    async with opened(quota_backend_bytes=QUOTA // 2, storage=storage) as client:
+        with suppress(errors.NoSpace):
+            for batch in range(200):
+                await client.txn(success=[trimaran.Put(f"seen/{batch}/{n:0200}", b"") for n in range(50)])
+        await client.delete_prefix("seen/")
+        async with client.lock("lock"):
+            await client.put("k", VALUE * 15)
+        assert (await idle(client)).used_bytes < QUOTA // 2
+
+
+async def test_downgrade_is_reported_until_it_is_cancelled_and_keeps_the_later_history(opened, caplog):
+    async with opened() as client:
+        await write_versions(client, 1_100)
+        dropped = (await idle(client)).store.compact_revision
+        await client.maintenance.downgrade_enable("3.7.5")
+        while (await client.maintenance.status()).storage_version != "3.7.5":
+            await wait_for(later(client.node.member, 0.0))
+        await write_versions(client, 400)
+    async with opened() as client:
+        await client.maintenance.downgrade_cancel()
+    async with opened() as client:
+        member = await idle(client)
+        assert member.store.compact_revision == dropped
+        assert member.machine.version.current == member.machine.version.own
+    assert caplog.text.count("downgrade_pending") == 1
+
+
 async def test_alarm_stays_if_the_setting_says_so(opened):
     async with opened() as client:
         await fill(client, "live/{}")
@@ -241,6 +290,8 @@ async def test_member_that_is_not_alone_only_warns(opened, caplog):
         await client.cluster.add([f"http://127.0.0.1:{free_port()}"], learner=True)
         await write_versions(client, 1_200)
         assert "Drop history" in str(await fill(client))
+        with pytest.raises(errors.NoSpace, match="Drop history"):
+            await client.put("k", b"v")
         assert (await idle(client)).store.compact_revision < 0
     assert "history_large" in caplog.text
 

@@ -47,6 +47,9 @@ class VersionKeeper:
     def raise_alone(self, done: Callable[[ApplyResult | None], None]) -> None:
         """For a lone leader: step to its own version without waiting for a tick, unless a downgrade is in progress."""
         version = self._member.machine.version
+        if version.target is not None:
+            advice = "install the older release, or call maintenance.downgrade_cancel() to stay with this one"
+            self._member.host.warn("downgrade_pending", target=str(version.target), next_step=advice)
         if version.target is None and version.current < version.own:
             self._member.leader_requests.propose(
                 Kind.CLUSTER_VERSION, Step(version.current, version.own).encode(), done

@@ -77,6 +77,10 @@ class SpaceMaker(Protocol):
         """A write is held. Free space, and then call `refuse_held`. Called at each turn until then."""
         ...
 
+    def counted_bytes(self) -> int:
+        """The used space that counts against the quota."""
+        ...
+
     def advice(self) -> str:
         """What fills the store, and what to do."""
         ...
@@ -189,7 +193,10 @@ class Proposals:
 
     def _fits(self, added_bytes: int) -> bool:
         member = self._member
-        is_over = 0 < member.config.quota_bytes <= member.used_bytes + self._reserved_bytes + added_bytes
+        quota_bytes, wanted_bytes = member.config.quota_bytes, self._reserved_bytes + added_bytes
+        is_over = 0 < quota_bytes <= member.used_bytes + wanted_bytes
+        if is_over and self.space is not None:
+            is_over = quota_bytes <= self.space.counted_bytes() + wanted_bytes
         return not (is_over or self._alarm_asked or member.machine.alarms.no_space)
 
     def _hold(self, queued: _Queued) -> None:
@@ -217,7 +224,7 @@ class Proposals:
 
     @property
     def _is_stuck(self) -> bool:
-        """Whether the first held request does not fit, and no entry in flight has a bearing on that."""
+        """Whether the first held request does not fit, and no entry in flight can change that."""
         return bool(self._held) and not (self._reserved_bytes or self._alarm_asked or self._fits(self.held_bytes))
 
     def refuse_held(self) -> None:
@@ -318,6 +325,8 @@ class Proposals:
 
     def _quota_refusal(self, added_bytes: int) -> ApiError | None:
         member = self._member
+        if self.space is not None and member.machine.alarms.no_space and member.is_leader:
+            return self._no_space()  # apply would refuse it without advice. A follower may not know of a disarm yet
         if member.config.quota_bytes > 0:
             free_bytes = member.config.quota_bytes - member.used_bytes
             if added_bytes >= free_bytes:

@@ -1,4 +1,4 @@
-"""Passes a background host's warnings about the history to its clients' logs, because nobody reads `host.log`.
+"""Passes a background host's warnings that need a decision to its clients' logs, because nobody reads `host.log`.
 
 The host appends them to the file `notices` in the run directory, one per line. Each host begins a new file.
 """
@@ -15,13 +15,13 @@ from trimaran_client.log_relay import log
 from trimaran_client.shared.run_directory import RunDirectory
 
 _FILE: Final = "notices"
-_EVENTS: Final = ("history_large", "history_dropped")
+_EVENTS: Final = ("history_large", "history_dropped", "downgrade_pending")
 _POLL_S: Final = 2.0
 _LOG: Final = logging.getLogger("trimaran")
 
 
 class NoticeWriter(logging.Handler):
-    """For the host's logger. It writes each event once. Making it raises OSError."""
+    """For the host's logger. It writes each event once. The constructor raises OSError."""
 
     def __init__(self, run: RunDirectory) -> None:
         super().__init__(logging.WARNING)
