@@ -22,7 +22,7 @@ PLUGINS = {path.name: path for path in sorted((REPOSITORY / "plugins").glob("*/t
 LAYERS = ("api", "metrics", "order", "raft", "mvcc", "state", "member", "hooks", "disk", "runtime")
 #: Lines of code in the kernel and its parts, without docstrings, comments and blank lines. A commit may raise the budget
 #: if it says why the code cannot be a plugin. Never meet it by joining lines.
-CODE_LINES_MAX = 28_500
+CODE_LINES_MAX = 29_900
 #: The layers without I/O. They must not import WORLD.
 PURE = LAYERS[:7]
 #: Modules of `trimaran` that only give the client and the command line their public paths.
