@@ -28,7 +28,7 @@ def usage_of(member: Member) -> Usage:
 
 
 def live_bytes_min(member: Member) -> int:
-    """A lower bound for the current keys: their cached values, unless the store evidently compresses them."""
+    """A lower bound for the current keys: their cached values; 0 if those exceed the measured size."""
     cached_bytes = member.store.values.size_bytes - ENTRY_BYTES * len(member.store.index.live)
     return cached_bytes if 0 < cached_bytes <= member.used_bytes else 0
 

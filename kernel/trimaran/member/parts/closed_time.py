@@ -17,7 +17,6 @@ from trimaran.state.deadline import Deadline
 from trimaran.state.entry import second_of
 from trimaran.state.lease import Lease
 from trimaran.state.machine import Machine
-from trimaran.state.times import SKEW_MAX_S
 
 
 class LastRun(NamedTuple):
@@ -50,23 +49,11 @@ def time_left_s(lease: Lease, machine: Machine, last_run: LastRun, now: Deadline
     deadline = lease.deadline
     if deadline is None:
         return inf if may_be_held else _estimated_end(lease, machine, last_run) - now.unix_ms / 1000
-    if (
-        may_be_held and may_be_lock and not lease.remaining
-    ):  # without a checkpoint, a crash may have lost the last renewal
+    # Without a checkpoint, a crash may have lost the last renewal.
+    if may_be_held and may_be_lock and not lease.remaining:
         return inf
     by_date_s, by_uptime_s = (deadline.unix_ms - now.unix_ms) / 1000, (deadline.boot_ms - now.boot_ms) / 1000
-    if is_clock_behind(lease, now.unix_ms / 1000):
-        return by_uptime_s
     return max(by_date_s, by_uptime_s) if may_be_held else by_date_s
-
-
-def is_clock_behind(lease: Lease, unix_time: float) -> bool:
-    """Whether the time of day is well before the moment at which the lease's deadline was stored.
-
-    Such a time must not replace the stored one: a machine that boots in 1970 would lose the lease when its clock is corrected.
-    """
-    deadline = lease.deadline
-    return deadline is not None and deadline.unix_ms / 1000 - unix_time > (lease.remaining or lease.ttl) + SKEW_MAX_S
 
 
 def _estimated_end(lease: Lease, machine: Machine, last_run: LastRun) -> float:

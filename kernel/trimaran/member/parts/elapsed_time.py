@@ -20,7 +20,7 @@ from itertools import islice
 from math import ceil, inf
 from typing import Final
 
-from trimaran.member.parts.closed_time import LastRun, is_clock_behind, last_second, time_left_s
+from trimaran.member.parts.closed_time import LastRun, last_second, time_left_s
 from trimaran.member.parts.leader_requests import LeaderRequests
 from trimaran.member.parts.lease_entries import CHECKPOINTS_PER_TICK, propose_checkpoints
 from trimaran.member.parts.lease_timers import LeaseTimers, checkpoint_interval
@@ -37,6 +37,9 @@ _TOLERANCE_S: Final = 1.0
 #: Only a cluster, or etcd, would continue from the checkpoint of a lease that has a deadline. So on a lone member it may
 #: lag by this share of the TTL. Otherwise a store with 100,000 long-lived keys would log a gigabyte a day.
 _CHECKPOINT_LAG: Final = 0.02
+#: The year 2020. An earlier date must not shorten a stored deadline, or a machine that boots in 1970 would lose its leases
+#: when its clock is set.
+_CLOCK_SET_SINCE_S: Final = 1_577_836_800
 
 
 class ElapsedTime:
@@ -56,8 +59,8 @@ class ElapsedTime:
         self._in_this_turn = in_this_turn
         timers.on_grant, timers.on_renewal, timers.on_demotion = self._granted, self._renewed, self._demoted
         config, consensus, own = member.config, member.order.consensus, member.machine.members.get(member.id)
-        #: None once it has been used, and for a member that starts in a cluster.
-        self._last_run: LastRun | None = None
+        #: None once it has been used. A member whose state lists others may turn out to be alone after replaying its log.
+        self._last_run: LastRun | None = LastRun(0, 0, config.has_earlier_clients, True)
         if consensus is not None and own is not None and member.is_alone:
             logged_second = last_second(consensus.tail(0, consensus.last_index))
             had_network = config.has_network or bool(own.client_urls)
@@ -174,7 +177,7 @@ class ElapsedTime:
         if not (self._tracks(lease) and self._allows_deadlines()):
             return None
         deadline = self._member.lease_deadline(lease.ends_at - self._member.host.boot_time())
-        if lease.deadline is not None and is_clock_behind(lease, self._member.host.unix_time()):
+        if lease.deadline is not None and self._member.host.unix_time() < _CLOCK_SET_SINCE_S:
             return Deadline(max(lease.deadline.unix_ms, deadline.unix_ms), deadline.boot_ms)
         return deadline
 

@@ -7,6 +7,7 @@ from functools import partial, wraps
 import pytest
 import trio
 
+from tests.servers import free_port
 from trimaran import Key
 from trimaran.api import errors
 from trimaran.api import messages as pb
@@ -20,6 +21,7 @@ from trimaran_testing.sim.computer import Computer
 from trimaran_testing.sim.node_plugins import EventLogger
 from trimaran_testing.sim.plan_types import Features
 from trimaran_testing.sim.script import scripted
+from trimaran_testing.sim.system import EPOCH_S
 
 DAY_S = 86_400
 LISTENING = {"listen_client_urls": ["http://127.0.0.1:0"]}
@@ -290,7 +292,7 @@ async def test_clock_jump_while_the_store_is_open_changes_no_ttl(computer, dies,
         await trio.sleep(1)
         computer.set_clock(jump_s)
         await trio.sleep(1)
-    computer.skip(597)
+    computer.reboot(597)
     assert await present_after_opening(computer) == ["expiring", "leased"]
     computer.skip(2)
     assert await present_after_opening(computer) == []
@@ -298,23 +300,23 @@ async def test_clock_jump_while_the_store_is_open_changes_no_ttl(computer, dies,
 
 @either_end
 @simulated
-async def test_uptime_counts_if_the_clock_was_set_back_between_runs(computer, dies):
+async def test_clock_that_was_set_back_between_runs_adds_at_most_one_ttl(computer, dies):
     async with computer.open() as store:
         await put_both(store, 600)
     computer.set_clock(-DAY_S)
-    computer.skip(599)
+    computer.skip(DAY_S / 2)  # as on another machine, whose uptime says nothing
     assert await present_after_opening(computer, dies=dies) == ["expiring", "leased"]
-    computer.skip(2)
+    computer.reboot(601)
     assert await present_after_opening(computer) == []
 
 
 @simulated
-async def test_run_before_the_clock_is_corrected_changes_no_ttl(computer):
+async def test_run_before_the_clock_is_set_changes_no_ttl(computer):
     computer.skip(DAY_S)
     async with computer.open() as store:
         await put_both(store, 600)
     computer.reboot(599)
-    for jump_s in (-400 * DAY_S, 400 * DAY_S):
+    for jump_s in (-EPOCH_S, EPOCH_S):
         computer.set_clock(jump_s)
         assert await present_after_opening(computer) == ["expiring", "leased"]
     computer.skip(2)
@@ -403,6 +405,18 @@ def test_outage_sleep_and_wrong_clock_shorten_nothing_in_a_cluster(voters, has_l
         assert cluster.run_program(lambda program: present(program.client)) == ["expiring", "leased"]
         cluster.run(25)
         assert cluster.run_program(lambda program: present(program.client)) == []
+
+
+@simulated
+async def test_closed_time_counts_after_a_crash_just_after_the_last_other_member_was_removed(computer):
+    settings = {"listen_peer_urls": f"http://127.0.0.1:{free_port()}"}
+    async with computer.open(dies=True, **settings) as store:
+        await store.cluster.add([f"http://127.0.0.1:{free_port()}"], learner=True)
+        await trio.sleep(1)
+        await store.cluster.remove(next(each.id for each in store.node.member.machine.members.all() if each.is_learner))
+        await put_both(store, 600)
+    computer.skip(601)
+    assert await present_after_opening(computer, **settings) == ["leased"]
 
 
 @simulated
