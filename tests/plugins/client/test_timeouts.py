@@ -125,6 +125,7 @@ CALLS = {
     "Client.call": of_client(lambda client: client.call(*STATUS)),
     "Auth.user_add": of_client(lambda client: client.auth.user_add("u", "p")),
     "CodecView.put": of_client(lambda client: client.typed(JSON).put("k", 1)),
+    "CodecView.put_if_missing": of_client(lambda client: client.typed(JSON).put_if_missing("k", 1)),
     "CodecView.compare_and_set": of_client(lambda client: client.typed(JSON).compare_and_set("k", 1, 2)),
     "Mutex.release": (partial(entered, free_lock), recipes.Mutex.release),
     "DoubleBarrier.leave": (partial(entered, double_barrier), recipes.DoubleBarrier.leave),

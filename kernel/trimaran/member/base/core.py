@@ -46,7 +46,7 @@ class MemberCore:
         self.store = machine.store
         self.metrics: MemberMetrics = machine.metrics
         self.random = random
-        self.timers = Timers(now, None if host is None else host.now)
+        self.timers = Timers(now, self._now)
         self.host: MemberHost = host or ManualHost(self.timers)
         self.activity = MemberActivity(self.host.stopwatch)
         #: Called with the entries that have just been applied, for code that keeps a copy of the log.
@@ -70,6 +70,9 @@ class MemberCore:
         #: For how long it had known that leader.
         self.last_term_s = float("inf")
         self._timeout_s = config.request_timeout_s
+
+    def _now(self) -> float:
+        return self.host.now()
 
     def deadline(self) -> float:
         """When a request that begins now times out."""
