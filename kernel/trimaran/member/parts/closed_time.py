@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from math import inf
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from trimaran.api.wire import mod_revision
 from trimaran.order import Entry, EntryKind
@@ -17,6 +17,10 @@ from trimaran.state.deadline import Deadline
 from trimaran.state.entry import second_of
 from trimaran.state.lease import Lease
 from trimaran.state.machine import Machine
+
+#: The year 2020. An earlier date must not shorten a stored deadline, or a machine that boots in 1970 would lose its leases
+#: when its clock is set.
+CLOCK_SET_SINCE_S: Final = 1_577_836_800
 
 
 class LastRun(NamedTuple):
@@ -53,6 +57,8 @@ def time_left_s(lease: Lease, machine: Machine, last_run: LastRun, now: Deadline
     if may_be_held and may_be_lock and not lease.remaining:
         return inf
     by_date_s, by_uptime_s = (deadline.unix_ms - now.unix_ms) / 1000, (deadline.boot_ms - now.boot_ms) / 1000
+    if now.unix_ms < 1000 * CLOCK_SET_SINCE_S:
+        return by_uptime_s
     return max(by_date_s, by_uptime_s) if may_be_held else by_date_s
 
 

@@ -20,7 +20,7 @@ from itertools import islice
 from math import ceil, inf
 from typing import Final
 
-from trimaran.member.parts.closed_time import LastRun, last_second, time_left_s
+from trimaran.member.parts.closed_time import CLOCK_SET_SINCE_S, LastRun, last_second, time_left_s
 from trimaran.member.parts.leader_requests import LeaderRequests
 from trimaran.member.parts.lease_entries import CHECKPOINTS_PER_TICK, propose_checkpoints
 from trimaran.member.parts.lease_timers import LeaseTimers, checkpoint_interval
@@ -37,9 +37,6 @@ _TOLERANCE_S: Final = 1.0
 #: Only a cluster, or etcd, would continue from the checkpoint of a lease that has a deadline. So on a lone member it may
 #: lag by this share of the TTL. Otherwise a store with 100,000 long-lived keys would log a gigabyte a day.
 _CHECKPOINT_LAG: Final = 0.02
-#: The year 2020. An earlier date must not shorten a stored deadline, or a machine that boots in 1970 would lose its leases
-#: when its clock is set.
-_CLOCK_SET_SINCE_S: Final = 1_577_836_800
 
 
 class ElapsedTime:
@@ -79,7 +76,9 @@ class ElapsedTime:
         """The timers have just been started."""
         member = self._member
         self._is_alone = member.is_alone
-        last_run, self._last_run = self._last_run if self._is_alone else None, None
+        # If it has followed another leader, the store was not closed, and the deadlines are by that member's clocks.
+        starts_alone = self._is_alone and member.leader_lost_at == -inf
+        last_run, self._last_run = self._last_run if starts_alone else None, None
         now, clocks = member.host.boot_time(), member.lease_deadline(0.0)
         for lease in self.timers.lessor.all():
             lease.ends_at = inf
@@ -177,7 +176,7 @@ class ElapsedTime:
         if not (self._tracks(lease) and self._allows_deadlines()):
             return None
         deadline = self._member.lease_deadline(lease.ends_at - self._member.host.boot_time())
-        if lease.deadline is not None and self._member.host.unix_time() < _CLOCK_SET_SINCE_S:
+        if lease.deadline is not None and self._member.host.unix_time() < CLOCK_SET_SINCE_S:
             return Deadline(max(lease.deadline.unix_ms, deadline.unix_ms), deadline.boot_ms)
         return deadline
 

@@ -419,6 +419,30 @@ async def test_closed_time_counts_after_a_crash_just_after_the_last_other_member
     assert await present_after_opening(computer, **settings) == ["leased"]
 
 
+def test_clock_of_a_follower_that_becomes_the_only_member_shortens_nothing():
+    with scripted(2, is_embedded=True) as cluster:
+        cluster.run(6)
+        cluster.run_program(lambda program: put_both(program.client, 600))
+        leader, (follower,) = cluster.leader(), cluster.followers()
+        follower.wall_offset_s = follower.slept_s = DAY_S
+        cluster.remove_member(leader, follower)
+        cluster.wait_for_error(leader)
+        cluster.run_until(lambda: follower.member.lease_timers.primary)
+        cluster.run(1)
+        assert len(follower.member.machine.lessor) == 2
+
+
+@simulated
+async def test_uptime_counts_while_the_date_is_unset(computer):
+    async with computer.open() as store:
+        await put_both(store, 600)
+    computer.set_clock(-EPOCH_S)
+    computer.skip(599)
+    assert await present_after_opening(computer) == ["expiring", "leased"]
+    computer.skip(2)
+    assert await present_after_opening(computer) == []
+
+
 @simulated
 async def test_timer_that_is_set_between_two_ticks_does_not_fire_early(computer):
     async with computer.open() as store:
