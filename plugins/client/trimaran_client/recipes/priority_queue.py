@@ -45,8 +45,9 @@ class PriorityQueue:
                 page = await self._client.request(last)
                 number = int(page.kvs[0].key.rpartition(b"/")[2]) + 1 if page.kvs else 0
                 key = prefix + b"/%016d" % number
-                unchanged = Key(base).mod_revision < page.revision + 1
-                if await self._client.txn(compare=[unchanged], success=[Put(base), Put(key, value)]):
+                # A consumer from 0.5 puts a value back under its old key, without writing `base`.
+                unused = [Key(base).mod_revision < page.revision + 1, Key(key).missing]
+                if await self._client.txn(compare=unused, success=[Put(base), Put(key, value)]):
                     return key
 
     async def dequeue(self, *, timeout_s: float | timedelta | None = None) -> bytes:

@@ -115,7 +115,7 @@ class QueuedValues:
 
     async def _restore(self, kv: KeyValue) -> None:
         """A put that may have been applied is not repeated, because another consumer may have taken its value since."""
-        key = kv.key
+        key = _before(kv.key) if self._first.sort_by == "key" and not _is_renamed(kv.key) else kv.key
         while True:
             try:
                 if await self._client.txn(compare=[Key(key).missing], success=[Put(key, kv.value, kv.lease)]):
@@ -133,7 +133,14 @@ def _unchanged(kv: KeyValue) -> Compare:
     return Key(kv.key).mod_revision == kv.mod_revision
 
 
+def _is_renamed(key: bytes) -> bool:
+    return key.rpartition(b"/")[2].startswith(b"+")
+
+
 def _before(key: bytes) -> bytes:
-    """Another name for a key that a priority queue has reused. It sorts first, and still ends with a valid number."""
+    """A name that no producer chooses. It sorts first within its priority, and still ends with a valid number.
+
+    Producers reuse the numbers of a priority that has become empty, and Go's do not check whether the key exists.
+    """
     head, _, number = key.rpartition(b"/")
     return b"%s/+%s" % (head, number.replace(b"+", b"0"))

@@ -10,7 +10,7 @@ import anyio.lowlevel
 import pytest
 
 from tests.plugins.client.ends import SOON_S, End
-from tests.plugins.client.recipes.several import clients, keys
+from tests.plugins.client.recipes.several import client_of, clients, keys
 from trimaran_client import Client
 from trimaran_client.recipes.priority_queue import PriorityQueue
 from trimaran_client.recipes.queue import Queue, QueueEmpty
@@ -213,3 +213,42 @@ async def test_dequeue_without_waiting_tries_once(end: End) -> None:
         assert await queue.dequeue(timeout_s=0) == b"1"
         with pytest.raises(QueueEmpty):
             await queue.dequeue(timeout_s=0)
+
+
+async def test_value_that_was_put_back_survives_a_producer_that_reuses_its_key(end: End) -> None:
+    """Go's producer has read the empty queue, and does not check whether its key exists."""
+    async with client_of(end) as client:
+        queue = PriorityQueue(client, "p")
+        key = await queue.enqueue(b"first", 1)
+        for _ in range(3):
+            await queue._values.put_back(await queue._values.take(0))
+        assert await keys(client, "p/") == [b"p/00001/+0000000000000000"]
+        await client.put(key, b"second")
+        await queue.enqueue(b"third", 1)
+        assert [await queue.dequeue(timeout_s=0) for _ in range(3)] == [b"first", b"second", b"third"]
+
+
+async def test_values_that_had_the_same_key_are_both_put_back(end: End) -> None:
+    async with client_of(end) as client:
+        queue, taken = PriorityQueue(client, "p"), []
+        for value in b"a", b"b":
+            await queue.enqueue(value, 1)
+            taken.append(await queue._values.take(0))
+        for kv in taken:
+            await queue._values.put_back(kv)
+        assert {await queue.dequeue(timeout_s=0) for _ in taken} == {b"a", b"b"}
+
+
+async def test_enqueue_keeps_a_value_that_an_older_consumer_puts_back(end: End, monkeypatch) -> None:
+    async with client_of(end) as client:
+        queue, request = PriorityQueue(client, "p"), client.request
+
+        async def read_then_put_back(get):
+            monkeypatch.undo()
+            page = await request(get)
+            await client.put("p/00001/0000000000000000", b"first")
+            return page
+
+        monkeypatch.setattr(client, "request", read_then_put_back)
+        await queue.enqueue(b"second", 1)
+        assert [await queue.dequeue(timeout_s=0) for _ in range(2)] == [b"first", b"second"]
