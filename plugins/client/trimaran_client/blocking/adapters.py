@@ -13,7 +13,7 @@ threads.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
 from datetime import timedelta
 from functools import partial, wraps
@@ -27,6 +27,7 @@ from trimaran_client.closed import ClientClosed
 from trimaran_client.durations import seconds
 from trimaran_client.portal import Portal
 
+A = TypeVar("A", bound=AsyncIterator[Any])
 B = TypeVar("B")
 C = TypeVar("C")
 D = TypeVar("D")
@@ -126,7 +127,7 @@ class IteratorAdapter(Generic[T]):
     _items: Pull[Any]
     binding: Binding[Any]
 
-    def __iter__(self) -> Self:
+    def __iter__(self) -> IteratorAdapter[T]:
         return self
 
     def __next__(self) -> T:
@@ -161,6 +162,14 @@ class IteratorAdapter(Generic[T]):
             raise StopIteration from None
         item: T = taken[0]
         return item
+
+
+class PullingAdapter(IteratorAdapter[T], Adapter[A]):
+    """For an async iterator whose items cross to the thread one at a time."""
+
+    def __init__(self, portal: Portal[Any], inner: A) -> None:
+        super().__init__(portal, inner)
+        self._items = Pull(portal, inner.__anext__)
 
 
 class ContextAdapter(BlockManager[Any], Generic[C]):

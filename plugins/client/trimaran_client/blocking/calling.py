@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from google.protobuf.message import Message
 
 from trimaran_client.backend import Backend
-from trimaran_client.blocking.adapters import Adapter, IteratorAdapter
-from trimaran_client.blocking.pulling import Pull
+from trimaran_client.blocking.adapters import Adapter, PullingAdapter
 from trimaran_client.blocking.waiting import call_in
-from trimaran_client.portal import Portal
 from trimaran_client.responses import Responses
 
 M = TypeVar("M", bound=Message)
@@ -22,7 +20,5 @@ class BlockingBackend(Adapter[Backend]):
         return call_in(self.portal, self.inner.call, path, request, endpoint=endpoint)
 
 
-class BlockingResponses(IteratorAdapter[M], Adapter[Responses[M]]):
-    def __init__(self, portal: Portal[Any], inner: Responses[M]) -> None:
-        super().__init__(portal, inner)
-        self._items = Pull(portal, inner.__anext__)
+class BlockingResponses(PullingAdapter[M, Responses[M]]):
+    """The responses of a server-streaming RPC."""

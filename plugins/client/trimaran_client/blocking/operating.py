@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from trimaran_client.auth import Auth
-from trimaran_client.blocking.adapters import Adapter, IteratorAdapter, blocking, entering
-from trimaran_client.blocking.pulling import Pull
+from trimaran_client.blocking.adapters import Adapter, PullingAdapter, blocking, entering
 from trimaran_client.cluster import Cluster
 from trimaran_client.maintenance import Maintenance
-from trimaran_client.portal import Portal
 from trimaran_client.snapshot import Snapshot
 
 
@@ -21,11 +17,7 @@ class BlockingCluster(Adapter[Cluster]):
     promote = blocking(Cluster.promote)
 
 
-class BlockingSnapshot(IteratorAdapter[bytes], Adapter[Snapshot]):
-    def __init__(self, portal: Portal[Any], inner: Snapshot) -> None:
-        super().__init__(portal, inner)
-        self._items = Pull(portal, inner.__anext__)
-
+class BlockingSnapshot(PullingAdapter[bytes, Snapshot]):
     @property
     def version(self) -> str:
         return self.inner.version

@@ -14,6 +14,7 @@ from trimaran_client.blocking.adapters import (
     Adapter,
     ContextAdapter,
     IteratorAdapter,
+    PullingAdapter,
     blocking,
     deriving,
     entering,
@@ -22,12 +23,12 @@ from trimaran_client.blocking.adapters import (
 )
 from trimaran_client.blocking.client import BlockingClient
 from trimaran_client.blocking.holding import Entering
-from trimaran_client.blocking.pulling import Pull
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.blocking.watching import BlockingScan, BlockingWatch
 from trimaran_client.client import Client
 from trimaran_client.portal import Portal
 from trimaran_client.recipes.cache import HISTORY, SIZE_BYTES_MAX, Cache, CacheChanges
+from trimaran_client.recipes.follower import Values
 from trimaran_client.recipes.leasing_kv import LeasingClient, leasing
 from trimaran_client.recipes.mirror import TXN_OPS_MAX, Copy, CopyProgress, Mirror, copy
 from trimaran_client.recipes.naming import Endpoint, EndpointManager, EndpointWatch, Resolver, Update
@@ -55,7 +56,7 @@ class BlockingMirror(Adapter[Mirror]):
     updates = entering(Mirror.updates, BlockingWatch)
 
 
-class BlockingCopy(ContextAdapter[Copy], IteratorAdapter[CopyProgress], Adapter[Copy]):
+class BlockingCopy(ContextAdapter[Copy], PullingAdapter[CopyProgress, Copy]):
     """`with BlockingCopy(source, destination, "p/") as copying:`, then iterate over it or call `next(timeout_s)`."""
 
     def __init__(
@@ -79,7 +80,6 @@ class BlockingCopy(ContextAdapter[Copy], IteratorAdapter[CopyProgress], Adapter[
             page_size=page_size,
         )
         super().__init__(source.portal, inner)
-        self._items = Pull(source.portal, inner.__anext__)
 
 
 def copy_blocking(
@@ -126,11 +126,7 @@ class _CrossThread(View):
 # -- naming
 
 
-class BlockingEndpointWatch(IteratorAdapter[tuple[Update, ...]], Adapter[EndpointWatch]):
-    def __init__(self, portal: Portal[Any], inner: EndpointWatch) -> None:
-        super().__init__(portal, inner)
-        self._items = Pull(portal, inner.__anext__)
-
+class BlockingEndpointWatch(PullingAdapter[tuple[Update, ...], EndpointWatch]):
     @property
     def endpoints(self) -> Mapping[bytes, Endpoint]:
         """A copy of the endpoints, after the last batch."""
@@ -141,10 +137,10 @@ class BlockingEndpointWatch(IteratorAdapter[tuple[Update, ...]], Adapter[Endpoin
         return self.inner.revision
 
 
-class BlockingResolver(IteratorAdapter[dict[bytes, Endpoint]], Adapter[Resolver]):
-    def __init__(self, portal: Portal[Any], inner: Resolver) -> None:
-        super().__init__(portal, inner)
-        self._items = Pull(portal, inner.__anext__)
+class BlockingResolver(PullingAdapter[dict[bytes, Endpoint], Resolver]):
+    def __iter__(self) -> IteratorAdapter[dict[bytes, Endpoint]]:
+        """Each loop has its own position."""
+        return PullingAdapter(self.portal, Values(self.inner))
 
     @property
     def endpoints(self) -> dict[bytes, Endpoint]:
@@ -171,10 +167,8 @@ class BlockingEndpointManager(Adapter[EndpointManager]):
 # -- the cache
 
 
-class BlockingCacheChanges(IteratorAdapter[Event], Adapter[CacheChanges]):
-    def __init__(self, portal: Portal[Any], inner: CacheChanges) -> None:
-        super().__init__(portal, inner)
-        self._items = Pull(portal, inner.__anext__)
+class BlockingCacheChanges(PullingAdapter[Event, CacheChanges]):
+    """The changes of a cache, in order."""
 
 
 class BlockingCache(ContextAdapter[Cache], Adapter[Cache]):

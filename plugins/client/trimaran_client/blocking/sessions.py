@@ -7,13 +7,13 @@ calls of this client end.
 from __future__ import annotations
 
 from contextlib import AbstractContextManager
-from typing import Any, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 from trimaran_client.blocking.acquiring import acquiring, releasing
 from trimaran_client.blocking.adapters import (
     Adapter,
     ContextAdapter,
-    IteratorAdapter,
+    PullingAdapter,
     blocking,
     deriving,
     entering,
@@ -21,8 +21,6 @@ from trimaran_client.blocking.adapters import (
     on_thread,
 )
 from trimaran_client.blocking.holding import Losable, cancelling_on_loss
-from trimaran_client.blocking.pulling import Pull
-from trimaran_client.portal import Portal
 from trimaran_client.recipes.claim import Claim
 from trimaran_client.recipes.election import Election, Leader, Leaders, Leadership
 from trimaran_client.recipes.mutex import Mutex
@@ -115,10 +113,8 @@ class BlockingLeadership(ClaimAdapter[Leadership]):
     check = on_thread(Leadership.check)
 
 
-class BlockingLeaders(IteratorAdapter[Leader], Adapter[Leaders]):
-    def __init__(self, portal: Portal[Any], inner: Leaders) -> None:
-        super().__init__(portal, inner)
-        self._items = Pull(portal, inner.__anext__)
+class BlockingLeaders(PullingAdapter[Leader, Leaders]):
+    """The leaders of an election, in order."""
 
 
 class BlockingElection(Adapter[Election]):

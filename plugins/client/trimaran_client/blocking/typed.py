@@ -6,13 +6,14 @@ from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from trimaran_client.blocking.adapters import Adapter, IteratorAdapter
+from trimaran_client.blocking.adapters import Adapter, IteratorAdapter, PullingAdapter
 from trimaran_client.blocking.holding import Entering
-from trimaran_client.blocking.pulling import Pull, PullEvents
+from trimaran_client.blocking.pulling import PullEvents
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.codec import Codec
 from trimaran_client.live import Live
 from trimaran_client.portal import Portal
+from trimaran_client.recipes.follower import Values
 from trimaran_client.requests import KeyLike
 from trimaran_client.typed import CodecView, TypedEvent, TypedWatch
 from trimaran_client.values import DeleteResult, PutResult
@@ -49,12 +50,12 @@ async def _step(watch: TypedWatch[V]) -> list[tuple[TypedEvent[V] | Exception, i
         return [(error, watch.next_revision)]
 
 
-class BlockingLive(IteratorAdapter[V], Adapter[Live[V]]):
+class BlockingLive(PullingAdapter[V, Live[V]]):
     """Reading `value` does not call into the client's thread."""
 
-    def __init__(self, portal: Portal[Any], inner: Live[V]) -> None:
-        super().__init__(portal, inner)
-        self._items = Pull(portal, inner.__anext__)
+    def __iter__(self) -> IteratorAdapter[V]:
+        """Each loop has its own position."""
+        return PullingAdapter(self.portal, Values(self.inner))
 
     @property
     def value(self) -> V:

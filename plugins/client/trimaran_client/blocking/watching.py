@@ -9,6 +9,7 @@ from trimaran_client.blocking.acquiring import releasing
 from trimaran_client.blocking.adapters import (
     Adapter,
     IteratorAdapter,
+    PullingAdapter,
     blocking,
     deriving,
     is_lost,
@@ -33,10 +34,8 @@ class BlockingScan(IteratorAdapter[KeyValue], Adapter[Scan]):
         return self.inner.revision
 
 
-class BlockingBatches(IteratorAdapter[WatchBatch], Adapter[Batches]):
-    def __init__(self, portal: Portal[Any], inner: Batches) -> None:
-        super().__init__(portal, inner)
-        self._items = Pull(portal, inner.__anext__)
+class BlockingBatches(PullingAdapter[WatchBatch, Batches]):
+    """The batches of a watch."""
 
 
 class BlockingWatch(IteratorAdapter[Event], Adapter[Watch]):

@@ -21,32 +21,26 @@ changes kept for readers, of which there are at most `history`.
 
 from __future__ import annotations
 
-import logging
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
-from types import TracebackType
 from typing import TYPE_CHECKING
 
 import anyio
 
 from trimaran.api.errors import ApiError
-from trimaran_client.lifetime import Lifetime
-from trimaran_client.log_relay import log
 from trimaran_client.recipes.catching_up import Goal, read_goal, reports_progress_early
+from trimaran_client.recipes.follower import Follower
 from trimaran_client.recipes.prefix_feed import PAGE_SIZE, Changes, PrefixContents, PrefixFeed, TooLarge, size_bytes
-from trimaran_client.recipes.signal import Notifier
 from trimaran_client.requests import Get, KeyLike, encode_key
-from trimaran_client.tasks import Tasks
 from trimaran_client.timeouts import one_call
 from trimaran_client.values import Event, EventKind, KeyValue
 
 if TYPE_CHECKING:
     from trimaran_client.client import Client
 
-_LOG = logging.getLogger("trimaran.client")
 SIZE_BYTES_MAX = 64 * 1024 * 1024
 HISTORY = 10_000
 #: A server may ignore a progress request while the watch lags behind: the request is resent after this long.
@@ -78,7 +72,7 @@ class Peek:
     kv: KeyValue | None
 
 
-class Cache:
+class Cache(Follower):
     """`async with Cache(client, "config/") as cache:`. In the block, the copy is complete. Its keys include the prefix.
 
     While no server responds, the copy goes stale, and `get` waits as long as other calls of the client do. The cache
@@ -98,12 +92,10 @@ class Cache:
         self.prefix = encode_key(prefix)
         self.revision = 0
         self.size_bytes = 0
-        self.error: Exception | None = None
         self._client = client
         self._size_bytes_max = size_bytes_max
         self._following = PrefixFeed(client, prefix, page_size=page_size, size_bytes_max=size_bytes_max)
-        self._tasks = Tasks(self._fail)
-        self._lifetime = Lifetime("cache", "Cache(client, prefix)")
+        super().__init__("cache", "Cache(client, prefix)", self._following)
         self._kvs: dict[bytes, KeyValue] = {}
         self._order: list[bytes] | None = None
         #: The revision of the last event or read.
@@ -114,7 +106,6 @@ class Cache:
         self._history_max = history
         self._history_bytes = 0
         self._counted = 0
-        self._moved = Notifier()
         self._wanted: list[int] = []
         self._new_wish = False
 
@@ -128,19 +119,9 @@ class Cache:
             except BaseException:
                 await self._following.__aexit__(None, None, None)
                 raise
-        self._tasks.start_soon(self._feed)
+        self._tasks.start_soon(self._follow, self._feed, f"the cache of {self.prefix!r} is no longer updated")
         self._tasks.start_soon(self._ask)
         return self
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self._lifetime.close()
-        self._moved.send()
-        try:
-            await self._tasks.close()
-        finally:
-            await self._following.__aexit__(None, None, None)
 
     # -- reads
 
@@ -194,7 +175,7 @@ class Cache:
             return
         self._wanted.append(revision)
         self._new_wish = True
-        self._moved.send()
+        self._changed.send()
         try:
             await self._until(lambda: self.revision >= revision)
         finally:
@@ -211,7 +192,7 @@ class Cache:
     async def _until(self, reached: Callable[[], bool]) -> None:
         while not reached():
             self._check()
-            await self._moved.wait()
+            await self._changed.wait()
 
     def _checked_key(self, key: KeyLike) -> bytes:
         """Raises ValueError for a key outside the prefix, because the cache does not know whether it exists."""
@@ -221,37 +202,23 @@ class Cache:
             raise ValueError(f"key {encoded!r} is not in this cache: it holds only the prefix {self.prefix!r}")
         return encoded
 
-    def _check(self) -> None:
-        self._lifetime.check()
-        if self.error is not None:
-            raise self.error
-
     # -- updating the copy
 
     async def _feed(self) -> None:
-        try:
-            while True:
-                self._take(await self._following.next())
-        except (ApiError, TooLarge) as error:
-            log(_LOG, logging.ERROR, "the cache of %r is no longer updated: %s", self.prefix, error)
-            self._fail(error)
-
-    def _fail(self, error: Exception) -> None:
-        self.error = error
-        self._moved.send()
+        self._take(await self._following.next())
 
     async def _ask(self) -> None:
         """Request progress as long as a reader waits for a revision that may produce no event."""
         while True:
             while not self._waited_for:
-                await self._moved.wait()
+                await self._changed.wait()
             self._new_wish = False
             # Errors are ignored: either `_feed` notices that the watch has ended, or the request is resent.
             with suppress(ApiError):
                 await self._ask_once()
             with anyio.move_on_after(RESEND_S):
                 while self._waited_for and not self._new_wish:
-                    await self._moved.wait()
+                    await self._changed.wait()
 
     async def _ask_once(self) -> None:
         if self._by_goals:
@@ -265,7 +232,7 @@ class Cache:
         if goal is not None and goal.reached(self._last_revision, len(self._kvs)):
             self._goal = None
             self.revision = max(self.revision, goal.revision)
-            self._moved.send()
+            self._changed.send()
 
     @property
     def _waited_for(self) -> bool:
@@ -284,7 +251,7 @@ class Cache:
         # Unsolicited progress is correct on every server, and none is requested from servers that may respond too
         # early.
         self.revision = max(self.revision, update.revision)
-        self._moved.send()
+        self._changed.send()
         self._reach_goal()
         if self.size_bytes > self._size_bytes_max:
             raise TooLarge(self.prefix, self.size_bytes, self._size_bytes_max)

@@ -13,12 +13,10 @@ from dataclasses import dataclass
 from types import MappingProxyType, TracebackType
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from trimaran.api.errors import ApiError
 from trimaran_client.lifetime import Lifetime
+from trimaran_client.recipes.follower import ValueFollower
 from trimaran_client.recipes.prefix_feed import Changes, PrefixContents, PrefixFeed
-from trimaran_client.recipes.signal import Notifier
 from trimaran_client.requests import Delete, KeyLike, Op, Put, encode_key
-from trimaran_client.tasks import Tasks
 from trimaran_client.values import EventKind, KeyValue
 
 if TYPE_CHECKING:
@@ -178,41 +176,25 @@ class EndpointWatch:
                 yield Deleted(event.kv.key)
 
 
-class Resolver:
+class Resolver(ValueFollower[dict[bytes, Endpoint]]):
     """The current set of endpoints, updated by a background task during the block.
 
-    `async for endpoints in resolver:` gives the newest set after each change; it skips sets that were replaced while
-    the loop was busy. If the server is unavailable for a while, no error is raised. Errors that end the watch
-    permanently (permission revoked, embedded node closed) are raised by the loop and by `endpoints`.
+    Each `async for endpoints in resolver:` gives the current set, then the newest set after each change; it skips sets
+    that were replaced while the loop was busy. If the server is unavailable for a while, no error is raised. Errors that
+    end the watch permanently (permission revoked, embedded node closed) are raised by the loop and by `endpoints`.
     """
 
     def __init__(self, watch: EndpointWatch) -> None:
+        super().__init__("resolver", "manager.resolver()", watch)
         self._watch = watch
-        self._tasks = Tasks(self._fail)
-        self._lifetime = Lifetime("resolver", "manager.resolver()")
-        self._changed = Notifier()
-        #: The number of sets so far; the first one has number 1.
-        self._version = 1
-        self._delivered = 0
-        self._error: ApiError | None = None
 
     async def __aenter__(self) -> Resolver:
         """Returns when the first set is known."""
         with self._lifetime.opening():
             await self._watch.__aenter__()
             await anext(self._watch)
-        self._tasks.start_soon(self._follow)
+        self._tasks.start_soon(self._follow, self._update, "a resolver is no longer updated")
         return self
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self._lifetime.close()
-        self._changed.send()
-        try:
-            await self._tasks.close()
-        finally:
-            await self._watch.__aexit__(kind, error, trace)
 
     @property
     def endpoints(self) -> dict[bytes, Endpoint]:
@@ -225,34 +207,9 @@ class Resolver:
         """The addresses of all endpoints without duplicates, in the order of keys."""
         return tuple(dict.fromkeys(endpoint.address for _, endpoint in sorted(self.endpoints.items())))
 
-    def __aiter__(self) -> Resolver:
-        self._lifetime.check()
-        return self
-
-    async def __anext__(self) -> dict[bytes, Endpoint]:
-        """The current set first, then each new one, until the resolver is closed. Cancelling a wait loses nothing."""
-        while self._delivered == self._version and self._lifetime.is_open:
-            self._check()
-            await self._changed.wait()
-        if self._lifetime.is_closed:
-            raise StopAsyncIteration
-        self._check()
-        self._delivered = self._version
+    def _current(self) -> dict[bytes, Endpoint]:
         return self.endpoints
 
-    async def _follow(self) -> None:
-        try:
-            async for _ in self._watch:
-                self._version += 1
-                self._changed.send()
-        except ApiError as error:
-            self._fail(error)
-
-    def _fail(self, error: ApiError) -> None:
-        self._error = error
-        self._changed.send()
-
-    def _check(self) -> None:
-        self._lifetime.check()
-        if self._error is not None:
-            raise self._error
+    async def _update(self) -> None:
+        await anext(self._watch)
+        self._publish()
