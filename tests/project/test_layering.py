@@ -86,7 +86,7 @@ LIBRARIES = {
     "trimaran_tasks": {"trimaran_callers", "trimaran_client", "trimaran_maintenance"},
     "trimaran_testing": {
         "trimaran_backup", "trimaran_client", "trimaran_encrypted", "trimaran_etcd", "trimaran_settings", "trimaran_shared_log",
-        "trimaran_tools",
+        "trimaran_h2", "trimaran_tools",
     },
     "trimaran_tools": {
         "trimaran_encrypted", "trimaran_lmdb", "trimaran_parts", "trimaran_segments", "trimaran_service_host",

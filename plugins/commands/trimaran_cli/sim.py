@@ -69,6 +69,12 @@ class Result(NamedTuple):
     help="Make the clients programs that use locks, queues, caches and the other recipes.",
 )
 @click.option(
+    "--asyncio/--no-asyncio",
+    default=None,
+    show_default="drawn by each seed",
+    help="Run the remote programs under asyncio instead of trio. Makes --recipes the default.",
+)
+@click.option(
     "--known-fault",
     "known_faults",
     multiple=True,
@@ -109,6 +115,7 @@ def sim(
     auto_join: bool,
     backup: bool | None,
     recipes: bool | None,
+    asyncio: bool | None,
     known_faults: tuple[str, ...],
     jobs: int,
     kept: str,
@@ -124,7 +131,7 @@ def sim(
     try:
         known = tuple(each for name in known_faults for each in (KNOWN_FAULTS if name == "all" else (name,)))
         plugins = (storage, order, wrappers, plugin_options)
-        settings = RunSettings(members, seconds, *plugins, auto_join, backup, recipes, known)
+        settings = RunSettings(members, seconds, *plugins, auto_join, backup, recipes, known, asyncio)
         if seed is not None:
             broken = _report(seed, settings, Kept.parse(kept), trace, digest)
         else:
@@ -285,6 +292,7 @@ def _show(report: RunReport, settings: RunSettings) -> None:
     order += " --auto-join" if settings.auto_join else ""
     order += {None: "", True: " --backup", False: " --no-backup"}[settings.backup]
     order += {None: "", True: " --recipes", False: " --no-recipes"}[settings.recipes]
+    order += {None: "", True: " --asyncio", False: " --no-asyncio"}[settings.asyncio]
     order += "".join(f" --known-fault {name}" for name in settings.known_faults)
     options = "\nwith the same --config-file and --plugin-option" if settings.plugin_options else ""
     click.echo(

@@ -1,4 +1,4 @@
-"""Simulated file descriptors, for which a task can wait with trio's usual functions. Knows nothing about networks."""
+"""Simulated file descriptors, for which a task can wait as for real ones. Knows nothing about networks."""
 
 from __future__ import annotations
 
@@ -70,17 +70,11 @@ class Descriptor(ABC):
 
 
 class Descriptors:
-    """The open descriptors of one process. It stands in for trio's I/O manager, to which it leaves the real ones."""
+    """The open descriptors of one process."""
 
-    def __init__(self, manager: Any) -> None:
-        self._manager = manager
+    def __init__(self) -> None:
         self._open: dict[int, Descriptor] = {}
         self._numbers = count(_FIRST_NUMBER)
-        # Called in every pass of the scheduler.
-        self.get_events, self.process_events = manager.get_events, manager.process_events
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._manager, name)
 
     def add(self, descriptor: Descriptor) -> int:
         number = next(self._numbers)
@@ -94,8 +88,21 @@ class Descriptors:
         for descriptor in list(self._open.values()):
             descriptor.abandon(is_silent=is_silent)
 
-    def _find(self, file: Any) -> Descriptor | None:
+    def find(self, file: Any) -> Descriptor | None:
         return file if isinstance(file, Descriptor) else self._open.get(file)
+
+
+class TrioIOManager:
+    """Stands in for trio's I/O manager, to which it leaves the real descriptors."""
+
+    def __init__(self, manager: Any, descriptors: Descriptors) -> None:
+        self._manager = manager
+        self._find = descriptors.find
+        # Called in every pass of the scheduler.
+        self.get_events, self.process_events = manager.get_events, manager.process_events
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._manager, name)
 
     async def wait_readable(self, file: Any) -> None:
         descriptor = self._find(file)

@@ -36,11 +36,12 @@ from trimaran_testing.sim.disk import Disk
 from trimaran_testing.sim.guard import DurableLog, Guard
 from trimaran_testing.sim.links import Control, SimulatedLink, SimulatedTransport, address_of
 from trimaran_testing.sim.node_plugins import EventLogger, GuardWrapper, VolumeWrapper, frontend_plugin, storage_plugin
-from trimaran_testing.sim.process import DriftingClock, Process
+from trimaran_testing.sim.process import DriftingClock
 from trimaran_testing.sim.programs.frontend import FAILURE_EVENTS
 from trimaran_testing.sim.programs.sockets import ListeningSocket
 from trimaran_testing.sim.storage_faults import OPTIONAL_CALLS, StorageFaults
 from trimaran_testing.sim.system import NoNames, SimulatedJobs, SimulatedSystem
+from trimaran_testing.sim.trio_process import TrioProcess
 from trimaran_testing.sim.violation import Violation, unexpected_failure
 from trimaran_testing.sim.volume import Volume
 
@@ -109,7 +110,7 @@ class Host:
         self.links: dict[SimulatedLink, None] = {}
         self.transport: SimulatedTransport | None = None
         self.listener: ListeningSocket | None = None
-        self.process: Process
+        self.process: TrioProcess
         self.node: Node
         self.member: Member
         self.state: StateStore
@@ -179,7 +180,7 @@ class Host:
         self.volume.files.clear()
         self.log_silent_until_us = 0
         self.folder.mkdir(exist_ok=True)
-        self.process = Process(self.world.loop, self.clock, partial(self._main, self.guard), self._stepped)
+        self.process = TrioProcess(self.world.loop, self.clock, partial(self._main, self.guard), self._stepped)
 
     async def _main(self, guard: Guard) -> None:
         SYSTEM.set(SimulatedSystem(self))

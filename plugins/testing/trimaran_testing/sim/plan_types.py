@@ -35,6 +35,7 @@ class RunSettings:
     With an empty `order`, each seed draws Raft, Raft with automatic join, or the shared log. If `backup` is None, it
     draws whether there is a continuous backup, and if `recipes` is None, whether its clients are programs that use the
     recipes. `known_faults` names the draws and invariants to switch on, although the product fails them.
+    `asyncio` says whether remote programs use asyncio or trio; if it is true, `recipes` defaults to true.
     """
 
     members: int = 5
@@ -47,6 +48,7 @@ class RunSettings:
     backup: bool | None = None
     recipes: bool | None = None
     known_faults: tuple[str, ...] = ()
+    asyncio: bool | None = None
 
     def __post_init__(self) -> None:
         if not 1 <= self.members <= 9:
@@ -67,7 +69,7 @@ class RunSettings:
     def __reduce__(self) -> tuple[type[RunSettings], tuple[Any, ...]]:
         """For sending it to another process: frozen and compiled classes cannot be unpickled field by field."""
         plugins = (self.storage, self.order, self.wrappers, self.plugin_options)
-        choices = (self.auto_join, self.backup, self.recipes, self.known_faults)
+        choices = (self.auto_join, self.backup, self.recipes, self.known_faults, self.asyncio)
         return RunSettings, (self.members, self.seconds, *plugins, *choices)
 
 

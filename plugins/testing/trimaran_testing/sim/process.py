@@ -1,29 +1,24 @@
-"""A simulated process: one trio run on virtual time, which can be paused and killed. Knows nothing about members.
+"""A simulated process: an event loop on virtual time, which can be paused and killed. Knows nothing about members.
 
-Each process is a run in trio's guest mode, with the simulator's loop as its host. Three things have no public interface
-in trio, and only this module uses them: several runs take turns on one thread, tasks are scheduled in a seeded order
-(the switch that pytest-trio uses for Hypothesis), and a run's I/O manager also waits for simulated descriptors.
+trio_process.py and aio/process.py implement it for the two async libraries.
 """
 
 from __future__ import annotations
 
 import math
-import sys
+from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, Final, TypeVar
+from typing import Any, ClassVar, Final, TypeVar
 
 import trio
-from trio._core import _run as trio_internals
 
-from trimaran.failures import failures_of
 from trimaran_testing.sim.descriptors import Descriptors
 from trimaran_testing.sim.loop import SECOND_US, Loop
 from trimaran_testing.sim.violation import Crash, Violation
 
 T = TypeVar("T")
 
-_TRIO: Final[Any] = trio_internals
 #: A busy process lets others run after this many passes of its scheduler, and continues a little later.
 _PASSES: Final = 12
 _BUSY_US: Final = 300
@@ -32,20 +27,8 @@ _BUSY_MAX: Final = 10_000
 _NEVER: Final = 1 << 62
 
 
-@contextmanager
-def seeded_scheduling(seed: int) -> Iterator[None]:
-    before = _TRIO._ALLOW_DETERMINISTIC_SCHEDULING, _TRIO._r.getstate()
-    _TRIO._ALLOW_DETERMINISTIC_SCHEDULING = True
-    _TRIO._r.seed(seed)
-    try:
-        yield
-    finally:
-        _TRIO._ALLOW_DETERMINISTIC_SCHEDULING = before[0]
-        _TRIO._r.setstate(before[1])
-
-
 class DriftingClock(trio.abc.Clock):
-    """A machine's monotonic clock. `idle_until` is set whenever its trio run has no task to run."""
+    """A machine's monotonic clock. `idle_until` is set whenever its process has no task to run."""
 
     def __init__(self, loop: Loop, start_us: int) -> None:
         self.idle_until: float | None = None
@@ -89,18 +72,19 @@ class DriftingClock(trio.abc.Clock):
         return 0  # otherwise trio would wait on a thread
 
 
-class Process:
-    """Runs `main`. `stepped` is called after each time that the process has run, and may kill it.
+class Process(ABC):
+    """`stepped` is called after each time that the process has run, and may kill it.
 
     Attributes:
-        error: what `main`, or a call from outside, has raised.
+        error: what its main function, or a call from outside, has raised.
         pauses: the number of pauses that have ended.
         descriptors: its simulated sockets and selectors.
     """
 
-    def __init__(
-        self, loop: Loop, clock: DriftingClock, main: Callable[[], Awaitable[None]], stepped: Callable[[], None]
-    ) -> None:
+    _current: ClassVar[Process | None] = None
+
+    def __init__(self, loop: Loop, clock: DriftingClock, stepped: Callable[[], None]) -> None:
+        self.descriptors = Descriptors()
         self.alive = True
         self.paused = False
         self.pauses = 0
@@ -111,41 +95,32 @@ class Process:
         self._deferred: list[tuple[Callable[..., None], tuple[Any, ...]]] = []
         self._alarm_us = _NEVER
         self._busy = 0
-        self._scope = trio.CancelScope()
-        self._until_killed: dict[trio.CancelScope, None] = {}
-        self._next_pass: Callable[[], object] | None = None
-        hooks = sys.get_asyncgen_hooks()
-        trio.lowlevel.start_guest_run(
-            self._main,
-            main,
-            run_sync_soon_threadsafe=self._schedule,
-            done_callback=self._done,
-            host_uses_signal_set_wakeup_fd=True,
-            clock=clock,
-        )
-        sys.set_asyncgen_hooks(*hooks)  # they belong to the thread, not to one of its runs
-        self._runner = vars(_TRIO.GLOBAL_RUN_CONTEXT).pop("runner")
-        self.descriptors = self._runner.io_manager = Descriptors(self._runner.io_manager)
         self._wake_at(loop.now_us)
 
-    async def _main(self, main: Callable[[], Awaitable[None]]) -> None:
-        with self._scope:
-            try:
-                await main()
-            except BaseException as error:
-                if self.alive:
-                    self.error = self.error or error
-                raise
+    @staticmethod
+    def current() -> Process:
+        assert Process._current is not None, "no simulated process is running"
+        return Process._current
 
-    def _schedule(self, next_pass: Callable[[], object]) -> None:
-        self._next_pass = next_pass
+    def time(self) -> float:
+        """Its monotonic clock, in seconds."""
+        return self._clock.current_time()
 
-    def _done(self, outcome: Any) -> None:
-        self._next_pass = None
-        error = getattr(outcome, "error", None)
-        if error is not None and any(isinstance(each, KeyboardInterrupt) for each in failures_of(error)):
-            raise KeyboardInterrupt
-        self.error = self.error or error
+    @abstractmethod
+    def _run_pass(self) -> bool:
+        """Run one pass of the scheduler. Returns False instead if the event loop has ended."""
+
+    @abstractmethod
+    def _end_tasks(self) -> None:
+        """Cancel the tasks, and `_run_ahead` until they have ended."""
+
+    async def _run_main(self, main: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await main()
+        except BaseException as error:
+            if self.alive:
+                self.error = self.error or error
+            raise
 
     def enter(self, call: Callable[..., None], *args: Any) -> None:
         """Call something inside the process, outside its tasks, and then run the tasks until they all wait."""
@@ -154,36 +129,31 @@ class Process:
         if self.paused:
             self._deferred.append((call, args))
             return
-        context = vars(_TRIO.GLOBAL_RUN_CONTEXT)
-        assert "runner" not in context, "one process cannot enter another"
-        context["runner"] = self._runner
+        assert Process._current is None, "one process cannot enter another"
         try:
-            call(*args)
-            self._run_tasks()
+            self._inside(self._run_tasks, call, args)
         except (Exception, Crash) as error:
             self.error = self.error or error
-        finally:
-            context.pop("runner", None)
         self._stepped()
 
     def peek(self, look: Callable[[], T]) -> T:
         """Read something by this process's clock, even if it is paused or another one is running. No task runs."""
-        context = vars(_TRIO.GLOBAL_RUN_CONTEXT)
-        before = dict(context)
-        context["runner"] = self._runner
-        try:
-            return look()
-        finally:
-            context.clear()
-            context.update(before)
+        return self._inside(look)
 
-    def _run_tasks(self) -> None:
+    def _inside(self, call: Callable[..., T], *args: Any) -> T:
+        before, Process._current = Process._current, self
+        try:
+            return call(*args)
+        finally:
+            Process._current = before
+
+    def _run_tasks(self, first: Callable[..., None], args: tuple[Any, ...]) -> None:
+        first(*args)
         clock = self._clock
         for _ in range(_PASSES):
-            if self._next_pass is None:
-                return
             clock.idle_until = None
-            self._next_pass()
+            if not self._run_pass():
+                return
             if clock.idle_until is not None:
                 self._busy = 0
                 self._wake_at(clock.real_us(clock.idle_until))
@@ -211,18 +181,6 @@ class Process:
         for call, args in deferred:
             self.enter(call, *args)
 
-    @contextmanager
-    def until_killed(self) -> Iterator[None]:
-        """A block that `kill` ends even if it is shielded from cancellation."""
-        with trio.CancelScope() as scope:
-            if not self.alive:
-                scope.cancel()
-            self._until_killed[scope] = None
-            try:
-                yield
-            finally:
-                del self._until_killed[scope]
-
     def kill(self) -> None:
         """Cancel the tasks, and let them release their files. The caller has cut the process off from the world.
 
@@ -230,22 +188,16 @@ class Process:
         """
         self.alive = False
         self._deferred.clear()
-        if self._next_pass is None:
-            return
-        context = vars(_TRIO.GLOBAL_RUN_CONTEXT)
-        context["runner"] = self._runner
-        try:
-            for scope in (self._scope, *self._until_killed):
-                scope.cancel()
-            with self._clock.restored():
-                self._clock.idle_until = None
-                for _ in range(_BUSY_MAX):
-                    if self._next_pass is None:
-                        return
-                    self._next_pass()
-                    self._clock.skip_idle_time()
-        finally:
-            context.pop("runner", None)
+        with self._clock.restored():
+            self._inside(self._end_tasks)
+
+    def _run_ahead(self, is_done: Callable[[], bool]) -> None:
+        self._clock.idle_until = None
+        for _ in range(_BUSY_MAX):
+            if is_done():
+                return
+            self._run_pass()
+            self._clock.skip_idle_time()
         raise Violation("liveness", "a process does not end when it is cancelled")
 
 

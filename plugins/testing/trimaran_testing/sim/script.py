@@ -78,6 +78,7 @@ def scripted(
     order: str = "raft",
     auto_join: bool = False,
     backup: bool = False,
+    asyncio: bool = False,
     features: Features = _NO_FEATURES,
     weather: Weather = MILD,
     clients: Sequence[str | PlannedClient] = (),
@@ -89,12 +90,19 @@ def scripted(
     """Yield a cluster whose members, m0 and up, are in service; with `start=False`, they have never run.
 
     `config` has fields of NodeConfig. `clients` make requests in the background: each is a role of clients.py, or a
-    planned client. `seed` only varies delays, and the test should pass with any.
+    planned client. `seed` only varies delays, and the test should pass with any. With `asyncio`, remote programs
+    run under asyncio.
     """
     if features.learners:
         raise ValueError("scripts do not support Features.learners: call add_member(learner=True) instead")
     settings = RunSettings(
-        members, order=order, auto_join=auto_join, backup=backup, recipes=False, known_faults=known_faults
+        members,
+        order=order,
+        auto_join=auto_join,
+        backup=backup,
+        recipes=False,
+        known_faults=known_faults,
+        asyncio=asyncio,
     )
     planned = tuple(
         PlannedClient(number, each, 100_000) if isinstance(each, str) else replace(each, number=number)

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from trimaran_testing.sim.plan_types import PlannedClient
-from trimaran_testing.sim.programs.plan import REMOTE, name_of
+from trimaran_testing.sim.programs.plan import REMOTE, Habits, name_of
 from trimaran_testing.sim.programs.program import Program
 
 if TYPE_CHECKING:
@@ -32,6 +32,7 @@ class ScriptedProgram(Generic[T]):
         async def workload(program: Program) -> None:
             program.client = program.opened  # with the default timeout
             program.cancelled_share = 0
+            program.habits = Habits()
             self._results.append(await main(program))
 
         world.programs.start(wanted, workload)

@@ -44,12 +44,12 @@ from trimaran_testing.sim.links import address_of, peer_url
 from trimaran_testing.sim.loop import SECOND_US, Loop
 from trimaran_testing.sim.network import Network
 from trimaran_testing.sim.plan_types import LAST_QUIET_US, SHARED_LOG, PlannedClient, RunPlan
-from trimaran_testing.sim.process import seeded_scheduling
 from trimaran_testing.sim.programs.programs import Programs
 from trimaran_testing.sim.shared_host import SharedHost
 from trimaran_testing.sim.shared_log import LogServer, MemoryLog
 from trimaran_testing.sim.space import Space
 from trimaran_testing.sim.stalls import Stalls
+from trimaran_testing.sim.trio_process import seeded_scheduling
 from trimaran_testing.sim.violation import Violation
 from trimaran_testing.sim.volume import PLENTY_BYTES
 

@@ -15,7 +15,7 @@ from trimaran_testing.sim.programs.workloads import WORKLOADS
 from trimaran_testing.sim.run import run
 from trimaran_testing.sim.world import World
 
-SETTINGS = RunSettings(members=3, seconds=36, order="raft", backup=False, recipes=True)
+SETTINGS = RunSettings(members=3, seconds=36, order="raft", backup=False, recipes=True, asyncio=False)
 SERVICES = ("lock service", "election service")
 
 
@@ -35,7 +35,7 @@ def first_failure(settings, can_show, seeds_max):
 
 
 def test_seeds_draw_every_role_and_every_fault_of_a_program():
-    plans = [make_plan(seed, RunSettings(3)) for seed in range(1000)]
+    plans = [make_plan(seed, RunSettings(3, asyncio=seed % 4 == 0)) for seed in range(1000)]
     programs = [client for plan in plans for client in plan.clients if client.access]
     assert {client.role for client in programs if client.access == REMOTE} == set(WORKLOADS)
     assert {client.role for client in programs if client.access != REMOTE} == set(WORKLOADS)

@@ -8,38 +8,68 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import count
 from random import Random
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Any, cast
+from unittest.mock import patch
 
 import trio
 
 from trimaran_client.system import SYSTEM, System
+from trimaran_support import addresses
+from trimaran_testing.sim.aio.ordering import ordered_cancellation
 from trimaran_testing.sim.loop import SECOND_US
+from trimaran_testing.sim.process import Process
+from trimaran_testing.sim.programs.route import Route
 from trimaran_testing.sim.programs.sockets import SimulatedSocket
+from trimaran_testing.sim.programs.tasks import in_asyncio
 from trimaran_testing.sim.violation import unexpected_failure
 
 if TYPE_CHECKING:
     from trimaran_testing.sim.world import World
 
-#: Of the current process: its time of day in seconds, and how it creates a socket.
-UNIX_TIME: Final[trio.lowlevel.RunVar[Callable[[], float]]] = trio.lowlevel.RunVar("simulated time of day")
-OPEN_SOCKET: Final[trio.lowlevel.RunVar[Callable[[], SimulatedSocket]]] = trio.lowlevel.RunVar("simulated sockets")
+
+class Environment:
+    """By process: its time of day in seconds, and the route of its sockets."""
+
+    def __init__(self) -> None:
+        self.unix_times: dict[Process, Callable[[], float]] = {}
+        self.routes: dict[Process, Route] = {}
+
+    def monotonic(self) -> float:
+        return Process.current().time()
+
+    def unix_time_ns(self) -> int:
+        return round(self.unix_times[Process.current()]() * SECOND_US) * 1_000
+
+    def open_socket(self, _family: int) -> socket.socket:
+        process = Process.current()
+        return cast(socket.socket, SimulatedSocket(process, self.routes[process]))
+
+    async def look_up(self, host: str, port: int) -> list[Any]:
+        if in_asyncio():
+            return await self.routes[Process.current()].getaddrinfo(host.encode(), port)
+        return await trio.socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
 
 
 @contextmanager
-def simulated_environment(world: World) -> Iterator[None]:
+def simulated_environment(world: World, environment: Environment) -> Iterator[None]:
     """No other thread may use a client meanwhile."""
     simulated = System(
-        monotonic=trio.current_time,
-        boot_time=trio.current_time,
-        unix_time_ns=lambda: round(UNIX_TIME.get()() * SECOND_US) * 1_000,
+        monotonic=environment.monotonic,
+        boot_time=environment.monotonic,
+        unix_time_ns=environment.unix_time_ns,
         random=Random(f"client system {world.plan.seed}"),
         serial_numbers=count(),
-        open_socket=lambda _family: cast(socket.socket, OPEN_SOCKET.get()()),
+        open_socket=environment.open_socket,
     )
     logger, log = logging.getLogger("trimaran.client"), _ClientLog(world)
     logger.addFilter(log)
     try:
-        with client_system(simulated):
+        # Under asyncio, the real lookup needs a thread.
+        with (
+            client_system(simulated),
+            ordered_cancellation(),
+            patch.object(addresses, "_getaddrinfo", environment.look_up),
+        ):
             yield
     finally:
         logger.removeFilter(log)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from trimaran_testing.sim.plan_types import Fault
 from trimaran_testing.sim.process import Process
 from trimaran_testing.sim.programs.machine import Machine
+from trimaran_testing.sim.programs.plan import RESET_STREAMS
 from trimaran_testing.sim.programs.program import NO_CALL
 
 if TYPE_CHECKING:
@@ -33,6 +34,7 @@ class ProgramFaults:
             "slow lookups": self._setting("lookup_us"),
             "broken streams": lambda machine, _: machine.route.break_all(),
             "silent streams": self._silence,
+            RESET_STREAMS: self._setting("reset_percent"),
             "distance": lambda machine, fault: setattr(machine.route, "distance_us", fault.value),
             "follower pauses at request": self._pause_at_request,
             "follower pauses during call": self._pause_during_call,

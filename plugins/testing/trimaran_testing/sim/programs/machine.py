@@ -9,15 +9,17 @@ import trio
 
 from trimaran_client.remote.connecting import connect
 from trimaran_testing.sim.access import APP, PASSWORD, ROOT
+from trimaran_testing.sim.aio.process import AsyncioProcess
 from trimaran_testing.sim.loop import SECOND_US
 from trimaran_testing.sim.plan_types import PlannedClient
 from trimaran_testing.sim.process import DriftingClock, Process
-from trimaran_testing.sim.programs.environment import OPEN_SOCKET, UNIX_TIME
+from trimaran_testing.sim.programs.cancelling_asyncio import current_task
 from trimaran_testing.sim.programs.plan import are_patient
 from trimaran_testing.sim.programs.program import Program, Workload
 from trimaran_testing.sim.programs.route import SERVICE, Route
-from trimaran_testing.sim.programs.sockets import SimulatedSocket
+from trimaran_testing.sim.programs.tasks import WORKLOAD_TASK, in_asyncio
 from trimaran_testing.sim.system import EPOCH_S
+from trimaran_testing.sim.trio_process import TrioProcess
 from trimaran_testing.sim.violation import unexpected_failure
 
 if TYPE_CHECKING:
@@ -56,13 +58,18 @@ class Machine:
     def start(self) -> None:
         loop = self._world.loop
         clock = DriftingClock(loop, self._random.randrange(1_000_000, 1_000_000_000))
-        self.process = Process(loop, clock, self._main, self._stepped)
+        kind = AsyncioProcess if self._world.plan.settings.asyncio else TrioProcess
+        self.process = kind(loop, clock, self._main, self._stepped)
+        environment = self._world.programs.environment
+        environment.unix_times[self.process] = lambda: EPOCH_S + loop.now_us / SECOND_US + self.wall_offset_s
+        environment.routes[self.process] = self.route
 
     async def _main(self) -> None:
         world, process = self._world, self.process
-        UNIX_TIME.set(lambda: EPOCH_S + world.loop.now_us / SECOND_US + self.wall_offset_s)
-        OPEN_SOCKET.set(lambda: SimulatedSocket(process, self.route))
-        trio.socket.set_custom_hostname_resolver(self.route)
+        if in_asyncio():
+            current_task().set_name(WORKLOAD_TASK)
+        else:
+            trio.socket.set_custom_hostname_resolver(self.route)
         async with connect(**self.settings) as client:
             self.program = Program(world, self._wanted, process, client)
             await world.programs.run(self.program, self._workload)

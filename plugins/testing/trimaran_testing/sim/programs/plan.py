@@ -7,7 +7,7 @@ some other runs, programs make the requests of some clients, which are recorded 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import replace
+from dataclasses import dataclass, fields, replace
 from random import Random
 from typing import Final
 
@@ -18,6 +18,8 @@ from trimaran_testing.sim.plan_types import LAST_QUIET_US, SHARED_LOG, STOPPED, 
 REMOTE: Final = "remote"
 #: Until a client has noticed a silent connection: up to two intervals between pings, and the wait for a reply.
 NOTICED_US: Final = 17 * SECOND_US
+#: Its value is the percentage of packets after which one HTTP/2 stream of their connection is reset.
+RESET_STREAMS: Final = "reset streams"
 RECORDED_ROLES: Final = ("keys", "transactions", "history", "leases", "holder")
 #: Programs that use the same keys. Each draws its role from one of the tuples.
 _Team = tuple[tuple[str, ...], ...]
@@ -56,14 +58,31 @@ def are_patient(plan: RunPlan) -> bool:
     return Random(f"patient programs {plan.seed}").random() < 0.4
 
 
+@dataclass(frozen=True, slots=True)
+class Habits:
+    """What the asyncio programs of a run do. Each run has only some, so that one fault does not hide all others."""
+
+    cancels_all: bool = False
+    uses_task_groups: bool = False
+    awaits_in_finally: bool = False
+    revokes_leases: bool = False
+    keeps_queues_short: bool = False
+
+
+def habits_of(plan: RunPlan) -> Habits:
+    random = Random(f"habits {plan.seed}")
+    return Habits(*(random.random() < 0.5 for _ in fields(Habits)))
+
+
 def with_programs(plan: RunPlan) -> RunPlan:
-    random = Random(f"programs {plan.seed} {plan.settings.members}")
+    random, wanted = Random(f"programs {plan.seed} {plan.settings.members}"), plan.settings
     drawn = random.random()
-    has_recipes = drawn < 0.4 if plan.settings.recipes is None else plan.settings.recipes
-    plan = replace(plan, settings=replace(plan.settings, recipes=has_recipes))
+    has_recipes = (wanted.asyncio or drawn < 0.4) if wanted.recipes is None else wanted.recipes
+    has_asyncio = bool(wanted.asyncio)
+    plan = replace(plan, settings=replace(wanted, recipes=has_recipes, asyncio=has_asyncio))
     if has_recipes:
         plan = _with_recipes(plan, random)
-    elif drawn > 0.8 and not plan.only_stalls:
+    elif (wanted.asyncio or drawn > 0.8) and not plan.only_stalls:
         plan = replace(plan, clients=tuple(_maybe_program(plan, client, random) for client in plan.clients))
     else:
         return plan
@@ -101,7 +120,9 @@ def _access(plan: RunPlan, role: str, random: Random) -> str:
 def _faults(plan: RunPlan, random: Random) -> Iterator[Fault]:
     names = [name_of(client) for client in plan.clients if client.access == REMOTE]
     share = 0.1 if are_patient(plan) else 0.5
-    kinds = [kind for kind in FAULT_VALUES if random.random() < share]
+    kinds = [kind for kind in FAULT_VALUES if kind != RESET_STREAMS and random.random() < share]
+    if plan.settings.asyncio and random.random() < 0.5:
+        kinds.append(RESET_STREAMS)
     for each in plan.rounds if names and kinds else ():
         for _ in range(random.randint(2, 8)):
             yield from _fault(plan, each, random.choice(kinds), random.choice(names), random)
@@ -132,6 +153,7 @@ FAULT_VALUES: Final = {
     "slow lookups": (300_000, 6 * SECOND_US),
     "broken streams": (0,),
     "silent streams": (0,),
+    RESET_STREAMS: (5, 30),
     "paused program": (0,),
     "killed program": (0,),
     "program's wall clock": (-100_000, -20, 20, 100_000),

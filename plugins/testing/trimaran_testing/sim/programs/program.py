@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+import asyncio
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from random import Random
 from typing import TYPE_CHECKING, Final, Generic, Self, TypeVar, cast
+from weakref import WeakSet
 
+import anyio
 import trio
 
 from trimaran.api.errors import ApiError, NoSpace
@@ -19,7 +21,10 @@ from trimaran_client.values import KeyValue, OpResult
 from trimaran_testing.sim.loop import SECOND_US
 from trimaran_testing.sim.plan_types import LAST_QUIET_US, PlannedClient
 from trimaran_testing.sim.process import Process
-from trimaran_testing.sim.programs.plan import are_patient
+from trimaran_testing.sim.programs.cancelling import Cancellation, TrioCancellation
+from trimaran_testing.sim.programs.cancelling_asyncio import AsyncioCancellation, cancel_other_tasks
+from trimaran_testing.sim.programs.plan import Habits, are_patient, habits_of
+from trimaran_testing.sim.programs.tasks import in_asyncio
 from trimaran_testing.sim.programs.truth import Contents, Truth
 from trimaran_testing.sim.violation import Violation
 
@@ -30,6 +35,7 @@ T = TypeVar("T")
 
 DEADLINE: Final = "deadline"
 ON_TIME: Final = "cancelled on time"
+SURVIVES: Final = "survives cancelling all tasks"
 NO_CALL: Final = ("", 0)
 #: After the last fault, the time until every client has found a member that serves.
 RECOVERY_US: Final = 8 * SECOND_US
@@ -37,6 +43,8 @@ RECOVERY_US: Final = 8 * SECOND_US
 _REPORT_S: Final = 0.25
 #: docs/client.md: a recipe raises at most a second after its timeout, but gives the cluster three seconds to respond.
 _GRACE_S, _WAIT_DEADLINE_S_MIN = 1.0, 3.0
+#: Longer than closing a client waits for its clean-ups.
+_SHUTDOWN_S: Final = 6.0
 #: How many times in a row a call may fail while there are no faults.
 _FAILURES_MAX: Final = 10
 #: Locks and barriers get new names at this interval. So a key that is left behind stays, and blocks no later work.
@@ -68,6 +76,7 @@ class Program:
     progressed_us: when it last reduced the work that remained after the end of the workload.
     call: the name of its current call, and when that began.
     before_work: each is called once, when it begins its next piece of work.
+    cancelled_tasks: the tasks outside its workload that it has cancelled.
     """
 
     def __init__(
@@ -94,7 +103,9 @@ class Program:
         self.before_work: list[Callable[[], None]] = []
         self._is_dead = is_dead
         self.cancelled_share = random.choice((0, 0.02) if self.is_patient else (0.05, 0.25))
-        self.closing = trio.Event()
+        self.closing = asyncio.Event() if in_asyncio() else trio.Event()
+        self.habits = habits_of(world.plan) if in_asyncio() else Habits()
+        self.cancelled_tasks: WeakSet[asyncio.Task[object]] = WeakSet()
 
     def __str__(self) -> str:
         return f"client {self.wanted.number} ({self.wanted.role}, {self.wanted.access})"
@@ -112,7 +123,9 @@ class Program:
         return max(timeout_s + _GRACE_S, _WAIT_DEADLINE_S_MIN)
 
     def _note_unsure(self) -> None:
-        self.unsure_writes += 1
+        """Cancelling all tasks is no excuse for the client to miss a response."""
+        if not (self.is_alive and self.cancelled_tasks and asyncio.current_task() in self.cancelled_tasks):
+            self.unsure_writes += 1
 
     def value(self) -> bytes:
         """A value that was never written before."""
@@ -125,15 +138,30 @@ class Program:
 
     async def continues(self) -> bool:
         """Rest, and return whether to start more work."""
-        await trio.sleep(self.random.random() * 2 * self.wanted.think_us / SECOND_US)
+        await anyio.sleep(self.random.random() * 2 * self.wanted.think_us / SECOND_US)
         while self.before_work:
             self.before_work.pop()()
+        await self.maybe_cancel_all()
         return not self.world.draining
+
+    async def maybe_cancel_all(self, is_lost: Callable[[], bool] = bool) -> None:
+        """Cancel the other tasks and await them, as a service that shuts down does. That must not make `is_lost` true."""
+        if not self.habits.cancels_all or self.random.random() > 0.15:
+            return
+        pauses = self.process.pauses
+        await asyncio.sleep(0.001)  # so that a loss that has already arrived is reported first
+        was_lost, began = is_lost(), self.process.time()
+        if tasks := cancel_other_tasks(self):
+            _, pending = await asyncio.wait(tasks, timeout=_SHUTDOWN_S)
+            if pending and self.process.pauses == pauses:
+                self.fail(SURVIVES, f"{len(pending)} tasks still run {_SHUTDOWN_S:g} s after they were cancelled")
+        if is_lost() and not was_lost and (self.process.time(), self.process.pauses) == (began, pauses):
+            self.fail(SURVIVES, "it has lost what it held")
 
     async def sleep(self, seconds: float) -> None:
         """Sleep, but not past the end of the workload."""
         working_s = self.world.plan.settings.seconds - (LAST_QUIET_US + self.world.loop.now_us) / SECOND_US
-        await trio.sleep(max(0, min(seconds, working_s)))
+        await anyio.sleep(max(0, min(seconds, working_s)))
 
     async def linger(self) -> None:
         """Call this after the work. It returns once the run has inspected the programs."""
@@ -155,26 +183,27 @@ class Program:
         and may also raise TimeoutError.
         """
         world, programs = self.world, self.world.programs
-        began, pauses, unsure = trio.current_time(), self.process.pauses, self.unsure_writes
+        began, pauses, unsure = self.process.time(), self.process.pauses, self.unsure_writes
         is_calm = world.calm_since_us is not None and world.loop.now_us > world.calm_since_us + RECOVERY_US
         tolerated: tuple[type[Exception], ...] = (ApiError, *expected)
         if limit_s is not None:
             tolerated += (TimeoutError,)
-        scope = trio.CancelScope()
-        is_ok, value, error = await self._call(what, call, tolerated, scope)
+        cancellation = self._cancellation(what)
+        is_ok, value, error = await self._call(what, call, tolerated, cancellation)
         if not self.is_alive:
-            await trio.sleep_forever()
+            await anyio.sleep_forever()
         result = "ok" if is_ok else "cancelled" if error is None else type(error).__name__
         programs.calls[what, result] += 1
         if is_ok:
             programs.failures_in_calm[what] = 0
         elif is_calm and isinstance(error, ApiError) and not isinstance(error, (NoSpace, *expected)):
             self._count_failure(what, error)
-        took_s, limit_s = trio.current_time() - began, self.timeout_s if limit_s is None else limit_s
+        took_s, limit_s = self.process.time() - began, self.timeout_s if limit_s is None else limit_s
         world.trace(f"{self}: {what} took {took_s:.3f} s:", None, error or result)
         if took_s > limit_s + _REPORT_S and self.process.pauses == pauses:
             self.fail(DEADLINE, f"{what} took {took_s:.2f} s ({result}), and its limit is {limit_s:g} s")
-        if (late_s := trio.current_time() - scope.deadline) > _GRACE_S + _REPORT_S and self.process.pauses == pauses:
+        late_s = self.process.time() - cancellation.cancelled_at
+        if late_s > _GRACE_S + _REPORT_S and self.process.pauses == pauses:
             self.fail(ON_TIME, f"{what} ended {late_s:.2f} s after it was cancelled ({result})")
         return Outcome(is_ok, cast(T, value), error, self.unsure_writes > unsure)
 
@@ -183,12 +212,12 @@ class Program:
         what: str,
         call: Callable[[], Awaitable[T]],
         tolerated: tuple[type[Exception], ...],
-        scope: trio.CancelScope,
+        cancellation: Cancellation,
     ) -> tuple[bool, T | None, Exception | None]:
         """Returns (succeeded, value, error). A cancelled call has neither a value nor an error."""
         self.call = what, self.world.loop.now_us
         try:
-            with self._cancelling(scope):
+            async with cancellation:
                 return True, await call(), None
         except tolerated as error:
             return False, None, error
@@ -208,24 +237,12 @@ class Program:
         while True:
             if outcome := await self.attempt(what, call, limit_s):
                 return outcome.value
-            await trio.sleep(0.2)
+            await anyio.sleep(0.2)
 
-    @contextmanager
-    def _cancelling(self, scope: trio.CancelScope) -> Iterator[None]:
-        """Some blocks are cancelled at one of their awaits, or after some time. The scope's deadline says when."""
-        is_drawn = self.random.random() < self.cancelled_share
-        with scope:
-            if is_drawn and self.random.random() < 0.3:
-                scope.relative_deadline = self.random.choice((0.002, 0.05, 2.0)) * self.random.random()
-            elif is_drawn:
-                canceller = _CancelAtAwait(scope, int(self.random.expovariate(0.25)))
-                trio.lowlevel.add_instrument(canceller)
-                try:
-                    yield
-                finally:
-                    trio.lowlevel.remove_instrument(canceller)
-                return
-            yield
+    def _cancellation(self, what: str) -> Cancellation:
+        if in_asyncio():
+            return AsyncioCancellation(self, what, self.cancelled_share)
+        return TrioCancellation(self.random, self.cancelled_share)
 
     # Checks.
 
@@ -247,22 +264,6 @@ class Program:
 
         if self.is_alive:
             self.world.programs.final_checks.append(check)
-
-
-class _CancelAtAwait(trio.abc.Instrument):
-    """Cancels the scope when the current task waits, after it has waited `awaits` times."""
-
-    def __init__(self, scope: trio.CancelScope, awaits: int) -> None:
-        self._scope = scope
-        self._awaits = awaits
-        self._task = trio.lowlevel.current_task()
-
-    def after_task_step(self, task: trio.lowlevel.Task) -> None:
-        if task is self._task:
-            if not self._awaits:
-                self._scope.deadline = trio.current_time()
-                self._scope.cancel()
-            self._awaits -= 1
 
 
 class _NotingUnsure(View):

@@ -18,7 +18,7 @@ from trimaran.runtime.node import Node
 from trimaran_client.embedded.opening import client_of
 from trimaran_testing.sim.loop import SECOND_US
 from trimaran_testing.sim.plan_types import LAST_QUIET_US, PlannedClient
-from trimaran_testing.sim.programs.environment import UNIX_TIME, simulated_environment
+from trimaran_testing.sim.programs.environment import Environment, simulated_environment
 from trimaran_testing.sim.programs.faults import ProgramFaults
 from trimaran_testing.sim.programs.machine import Machine
 from trimaran_testing.sim.programs.plan import REMOTE, name_of
@@ -50,6 +50,7 @@ class Programs:
     """
 
     def __init__(self, world: World) -> None:
+        self.environment = Environment()
         self.machines: dict[str, Machine] = {}
         self.faults = ProgramFaults(world, self.machines).by_kind()
         self.calls: Counter[tuple[str, str]] = Counter()
@@ -66,7 +67,7 @@ class Programs:
         #: By member: its programs, and how to start one while its node is ready.
         self._embedded: dict[str, list[tuple[PlannedClient, Workload]]] = {}
         self._starters: dict[str, Callable[[PlannedClient, Workload], None]] = {}
-        self._environment: ExitStack | None = None
+        self._installed: ExitStack | None = None
         if any(client.access for client in world.plan.clients):
             inspection_us = world.plan.settings.seconds * SECOND_US - _INSPECTION_US
             world.loop.at(inspection_us - _LAG_US, self._settle)
@@ -80,7 +81,7 @@ class Programs:
         return self._revision
 
     def turned(self, host: Host) -> None:
-        if self._environment is not None:
+        if self._installed is not None:
             self._applied.collect(host, host.member.store)
 
     def shared(self, make: Callable[[World], T]) -> T:
@@ -95,9 +96,9 @@ class Programs:
     def start(self, wanted: PlannedClient, workload: Workload | None = None) -> None:
         """Without a `workload`, it runs that of its role."""
         workload = workload or WORKLOADS[wanted.role]
-        if self._environment is None:
-            self._environment = ExitStack()
-            self._environment.enter_context(simulated_environment(self._world))
+        if self._installed is None:
+            self._installed = ExitStack()
+            self._installed.enter_context(simulated_environment(self._world, self.environment))
         if wanted.access == REMOTE:
             machine = self.machines[name_of(wanted)] = Machine(self._world, wanted, workload)
             machine.start()
@@ -108,7 +109,7 @@ class Programs:
 
     async def embed(self, host: Host, node: Node) -> None:
         """The body of a node's block."""
-        UNIX_TIME.set(SYSTEM.get().unix_time)
+        self.environment.unix_times[host.process] = SYSTEM.get().unix_time
         process, guard = host.process, host.guard
         async with trio.open_nursery() as nursery:
             with client_of(node) as client:  # closed first, so that no clean-up waits for a node that has ended
@@ -155,13 +156,10 @@ class Programs:
 
     def kill(self) -> None:
         """At the end of a run, after the members."""
-        try:
-            for machine in self.machines.values():
+        with self._installed or ExitStack(), ExitStack() as kills:
+            for machine in reversed(self.machines.values()):
                 if machine.process.alive:
-                    machine.kill()
-        finally:
-            if self._environment is not None:
-                self._environment.close()
+                    kills.callback(machine.kill)
 
     # The end of a run.
 

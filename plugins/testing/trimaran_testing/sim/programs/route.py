@@ -7,8 +7,10 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
+import anyio
 import trio
 
+from trimaran_h2.frames import ErrorCode, reset_frame
 from trimaran_testing.sim.links import Control
 from trimaran_testing.sim.loop import SECOND_US, between
 from trimaran_testing.sim.programs.sockets import Packet, SimulatedSocket
@@ -28,6 +30,7 @@ class Route(trio.abc.HostnameResolver):
     stalled: the packets that wait, as (sent by the program, the member's address or "" for any).
     slow_us, distance_us: the additional time of responses, during a fault and permanently.
     lookup_us: the time of a name lookup.
+    reset_percent: the share of packets after which one HTTP/2 stream is reset.
     on_request: called once, with the member's address, just before the program's next data arrives.
     """
 
@@ -37,7 +40,7 @@ class Route(trio.abc.HostnameResolver):
         is_small = random.random() < 0.2 and not world.plan.features.auth
         self.buffer_bytes = random.choice((100, 2_000)) if is_small else _PLENTY_BYTES
         self.stalled: list[tuple[bool, str]] = []
-        self.slow_us = self.distance_us = self.lookup_us = 0
+        self.slow_us = self.distance_us = self.lookup_us = self.reset_percent = 0
         self.loses_responses = False
         self.on_request: Callable[[str], None] | None = None
         self._world = world
@@ -52,7 +55,7 @@ class Route(trio.abc.HostnameResolver):
 
     async def getaddrinfo(self, host: Any, port: Any, *_args: Any, **_options: Any) -> list[Any]:
         """A simulated machine's address is its name."""
-        await trio.sleep(self.lookup_us / SECOND_US)
+        await anyio.sleep(self.lookup_us / SECOND_US)
         name, present = host.decode(), self._world.present
         voters = [each.address for each in present if not (each.has_member and each.member.is_learner)]
         if name.startswith(SERVICE) and voters:
@@ -88,7 +91,7 @@ class Route(trio.abc.HostnameResolver):
     def heal(self) -> None:
         """The members notice the forgotten connections, as TCP's keepalive would. The program must do so itself."""
         self.stalled.clear()
-        self.slow_us = self.lookup_us = 0
+        self.slow_us = self.lookup_us = self.reset_percent = 0
         self.loses_responses = False
         self.release()
         while self._forgotten:
@@ -165,6 +168,20 @@ class Route(trio.abc.HostnameResolver):
                 on_request, self.on_request = self.on_request, None
                 on_request(end.address)
             other.arrive(packet)
+            if isinstance(packet, bytes):
+                end.streams.feed(packet, from_client=end.is_client)
+                if self.reset_percent and self._random.randrange(100) < self.reset_percent:
+                    self._reset_stream(end, other)
+
+    def _reset_stream(self, end: SimulatedSocket, other: SimulatedSocket) -> None:
+        """Never with REFUSED_STREAM, because the request has arrived, or CANCEL, which is meant to end a watch."""
+        if other.is_open and end.is_open and not other.is_silenced and (open_ids := end.streams.resettable()):
+            stream_id = self._random.choice(open_ids)
+            code = self._random.choice((ErrorCode.INTERNAL_ERROR, ErrorCode.NO_ERROR))
+            self._world.trace(f"{self.name}: stream {stream_id} to {end.address} is reset:", None, code.name)
+            end.streams.close(stream_id)
+            for each in (end, other):
+                each.arrive(reset_frame(stream_id, code))
 
     def _accept(self, end: SimulatedSocket) -> None:
         listener = self._world.network.machines[end.address].listener

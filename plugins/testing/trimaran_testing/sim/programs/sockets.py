@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 from trimaran_testing.sim.descriptors import Descriptor
 from trimaran_testing.sim.links import Control
 from trimaran_testing.sim.process import Process
+from trimaran_testing.sim.programs.streams import OpenStreams
 
 if TYPE_CHECKING:
     from trimaran_testing.sim.programs.route import Route
@@ -37,6 +38,7 @@ class SimulatedSocket(Descriptor):
         held: what this end has sent, and a stall has stopped.
         arrives_us: when the last packet of this end arrives.
         is_silenced: its packets are dropped.
+        streams: those of the connection; both ends share them.
     """
 
     family = socket.AF_INET
@@ -49,6 +51,7 @@ class SimulatedSocket(Descriptor):
         self.other: SimulatedSocket | None = None
         self.held: list[Packet] = []
         self.arrives_us = 0
+        self.streams = OpenStreams()
         self.is_client = self.is_silenced = False
         self._sending = sending
         self._received = bytearray()
@@ -159,7 +162,7 @@ class ListeningSocket(Descriptor):
 
     def connected(self, dialing: SimulatedSocket) -> None:
         accepted = dialing.other = SimulatedSocket(self._process, dialing.route, self._sending)
-        accepted.other, accepted.address = dialing, dialing.address
+        accepted.other, accepted.address, accepted.streams = dialing, dialing.address, dialing.streams
         dialing.route.send(accepted, Control.ACCEPT)
         self._backlog.append(accepted)
         self._process.enter(self.wake)

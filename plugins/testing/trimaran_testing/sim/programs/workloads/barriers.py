@@ -5,13 +5,14 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-import trio
+import anyio
 
 from trimaran_client.recipes.barrier import Barrier, BarrierHeld
 from trimaran_client.recipes.double_barrier import BarrierFull, DoubleBarrier
 from trimaran_testing.sim.programs.program import Program
+from trimaran_testing.sim.programs.tasks import within
 from trimaran_testing.sim.programs.truth import Contents
-from trimaran_testing.sim.programs.workloads.sessions import RELEASE_S, Sessions, within
+from trimaran_testing.sim.programs.workloads.sessions import RELEASE_S, Sessions
 
 BLOCKS: Final = "barrier blocks"
 _COUNT: Final = 2
@@ -24,7 +25,7 @@ async def use_barriers(program: Program) -> None:
         barrier, since = Barrier(program.client, name), program.world.programs.revision
         if program.random.random() < 0.5:
             if await program.attempt("hold barrier", barrier.hold, expected=(BarrierHeld,)):
-                await trio.sleep(2 * program.random.random())
+                await anyio.sleep(2 * program.random.random())
                 await program.attempt("release barrier", barrier.release)
         elif await program.attempt(
             "wait", partial(barrier.wait, timeout_s=_TIMEOUT_S), program.recipe_limit_s(_TIMEOUT_S)
@@ -46,7 +47,7 @@ async def use_double_barriers(program: Program) -> None:
             if entered:
                 waiters = name + b"/waiters/"
                 program.expect(BLOCKS, f"it has entered {name!r}", waiters, since, lambda found: len(found) >= _COUNT)
-                await trio.sleep(program.random.random())
+                await anyio.sleep(program.random.random())
                 leave = partial(within, _TIMEOUT_S, barrier.leave)
                 sessions.note(use, left := await program.attempt("leave", leave, _TIMEOUT_S + 2 * RELEASE_S))
                 if left:

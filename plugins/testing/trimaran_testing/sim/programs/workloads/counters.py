@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Final
 from trimaran.api.errors import ApiError
 from trimaran_client.recipes.transactional import Isolation, TooManyConflicts, Transaction, stm
 from trimaran_testing.sim.programs.program import Program
+from trimaran_testing.sim.programs.tasks import within
 from trimaran_testing.sim.programs.truth import Truth, value_of
 from trimaran_testing.sim.programs.workloads.expiring import write_with_ttl
-from trimaran_testing.sim.programs.workloads.sessions import within
 from trimaran_testing.sim.violation import Violation
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import Any, Final, TypeVar
 
-import trio
+import anyio
 
 from trimaran.api.errors import ApiError, Stopped
 from trimaran_client.codec import JSON
@@ -21,8 +21,8 @@ from trimaran_client.recipes.naming import Endpoint, EndpointManager
 from trimaran_client.requests import Delete, Put
 from trimaran_client.values import WatchCompacted
 from trimaran_testing.sim.programs.program import Program
+from trimaran_testing.sim.programs.tasks import open_task_group, within
 from trimaran_testing.sim.programs.truth import Contents, Truth, is_slice, value_of, values_of
-from trimaran_testing.sim.programs.workloads.sessions import within
 from trimaran_testing.sim.violation import Violation
 
 T = TypeVar("T")
@@ -152,7 +152,7 @@ async def follow_watch(program: Program) -> None:
                 first, seen = error.compact_revision + 1, []
             elif isinstance(error, ApiError) and is_outage(program.client.backend, error):
                 program.fail(EVERY_CHANGE, f"its watch was not resumed after {error!r}")
-            await trio.sleep(0.2)
+            await anyio.sleep(0.2)
 
     await _until_inspected(program, keep_watching)
     _expect_changes(program, first, seen, program.world.programs.settled_revision)
@@ -170,12 +170,12 @@ def _expect_changes(program: Program, first: int, seen: list[tuple[int, bytes]],
 
 
 async def _until_inspected(program: Program, task: Callable[[], Awaitable[None]]) -> None:
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(task)
+    async with open_task_group() as group:
+        group.start_soon(task)
         while await program.continues():
             pass
         await program.linger()
-        nursery.cancel_scope.cancel()
+        group.cancel()
 
 
 async def follow_with_mirror(program: Program) -> None:
@@ -195,7 +195,7 @@ async def follow_with_mirror(program: Program) -> None:
                 await copy()
             except ApiError as error:
                 program.world.trace(f"{program}: its copy ends:", None, error)
-            await trio.sleep(0.2)
+            await anyio.sleep(0.2)
 
     def check(settled: int, inspected: int, truth: Truth) -> None:
         copied = {

@@ -58,6 +58,7 @@ async def work(holder: Holder, *, had_trouble: bool = False) -> None:
     """
     program, random = holder.program, holder.program.random
     await program.sleep(random.random() * random.choice((0.05, 0.5, 0.5, 3)))
+    await program.maybe_cancel_all(holder.is_lost)
     while had_trouble and any(host.paused for host in program.world.present):
         await program.sleep(1)
     write = partial(program.client.txn, compare=[holder.held], success=[Put("r/guarded", program.value())])

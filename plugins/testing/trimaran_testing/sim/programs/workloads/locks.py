@@ -8,14 +8,14 @@ from functools import partial
 from itertools import groupby
 from typing import Any, Final
 
-import trio
-
-from trimaran.api.errors import ApiError, ElectionNoLeader
+from trimaran.api.errors import ElectionNoLeader
 from trimaran.mvcc.revision import Revision
 from trimaran_client.recipes.rwmutex import RWMutex
 from trimaran_client.recipes.session import Session
 from trimaran_testing.sim.programs.program import Program
+from trimaran_testing.sim.programs.tasks import within
 from trimaran_testing.sim.programs.truth import Truth, is_slice, value_of
+from trimaran_testing.sim.programs.workloads.bodies import until_lost
 from trimaran_testing.sim.programs.workloads.holders import ALL, Holder, holding, work
 from trimaran_testing.sim.programs.workloads.sessions import RELEASE_S, Sessions, Use, leave
 from trimaran_testing.sim.violation import Violation
@@ -113,6 +113,8 @@ async def _use(program: Program, kind: str, recipes: Sequence[Recipe]) -> None:
                 sessions.note(use, entered)
                 if entered and entered.value is not None:
                     await _hold(program, name, entered.value, share, use)
+                    if is_own and program.habits.revokes_leases and random.random() < 0.5:
+                        await until_lost(program, entered.value, partial(_revoke, program, entered.value.held.key))
                     sessions.note(use, await leave(program, f"release {kind}", block, RELEASE_S * (1 + is_own)))
         await program.linger()
 
@@ -122,8 +124,15 @@ async def _hold(program: Program, name: bytes, held: Any, share: int, use: Use) 
     with holding(holder):
         if hasattr(held, "proclaim"):
             await program.attempt("proclaim", partial(held.proclaim, program.value()))
-        with suppress(ApiError), held.cancel_on_loss():  # it raises the loss
-            await work(holder, had_trouble=use.has_failed and use.had_trouble)
+        await until_lost(program, held, partial(work, holder, had_trouble=use.has_failed and use.had_trouble))
+
+
+async def _revoke(program: Program, key: bytes) -> None:
+    """Revoke the key's lease as an operator would, and give the holder time to notice. Faults alone cause few losses."""
+    found = await program.attempt("get", partial(program.client.get, key))
+    if found and found.value is not None:
+        await program.attempt("revoke", partial(program.client.lease_revoke, found.value.lease))
+        await program.sleep(_TTL_S)
 
 
 async def observe(program: Program) -> None:
@@ -141,8 +150,8 @@ async def observe_with(
     while await program.continues():
         name, seen = program.name("election"), list[bytes]()
         await program.attempt("leader", program.client.election(name).leader, expected=(ElectionNoLeader,))
-        with trio.move_on_after(4):
-            await program.attempt("observe", partial(follow, name, seen.append), 4)
+        with suppress(TimeoutError):
+            await within(4, partial(program.attempt, "observe", partial(follow, name, seen.append), 4))
         program.world.programs.calls[program.wanted.role, "ok"] += len(seen)
         hosts = [host for host in program.world.hosts if host.has_member]
         is_compacted = any(host.member.store.compact_revision > 0 for host in hosts)

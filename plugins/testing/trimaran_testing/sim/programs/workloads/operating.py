@@ -7,8 +7,8 @@ from functools import partial
 
 from trimaran_client.recipes.snapshot import SnapshotIncomplete, SnapshotProgress, stream_snapshot
 from trimaran_testing.sim.programs.program import Program
+from trimaran_testing.sim.programs.tasks import within
 from trimaran_testing.sim.programs.workloads.followers import KEYS, PREFIX
-from trimaran_testing.sim.programs.workloads.sessions import within
 
 
 async def operate(program: Program) -> None:

@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 from collections import Counter
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-import trio
-
-from trimaran.api.errors import ApiError
 from trimaran_client.recipes.job import Job
 from trimaran_client.recipes.priority_queue import PriorityQueue
 from trimaran_client.recipes.queue import Queue, QueueEmpty
 from trimaran_client.recipes.work_queue import WorkQueue
 from trimaran_client.requests import Put
 from trimaran_testing.sim.programs.program import Program
-from trimaran_testing.sim.programs.truth import Truth, values_of
+from trimaran_testing.sim.programs.tasks import TaskGroup, open_task_group
+from trimaran_testing.sim.programs.truth import Truth, value_of, values_of
+from trimaran_testing.sim.programs.workloads.bodies import until_lost
 from trimaran_testing.sim.programs.workloads.holders import Holder, holding, work
 from trimaran_testing.sim.programs.workloads.sessions import RELEASE_S
 from trimaran_testing.sim.violation import Violation
@@ -40,6 +38,7 @@ class _Values:
         world.programs.final_checks.append(self._check)
 
     def _check(self, truth: Truth) -> None:
+        _check_not_overwritten(truth)
         found = Counter([*self.taken, *filter(None, values_of(truth.final(_QUEUES)).values())])
         if twice := [value for value, times in found.items() if times > 1]:
             raise Violation(NO_VALUE_LOST, f"{twice} were taken twice, or are still in the queue")
@@ -47,24 +46,59 @@ class _Values:
             raise Violation(NO_VALUE_LOST, f"{lost} are lost, and only {self.unsure} dequeues got no response")
 
 
+def _check_not_overwritten(truth: Truth) -> None:
+    """Unlike a value that is missing, this has no excuse."""
+    queued: dict[bytes, bytes] = {}
+    for record in truth.changes(_QUEUES):
+        before, after = queued.get(record.key), b"" if record.tombstone else value_of(record)
+        if before and after and before != after:
+            raise Violation(NO_VALUE_LOST, f"{before!r} in {record.key!r} was overwritten at revision {record.main}")
+        queued[record.key] = after
+
+
 async def use_queues(program: Program) -> None:
     random, values = program.random, program.world.programs.shared(_Values)
     client = program.client.namespace(_QUEUES)
     plain, by_priority = Queue(client, "plain"), PriorityQueue(client, "priority")
-    async with trio.open_nursery() as nursery:
+    async with open_task_group() as group:
         while await program.continues():
             queue, value = random.choice((plain, by_priority)), program.value()
-            if random.random() < 0.5:
-                await _dequeue(program, queue, values, nursery)
-            elif await program.attempt(
-                "enqueue", partial(plain.enqueue if queue is plain else partial(by_priority.enqueue, priority=1), value)
-            ):
-                values.enqueued.append(value)
+            if program.habits.keeps_queues_short:
+                await _race_for_last_value(program, by_priority, values, group)
+            elif random.random() < 0.5:
+                await _dequeue(program, queue, values, group)
+            else:
+                await _enqueue(program, queue, values, value)
     await program.linger()
 
 
-async def _dequeue(program: Program, queue: Queue | PriorityQueue, values: _Values, nursery: trio.Nursery) -> None:
-    timeout_s, unsure_writes = program.random.choice((0, 0.5, 2)), program.unsure_writes
+async def _race_for_last_value(program: Program, queue: PriorityQueue, values: _Values, group: TaskGroup) -> None:
+    """Enqueue while the only value is being taken, and then empty the queue. An empty priority queue reuses its keys."""
+    began = program.process.time()
+    if await _enqueue(program, queue, values, program.value()) and not program.world.draining:
+        async with open_task_group() as race:
+            race.start_soon(_dequeue, program, queue, values, group)
+            await program.sleep(1.5 * program.random.random() * (program.process.time() - began))
+            await _enqueue(program, queue, values, program.value())
+    while not program.world.draining and await _dequeue(program, queue, values, group, timeouts_s=(0,)):
+        pass
+
+
+async def _enqueue(program: Program, queue: Queue | PriorityQueue, values: _Values, value: bytes) -> bool:
+    call = partial(queue.enqueue, value, 1) if isinstance(queue, PriorityQueue) else partial(queue.enqueue, value)
+    if outcome := await program.attempt("enqueue", call):
+        values.enqueued.append(value)
+    return bool(outcome)
+
+
+async def _dequeue(
+    program: Program,
+    queue: Queue | PriorityQueue,
+    values: _Values,
+    group: TaskGroup,
+    timeouts_s: tuple[float, ...] = (0, 0.5, 2),
+) -> bool:
+    timeout_s, unsure_writes = program.random.choice(timeouts_s), program.unsure_writes
     values.unsure += 1  # stays if the program dies
     taken = await program.attempt(
         "dequeue",
@@ -77,7 +111,8 @@ async def _dequeue(program: Program, queue: Queue | PriorityQueue, values: _Valu
     if taken or isinstance(taken.error, QueueEmpty):
         values.unsure -= 1
     else:
-        nursery.start_soon(_wait_for_undo, program, values, unsure_writes)
+        group.start_soon(_wait_for_undo, program, values, unsure_writes)
+    return bool(taken)
 
 
 async def _wait_for_undo(program: Program, values: _Values, unsure_writes: int) -> None:
@@ -150,8 +185,8 @@ async def _process(program: Program, job: Job, jobs: _Jobs) -> Exception | None:
         Holder(program, job.key, lambda: job.lost, job.held),
         1 if program.world.draining else program.random.random(),
     )
-    with holding(holder), suppress(ApiError), job.cancel_on_loss():  # it raises the loss
-        await work(holder)
+    with holding(holder):
+        await until_lost(program, job, partial(work, holder))
     if drawn < 0.3:
         return RuntimeError("the work has failed")
     if drawn < 0.5:

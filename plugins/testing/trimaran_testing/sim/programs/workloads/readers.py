@@ -11,9 +11,10 @@ from trimaran_client.recipes.leasing_kv import leasing
 from trimaran_client.recipes.ordering import ordered
 from trimaran_client.requests import Get, Key, Put
 from trimaran_testing.sim.programs.program import Program
+from trimaran_testing.sim.programs.tasks import within
 from trimaran_testing.sim.programs.workloads import followers
 from trimaran_testing.sim.programs.workloads.followers import shows
-from trimaran_testing.sim.programs.workloads.sessions import RELEASE_S, leave, within
+from trimaran_testing.sim.programs.workloads.sessions import RELEASE_S, leave
 
 LINEARIZABLE: Final = "leasing: linearizable"
 ORDERED: Final = "ordered reads"

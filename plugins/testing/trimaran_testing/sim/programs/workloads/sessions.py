@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
-import trio
+import anyio
 
 from trimaran_client.recipes.session import Session
 from trimaran_testing.sim.loop import SECOND_US
 from trimaran_testing.sim.programs.plan import NOTICED_US, name_of
 from trimaran_testing.sim.programs.program import RECOVERY_US, Outcome, Program
+from trimaran_testing.sim.programs.tasks import open_task_group, within
 from trimaran_testing.sim.programs.truth import Truth
 from trimaran_testing.sim.violation import Violation
-
-T = TypeVar("T")
 
 NO_KEY_LEFT: Final = "no key left"
 KEPT: Final = "session kept"
@@ -101,13 +99,6 @@ class Sessions:
         program.world.programs.final_checks.append(check)
 
 
-async def within(timeout_s: float, call: Callable[[], Awaitable[T]]) -> T:
-    """For a wait that has no timeout of its own."""
-    with trio.move_on_after(timeout_s):
-        return await call()
-    raise TimeoutError
-
-
 async def leave(
     program: Program, what: str, block: AbstractAsyncContextManager[Any], limit_s: float = RELEASE_S
 ) -> Outcome[Any]:
@@ -122,13 +113,13 @@ async def abandon(block: AbstractAsyncContextManager[Any], error: BaseException)
 
 async def keep_sessions(program: Program) -> None:
     """Has a session at all times. Sometimes hands it over to a successor, as a program that restarts does."""
-    async with Sessions(program, program.random.choice((3, 4, 10))) as sessions, trio.open_nursery() as nursery:
-        nursery.start_soon(_replace_when_lost, program, sessions)
+    async with Sessions(program, program.random.choice((3, 4, 10))) as sessions, open_task_group() as group:
+        group.start_soon(_replace_when_lost, program, sessions)
         while await program.continues():
             await _hand_over(program)
-            await trio.sleep(2)
+            await anyio.sleep(2)
         await program.linger()
-        nursery.cancel_scope.cancel()
+        group.cancel()
 
 
 async def _replace_when_lost(program: Program, sessions: Sessions) -> None:
@@ -136,7 +127,7 @@ async def _replace_when_lost(program: Program, sessions: Sessions) -> None:
         if session := await sessions.get():
             await session.wait_lost()
             _check_loss(program, session)
-        await trio.sleep(0.1)
+        await anyio.sleep(0.1)
 
 
 def _check_loss(program: Program, session: Session) -> None:

@@ -1,0 +1,1 @@
+"""asyncio on virtual time. Knows nothing about members or programs."""
