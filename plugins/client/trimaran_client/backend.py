@@ -8,7 +8,7 @@ library, so `Client` does not depend on one.
 from __future__ import annotations
 
 import logging
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self, SupportsIndex, TypeAlias, TypeVar, cast
@@ -279,6 +279,20 @@ class View(Backend):
 
     async def staged(self, call: Coroutine[Any, Any, T], stages: list[Stage]) -> T:
         return await self.inner.staged(call, stages)
+
+
+class MappedWatch:
+    """The WatchStream of a view, which passes each batch through `convert`."""
+
+    def __init__(self, convert: Callable[[WatchBatch], WatchBatch], stream: WatchStream) -> None:
+        self.created_revision = stream.created_revision
+        self.request_progress = stream.request_progress
+        self.close = stream.close
+        self._convert = convert
+        self._stream = stream
+
+    async def receive(self) -> WatchBatch:
+        return self._convert(await self._stream.receive())
 
 
 def _checked_ttl(ttl_s: object) -> int:

@@ -9,7 +9,7 @@ from trimaran_client.codec import Codec, decoded
 from trimaran_client.log_relay import log
 from trimaran_client.recipes.follower import ValueFollower
 from trimaran_client.recipes.waiting import read_again
-from trimaran_client.requests import Get
+from trimaran_client.requests import Get, fresh
 from trimaran_client.values import EventKind, KeyValue, WatchCompacted
 from trimaran_client.watching import outlasting
 
@@ -46,7 +46,7 @@ class Live(ValueFollower[V]):
 
     async def __aenter__(self) -> Live[V]:
         with self._lifetime.opening():
-            page = await self._client.request(Get(self._key))
+            page = await self._client.request(fresh(Get(self._key)))
             self._seen, self._read_revision = next(iter(page), None), page.revision
             self._value = self._decoded(self._seen)
         self._tasks.start_soon(self._follow, self._watch, f"key {self._key!r} is no longer followed")
@@ -65,10 +65,10 @@ class Live(ValueFollower[V]):
             async with outlasting(self._client.watch(self._key, start_revision=self._read_revision + 1)) as watch:
                 async for event in watch:
                     self._update(event.kv if event.kind is EventKind.PUT else None)
-        except WatchCompacted as error:
-            page = await read_again(self._client, Get(self._key))
+        except WatchCompacted:
+            page = await read_again(self._client, fresh(Get(self._key)))
             self._update(next(iter(page), None))
-            self._read_revision = max(page.revision, error.compact_revision)  # a leasing client may report an older one
+            self._read_revision = page.revision
 
     def _update(self, kv: KeyValue | None) -> None:
         if kv == self._seen:

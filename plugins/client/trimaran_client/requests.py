@@ -7,7 +7,7 @@ end).
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Any, Literal, NamedTuple, TypeAlias
 
@@ -261,6 +261,14 @@ def reads_only(op: Op) -> bool:
     if isinstance(op, Txn):
         return all(reads_only(each) for each in (*op.success, *op.failure))
     return isinstance(op, Get)
+
+
+def fresh(get: Get) -> Get:
+    """The same read, but its response has the store's current revision, also through a leasing client.
+
+    That client serves no filtered read locally, and every key passes this filter.
+    """
+    return replace(get, serializable=False, min_mod_revision=get.min_mod_revision or 1)
 
 
 @dataclass(frozen=True, slots=True)

@@ -272,6 +272,11 @@ def lease_info(response: pb.LeaseTimeToLiveResponse) -> LeaseInfo:
     return LeaseInfo(response.ID, response.TTL, response.grantedTTL, tuple(response.keys))
 
 
+def header(response: bytes) -> pb.ResponseHeader:
+    """The header of any of etcd's responses. A CompactionResponse has only that field."""
+    return pb.CompactionResponse.FromString(response).header
+
+
 def watch_batch(response: pb.WatchResponse) -> WatchBatch:
     return WatchBatch(response.header.revision, tuple([_event(event) for event in response.events]))
 

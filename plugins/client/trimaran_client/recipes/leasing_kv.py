@@ -20,6 +20,7 @@ correct.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
 from types import TracebackType
@@ -29,15 +30,16 @@ import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, Compacted, LeaseNotFound
 from trimaran.api.keyrange import KeyRange
-from trimaran_client.backend import Backend, View
+from trimaran_client.backend import Backend
 from trimaran_client.batching import Batcher
 from trimaran_client.client import Client
 from trimaran_client.durations import whole_seconds
 from trimaran_client.recipes.leasing_owned import OwnedKeys, is_cacheable, page_of, spans_of
 from trimaran_client.recipes.leasing_session import GIVE_UP_MAX, REVOKE, LeasingSession
 from trimaran_client.recipes.namespace import Prefix
+from trimaran_client.recipes.ordering import NotingView
 from trimaran_client.recipes.session import TTL_S
-from trimaran_client.requests import Compare, Get, Key, KeyLike, Op, Put, Txn, encode_key
+from trimaran_client.requests import Compare, Get, Key, KeyLike, Op, Put, Txn, encode_key, reads_only
 from trimaran_client.timeouts import TIMEOUT_S, one_call
 from trimaran_client.values import KeyValue, OpResult, PutResult, RangePage, TxnResult
 
@@ -45,7 +47,7 @@ from trimaran_client.values import KeyValue, OpResult, PutResult, RangePage, Txn
 _READS_PER_YIELD = 64
 
 
-class LeasingBackend(View):
+class LeasingBackend(NotingView):
     """Sends requests by the leasing protocol. `over` another backend it is the same client: both share the owned keys.
 
     A local response has the highest revision that this client has seen, at which it is certainly correct. The store may
@@ -53,7 +55,7 @@ class LeasingBackend(View):
     """
 
     def __init__(self, inner: Backend, prefix: bytes, owned: OwnedKeys, session: LeasingSession) -> None:
-        super().__init__(inner)
+        super().__init__(inner, owned.note)
         self._prefix = prefix
         self._leasing = Prefix(prefix)
         self._owned = owned
@@ -156,7 +158,7 @@ class LeasingBackend(View):
         served = self._owned.evaluate(request) if self._session.valid else None
         if served is not None:
             return served
-        if not any(True for _ in spans_of(request)):
+        if reads_only(request):
             result = await self.inner.txn(request)
             self._owned.note(result.revision)
             return result
@@ -185,26 +187,21 @@ class LeasingBackend(View):
         write = self._owned.begin_write(spans)
         try:
             result = await self.inner.txn(guarded)
-        except ApiError as error:
-            if error.retry_safe:
+        except BaseException as error:
+            if isinstance(error, ApiError) and error.retry_safe:
                 self._owned.end_unchanged(write)
             else:
                 self._give_up(self._owned.end_unknown(write))
-            raise
-        except BaseException:
-            self._give_up(self._owned.end_unknown(write))
             raise
         self._owned.note(result.revision)
         if not result.succeeded:
             self._owned.end_unchanged(write)
             return result
-        everything = Txn(success=ops)
-        self._give_up(self._owned.end_done(write, everything, result, result.revision))
-        self._owned.forget(key for key in self._owned.keys if self._deletes_leasing_key(everything, key))
+        self._give_up(self._owned.end_done(write, Txn(success=ops), result, result.revision))
+        for span in spans:
+            if not span.is_point:  # it may have deleted leasing keys
+                self._owned.forget(self._owned.within(span, self._prefix))
         return result
-
-    def _deletes_leasing_key(self, op: Op, key: bytes) -> bool:
-        return any(not span.is_point and self._prefix + key in span for span in spans_of(op))
 
     def _give_up(self, keys: list[tuple[bytes, int]]) -> None:
         for key, leasing_revision in keys:
@@ -259,12 +256,9 @@ class LeasingBackend(View):
 
     async def _wait_deleted(self, leasing_key: bytes, revision: int) -> None:
         """Returns early if the deletion can no longer be observed; the write then finds out."""
-        try:
-            watch = self._client.watch(leasing_key, start_revision=revision + 1, puts=False)
-            async with watch:
+        with suppress(Compacted):
+            async with self._client.watch(leasing_key, start_revision=revision + 1, puts=False) as watch:
                 await anext(watch)
-        except Compacted:
-            return
 
 
 def _first(result: OpResult) -> KeyValue | None:

@@ -13,6 +13,7 @@ Rules that keep an owned key's value correct:
 
 from __future__ import annotations
 
+from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
@@ -60,6 +61,8 @@ class OwnedKeys:
     revision: int = 0
     session: int = 0
     _owned: dict[bytes, Owned] = field(default_factory=dict)
+    #: The keys of `_owned` in order, so that a write visits only those in its range.
+    _order: list[bytes] = field(default_factory=list)
     _acquiring: dict[bytes, Acquisition] = field(default_factory=dict)
     _writes: list[Write] = field(default_factory=list)
 
@@ -73,6 +76,7 @@ class OwnedKeys:
         """Release all keys."""
         self.session = 0
         self._owned.clear()
+        self._order.clear()
 
     def __len__(self) -> int:
         return len(self._owned)
@@ -88,10 +92,12 @@ class OwnedKeys:
 
     def leasing_revision(self, span: KeyRange) -> int:
         """The revision of the newest leasing key that this client owns in the span; 0 if none."""
-        if span.is_point:
-            owned = self._owned.get(span.start)
-            return 0 if owned is None else owned.leasing_revision
-        return max((owned.leasing_revision for key, owned in self._owned.items() if key in span), default=0)
+        return max((self._owned[key].leasing_revision for key in self.within(span)), default=0)
+
+    def within(self, span: KeyRange, prefix: bytes = b"") -> list[bytes]:
+        """The owned keys that are in the span, once `prefix` is put before them."""
+        first, end = (None if at is None else bisect_left(self._order, at, key=prefix.__add__) for at in span.bounds)
+        return self._order[first:end]
 
     # -- acquiring
 
@@ -108,6 +114,7 @@ class OwnedKeys:
         if not revision or acquisition.invalid or acquisition.lost_at > revision or acquisition.session != self.session:
             return False
         self._owned[acquisition.key] = Owned(kv, revision)
+        insort(self._order, acquisition.key)
         return True
 
     def lose(self, key: bytes, revision: int) -> None:
@@ -117,7 +124,7 @@ class OwnedKeys:
             acquisition.lost_at = max(acquisition.lost_at, revision)
         owned = self._owned.get(key)
         if owned is not None and owned.leasing_revision < revision:
-            del self._owned[key]
+            self.forget([key])
 
     # -- writes
 
@@ -139,9 +146,7 @@ class OwnedKeys:
     def end_unknown(self, write: Write) -> list[tuple[bytes, int]]:
         """The write may have been applied or may still be. Returns the keys to release, with leasing revisions."""
         self._writes.remove(write)
-        return [
-            (key, self._owned.pop(key).leasing_revision) for key in [key for key in self._owned if write.covers(key)]
-        ]
+        return [each for span in write.spans for each in self.forget(self.within(span))]
 
     def end_done(self, write: Write, op: Op, result: OpResult, revision: int) -> list[tuple[bytes, int]]:
         """The write took effect at `revision`. Returns the same as `end_unknown`."""
@@ -151,32 +156,21 @@ class OwnedKeys:
         given_up: list[tuple[bytes, int]] = []
         for each in _done(op, result):
             if isinstance(each, Delete):
-                self._deleted(each)
+                for key in self.within(span_of(each)):
+                    self._owned[key].kv = None
             elif not self._put(each, revision):
-                key = encode_key(each.key)
-                given_up.append((key, self._owned.pop(key).leasing_revision))
+                given_up += self.forget([encode_key(each.key)])
         return given_up
 
     def keep_only(self, span: KeyRange, leasing_keys: set[bytes]) -> None:
         """Release the keys of the span that are not in `leasing_keys`: this client no longer has their leasing keys."""
-        for key in [key for key in self._owned if key in span and key not in leasing_keys]:
-            del self._owned[key]
+        self.forget([key for key in self.within(span) if key not in leasing_keys])
 
-    def forget(self, keys: Iterable[bytes]) -> None:
+    def forget(self, keys: list[bytes]) -> list[tuple[bytes, int]]:
+        """Stop owning these keys. Returns them with their leasing revisions."""
         for key in keys:
-            self._owned.pop(key, None)
-
-    @property
-    def keys(self) -> tuple[bytes, ...]:
-        return tuple(self._owned)
-
-    def _deleted(self, delete: Delete) -> None:
-        span = span_of(delete)
-        keys = (span.start,) if span.is_point else tuple(key for key in self._owned if key in span)
-        for key in keys:
-            owned = self._owned.get(key)
-            if owned is not None:
-                owned.kv = None
+            del self._order[bisect_left(self._order, key)]
+        return [(key, self._owned.pop(key).leasing_revision) for key in keys]
 
     def _put(self, put: Put, revision: int) -> bool:
         """False if the key cannot be owned, because it has a lease and may expire without notice."""

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import deque
 from contextlib import suppress
+from itertools import islice
 from typing import TYPE_CHECKING
 
 import anyio
@@ -173,7 +174,7 @@ class LeasingSession:
         while True:
             while not self._to_give_up:
                 await self._wanted.wait()
-            some = list(self._to_give_up.items())[:GIVE_UP_MAX]
+            some = list(islice(self._to_give_up.items(), GIVE_UP_MAX))
             try:
                 some, _ = await self._batcher.send_first(some, self._delete)
             except ApiError:

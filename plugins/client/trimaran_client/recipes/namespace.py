@@ -16,7 +16,7 @@ from typing import TypeVar
 
 from trimaran.api import errors
 from trimaran.api.keyrange import END_OF_KEYS, prefix_end
-from trimaran_client.backend import Backend, View, WatchStream
+from trimaran_client.backend import Backend, MappedWatch, View, WatchStream
 from trimaran_client.expiring_rpc import (
     ExpiringPut,
     ExpiringResult,
@@ -141,23 +141,7 @@ class NamespaceBackend(View):
         return self._prefix.put_result(result), is_written
 
     async def watch(self, request: WatchFrom) -> WatchStream:
-        return NamespaceWatch(self._prefix, await self.inner.watch(self._prefix.watch(request)))
+        return MappedWatch(self._prefix.batch, await self.inner.watch(self._prefix.watch(request)))
 
     async def lease_time_to_live(self, lease_id: int, *, keys: bool) -> LeaseInfo:
         return self._prefix.lease(await self.inner.lease_time_to_live(lease_id, keys=keys))
-
-
-class NamespaceWatch:
-    def __init__(self, prefix: Prefix, stream: WatchStream) -> None:
-        self.created_revision = stream.created_revision
-        self._prefix = prefix
-        self._stream = stream
-
-    async def receive(self) -> WatchBatch:
-        return self._prefix.batch(await self._stream.receive())
-
-    async def request_progress(self) -> None:
-        await self._stream.request_progress()
-
-    async def close(self) -> None:
-        await self._stream.close()

@@ -4,7 +4,7 @@ A serializable read may be served by a lagging member. `ordered(client)` remembe
 responses and watch batches it has returned. If a response is older than the revision known when the read began, each
 endpoint is asked in turn, and the read fails if none has newer state. So serializable reads cost no more than usual
 while members are up to date, and each read includes at least every write and read of this view that ended before it
-began.
+began. If the view learns without a revision that a lease has ended, its next read is linearizable.
 
 Only reads are retried. A transaction that may write goes through the leader, as does a linearizable read. A stale
 response to one of these means that the cluster was restored from an older snapshot. This is reported once, by
@@ -14,25 +14,29 @@ Source: etcd client/v3/ordering (kv.go, util.go: five rounds).
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import TYPE_CHECKING, cast
 
-from trimaran.api.errors import ApiError, FutureRev, StatusCode
-from trimaran_client.backend import Backend, View, WatchStream
+from trimaran.api.errors import ApiError, FutureRev, LeaseNotFound, StatusCode
+from trimaran_client import wire
+from trimaran_client.backend import Backend, LeaseHold, MappedWatch, View, WatchStream
 from trimaran_client.expiring_rpc import (
     ExpiringPut,
     ExpiringResult,
     put_expiring,
 )
-from trimaran_client.requests import Get, Op, Txn, WatchFrom, reads_only
+from trimaran_client.requests import Get, Op, Txn, WatchFrom, fresh, reads_only
 from trimaran_client.timeouts import one_call
-from trimaran_client.values import OpResult, WatchBatch
+from trimaran_client.values import LeaseGrant, LeaseInfo, OpResult, WatchBatch
 
 if TYPE_CHECKING:
     from trimaran_client.client import Client
 
 #: The number of times that all endpoints are asked before a read fails; the same as in Go's client.
 ROUNDS = 5
+#: The services whose calls read or change keys.
+_SERVICES = ("/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/v3lockpb.", "/v3electionpb.")
 
 
 class OrderingViolation(ApiError):
@@ -67,27 +71,50 @@ class Seen:
 
     def __init__(self) -> None:
         self.revision = 0
+        #: How often a lease was found to have ended, and how many of those times `revision` is known to include.
+        self.lease_ends = self.lease_ends_included = 0
 
     def note(self, revision: int) -> None:
         self.revision = max(self.revision, revision)
 
-    def reset(self, revision: int) -> None:
-        """The cluster was restored from an older snapshot, and the caller gets an error for it."""
-        self.revision = revision
 
+class NotingView(View):
+    """Passes the revisions of watch batches and raw calls, including the calls for leases, to `note`."""
 
-class OrderedBackend(View):
-    def __init__(self, inner: Backend, seen: Seen | None = None) -> None:
+    def __init__(self, inner: Backend, note: Callable[[int], None]) -> None:
         super().__init__(inner)
+        self._note_revision = note
+
+    async def call(self, path: str, request: bytes, *, endpoint: str | None = None) -> bytes:
+        response = await self.inner.call(path, request, endpoint=endpoint)
+        if path.startswith(_SERVICES):
+            self._note_revision(wire.header(response).revision)
+        return response
+
+    async def watch(self, request: WatchFrom) -> WatchStream:
+        def noted(batch: WatchBatch) -> WatchBatch:
+            self._note_revision(batch.revision)
+            return batch
+
+        return MappedWatch(noted, await self.inner.watch(request))
+
+    async def lease_time_to_live(self, lease_id: int, *, keys: bool) -> LeaseInfo:
+        """Not a raw call, because `inner` may be a namespace."""
+        return await self.inner.lease_time_to_live(lease_id, keys=keys)
+
+
+class OrderedBackend(NotingView):
+    def __init__(self, inner: Backend, seen: Seen | None = None) -> None:
         self.seen = Seen() if seen is None else seen
+        super().__init__(inner, self.seen.note)
 
     def over(self, inner: Backend) -> OrderedBackend:
         return OrderedBackend(inner, self.seen)
 
     async def do(self, op: Op, *, endpoint: str | None = None) -> OpResult:
-        if endpoint is None and reads_only(op):
+        if reads_only(op):
             with one_call(self.inner, "the ordered read"):
-                return await self._read(op)
+                return await self._read(op, endpoint)
         bound = self.seen.revision
         result = await self.inner.do(op, endpoint=endpoint)
         self._note(result.revision, bound if isinstance(op, Txn) else 0)
@@ -102,12 +129,26 @@ class OrderedBackend(View):
     def _note(self, revision: int, bound: int) -> None:
         """Raises OrderingViolation if the revision of a write's response is below `bound`."""
         if revision < bound:
-            self.seen.reset(revision)
-            raise _rollback_error(bound, revision)
+            self.seen.revision = revision
+            violation = OrderingViolation(bound, revision)
+            violation.retry_safe = False  # the write has taken effect
+            raise violation
         self.seen.note(revision)
 
-    async def watch(self, request: WatchFrom) -> WatchStream:
-        return OrderedWatch(self.seen, await self.inner.watch(request))
+    async def call(self, path: str, request: bytes, *, endpoint: str | None = None) -> bytes:
+        try:
+            return await super().call(path, request, endpoint=endpoint)
+        except LeaseNotFound:
+            self.seen.lease_ends += 1
+            raise
+
+    async def lease_time_to_live(self, lease_id: int, *, keys: bool) -> LeaseInfo:
+        info = await super().lease_time_to_live(lease_id, keys=keys)
+        self.seen.lease_ends += info.ttl_s < 0
+        return info
+
+    async def lease_hold(self, grant: LeaseGrant) -> LeaseHold:
+        return cast(LeaseHold, _OrderedHold(self.seen, await self.inner.lease_hold(grant)))
 
     def _endpoints_to_ask(self) -> Iterator[str | None]:
         """Those that are passed over come last: one that hangs would use up the read's time."""
@@ -115,12 +156,14 @@ class OrderedBackend(View):
         passed_over = self.inner.passed_over
         yield from sorted(self.inner.endpoints * ROUNDS, key=lambda url: url in passed_over)
 
-    async def _read(self, op: Op) -> OpResult:
-        """Ask the next endpoint, then all endpoints, up to ROUNDS times."""
+    async def _read(self, op: Op, only: str | None) -> OpResult:
+        """Ask the next endpoint, then all endpoints, up to ROUNDS times; or `only` that one."""
         revision = op.revision if isinstance(op, Get) else 0
         bound = self.seen.revision
-        newest = 0
-        for endpoint in self._endpoints_to_ask():
+        newest, lease_ends = 0, self.seen.lease_ends
+        if lease_ends > self.seen.lease_ends_included:
+            op = _linearizable(op)
+        for endpoint in self._endpoints_to_ask() if only is None else [only]:
             try:
                 response = await self.inner.do(op, endpoint=endpoint)
             except FutureRev:
@@ -128,36 +171,40 @@ class OrderedBackend(View):
                     raise  # the revision may really not exist
                 continue
             except ApiError as error:
-                if endpoint is None or error.code not in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED):
+                if endpoint == only or error.code not in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED):
                     raise
                 continue  # try another endpoint
             if response.revision >= bound:
                 self.seen.note(response.revision)
+                if _reads_latest(op):
+                    self.seen.lease_ends_included = lease_ends
                 return response
             newest = max(newest, response.revision)
         if newest and _reads_latest(op):
-            self.seen.reset(newest)
+            self.seen.revision = newest
         raise OrderingViolation(bound, newest)
 
 
-class OrderedWatch:
-    """Remembers the revisions of the batches that the watch returns."""
+class _OrderedHold:
+    """A LeaseHold revokes its lease without passing through any view."""
 
-    def __init__(self, seen: Seen, stream: WatchStream) -> None:
-        self.created_revision = stream.created_revision
+    def __init__(self, seen: Seen, hold: LeaseHold) -> None:
         self._seen = seen
-        self._stream = stream
+        self._hold = hold
 
-    async def receive(self) -> WatchBatch:
-        batch = await self._stream.receive()
-        self._seen.note(batch.revision)
-        return batch
+    def __getattr__(self, name: str) -> object:
+        return getattr(self._hold, name)
 
-    async def request_progress(self) -> None:
-        await self._stream.request_progress()
+    async def stop(self, *, revoke: bool) -> None:
+        with suppress(LeaseNotFound):  # it has ended already
+            await self._hold.stop(revoke=revoke)
+        self._seen.lease_ends += revoke
 
-    async def close(self) -> None:
-        await self._stream.close()
+
+def _linearizable(op: Op) -> Op:
+    if isinstance(op, Txn):
+        return Txn(op.compare, tuple(map(_linearizable, op.success)), tuple(map(_linearizable, op.failure)))
+    return fresh(op) if isinstance(op, Get) and not op.revision else op
 
 
 def _reads_latest(op: Op) -> bool:
@@ -165,10 +212,3 @@ def _reads_latest(op: Op) -> bool:
     if isinstance(op, Txn):
         return any(map(_reads_latest, (*op.success, *op.failure)))
     return isinstance(op, Get) and not (op.serializable or op.revision)
-
-
-def _rollback_error(seen: int, answered: int) -> OrderingViolation:
-    """The error for a write that took effect, and so must not be sent again."""
-    violation = OrderingViolation(seen, answered)
-    violation.retry_safe = False
-    return violation

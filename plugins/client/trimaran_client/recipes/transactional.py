@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, TypeVar
 import anyio
 
 from trimaran.api.errors import Compacted, DeadlineExceeded
-from trimaran_client.requests import Compare, Delete, Get, Key, KeyLike, Put, encode_key
+from trimaran_client.requests import Compare, Delete, Get, Key, KeyLike, Put, encode_key, fresh
 from trimaran_client.system import SYSTEM
 from trimaran_client.values import KeyValue, RangePage, TxnResult
 
@@ -206,8 +206,9 @@ class Transaction:
 
     async def _ask(self, key: bytes) -> KeyValue | None:
         revision = self._base if self._isolation.snapshot else 0
+        get = Get(key, revision=revision, serializable=self._serializable)
         try:
-            page = await self._client.request(Get(key, revision=revision, serializable=self._serializable))
+            page = await self._client.request(fresh(get) if self._isolation.snapshot and not revision else get)
         except Compacted:
             self.overtaken = True
             raise
@@ -239,7 +240,7 @@ class Transaction:
 
 
 async def _fetch(client: Client, keys: Sequence[bytes]) -> _Known:
-    return _known(keys, await client.txn(success=[Get(key) for key in keys]))
+    return _known(keys, await client.txn(success=[fresh(Get(key)) for key in keys]))
 
 
 def _known(keys: Sequence[bytes], result: TxnResult) -> _Known:

@@ -6,6 +6,7 @@ Source: etcd client/v3/concurrency/key.go (which key is waited for, so that one 
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from math import inf
@@ -13,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from trimaran_client.outage import retry_during_outage
 from trimaran_client.recipes.deadline import waiting_until
-from trimaran_client.requests import Get, SortBy, prefix_bounds
+from trimaran_client.requests import Get, SortBy, fresh, prefix_bounds
 from trimaran_client.values import KeyValue, RangePage, WatchCompacted
 from trimaran_client.watching import outlasting
 
@@ -34,11 +35,11 @@ async def until_deleted(client: Client, kv: KeyValue, revision: int, ends_at: fl
                 async with outlasting(client.watch(kv.key, start_revision=revision + 1, puts=False)) as watch:
                     await anext(watch)
                     return
-            except WatchCompacted as error:
-                page = await read_again(client, Get(kv.key))
+            except WatchCompacted:
+                page = await read_again(client, fresh(Get(kv.key)))
                 if not page.kvs or page.kvs[0].create_revision != kv.create_revision:
                     return
-                revision = max(page.revision, error.compact_revision)  # a leasing client may report an older revision
+                revision = page.revision
 
 
 async def until_first(
@@ -65,18 +66,15 @@ async def until_put(client: Client, key: bytes, revision: int, ends_at: float = 
             try:
                 async with outlasting(client.watch(key, start_revision=revision, deletes=False)) as watch:
                     return (await anext(watch)).revision
-            except WatchCompacted as error:
-                page = await read_again(client, Get(key))
+            except WatchCompacted:
+                page = await read_again(client, fresh(Get(key)))
                 if page.kvs and page.kvs[0].mod_revision >= revision:
                     return page.kvs[0].mod_revision
-                revision = max(page.revision, error.compact_revision) + 1
+                revision = page.revision + 1
 
 
 async def until_put_under(client: Client, prefix: bytes, revision: int, ends_at: float = inf) -> None:
     """Wait until a key under `prefix` is put at `revision` or later. Also returns if compaction has hidden this."""
-    try:
-        with waiting_until(ends_at):
-            async with outlasting(client.watch_prefix(prefix, start_revision=revision, deletes=False)) as watch:
-                await anext(watch)
-    except WatchCompacted:
-        return
+    with suppress(WatchCompacted), waiting_until(ends_at):
+        async with outlasting(client.watch_prefix(prefix, start_revision=revision, deletes=False)) as watch:
+            await anext(watch)

@@ -13,7 +13,7 @@ import anyio
 
 from trimaran.api.keyrange import KeyRange
 from trimaran_client.backend import Backend
-from trimaran_client.requests import Get, WatchFrom
+from trimaran_client.requests import Get, WatchFrom, fresh
 from trimaran_client.undo.history import History
 from trimaran_client.undo.times import HistoryCompacted
 from trimaran_client.values import Event, EventKind, WatchCompacted
@@ -24,7 +24,7 @@ _LOG: Final = logging.getLogger("trimaran.client")
 
 
 async def current_revision(backend: Backend, keys: KeyRange) -> int:
-    return (await backend.range(Get(keys.start, count_only=True))).revision
+    return (await backend.range(fresh(Get(keys.start, count_only=True)))).revision
 
 
 class Deletions:

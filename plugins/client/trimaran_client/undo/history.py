@@ -20,7 +20,7 @@ import anyio
 
 from trimaran_client.backend import Backend
 from trimaran_client.lifetime import Lifetime
-from trimaran_client.requests import Get, WatchFrom
+from trimaran_client.requests import Get, WatchFrom, fresh
 from trimaran_client.undo import times
 from trimaran_client.undo.times import TimeLike
 from trimaran_client.values import Event, WatchBatch, WatchCompacted
@@ -115,7 +115,7 @@ class History:
     async def _begin(self) -> None:
         backend, key = self._backend, self._key
         first = self._start_revision if self._since is None else await times.revision_at(backend, self._since) + 1
-        last = (await backend.range(Get(key, count_only=True))).revision
+        last = (await backend.range(fresh(Get(key, count_only=True)))).revision
         clock = await times.ask_times(backend)
         if clock is not None and self._since is None:
             times.warn_if_ahead(clock)
