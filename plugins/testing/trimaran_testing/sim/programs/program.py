@@ -113,7 +113,7 @@ class Program:
     @property
     def is_alive(self) -> bool:
         """A dying process still runs its clean-up, but nothing that it sees then counts."""
-        return self.process.alive and not self._is_dead()
+        return self.process.alive and not self.process.peek(self._is_dead)
 
     def looks_for(self, known_fault: str) -> bool:
         return self.world.plan.settings.looks_for(known_fault)
@@ -176,11 +176,12 @@ class Program:
         limit_s: float | None = None,
         *,
         expected: tuple[type[Exception], ...] = (),
+        cancelled_share: float = 0,
     ) -> Outcome[T]:
         """Make a call that must end within `limit_s`; by default, the client's timeout.
 
         Any exception but an ApiError and the `expected` ones ends the run. With a limit of its own, the call is a wait,
-        and may also raise TimeoutError.
+        and may also raise TimeoutError. A `cancelled_share` replaces the program's own.
         """
         world, programs = self.world, self.world.programs
         began, pauses, unsure = self.process.time(), self.process.pauses, self.unsure_writes
@@ -188,7 +189,7 @@ class Program:
         tolerated: tuple[type[Exception], ...] = (ApiError, *expected)
         if limit_s is not None:
             tolerated += (TimeoutError,)
-        cancellation = self._cancellation(what)
+        cancellation = self._cancellation(what, cancelled_share or self.cancelled_share)
         is_ok, value, error = await self._call(what, call, tolerated, cancellation)
         if not self.is_alive:
             await anyio.sleep_forever()
@@ -239,10 +240,10 @@ class Program:
                 return outcome.value
             await anyio.sleep(0.2)
 
-    def _cancellation(self, what: str) -> Cancellation:
+    def _cancellation(self, what: str, share: float) -> Cancellation:
         if in_asyncio():
-            return AsyncioCancellation(self, what, self.cancelled_share)
-        return TrioCancellation(self.random, self.cancelled_share)
+            return AsyncioCancellation(self, what, share)
+        return TrioCancellation(self.random, share)
 
     # Checks.
 

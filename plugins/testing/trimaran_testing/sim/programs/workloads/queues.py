@@ -77,7 +77,7 @@ async def _race_for_last_value(program: Program, queue: PriorityQueue, values: _
     began = program.process.time()
     if await _enqueue(program, queue, values, program.value()) and not program.world.draining:
         async with open_task_group() as race:
-            race.start_soon(_dequeue, program, queue, values, group)
+            race.start_soon(partial(_dequeue, program, queue, values, group, cancelled_share=0.7))
             await program.sleep(1.5 * program.random.random() * (program.process.time() - began))
             await _enqueue(program, queue, values, program.value())
     while not program.world.draining and await _dequeue(program, queue, values, group, timeouts_s=(0,)):
@@ -97,6 +97,7 @@ async def _dequeue(
     values: _Values,
     group: TaskGroup,
     timeouts_s: tuple[float, ...] = (0, 0.5, 2),
+    cancelled_share: float = 0,
 ) -> bool:
     timeout_s, unsure_writes = program.random.choice(timeouts_s), program.unsure_writes
     values.unsure += 1  # stays if the program dies
@@ -105,6 +106,7 @@ async def _dequeue(
         partial(queue.dequeue, timeout_s=timeout_s),
         program.recipe_limit_s(timeout_s),
         expected=(QueueEmpty,),
+        cancelled_share=cancelled_share,
     )
     if taken:
         values.taken.append(taken.value)
