@@ -19,7 +19,7 @@ import asyncio
 import logging
 import sys
 from collections.abc import Awaitable, Callable, Hashable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from contextvars import ContextVar, copy_context
 from math import inf
 from typing import Any, Final, Generic, TypeVar
@@ -31,7 +31,7 @@ from trimaran.api.errors import ApiError, Canceled
 from trimaran_client.backend import Backend
 from trimaran_client.closed import ClientClosed, running_loop
 from trimaran_client.log_relay import log
-from trimaran_client.tasks import spawn
+from trimaran_client.tasks import spawn, wait_uninterrupted
 from trimaran_client.timeouts import CLEAN_UP_S, GRACE_S, TIMEOUT_S, TIMER_SLACK_S, CallTimeout, ending_at, limit_s
 
 T = TypeVar("T")
@@ -105,36 +105,24 @@ class DetachedCalls:
         self.overdue: set[_Task[Any]] = set()
         #: By loop and subject.
         self.by_subject: dict[Hashable, list[_Task[Any]]] = {}
-        #: The loops in which tasks are being cancelled, including those that they start meanwhile.
-        self.cancelling: set[object] = set()
+        #: For each loop in which the client is closing: when its tasks are cancelled, including those that start meanwhile.
+        self.closing_at: dict[object, float] = {}
 
     async def finish(self, *, wait: bool) -> None:
-        """End the tasks of this loop."""
+        """End the tasks of this loop. A cancellation of the caller does not shorten their time."""
         if not self._own():
             return
+        ends_at = self.closing_at[running_loop()] = anyio.current_time() + (CLEAN_UP_S if wait else 0)
+        for task in self._own():
+            task.stop_at(ends_at)
         try:
-            with anyio.move_on_after(CLEAN_UP_S if wait else 0, shield=True):
-                await self._until_ended()
+            await wait_uninterrupted(lambda: [task.ended for task in self._own()])
         finally:
-            if unfinished := self._own():
-                log(_LOG, logging.WARNING, "the client closes with %d unfinished clean-ups", len(unfinished))
-            for task in unfinished:
-                task.scope.cancel()
-        self.cancelling.add(running_loop())
-        try:
-            with anyio.CancelScope(shield=True):
-                await self._until_ended()
-        finally:
-            self.cancelling.discard(running_loop())
+            self.closing_at.pop(running_loop(), None)
 
     def _own(self) -> list[_Task[Any]]:
         own = running_loop()
         return [task for task, loop in self.running.copy().items() if loop == own]
-
-    async def _until_ended(self) -> None:
-        while tasks := self._own():
-            for task in tasks:
-                await task.ended.wait()
 
 
 class _Task(Detachment, Generic[T]):
@@ -151,24 +139,25 @@ class _Task(Detachment, Generic[T]):
         *,
         is_clean_up: bool = False,
     ) -> None:
-        self.scope = anyio.CancelScope()
         self.responded = anyio.Event()
         self.ended = anyio.Event()
         self._calls = backend.detached_calls or DetachedCalls()
+        self._scope = anyio.CancelScope(deadline=self._calls.closing_at.get(running_loop(), inf))
         self._subject = subject and (running_loop(), subject)
         self._earlier = list(self._calls.by_subject.get(self._subject, ()))
         self._is_clean_up = is_clean_up
         self._call = call
         self._undo = undo
         self._decided = anyio.Event()
-        #: Stays if the task is cancelled, or never starts.
+        #: Stays if the task is cancelled.
         self._error: Exception | None = ClientClosed()
-        spawn(self._run, self._end, copy_context())
+        spawn(self._run, copy_context(), lambda: self.stop_at(anyio.current_time() + CLEAN_UP_S))
         self._calls.running[self] = running_loop()
         if subject:
             self._calls.by_subject.setdefault(self._subject, []).append(self)
-        if running_loop() in self._calls.cancelling:
-            self.scope.cancel()
+
+    def stop_at(self, ends_at: float) -> None:
+        self._scope.deadline = min(self._scope.deadline, ends_at)
 
     def take(self) -> T:
         self._decided.set()
@@ -217,7 +206,7 @@ class _Task(Detachment, Generic[T]):
     async def _run(self) -> None:
         DETACHMENT.set(self)
         IF_MISSED.set(None)
-        with self.scope:
+        with closing(self), self._scope:
             try:
                 self._result, self._error = await self._make_call(), None
             except Exception as error:  # for the caller
@@ -246,7 +235,7 @@ class _Task(Detachment, Generic[T]):
             level = logging.INFO if isinstance(error, ApiError) else logging.ERROR
             log(_LOG, level, "a call has failed after its caller had left: %r", error)
 
-    def _end(self) -> None:
+    def close(self) -> None:
         del self._calls.running[self]
         self._calls.overdue.discard(self)
         if self._subject:
@@ -255,6 +244,8 @@ class _Task(Detachment, Generic[T]):
                 del self._calls.by_subject[self._subject]
         self.responded.set()
         self.ended.set()
+        if self._scope.cancelled_caught:
+            log(_LOG, logging.WARNING, "the client closes with an unfinished clean-up")
 
 
 def _grace_end(began: float) -> float:

@@ -5,11 +5,10 @@ One task must both enter and exit the block of a node in a trio program. For `aw
 
 from __future__ import annotations
 
-import asyncio
 import warnings
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import AbstractAsyncContextManager
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from types import TracebackType
 from typing import Any, Generic, NoReturn, TypeVar
 
@@ -17,7 +16,7 @@ import anyio
 
 from trimaran_client.client import Client
 from trimaran_client.loop_clock import keep_loop_running
-from trimaran_client.tasks import spawn
+from trimaran_client.tasks import spawn, wait_uninterrupted
 
 C = TypeVar("C", bound=Client)
 
@@ -59,8 +58,7 @@ class OpeningBlock(Opening[C]):
 
 async def _open(opening: Opening[C]) -> C:
     """Raises the error that entering the block raises."""
-    kept = Keeper(opening)
-    spawn(kept.run, kept.left.set, copy_context())
+    kept = Keeper(opening, copy_context())
     cancelled = anyio.get_cancelled_exc_class()
     try:
         await kept.entered.wait()
@@ -75,49 +73,45 @@ async def _open(opening: Opening[C]) -> C:
 
 
 class Keeper(Generic[C]):
-    """The task that keeps the client's block open."""
+    """Starts the task that keeps the client's block open. With `on_left`, the client need not be closed before its loop ends."""
 
     client: C
 
-    def __init__(self, opening: Opening[C], *, must_be_closed: bool = True) -> None:
-        self._must_be_closed = must_be_closed
+    def __init__(self, opening: Opening[C], context: Context, on_left: Callable[[], object] | None = None) -> None:
+        self._on_left = on_left
         self._opening = opening
         self.entered = anyio.Event()
         self.leave = anyio.Event()
         self.left = anyio.Event()
         self._scope = anyio.CancelScope()
         self.error: Exception | None = None
+        spawn(self._run, context, self._scope.cancel)
 
-    async def run(self) -> None:
+    async def _run(self) -> None:
         """Runs until `close`, or until the event loop ends and cancels it."""
         try:
             with self._scope:
                 async with self._opening as self.client:
                     self.entered.set()
-                    await self._wait_to_leave()
+                    await self.leave.wait()
         except Exception as error:
             self.error = error  # raised by `_open` or `close`
         finally:
-            if self._must_be_closed and not self.leave.is_set() and self.error is None:
-                warnings.warn("a trimaran client was not closed: await client.aclose()", ResourceWarning, stacklevel=1)
             self.entered.set()
-
-    async def _wait_to_leave(self) -> None:
-        try:
-            await self.leave.wait()
-        except asyncio.CancelledError:
-            await asyncio.sleep(0)  # other cancelled tasks start their clean-ups, which closing awaits
-            raise
+            self.left.set()
+            if self._on_left is not None:
+                self._on_left()
+            elif not self.leave.is_set() and (self.error is None or self._scope.cancel_called):
+                warnings.warn("a trimaran client was not closed: await client.aclose()", ResourceWarning, stacklevel=1)
 
     async def cancel(self) -> None:
         """Give up the opening, and wait until everything is released."""
         self.leave.set()
         self._scope.cancel()
-        with anyio.CancelScope(shield=True):
-            await self.left.wait()
+        await wait_uninterrupted(lambda: [self.left])
 
     async def close(self) -> None:
         self.leave.set()
-        await self.left.wait()
+        await wait_uninterrupted(lambda: [self.left])
         if self.error is not None:
             raise self.error

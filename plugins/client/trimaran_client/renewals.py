@@ -64,8 +64,6 @@ class RenewedLease:
         self.sent_at = self.acknowledged_at = -inf
         #: No renewal was acknowledged since the last was sent.
         self.is_waiting = False
-        #: If it was lost only because the renewing task was cancelled: until when it still exists.
-        self.lingers_until = -inf
         self._renewals = renewals
         self._lost = anyio.Event()
 
@@ -85,7 +83,7 @@ class RenewedLease:
         if revoke and not self.lost:
             with suppress(LeaseNotFound) if self._record is not None else nullcontext():
                 await self._renewals.revoke(self.grant.id)
-        elif revoke and (self._is_own or lease_expiry.now() < self.lingers_until):
+        elif revoke and self._is_own:
             # The server may still have it, after a sleep or an outage. An ID that the program chose may have been reused.
             with suppress(LeaseNotFound, ClientClosed):
                 await self._renewals.revoke(self.grant.id)
@@ -218,9 +216,7 @@ class Renewals(ABC):
                 await self._sleep(now)
         finally:
             self._is_running = False
-            for hold in self._all():  # this task was cancelled
-                hold.lingers_until = hold.ends_at
-                self._lose(hold)
+            self.close()  # if leases remain, this task was cancelled
             self._close_unused()
 
     async def _sleep(self, now: float) -> None:

@@ -29,15 +29,12 @@ class _Protection(trio.abc.Instrument):
 _PROTECTION: Final = _Protection()
 
 
-def spawn_system_task(task: Callable[[], Awaitable[None]], ended: Callable[[], object], context: Context) -> None:
-    spawned = trio.lowlevel.spawn_system_task(_run_and_end, task, ended, context=context)
+def try_to_spawn_system_task(task: Callable[[], Awaitable[None]], context: Context) -> bool:
+    """False if trio does not run in this thread."""
+    if not trio.lowlevel.in_trio_run():
+        return False
+    spawned = trio.lowlevel.spawn_system_task(task, context=context)
     if threading.current_thread() is threading.main_thread():  # no other thread handles signals
         trio.lowlevel.add_instrument(_PROTECTION)  # does nothing if it is already active
         _PROTECTION.tasks.add(spawned)
-
-
-async def _run_and_end(task: Callable[[], Awaitable[None]], ended: Callable[[], object]) -> None:
-    try:
-        await task()
-    finally:
-        ended()
+    return True

@@ -3,8 +3,8 @@
 They belong to the event loop, and not to the task that opened the object. So any task can close it, and a cancellation
 around its block does not close the connections before the cleanup inside (releasing a lock, revoking a lease) is sent.
 
-Invariants: no task runs after `close`. A task fails only because of a bug; this is logged, and `close` raises an
-ExceptionGroup.
+Invariants: no cancellation of the program reaches them, and none runs after `close`. A task fails only because of a bug;
+this is logged, and `close` raises an ExceptionGroup.
 """
 
 from __future__ import annotations
@@ -12,20 +12,16 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from contextvars import Context
 from functools import partial
-from inspect import CORO_CREATED, getcoroutinestate
-from types import CoroutineType
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, Self
 
 import anyio
 
-from trimaran.api.errors import ApiError, Canceled
+from trimaran_client.asyncio_tasks import spawn_unlisted_task
 
 _LOG: Final = logging.getLogger("trimaran.client")
-#: asyncio keeps only weak references to tasks.
-_running: set[asyncio.Task[None]] = set()
 
 
 class Starter(Protocol):
@@ -34,32 +30,38 @@ class Starter(Protocol):
     def start_soon(self, task: Callable[..., Coroutine[Any, Any, Any]], /, *args: Any) -> object: ...
 
 
-def spawn(task: Callable[[], Coroutine[Any, Any, None]], ended: Callable[[], object], context: Context) -> None:
-    """Run `task`, which must not raise, until it returns or the loop ends. `ended` is called even if it never starts."""
-    if "trio" in sys.modules:
-        import trio
+def spawn(
+    task: Callable[[], Coroutine[Any, Any, None]],
+    context: Context,
+    stop: Callable[[], object],
+    *,
+    stops_last: bool = False,
+) -> None:
+    """Run `task`, which must not raise. It always starts, so its `finally` blocks run.
 
-        if trio.lowlevel.in_trio_run() and not in_asyncio_task():
-            from trimaran_client.system_tasks import spawn_system_task
+    If its loop ends first, trio cancels it. Under asyncio, `stop` is called and must make it end. For a task that `stops_last`,
+    such as a connection's, that happens when the others have ended.
+    """
+    if "trio" in sys.modules and not in_asyncio_task():
+        from trimaran_client.system_tasks import try_to_spawn_system_task
 
-            spawn_system_task(task, ended, context)
+        if try_to_spawn_system_task(task, context):
             return
-    # Not `create_task`: the program's task factory may start it before this function returns.
-    spawned = _AlwaysStarted(task(), loop=asyncio.get_running_loop(), context=context)
-    _running.add(spawned)
-    spawned.add_done_callback(_running.discard)
-    spawned.add_done_callback(lambda _: ended())
+    spawn_unlisted_task(task(), context, stop, stops_last=stops_last)
 
 
-class _AlwaysStarted(asyncio.Task[None]):
-    """Defers a cancellation that comes before the first step, which would skip the task's `finally` blocks."""
-
-    def cancel(self, msg: Any = None) -> bool:
-        coroutine = self.get_coro()
-        if isinstance(coroutine, CoroutineType) and getcoroutinestate(coroutine) == CORO_CREATED:
-            self.get_loop().call_soon(super().cancel, msg)
-            return True
-        return super().cancel(msg)
+async def wait_uninterrupted(events: Callable[[], Iterable[anyio.Event]]) -> None:
+    """Wait until all events are set, including new ones. asyncio's cancellations ignore a shield, and are raised afterwards."""
+    cancellation: asyncio.CancelledError | None = None
+    with anyio.CancelScope(shield=True):
+        while unset := [event for event in events() if not event.is_set()]:
+            try:
+                for event in unset:
+                    await event.wait()
+            except asyncio.CancelledError as error:
+                cancellation = cancellation or error
+    if cancellation is not None:
+        raise cancellation
 
 
 def in_asyncio_task() -> bool:
@@ -68,14 +70,23 @@ def in_asyncio_task() -> bool:
 
 
 class Tasks:
-    """`on_cancelled` is called for each task that the program cancels, as many do with `asyncio.all_tasks()` to shut down."""
+    """In a task of the client, `async with Tasks(scope)` replaces a task group, whose tasks the program could cancel.
 
-    def __init__(self, on_cancelled: Callable[[ApiError], object] | None = None) -> None:
-        self._on_cancelled = on_cancelled
+    Exiting the block cancels the tasks, and a task's failure cancels `scope`.
+    """
+
+    def __init__(self, scope: anyio.CancelScope | None = None) -> None:
+        self._scope = scope
         #: Each task's scope, and the event for its end.
         self._running: dict[anyio.CancelScope, anyio.Event] = {}
         self._failures: list[Exception] = []
         self._closing = False
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
 
     async def open(self) -> None:
         """Does nothing. Kept for programs written for earlier releases."""
@@ -85,34 +96,34 @@ class Tasks:
         if self._closing and not self._running:
             raise RuntimeError("the client or recipe is closed, so it cannot start a task")
         scope = anyio.CancelScope()
-        spawn(partial(self._run, scope, task, args), lambda: self._running.pop(scope).set(), Context())
+        spawn(partial(self._run, scope, partial(task, *args)), Context(), scope.cancel, stops_last=True)
         self._running[scope] = anyio.Event()
 
-    async def _run(
-        self, scope: anyio.CancelScope, task: Callable[..., Coroutine[Any, Any, Any]], args: tuple[Any, ...]
-    ) -> None:
+    async def _run(self, scope: anyio.CancelScope, task: Callable[[], Coroutine[Any, Any, Any]]) -> None:
         try:
             with scope:
                 if self._closing:
                     scope.cancel()
-                await task(*args)
-        except asyncio.CancelledError:
-            if self._on_cancelled is not None and not self._closing:
-                self._on_cancelled(Canceled("the program has cancelled the client's background tasks"))
-            raise
+                await task()
         except Exception as error:
             _LOG.exception("a background task of the client has failed")
             self._failures.append(error)
+            if self._scope is not None:
+                self._scope.cancel()
+        finally:
+            self._running.pop(scope).set()
+
+    async def wait(self) -> None:
+        """Wait for the tasks that are running now."""
+        for ended in list(self._running.values()):
+            await ended.wait()
 
     async def close(self) -> None:
         """Cancel all tasks, and wait until they have ended."""
         self._closing = True
         for scope in list(self._running):
             scope.cancel()
-        with anyio.CancelScope(shield=True):
-            while self._running:
-                for ended in list(self._running.values()):
-                    await ended.wait()
+        await wait_uninterrupted(self._running.values)
         failures, self._failures = self._failures, []
         if failures:
             raise ExceptionGroup("background tasks of the client have failed", failures)

@@ -34,6 +34,7 @@ from trimaran_client.mailbox import Mailbox
 from trimaran_client.opening import Opening, OpeningBlock
 from trimaran_client.portal import Portal, Receiver
 from trimaran_client.requests import WatchFrom
+from trimaran_client.tasks import wait_uninterrupted
 from trimaran_client.values import KeyValue, LeaseGrant, WatchBatch
 from trimaran_settings import syntax
 
@@ -261,7 +262,8 @@ async def _run_node(
     try:
         opened = asyncio.wrap_future(ready)
         try:
-            node = await asyncio.wait_for(opened, timeout_s)
+            async with asyncio.timeout(timeout_s):
+                node = await opened
         except TimeoutError as error:
             if not opened.cancelled():
                 raise
@@ -271,7 +273,8 @@ async def _run_node(
         finally:
             await finish_detached(node.backend)
     finally:
-        # Shielded, so that the node stops even if the task is cancelled again.
-        with anyio.CancelScope(shield=True):
-            await asyncio.shield(asyncio.wrap_future(portal.close()))
+        closed, closing = anyio.Event(), asyncio.wrap_future(portal.close())
+        closing.add_done_callback(lambda _: closed.set())
+        await wait_uninterrupted(lambda: [closed])
         portal.join()  # it has only its last callbacks left
+        closing.result()

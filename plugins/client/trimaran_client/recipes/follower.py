@@ -26,7 +26,7 @@ class Follower:
         self.error: Exception | None = None
         self._source = source or nullcontext()
         self._lifetime = Lifetime(what, usage)
-        self._tasks = Tasks(self._fail)
+        self._tasks = Tasks()
         self._changed = Notifier()
 
     async def __aexit__(self, *_: object) -> None:

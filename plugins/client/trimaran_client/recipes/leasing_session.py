@@ -16,7 +16,6 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 import anyio
-from anyio.abc import TaskGroup
 
 from trimaran.api.errors import ApiError
 from trimaran_client import lease_expiry
@@ -57,7 +56,7 @@ class LeasingSession:
         self.lifetime = Lifetime("leasing client", "leasing(client, prefix)")
         self._lease: HeldLease | None = None
         self._leases: deque[int] = deque(maxlen=_LEASES_MAX)
-        self._tasks: TaskGroup | None = None
+        self._scope: anyio.CancelScope | None = None
         self._changed = Notifier()
         self._failure: ApiError | None = None
         self._to_give_up: dict[bytes, int] = {}
@@ -110,10 +109,10 @@ class LeasingSession:
             del self._not_before[first]
 
     def abandon(self) -> None:
-        """The lease no longer exists: release all keys, and start a new session."""
+        """The lease or the watch no longer exists: release all keys, and start a new session."""
         self._end()
-        if self._tasks is not None:
-            self._tasks.cancel_scope.cancel()
+        if self._scope is not None:
+            self._scope.cancel()
 
     def give_up(self, key: bytes, revision: int) -> None:
         """Delete the leasing key in the background, if it was created at `revision` or before."""
@@ -136,24 +135,23 @@ class LeasingSession:
         async with self._client.lease(self.ttl_s) as lease:
             self._leases.append(lease.id)
             try:
-                async with self._client.watch_prefix(self._prefix) as watch, anyio.create_task_group() as tasks:
-                    self._tasks, self._lease, self._failure = tasks, lease, None
-                    self._owned.begin_session(lease.id)
-                    self._changed.send()
-                    tasks.start_soon(self._handle_events, watch, tasks)
-                    tasks.start_soon(self._give_up_all)
-                    with suppress(ApiError):  # the node is gone
-                        await lease.wait_lost()
-                    tasks.cancel_scope.cancel()
+                with anyio.CancelScope() as self._scope:
+                    async with self._client.watch_prefix(self._prefix) as watch, Tasks(self._scope) as tasks:
+                        self._lease, self._failure = lease, None
+                        self._owned.begin_session(lease.id)
+                        self._changed.send()
+                        tasks.start_soon(self._handle_events, watch)
+                        tasks.start_soon(self._give_up_all)
+                        with suppress(ApiError):  # the node is gone
+                            await lease.wait_lost()
             finally:
-                self._tasks = None
                 self._end()
 
     def _end(self) -> None:
         self._lease = None
         self._owned.end_session()
 
-    async def _handle_events(self, watch: Watch, tasks: TaskGroup) -> None:
+    async def _handle_events(self, watch: Watch) -> None:
         """Handle revocations and deletions.
 
         The session ends with the watch, because later revocations would be missed.
@@ -167,7 +165,7 @@ class LeasingSession:
                     self._owned.lose(key, event.revision)
                     self.back_off(key)
                     self.give_up(key, event.revision)
-        tasks.cancel_scope.cancel()
+        self.abandon()
 
     async def _give_up_all(self) -> None:
         """Delete these keys, but not newer leasing keys with the same name."""

@@ -8,11 +8,13 @@ for `happened` and `check`, which change nothing.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 
 import anyio
 
 from trimaran.api.errors import ApiError
+from trimaran_client.recipes.cancelling import cancellable_once
+from trimaran_client.tasks import in_asyncio_task
 
 
 class Loss:
@@ -26,7 +28,8 @@ class Loss:
         self._unreported = unreported
         self._text: str | None = None
         self._event = anyio.Event()
-        self._scopes: set[anyio.CancelScope] = set()
+        #: The function that cancels each block.
+        self._blocks: dict[anyio.CancelScope, Callable[[], None]] = {}
 
     @property
     def happened(self) -> bool:
@@ -41,8 +44,8 @@ class Loss:
         if self._text is None:
             self._text = text
             self._event.set()
-            for scope in self._scopes:
-                scope.cancel()
+            for cancel in self._blocks.values():
+                cancel()
 
     async def wait(self) -> None:
         self.notice()
@@ -54,18 +57,18 @@ class Loss:
 
     @contextmanager
     def cancelling(self) -> Iterator[anyio.CancelScope]:
-        """Cancel the block when the loss happens, and then raise its error, as `anyio.fail_after` does.
+        """Cancel the block when the loss happens, and then raise its error, as `trio.fail_after` or `asyncio.timeout` does.
 
         If the loss has already happened, the error is raised immediately. A block that ends before the cancellation
         reaches it ends normally.
         """
         self.check()
         scope = anyio.CancelScope()
-        self._scopes.add(scope)
-        try:
-            with scope:
+        with cancellable_once(self.check) if in_asyncio_task() else nullcontext(scope.cancel) as cancel, scope:
+            self._blocks[scope] = cancel
+            try:
                 yield scope
-        finally:
-            self._scopes.discard(scope)
+            finally:
+                del self._blocks[scope]
         if scope.cancelled_caught:
             self.check()

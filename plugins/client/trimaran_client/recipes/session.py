@@ -64,7 +64,7 @@ class Session:
         self.orphaned = False
         self._lease = HeldLease(client.backend, ttl_s, lease_id, revoke=True, existing=lease_id != 0)
         self._loss = Loss(SessionLost, self.expired)
-        self._tasks = Tasks(lambda error: self._lose(f"session is lost: {error}"))
+        self._tasks = Tasks()
         self._lifetime = Lifetime("session", "client.session(ttl_s=...)")
         self._claims: dict[bytes, Claim | None] = {}
         self.leftovers = Leftovers(client, self._tasks, self._claims)
@@ -124,8 +124,8 @@ class Session:
     def cancel_on_loss(self) -> AbstractContextManager[anyio.CancelScope]:
         """`with session.cancel_on_loss():` cancels the block if the session is lost, and then raises SessionLost.
 
-        Works like `anyio.fail_after`. Requests that the block has already sent may still take effect: if they must not,
-        compare a key of the session (`lock.held`) in the transaction.
+        Works like `asyncio.timeout` or `trio.fail_after`. Requests that the block has already sent may still take effect: if
+        they must not, compare a key of the session (`lock.held`) in the transaction.
         """
         if not self._loss.happened:
             self._lifetime.check()

@@ -10,11 +10,9 @@ waits for an endpoint that does not respond while another is connected.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from dataclasses import dataclass
-from functools import partial
 
 import anyio
 
@@ -26,7 +24,7 @@ from trimaran_client.remote.channel import Channel, ChannelSettings
 from trimaran_client.remote.endpoint import ServerEndpoint
 from trimaran_client.remote.failures import NotSent
 from trimaran_client.remote.retrying import Backoff, Random, member_at_fault
-from trimaran_client.tasks import Starter
+from trimaran_client.tasks import Starter, Tasks
 
 #: The maximum lag of a member, in log entries; etcd's servers reject proposals at the same lag.
 LAG_ENTRIES_MAX = 5_000
@@ -77,8 +75,6 @@ class Balancer:
         self._subchannels: list[Subchannel] = []
         self._usable: list[Subchannel] = []
         self._turn = 0
-        #: The tasks that asyncio has cancelled. Only a call starts them again, because the loop may be ending.
-        self._cancelled: list[Callable[[], Awaitable[None]]] = []
         #: Called when the endpoints, or their connections or health, have changed.
         self.on_change: Callable[[], None] | None = None
         self._changed = anyio.Event()
@@ -115,7 +111,7 @@ class Balancer:
             if url not in known:
                 sub = Subchannel(endpoint, self.channel(endpoint), anyio.Event(), anyio.Event(), anyio.CancelScope())
                 kept.append(sub)
-                self.keep_running(partial(self._keep, sub))
+                self._tasks.start_soon(self._keep, sub)
         self._subchannels = kept
         self._note_change()
 
@@ -125,12 +121,8 @@ class Balancer:
     def find(self, url: str) -> Subchannel | None:
         return next((sub for sub in self._subchannels if sub.endpoint.url == url), None)
 
-    def keep_running(self, task: Callable[[], Awaitable[None]]) -> None:
-        """Start a task. If the program cancels it, the next call that needs a connection starts it again."""
-        self._tasks.start_soon(self._run, task)
-
     def start_probing(self) -> None:
-        self.keep_running(self._probe_all)
+        self._tasks.start_soon(self._probe_all)
 
     def close(self) -> None:
         for sub in self._subchannels:
@@ -150,8 +142,6 @@ class Balancer:
             return found
         failures = {sub: sub.failures for sub in self._subchannels}
         while True:
-            while self._cancelled and self._subchannels:
-                self.keep_running(self._cancelled.pop())
             for sub in self._subchannels:
                 sub.wanted.set()
             changed = self._changed
@@ -217,7 +207,7 @@ class Balancer:
         sub.skip_reason = why
         sub.left.set()
         self._note_change()
-        self.keep_running(partial(self._probe, sub))
+        self._tasks.start_soon(self._probe, sub)
 
     def _reinstate(self, sub: Subchannel) -> None:
         log(_LOG, logging.INFO, "%s is back in use", sub.endpoint.url)
@@ -236,14 +226,6 @@ class Balancer:
             self.on_change()
         self._changed.set()
         self._changed = anyio.Event()
-
-    async def _run(self, task: Callable[[], Awaitable[None]]) -> None:
-        try:
-            await task()
-        except asyncio.CancelledError:
-            self._cancelled.append(task)
-            self._note_change()
-            raise
 
     async def _keep(self, sub: Subchannel) -> None:
         """Keep the endpoint connected until it is dropped; then let running calls finish."""
@@ -294,9 +276,10 @@ class Balancer:
             await anyio.sleep(self._probe_interval_s)
             if len(self._subchannels) < 2:
                 continue
-            async with anyio.create_task_group() as looks:
+            async with Tasks() as looks:
                 for sub in self._usable:
                     looks.start_soon(self._check_status, sub)
+                await looks.wait()
 
     async def _check_status(self, sub: Subchannel) -> None:
         try:

@@ -26,7 +26,7 @@ from trimaran_client.remote.failures import ConnectionLost, DialFailed, NotSent
 from trimaran_client.remote.grpc import CONTENT_TYPE, GZIP_BYTES_MIN, Head, framed, parse_head
 from trimaran_client.remote.link import ServerLink
 from trimaran_client.system import SYSTEM
-from trimaran_client.tasks import Starter
+from trimaran_client.tasks import Starter, Tasks
 from trimaran_h2.client import ClientConnection, ClientLimits
 from trimaran_h2.connection import MIB
 from trimaran_h2.headers import Fields
@@ -277,14 +277,14 @@ class Channel:
 
         async def wait_gone() -> None:
             await link.gone.wait()
-            racing.cancel_scope.cancel()
+            racing.cancel()
 
         self.reconnect(0)
-        async with anyio.create_task_group() as racing:
-            racing.start_soon(wait_gone)
-            if await link.responds(self.settings.keepalive_timeout_s) and link.accepting and self._dialling:
-                self._dialling.scope.cancel()
-            racing.cancel_scope.cancel()
+        with anyio.CancelScope() as racing:
+            async with Tasks(racing) as tasks:
+                tasks.start_soon(wait_gone)
+                if await link.responds(self.settings.keepalive_timeout_s) and link.accepting and self._dialling:
+                    self._dialling.scope.cancel()
 
     def reconnect(self, interval_s: float) -> None:
         """Move to a new connection, which may reach another member, unless the last was dialled within `interval_s`.

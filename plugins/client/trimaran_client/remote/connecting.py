@@ -7,7 +7,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
 from dataclasses import replace
 from datetime import timedelta
-from functools import partial
 from types import TracebackType
 from typing import Self
 
@@ -219,7 +218,7 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
         if self._tasks is not None:
             raise RuntimeError("a client can be entered only once; call connect again")
         keep_loop_running()
-        self._tasks, self._reopening = Tasks(self._fail_watches), Reopening(self.for_child)
+        self._tasks, self._reopening = Tasks(), Reopening(self.for_child)
         self._visits = Visits()
         self._caller = RemoteCaller(
             self._endpoints,
@@ -243,7 +242,7 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
             await self.__aexit__(type(error), error, error.__traceback__)
             raise
         if self._auto_sync_interval_s is not None:
-            self._caller.balancer.keep_running(partial(_sync, client, self._auto_sync_interval_s))
+            self._tasks.start_soon(_sync, client, self._auto_sync_interval_s)
         return client
 
     async def __aexit__(
@@ -262,9 +261,6 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
             self._caller.close()
             self._visits.close()
             await self._tasks.close()
-
-    def _fail_watches(self, error: ApiError) -> None:
-        self._watches.on_failed(error)
 
 
 async def reject_old(client: RemoteClient) -> None:

@@ -23,7 +23,6 @@ from contextlib import suppress
 from typing import Final, Protocol
 
 import anyio
-import anyio.abc
 import anyio.lowlevel
 
 from trimaran_client.remote.deadlines import Deadlines
@@ -31,6 +30,7 @@ from trimaran_client.remote.failures import describe_error
 from trimaran_client.remote.grpc import Head
 from trimaran_client.remote.receiving import reader_of
 from trimaran_client.system import SYSTEM
+from trimaran_client.tasks import Tasks
 from trimaran_h2.client import ClientConnection
 from trimaran_h2.client_stream import ClientStream, Ending
 from trimaran_support.tls_files import TlsPipe
@@ -115,7 +115,7 @@ class ServerLink:
         self._keepalive_interval_s = keepalive_interval_s
         self._keepalive_timeout_s = keepalive_timeout_s
         self._scope = anyio.CancelScope()
-        self._tasks: anyio.abc.TaskGroup | None = None
+        self._tasks: Tasks | None = None
         self.deadlines: Deadlines = Deadlines()
         self.sent = 0
         self.woken = 0
@@ -136,7 +136,7 @@ class ServerLink:
         """Read until the connection ends, then clean up. Raises only if there is a bug, or if cancelled."""
         try:
             with self._scope:
-                async with anyio.create_task_group() as self._tasks:
+                async with Tasks(self._scope) as self._tasks:
                     self._tasks.start_soon(self._keep_alive)
                     self._tasks.start_soon(self._attend)
                     self._tasks.start_soon(self.deadlines.run)

@@ -20,6 +20,7 @@ from trimaran_client.remote.caller import RemoteCaller
 from trimaran_client.remote.channel import ChannelStream, Metadata
 from trimaran_client.remote.failures import ConnectionLost, NotSent
 from trimaran_client.remote.retrying import Backoff, RetryVerdict, classify_error
+from trimaran_client.tasks import Tasks
 
 #: The number of consecutive rejections after which no new token is requested.
 _TOKENS_MAX = 4
@@ -128,12 +129,12 @@ class PersistentStream:
         self.open = True
         try:
             self._handler.on_open()
-            async with anyio.create_task_group() as sides:
-                sides.start_soon(self._write, stream, sides.cancel_scope)
-                sides.start_soon(self._move, sub, sides.cancel_scope)
-                sides.start_soon(self._follow_channel, stream, sides.cancel_scope)
-                failure = await self._read(stream)
-                sides.cancel_scope.cancel()
+            with anyio.CancelScope() as sides:
+                async with Tasks(sides) as tasks:
+                    tasks.start_soon(self._write, stream, sides)
+                    tasks.start_soon(self._move, sub, sides)
+                    tasks.start_soon(self._follow_channel, stream, sides)
+                    failure = await self._read(stream)
         finally:
             self.open = False
             stream.close()

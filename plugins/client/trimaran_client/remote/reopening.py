@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING
 from trimaran_client.closed import ClientClosed, running_loop
 from trimaran_client.forking import Process
 from trimaran_client.opening import Keeper, Opening
-from trimaran_client.tasks import spawn
 
 if TYPE_CHECKING:
     from trimaran_client.remote.connecting import RemoteClient
@@ -56,8 +55,7 @@ class Reopening:
 
     def _start(self) -> Keeper[RemoteClient]:
         slot = _slot()
-        kept = self._kept[slot] = Keeper(self._reopen(), must_be_closed=False)
-        spawn(kept.run, lambda: self._kept.pop(slot).left.set(), Context())
+        kept = self._kept[slot] = Keeper(self._reopen(), Context(), lambda: self._kept.pop(slot))
         return kept
 
 

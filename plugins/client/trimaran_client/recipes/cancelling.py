@@ -1,0 +1,89 @@
+"""Cancels a block of an asyncio task by asyncio's rules: once, so that its clean-up code can await.
+
+`asyncio.timeout` does the same, but differs in two ways. Nested blocks would each cancel the task, and one loss often ends
+several. And it relies on `Task.cancelling()`, which stays too high after a TaskGroup's child has failed before Python 3.13,
+or after any code has caught a cancellation without calling `uncancel`.
+
+The nested blocks of a task share one cancellation, which is idle, requested or sent. The outermost block that has requested
+it catches it, and makes it idle again. A block that clean-up code enters after it was sent has a cancellation of its own.
+Invariant: no block catches a cancellation that the program has requested too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from functools import partial
+from typing import Any, Final
+
+_CURRENT: Final[ContextVar[_Cancellation | None]] = ContextVar("CANCELLATION", default=None)
+
+
+class _Cancellation:
+    def __init__(self, task: asyncio.Task[Any]) -> None:
+        self.task = task
+        #: The blocks that have requested it.
+        self.requests: set[object] = set()
+        #: Once it is sent: the task's count of cancellations before that.
+        self.count_before: int | None = None
+        self._has_interrupted_clean_up = False
+        self._message = f"cancelled by cancel_on_loss {id(self):x}"
+
+    def request(self, block: object, count: int) -> None:
+        self.requests.add(block)
+        # From a callback, the task is suspended, and so cannot leave the block before the cancellation arrives.
+        self.task.get_loop().call_soon(self._send, count)
+
+    def _send(self, count: int) -> None:
+        if not self.requests or self.count_before is not None:
+            return
+        if self.task.cancelling() != count:  # let any other cancellation arrive first, or asyncio would merge the two
+            self.task.get_loop().call_soon(self._send, self.task.cancelling())
+            return
+        self.count_before = count
+        counts = {task: task.cancelling() for task in asyncio.all_tasks()} if count else {}
+        self.task.cancel(self._message)  # asyncio passes it on to the tasks that this one awaits
+        reached = [task for task, before in counts.items() if task.cancelling() > before]
+        self._has_interrupted_clean_up = any(_handles_cancellation(task.get_coro()) for task in reached)
+
+    def withdraw(self, block: object, count_on_entry: int, error: BaseException | None) -> bool:
+        """The block ends with `error`. Returns whether only this cancellation has interrupted it, and ends here."""
+        self.requests.discard(block)
+        if self.requests or self.count_before is None:
+            return False
+        count, count_before, self.count_before = self.task.uncancel(), self.count_before, None
+        is_another = isinstance(error, asyncio.CancelledError) and error.args != (self._message,)
+        return count <= count_on_entry or not (count > count_before or is_another or self._has_interrupted_clean_up)
+
+
+def _handles_cancellation(coroutine: object) -> bool:
+    """Whether it, or a coroutine that it awaits, is suspended in a clause that a CancelledError has entered.
+
+    The next error's `__context__` would not tell: each `except` clause that awaits the coroutine replaces it.
+    """
+    holds_one = any(isinstance(each, asyncio.CancelledError) for each in gc.get_referents(coroutine))
+    return holds_one or (hasattr(coroutine, "cr_await") and _handles_cancellation(coroutine.cr_await))
+
+
+@contextmanager
+def cancellable_once(on_cancelled: Callable[[], None]) -> Iterator[Callable[[], None]]:
+    """Gives the function that cancels the block. `on_cancelled` is called at its end, unless it raises another error."""
+    task, outer, block = asyncio.current_task(), _CURRENT.get(), object()
+    assert task is not None
+    shared = outer if outer and outer.task is task and outer.count_before is None else _Cancellation(task)
+    count = task.cancelling()
+    _CURRENT.set(shared)
+    try:
+        yield partial(shared.request, block, count)
+    except BaseException as error:
+        if not (shared.withdraw(block, count, error) and isinstance(error, asyncio.CancelledError)):
+            raise
+        on_cancelled()
+    else:
+        if shared.withdraw(block, count, None):  # the body has caught the cancellation
+            on_cancelled()
+    finally:
+        _CURRENT.set(outer)
