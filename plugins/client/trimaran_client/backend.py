@@ -11,11 +11,14 @@ import logging
 from collections.abc import Callable, Coroutine
 from contextvars import ContextVar
 from dataclasses import dataclass
+from datetime import timedelta
+from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self, SupportsIndex, TypeAlias, TypeVar, cast
 
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran_client import wire
+from trimaran_client.durations import seconds
 from trimaran_client.requests import Delete, Get, Op, Put, Txn, WatchFrom, checked_lease
 from trimaran_client.values import (
     DeleteResult,
@@ -54,6 +57,15 @@ class CallOptions:
 
     timeout_s: float | None = None
     require_leader: bool = False
+
+    def changed(
+        self, timeout_s: float | timedelta | EllipsisType | None, require_leader: bool | None = None
+    ) -> CallOptions:
+        """A copy with the arguments of `Client.using`."""
+        timeout_s = self.timeout_s if timeout_s is ... else seconds(timeout_s)
+        if timeout_s is not None and not timeout_s > 0:
+            raise ValueError(f"timeout_s={timeout_s}: must be positive, or None for no timeout")
+        return CallOptions(timeout_s, self.require_leader if require_leader is None else require_leader)
 
 
 class ResponseStream(Protocol):
@@ -153,6 +165,11 @@ class Backend(Protocol):
         return {}
 
     @property
+    def call_options(self) -> CallOptions:
+        """Its current options. `Client.using` keeps those that it is not given."""
+        return CallOptions(self.call_timeout_s)
+
+    @property
     def call_timeout_s(self) -> float | None:
         """The `timeout_s` of its options, for calls that make several requests."""
         return None
@@ -250,6 +267,10 @@ class View(Backend):
     @property
     def passed_over(self) -> dict[str, str]:
         return self.inner.passed_over
+
+    @property
+    def call_options(self) -> CallOptions:
+        return self.inner.call_options
 
     @property
     def call_timeout_s(self) -> float | None:

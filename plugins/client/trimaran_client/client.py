@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
+from types import EllipsisType
 from typing import TypeVar, overload
 
 from google.protobuf.message import Message
@@ -17,11 +18,11 @@ from google.protobuf.message import Message
 from trimaran.api.errors import EmptyKey
 from trimaran.api.keyrange import KeyRange
 from trimaran_client.auth import Auth
-from trimaran_client.backend import Backend, CallOptions
+from trimaran_client.backend import Backend
 from trimaran_client.cluster import Cluster
 from trimaran_client.codec import Codec
 from trimaran_client.counting import Counters
-from trimaran_client.durations import seconds, whole_seconds
+from trimaran_client.durations import whole_seconds
 from trimaran_client.expiring import ExpiringPuts, checked_ttl
 from trimaran_client.expiring_rpc import ExpiringPut
 from trimaran_client.leasing import HeldLease, grant_lease, revoke_lease
@@ -87,15 +88,15 @@ class Client:
             )
         await self.closing()
 
-    def using(self, *, timeout_s: float | timedelta | None = None, require_leader: bool = False) -> Client:
-        """Return a client that uses these options for all its calls, instead of the current ones.
+    def using(
+        self, *, timeout_s: float | timedelta | EllipsisType | None = ..., require_leader: bool | None = None
+    ) -> Client:
+        """Return a client that uses these options for all its calls. Those that are omitted stay as they are.
 
-        It works until this client is closed. Raises ValueError if `timeout_s` is not positive.
+        `timeout_s=None` removes the timeout; ValueError is raised if it is not positive. The new client works until this one
+        is closed.
         """
-        timeout_s = seconds(timeout_s)
-        if timeout_s is not None and not timeout_s > 0:
-            raise ValueError(f"timeout_s={timeout_s}: must be positive, or None for no timeout")
-        return Client(self.backend.using(CallOptions(timeout_s, require_leader)))
+        return Client(self.backend.using(self.backend.call_options.changed(timeout_s, require_leader)))
 
     @property
     def cluster(self) -> Cluster:

@@ -10,6 +10,7 @@ from typing import Any, cast
 import anyio
 import pytest
 
+import trimaran
 from tests.plugins.client.embedded.nodes import settings
 from tests.plugins.client.ends import SOON_S, End
 from trimaran.api import errors
@@ -196,7 +197,22 @@ async def test_view_returns_the_same_results_as_the_client(end: End) -> None:
             await view.put(end.key("k"), b"w", lease=held.id)
             assert (await anext(watch)).kv.value == b"w"
         assert view.backend.endpoints == client.backend.endpoints
-        assert type(view.using().backend) is type(client.backend)
+        assert type(view.using(timeout_s=None).backend) is type(client.backend)
+
+
+async def test_using_keeps_the_options_that_it_is_not_given(end: End) -> None:
+    async with end.connect() as client:
+        view = client.using(timeout_s=7).namespace("n/").using(require_leader=True)
+        assert view.backend.call_options == view.using().backend.call_options == CallOptions(7, True)
+        assert view.backend.call_timeout_s == 7
+        assert view.using(timeout_s=None).backend.call_options == CallOptions(None, True)
+        assert view.using(require_leader=False).backend.call_options == CallOptions(7, False)
+
+
+def test_blocking_using_keeps_the_options_for_calls_of_either_thread() -> None:
+    with trimaran.open_node_blocking(storage="memory") as node:
+        view = node.using(timeout_s=7).using(require_leader=True)
+        assert view.inner.backend.call_options == view.binding.here.backend.call_options == CallOptions(7, True)
 
 
 async def test_timeout_does_not_end_a_watch(end: End) -> None:

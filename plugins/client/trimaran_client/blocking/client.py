@@ -11,7 +11,7 @@ from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from math import inf
-from types import TracebackType
+from types import EllipsisType, TracebackType
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, cast, overload
 
 from google.protobuf.message import Message
@@ -97,9 +97,12 @@ class BlockingClient(Adapter[Client]):
     def auth(self) -> BlockingAuth:
         return BlockingAuth.of(self.binding.view(lambda client: client.auth))
 
-    def using(self, *, timeout_s: float | timedelta | None = None, require_leader: bool = False) -> BlockingClient:
+    def using(
+        self, *, timeout_s: float | timedelta | EllipsisType | None = ..., require_leader: bool | None = None
+    ) -> BlockingClient:
         """Same as Client.using: returns a client with other options for all its calls."""
-        return self._view(lambda client: client.using(timeout_s=timeout_s, require_leader=require_leader))
+        options = self.binding.inner.backend.call_options.changed(timeout_s, require_leader)
+        return self._view(lambda client: Client(client.backend.using(options)))
 
     def namespace(self, prefix: KeyLike) -> BlockingClient:
         """Same as Client.namespace: returns a client that puts `prefix` before every key."""

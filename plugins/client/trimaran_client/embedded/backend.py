@@ -65,6 +65,10 @@ class EmbeddedBackend(Backend):
         return ()
 
     @property
+    def call_options(self) -> CallOptions:
+        return CallOptions(require_leader=self.metadata is _LEADER_METADATA)
+
+    @property
     def detached_calls(self) -> DetachedCalls:
         return self.calls.detached_calls
 

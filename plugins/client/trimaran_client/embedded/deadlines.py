@@ -45,6 +45,10 @@ class BoundedBackend(View):
         raise errors.DeadlineExceeded
 
     @property
+    def call_options(self) -> CallOptions:
+        return CallOptions(self._timeout_s, self.inner.call_options.require_leader)
+
+    @property
     def call_timeout_s(self) -> float | None:
         return self._timeout_s
 

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 from trimaran.api import messages as pb
 from trimaran.api.call import Method
 from trimaran_client import wire
-from trimaran_client.backend import LEASE_KEEP_ALIVE, Backend
+from trimaran_client.backend import LEASE_KEEP_ALIVE, Backend, CallOptions
 from trimaran_client.closed import ClientClosed
 from trimaran_client.detached import DetachedCalls
 from trimaran_client.embedded.backend import EmbeddedBackend
@@ -135,6 +135,10 @@ class PostedBackend(Backend):
     @property
     def endpoints(self) -> tuple[str, ...]:
         return self._inner.endpoints
+
+    @property
+    def call_options(self) -> CallOptions:
+        return self._tasks.call_options
 
     @property
     def detached_calls(self) -> DetachedCalls:

@@ -52,6 +52,10 @@ class RemoteBackend(Backend):
         return self.caller.balancer.passed_over
 
     @property
+    def call_options(self) -> CallOptions:
+        return self.options
+
+    @property
     def call_timeout_s(self) -> float | None:
         return self.options.timeout_s
 
