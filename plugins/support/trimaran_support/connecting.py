@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import Callable, Sequence
-from contextlib import nullcontext
+from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Any, Final
 
 import anyio
@@ -25,14 +25,18 @@ ATTEMPT_DELAY_S: Final = 0.25
 OpenSocket = Callable[[int], socket.socket]
 
 
-async def connect_any(addresses: Sequence[Address], open_socket: OpenSocket = socket.socket) -> socket.socket:
-    """Raises DialFailed."""
+async def connect_any(
+    addresses: Sequence[Address],
+    open_socket: OpenSocket = socket.socket,
+    task_group: Callable[[], AbstractAsyncContextManager[Any]] = anyio.create_task_group,
+) -> socket.socket:
+    """Raises DialFailed. `task_group` opens the object whose `start_soon` runs the concurrent attempts."""
     if len(addresses) == 1:
         try:
             return await connect(*addresses[0], open_socket)
         except OSError as error:
             raise DialFailed(describe_error(error)) from error
-    return await _Race(addresses, open_socket).run()
+    return await _Race(addresses, open_socket).run(task_group())
 
 
 class _Race:
@@ -44,13 +48,16 @@ class _Race:
         self._winner: socket.socket | None = None
         self._reasons: list[str] = []
 
-    async def run(self) -> socket.socket:
+    async def run(self, task_group: AbstractAsyncContextManager[Any]) -> socket.socket:
+        failures = [anyio.Event() for _ in self._addresses]
         try:
-            async with anyio.create_task_group() as group:
-                for address in self._addresses:
-                    failed = anyio.Event()
-                    group.start_soon(self._attempt, address, failed, group.cancel_scope)
-                    with anyio.move_on_after(ATTEMPT_DELAY_S):
+            with anyio.CancelScope() as scope:
+                async with task_group as group:
+                    for address, failed in zip(self._addresses, failures, strict=True):
+                        group.start_soon(self._attempt, address, failed, scope)
+                        with anyio.move_on_after(ATTEMPT_DELAY_S):
+                            await failed.wait()
+                    for failed in failures:
                         await failed.wait()
         except BaseException:
             if self._winner is not None:

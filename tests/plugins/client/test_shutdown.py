@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import socket
 import weakref
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, closing
@@ -30,7 +31,14 @@ async def cancel_other_tasks() -> None:
     await asyncio.gather(*others, return_exceptions=True)
 
 
-def test_client_has_no_task_that_the_program_could_cancel(node: Any) -> None:
+def test_client_has_no_task_that_the_program_could_cancel(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    look_up = socket.getaddrinfo
+    monkeypatch.setattr(
+        socket,
+        "getaddrinfo",
+        lambda _, *args, **more: look_up("::1", *args, **more) + look_up("127.0.0.1", *args, **more),
+    )
+
     async def main() -> None:
         asyncio.get_running_loop().set_task_factory(factory := mock.Mock(side_effect=AssertionError))
         endpoints = [*node.client_urls, node.client_urls[0].replace("127.0.0.1", "localhost")]

@@ -17,6 +17,7 @@ import anyio
 from trimaran_client.remote.endpoint import ServerEndpoint, is_directory, request_socket
 from trimaran_client.remote.failures import DialFailed, describe_error
 from trimaran_client.system import SYSTEM
+from trimaran_client.tasks import Tasks
 from trimaran_support.addresses import Address, look_up
 from trimaran_support.connecting import connect, connect_any
 from trimaran_support.tls_files import TlsPipe
@@ -36,7 +37,7 @@ async def dial(
     """
     if is_directory(endpoint.url):
         return await _connect_to_directory(endpoint), None
-    sock = await connect_any(addresses or await look_up(endpoint.place), SYSTEM.open_socket)
+    sock = await connect_any(addresses or await look_up(endpoint.place), SYSTEM.open_socket, Tasks)
     try:
         if context is None:
             return sock, None
