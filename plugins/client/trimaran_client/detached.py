@@ -22,13 +22,12 @@ from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import closing, contextmanager
 from contextvars import ContextVar, copy_context
 from math import inf
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, Protocol, TypeVar
 
 import anyio
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, Canceled
-from trimaran_client.backend import Backend
 from trimaran_client.closed import ClientClosed, running_loop
 from trimaran_client.log_relay import log
 from trimaran_client.tasks import spawn, wait_uninterrupted
@@ -125,6 +124,16 @@ class DetachedCalls:
         return [task for task, loop in self.running.copy().items() if loop == own]
 
 
+class Owner(Protocol):
+    """The part of a Backend that this module needs."""
+
+    @property
+    def call_timeout_s(self) -> float | None: ...
+
+    @property
+    def detached_calls(self) -> DetachedCalls | None: ...
+
+
 class _Task(Detachment, Generic[T]):
     """Its states, in order: running, `responded`, taken or abandoned by its caller, `ended` after any undo."""
 
@@ -132,7 +141,7 @@ class _Task(Detachment, Generic[T]):
 
     def __init__(
         self,
-        backend: Backend,
+        backend: Owner,
         call: Callable[[], Awaitable[T]],
         undo: Callable[[T], Awaitable[object]] | None = None,
         subject: Hashable = None,
@@ -268,14 +277,14 @@ def _is_unwinding() -> bool:
     return bool(task and task.cancelling()) and isinstance(sys.exception(), asyncio.CancelledError)
 
 
-async def finish_detached(backend: Backend, *, wait: bool = True) -> None:
+async def finish_detached(backend: Owner, *, wait: bool = True) -> None:
     """Call this before a client closes. It is shielded."""
     if backend.detached_calls is not None:
         await backend.detached_calls.finish(wait=wait)
 
 
 async def detached(
-    backend: Backend,
+    backend: Owner,
     call: Callable[[], Awaitable[T]],
     undo: Callable[[T], Awaitable[object]] | None = None,
     *,
@@ -303,7 +312,7 @@ async def detached(
 
 
 async def clean_up(
-    backend: Backend,
+    backend: Owner,
     what: str,
     call: Callable[[], Awaitable[T]],
     *,
@@ -335,6 +344,6 @@ async def clean_up(
         return None
 
 
-def start_clean_up(backend: Backend, call: Callable[[], Awaitable[object]]) -> None:
+def start_clean_up(backend: Owner, call: Callable[[], Awaitable[object]]) -> None:
     """A clean-up that no caller waits for. Its failure is logged."""
     _Task(backend, call, is_clean_up=True).abandon()

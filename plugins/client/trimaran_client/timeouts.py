@@ -15,12 +15,11 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from math import inf
-from typing import Final
+from typing import Final, Protocol
 
 import anyio
 
 from trimaran.api.errors import DeadlineExceeded
-from trimaran_client.backend import Backend
 from trimaran_client.system import SYSTEM
 
 #: The default of `connect`.
@@ -35,6 +34,13 @@ GRACE_S: Final = 1.0
 TIMER_SLACK_S: Final = 0.1
 #: When this task's call must end, by `time.monotonic`.
 CALL_DEADLINE: ContextVar[float] = ContextVar("CALL_DEADLINE", default=inf)
+
+
+class HasTimeout(Protocol):
+    """The part of a Backend that this module needs."""
+
+    @property
+    def call_timeout_s(self) -> float | None: ...
 
 
 class Deadline(DeadlineExceeded):
@@ -58,13 +64,13 @@ def limit_s(timeout_s: float | None) -> float:
     return min(inf if timeout_s is None else timeout_s, max(left_s(), 0.0))
 
 
-def one_call(backend: Backend, what: str) -> AbstractContextManager[None]:
+def one_call(backend: HasTimeout, what: str) -> AbstractContextManager[None]:
     """Apply the backend's timeout to the whole block. `what` names the call in the error."""
     timeout_s = backend.call_timeout_s
     return nullcontext() if timeout_s is None else deadline(timeout_s, f"{what} took longer than {timeout_s:g} s")
 
 
-def shared_deadline(backend: Backend) -> AbstractContextManager[float]:
+def shared_deadline(backend: HasTimeout) -> AbstractContextManager[float]:
     """Like `one_call`, but it cancels nothing: for the steps of a clean-up, which handle their own timeouts."""
     return ending_at(min(SYSTEM.monotonic() + (backend.call_timeout_s or inf), CALL_DEADLINE.get()))
 

@@ -287,7 +287,7 @@ def test_resource_opened_for_a_cancelled_asyncio_task_is_closed(tmp_path: Path) 
                         await let_go(task.result())
                     # The node's thread runs jobs that come together in any order, so the close may take a moment.
                     async with asyncio.timeout(SOON_S):
-                        while calls.open or not calls.renewals.is_idle:
+                        while calls.open or (calls.renewals and not calls.renewals.is_idle):
                             await node.get("a round trip")
 
     asyncio.run(main())

@@ -21,7 +21,7 @@ from trimaran_client.backend import LEASE_KEEP_ALIVE, Backend, CallOptions, Stag
 from trimaran_client.detached import DetachedCalls
 from trimaran_client.embedded.calls import EmbeddedCalls
 from trimaran_client.embedded.deadlines import bounded
-from trimaran_client.embedded.hold import renew_once
+from trimaran_client.embedded.hold import EmbeddedRenewals, renew_once
 from trimaran_client.embedded.responses import EmbeddedResponses
 from trimaran_client.embedded.task_calls import NO_METADATA, LocalStreamCall
 from trimaran_client.embedded.tracing import followed
@@ -144,6 +144,7 @@ class EmbeddedBackend(Backend):
     async def lease_hold(self, grant: LeaseGrant) -> RenewedLease:
         """Not a checkpoint, so that a newly granted lease is always kept alive, even if the task is cancelled."""
         self.calls.check_open()
+        self.calls.renewals = self.calls.renewals or EmbeddedRenewals(self.calls)
         return self.calls.renewals.hold(grant)
 
 

@@ -16,8 +16,8 @@ from trimaran.api import errors
 from trimaran.api.call import Method
 from trimaran.api.errors import ApiError
 from trimaran_client.detached import DetachedCalls
-from trimaran_client.embedded.hold import EmbeddedRenewals
 from trimaran_client.embedded.task_calls import NO_METADATA, LocalCall, LocalUnaryCall
+from trimaran_client.renewals import Renewals
 from trimaran_client.system import SYSTEM
 
 if TYPE_CHECKING:
@@ -43,7 +43,8 @@ class EmbeddedCalls:
         self.node = node
         self.closed: ApiError | None = None
         self.open: set[LocalCall] = set()
-        self.renewals = EmbeddedRenewals(self)
+        #: Set with the first lease that is kept alive.
+        self.renewals: Renewals | None = None
         self.detached_calls = DetachedCalls()
         self.reads = 0
         #: Set only for the embedding program's own client, if it is used from other threads.
@@ -66,7 +67,8 @@ class EmbeddedCalls:
             calls, self.open = self.open, set()
             for call in calls:
                 call.abandon(error)
-            self.renewals.close()
+            if self.renewals is not None:
+                self.renewals.close()
 
     def check_open(self) -> None:
         if self.closed is not None:

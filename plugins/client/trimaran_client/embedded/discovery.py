@@ -80,7 +80,7 @@ class Discovery(NamedTuple):
                 wait_s = min(2 * wait_s, _RETRY_S_MAX)
 
     def _client(self) -> connect:
-        from trimaran_client import connect
+        from trimaran_client.remote.connecting import connect
 
         flags = self.flags
         name, _, password = flags["user"].partition(":")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -11,12 +10,10 @@ from trimaran.api import messages as pb
 from trimaran.api.call import StreamHandler
 from trimaran.api.errors import ApiError
 from trimaran_client.backend import LEASE_KEEP_ALIVE
+from trimaran_client.embedded.calls import EmbeddedCalls
 from trimaran_client.embedded.task_calls import NO_METADATA, LocalStreamCall
 from trimaran_client.renewals import Renewal, Renewals
 from trimaran_client.tasks import Tasks
-
-if TYPE_CHECKING:
-    from trimaran_client.embedded.calls import EmbeddedCalls
 
 _REVOKE = "/etcdserverpb.Lease/LeaseRevoke"
 #: The delay before a failed renewal is sent again.

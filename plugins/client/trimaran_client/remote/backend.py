@@ -45,7 +45,7 @@ class RemoteBackend(Backend):
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        return (self.reopening and self.reopening.endpoints) or self.caller.balancer.endpoints
+        return (self.reopening and tuple(self.reopening.endpoints)) or self.caller.balancer.endpoints
 
     @property
     def passed_over(self) -> dict[str, str]:
@@ -68,7 +68,10 @@ class RemoteBackend(Backend):
 
     async def _in_child(self) -> RemoteBackend:
         assert self.reopening is not None
-        return cast(RemoteBackend, (await self.reopening.client()).backend).using(self.options)
+        own = cast(RemoteBackend, (await self.reopening.client()).backend)
+        if (wanted := self.reopening.endpoints) and tuple(wanted) != own.endpoints:
+            own.caller.balancer.set_endpoints(wanted.values())
+        return own.using(self.options)
 
     async def call(self, path: str, request: bytes, *, endpoint: str | None = None) -> bytes:
         if self._owner.is_ancestor:

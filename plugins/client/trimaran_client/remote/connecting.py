@@ -76,7 +76,7 @@ class RemoteClient(Client):
         """Use these endpoints from now on. Running calls finish; watches and leases move. Raises ValueError."""
         parsed = parse_endpoints(endpoints)
         if self._reopening and self._reopening.owner.is_ancestor:
-            self._reopening.endpoints = tuple(dict.fromkeys(endpoint.url for endpoint in parsed))
+            self._reopening.endpoints = {endpoint.url: endpoint for endpoint in parsed}
         else:
             self._caller.balancer.set_endpoints(parsed)
 

@@ -9,27 +9,26 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable
 from contextvars import Context
 from threading import get_ident
-from typing import TYPE_CHECKING
+from typing import Any
 
+from trimaran_client.client import Client
 from trimaran_client.closed import ClientClosed, running_loop
 from trimaran_client.forking import Process
 from trimaran_client.opening import Keeper, Opening
-
-if TYPE_CHECKING:
-    from trimaran_client.remote.connecting import RemoteClient
+from trimaran_client.remote.endpoint import ServerEndpoint
 
 
 class Reopening:
-    def __init__(self, reopen: Callable[[], Opening[RemoteClient]]) -> None:
+    def __init__(self, reopen: Callable[[], Opening[Any]]) -> None:
         self.owner = Process.current
         self.is_closed = False
-        #: Those that a child has set.
-        self.endpoints: tuple[str, ...] = ()
+        #: Those that a child has set, by URL.
+        self.endpoints: dict[str, ServerEndpoint] = {}
         self._reopen = reopen
         self._owners_loop = running_loop()
-        self._kept: dict[Hashable, Keeper[RemoteClient]] = {}
+        self._kept: dict[Hashable, Keeper[Client]] = {}
 
-    async def client(self) -> RemoteClient:
+    async def client(self) -> Client:
         """Raises the error of opening, in which case the next call tries again."""
         if self.is_closed:
             raise ClientClosed
@@ -44,8 +43,6 @@ class Reopening:
             raise kept.error
         if kept.left.is_set() or self.is_closed:
             raise ClientClosed
-        if self.endpoints and self.endpoints != kept.client.endpoints:
-            kept.client.set_endpoints(self.endpoints)
         return kept.client
 
     async def close(self) -> None:
@@ -53,7 +50,7 @@ class Reopening:
         if kept := self._kept.get(_slot()):
             await kept.cancel()
 
-    def _start(self) -> Keeper[RemoteClient]:
+    def _start(self) -> Keeper[Client]:
         slot = _slot()
         kept = self._kept[slot] = Keeper(self._reopen(), Context(), lambda: self._kept.pop(slot))
         return kept
